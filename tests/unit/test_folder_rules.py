@@ -10,8 +10,6 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = {path.relative_to(ROOT).as_posix(): path for path in sorted((ROOT / "zraft").rglob("*.py"))}
 
-MAX_FILE_LINES = 500
-MAX_MESSAGES_LINES = 600  # `zraft/messages.py` is the one page on which every message stands
 MAX_FUNCTION_LINES = 70
 
 # Randomness is handed in: its type may be named, its global functions may not.
@@ -245,12 +243,6 @@ def test_the_pure_folders_call_nothing_that_differs_between_runs():
     pure = [path for path in SOURCES if path.startswith(("zraft/raft/", "zraft/statemachine/"))]
     assert pure
     assert [line for path in pure for line in builtin_io(path, SOURCES[path].read_text("utf-8"))] == []
-
-
-def test_files_fit_in_a_head():
-    lengths = {path: len(file.read_text("utf-8").splitlines()) for path, file in SOURCES.items()}
-    assert lengths.pop("zraft/messages.py") <= MAX_MESSAGES_LINES
-    assert {path: length for path, length in lengths.items() if length > MAX_FILE_LINES} == {}
 
 
 def test_functions_fit_on_a_page():

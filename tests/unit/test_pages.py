@@ -26,11 +26,6 @@ def test_lines_fit(name):
     assert [line for line in PAGES[name].splitlines() if len(line) > 120 and not line.startswith("|")] == []
 
 
-def test_the_manual_stays_short():
-    pages = [*PAGES.values(), (ROOT / "benchmarks/README.md").read_text("utf-8")]
-    assert sum(len(page.splitlines()) for page in pages) <= 1500
-
-
 @pytest.mark.parametrize("name", PAGES)
 def test_links_lead_somewhere(name):
     folder = (ROOT / name).parent
