@@ -26,7 +26,7 @@ from zraft.errors import (
     ZraftError,
 )
 
-__version__ = "0.1.0"
+__version__ = "0.3.0.dev0"
 
 if TYPE_CHECKING:
     from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
