@@ -1,17 +1,22 @@
-"""What is asked about leases, and the leases that a client renews by itself."""
+"""Lease requests, and the leases that a client renews in the background."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from enum import Enum
 from math import inf
 from typing import Any, NamedTuple
 
-from zraft.client.protocol.link import Call, OnDone
-from zraft.client.requests import Request, command, query
+from zraft.client.durations import Duration, to_seconds
+from zraft.client.protocol.link import WATCH_SECONDS, Call, OnDone
+from zraft.client.requests import Request, command, query, watch
+from zraft.client.values import Change, ChangeBatch
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.statemachine.codec import Op, Query
-from zraft.statemachine.limits import MAX_TTL_MS, MIN_TTL_MS
+from zraft.statemachine.limits import MAX_ANSWER_BYTES, MAX_TTL_MS, MIN_TTL_MS
+from zraft.statemachine.operations import Read
+from zraft.statemachine.queries import Details
 
 RENEWALS = 3
 """How often a lease is renewed within its time."""
@@ -44,12 +49,19 @@ class LeaseState(NamedTuple):
 # ---- requests ----------------------------------------------------------------------------------------------------
 
 
-def grant(ttl: float, wanted_id: int) -> Request:
-    """Make a lease; answered by its `LeaseState`. `wanted_id`: 0: the cluster chooses. Raises `InvalidRequest`."""
+def checked_ttl(ttl: Duration, context: str) -> float:
+    """Return a lease's TTL in seconds. Raises `InvalidRequest`, whose message starts with `context`."""
+    seconds = ttl if isinstance(ttl, float) else to_seconds(ttl, f"{context}: ttl", minimum=-inf)
     least, most = MIN_TTL_MS // 1000, MAX_TTL_MS // 1000
-    if not least <= ttl <= most:
-        raise InvalidRequest(f"grant lease: a lease lasts from {least} to {most} seconds, not {ttl}")
-    return command("grant lease", Op.GRANT, (wanted_id, round(ttl * 1000)), _to_granted)
+    if not least <= seconds <= most:
+        raise InvalidRequest(f"{context}: a lease lasts from {least} to {most} seconds, not {ttl}")
+    return seconds
+
+
+def grant(ttl: Duration, wanted_id: int) -> Request:
+    """Create a lease; the response is its `LeaseState`. With `wanted_id` 0 the cluster chooses the id."""
+    ttl_ms = round(checked_ttl(ttl, "grant lease") * 1000)
+    return command("grant lease", Op.GRANT, (wanted_id, ttl_ms), _to_granted)
 
 
 def _to_granted(result: tuple[Any, ...]) -> LeaseState:
@@ -90,6 +102,43 @@ def page_of_leases(after: int | None) -> Request:
 # ---- kept alive --------------------------------------------------------------------------------------------------
 
 
+class Loss(Enum):
+    """Why a lease, and whatever depends on it, was lost."""
+
+    TIMED_OUT = "its lease could not be renewed in time"
+    REVOKED = "its lease was revoked"
+    DELETED = "its lease was revoked or its key was deleted"
+    OVERWRITTEN = "its key was overwritten"
+    DISCONNECTED = "the cluster was replaced by another one, or the client failed"
+    FORKED = "it belongs to the parent process"
+    RELEASED = "it was released"
+
+
+class Guard:
+    """A key without which a lease is worthless to its holder, such as the key of a lock.
+
+    `since` is the revision up to which the key was intact, or None if changes may have been missed."""
+
+    def __init__(self, key: bytes, create_revision: int) -> None:
+        self.key = key
+        self.create_revision = create_revision
+        self.since: int | None = create_revision
+        self.is_watched = False
+
+    def request(self) -> Request:
+        """Watch the key or, after missed changes, read it. Either response is a `ChangeBatch`."""
+        start, end = self.key, self.key + b"\0"
+        if self.since is not None:
+            # The application never sees this revision, so it must not affect which cluster its own watches refer to.
+            return watch(self.since, start, end, details=Details(keys_only=True))._replace(tells_revision=False)
+        return query("get", self._to_batch, Query.READ, 0, MAX_ANSWER_BYTES, *Read(start, end, keys_only=True))
+
+    def _to_batch(self, result: tuple[Any, ...]) -> ChangeBatch:
+        _, entries, _, _, revision = result[:5]
+        created, _, version, lease = entries[0][2:6] if entries else (0, 0, 0, 0)
+        return ChangeBatch([Change(self.key, None, revision, created, version, lease)], revision)
+
+
 class KeptLease:
     """A lease as its holder knows it.
 
@@ -115,6 +164,8 @@ class KeptLease:
         self.renew_at = valid_until - ttl + ttl / RENEWALS
         self.renewal: Call | None = None
         self.unwanted = False
+        self.guard: Guard | None = None
+        self.loss: Loss | None = None
 
     @property
     def valid_until(self) -> float:
@@ -149,6 +200,15 @@ class HeldLease:
         keys are gone then, or will be soon. In a forked process it is lost from the start: it stays the parent's."""
         return self.kept.unwanted or self._pid != os.getpid() or self._clock() >= self.kept.valid_until
 
+    @property
+    def lost_reason(self) -> str | None:
+        """Why the lease is `lost`, as text for people; None while it is held."""
+        if not self.lost:
+            return None
+        if self._pid != os.getpid():
+            return Loss.FORKED.value
+        return (self.kept.loss or (Loss.RELEASED if self.kept.unwanted else Loss.TIMED_OUT)).value
+
     def _check_process(self) -> None:
         if self._pid != os.getpid():
             raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the process that this one was forked from")
@@ -166,55 +226,93 @@ def lease_id(lease: LeaseId) -> int:
 
 
 class KeptLeases:
-    """Renews leases in time. Like the core that it belongs to, it is told the time. `submit`: that of the core."""
+    """Renews leases and watches their guarded keys. It has no clock or socket: `submit` is that of the client core."""
 
     def __init__(self, submit: Callable[[Request, float, OnDone], Call]) -> None:
         self._submit = submit
         self._leases: dict[KeptLease, None] = {}  # not a set, so that they are renewed in a known order
+        self._sweep_size = 0
         self.due_at = inf
         """When `tick` has something to do."""
 
     def add(self, lease: KeptLease) -> None:
+        """Start to renew a lease. Add it again after giving it a new guard."""
+        if lease.loss is not None:
+            return
         self._leases[lease] = None
-        self.due_at = 0.0
+        # A tick visits every lease, so an extra one that drops the unwanted runs only when their number has doubled.
+        self.due_at = 0.0 if len(self._leases) > self._sweep_size else min(self.due_at, lease.renew_at)
+        self._watch(lease)
 
     def close(self, are_lost: bool) -> None:
-        """Renew none any more. `are_lost`: this is not what the holders want, so tell them."""
+        """Stop all renewals. `are_lost`: the holders did not ask for this, so notify them."""
         leases, self._leases = self._leases, {}
         self.due_at = inf
         for lease in leases if are_lost else ():
+            self._lose(lease, Loss.DISCONNECTED)
+
+    def tick(self, now: float) -> None:
+        """Renew the leases that are due, and give up those that may have expired."""
+        for lease in list(self._leases):
+            if lease.unwanted or now >= lease.valid_until:
+                self._lose(lease, Loss.TIMED_OUT)
+            elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_SHARE:
+                self._renew(lease, now)
+                self._watch(lease)  # resumes a watch that failed
+        times = [lease.renew_at if lease.renewal is None else lease.valid_until for lease in self._leases]
+        self.due_at = min(times, default=inf)
+        self._sweep_size = 2 * len(self._leases)
+
+    def _lose(self, lease: KeptLease, loss: Loss) -> None:
+        self._leases.pop(lease, None)
+        if not lease.unwanted:
+            lease.loss = loss
             lease.valid_until = -inf
             lease.on_lost()
 
-    def tick(self, now: float) -> None:
-        """Renew what is due, and give up what is too late."""
-        for lease in list(self._leases):
-            if lease.unwanted:
-                self._leases.pop(lease, None)
-            elif now >= lease.valid_until:
-                self._leases.pop(lease, None)
-                lease.valid_until = -inf
-                lease.on_lost()
-            elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_SHARE:
-                self._renew(lease, now)
-        times = [lease.renew_at if lease.renewal is None else lease.valid_until for lease in self._leases]
-        self.due_at = min(times, default=inf)
+    def _is_kept(self, lease: KeptLease) -> bool:
+        return lease in self._leases and not lease.unwanted
 
     def _renew(self, lease: KeptLease, now: float) -> None:
         asked_at = now + lease.slept()
 
         def on_done(answer: Any, error: ZraftError | None) -> None:
-            if lease not in self._leases or lease.unwanted:
+            if not self._is_kept(lease):
                 return
             lease.renewal = None
-            self.due_at = 0.0
             if error is not None:
                 lease.renew_at = now + lease.ttl * RETRY_SHARE
             elif answer[0]:
                 lease.valid_until = asked_at + lease.ttl - lease.slept()
                 lease.renew_at = now + lease.ttl / RENEWALS
             else:
-                lease.valid_until = -inf
+                self._lose(lease, Loss.REVOKED)
+            self.due_at = min(self.due_at, lease.renew_at, lease.valid_until)
 
         call = self._submit(renew(lease.id), lease.valid_until, on_done)
         lease.renewal = None if call.done else call
+
+    def _watch(self, lease: KeptLease) -> None:
+        """Wait for the next change of the guarded key, unless a request for that is already in flight."""
+        guard = lease.guard
+        if guard is None or guard.is_watched or not self._is_kept(lease):
+            return
+
+        def on_done(batch: ChangeBatch, error: ZraftError | None) -> None:
+            guard.is_watched = False
+            if lease.guard is not guard or not self._is_kept(lease):
+                return
+            if error is not None:
+                was_watching, guard.since = guard.since is not None, None
+                if was_watching:  # otherwise the read failed as well, and the next renewal tries again
+                    self._watch(lease)
+            elif any(change.create_revision != guard.create_revision for change in batch.changes):
+                self._lose(lease, Loss.DELETED)
+            elif any(change.lease != lease.id for change in batch.changes):
+                self._lose(lease, Loss.OVERWRITTEN)
+            else:
+                guard.since = batch.revision
+                self._watch(lease)
+
+        guard.is_watched = True
+        self._submit(guard.request(), lease.valid_until + WATCH_SECONDS, on_done)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from zraft.client import aio
-from zraft.recipes import line, queue
+from zraft.recipes import line, queue, waiting
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
 
@@ -101,5 +101,5 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
     drawn = SimpleNamespace(token_hex=lambda size: _loop().rng.randbytes(size).hex())
     return replaced(
         (line, "monotonic", clock.monotonic), (queue, "time", clock), (queue, "secrets", drawn),
-        (aio, "slept", lambda: 0.0),
+        (waiting, "monotonic", clock.monotonic), (aio, "slept", lambda: 0.0),
     )  # fmt: skip

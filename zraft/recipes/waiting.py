@@ -1,0 +1,57 @@
+"""Deadlines, and waits that survive an outage of the cluster."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable
+from math import inf
+from time import monotonic
+from typing import TypeVar
+
+from zraft.client.aio import AsyncClient
+from zraft.errors import Closed, OutcomeUnknown, Unavailable
+from zraft.recipes.both import sleep
+
+T = TypeVar("T")
+
+MIN_REQUEST_SECONDS = 1.0
+"""The shortest timeout of a request, so that a free lock can be acquired even with a timeout of 0."""
+
+RETRY_SECONDS = 0.1
+"""The pause before a retry. A failed request has usually waited for its whole timeout, but some fail immediately."""
+
+
+class Deadline:
+    """The end of a wait of `seconds`; None means that it never ends."""
+
+    def __init__(self, seconds: float | None = None) -> None:
+        self._at = inf if seconds is None else monotonic() + seconds
+
+    @property
+    def remaining(self) -> float:
+        """The seconds left: 0 after the deadline, infinite without one."""
+        return max(0.0, self._at - monotonic())
+
+    @property
+    def expired(self) -> bool:
+        return not self.remaining
+
+    @property
+    def request_timeout(self) -> float | None:
+        """The `timeout=` for a request made during this wait."""
+        return None if self._at == inf else max(MIN_REQUEST_SECONDS, self.remaining)
+
+
+async def retrying(client: AsyncClient, deadline: Deadline, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat `attempt` until the cluster responds, and return its result. It must be safe to repeat.
+
+    Raises:
+        Unavailable, OutcomeUnknown: The deadline has passed, or the client was closed.
+    """
+    while True:
+        try:
+            return await attempt()
+        except (Unavailable, OutcomeUnknown) as error:
+            if isinstance(error, Closed) or deadline.expired or sys.is_finalizing():
+                raise
+        await sleep(client, min(RETRY_SECONDS, deadline.remaining))
