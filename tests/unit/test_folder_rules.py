@@ -44,9 +44,12 @@ class Forbidden(NamedTuple):
 
 
 RULES = {
-    "raft is pure": Allowed(("zraft/raft/",), (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.enums")),
+    "raft is pure": Allowed(
+        ("zraft/raft/",), (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.enums", "zraft.levels")
+    ),
     "statemachine is pure": Allowed(
-        ("zraft/statemachine/",), (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.enums")
+        ("zraft/statemachine/",),
+        (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.enums", "zraft.levels"),
     ),
     "the protocol of clients is pure": Allowed(
         ("zraft/client/protocol/",),
@@ -62,7 +65,8 @@ RULES = {
         ),
     ),  # fmt: skip
     "what raft and statemachine stand on is pure": Allowed(
-        ("zraft/messages.py", "zraft/errors.py", "zraft/enums.py"), (*PURE, "zraft.errors", "zraft.enums")
+        ("zraft/messages.py", "zraft/errors.py", "zraft/enums.py", "zraft/levels.py"),
+        (*PURE, "zraft.errors", "zraft.enums", "zraft.levels"),
     ),
     "storage knows bytes alone": Forbidden(
         ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.wire", "zraft.bus")
@@ -82,7 +86,7 @@ RULES = {
 
 
 LAYERS = (
-    "errors enums linux",
+    "errors enums levels linux",
     "messages statemachine storage checker",
     "wire raft",
     "net",

@@ -6,8 +6,9 @@ import logging
 from typing import TYPE_CHECKING, Any
 
 from zraft.bus.actor import Actor, Context
+from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import FindNode, IAm, Identity, Inbound, NodeFound, Outbound, WhoAreYou
-from zraft.raft import LEVEL, Address
+from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
 from zraft.wire import WireError
 from zraft.wire.parts import LARGE_BYTES, LEVEL_WITH_PARTS, Part, Receiving, Sending
@@ -38,7 +39,7 @@ class Transport(Actor):
 
     name = "transport"
 
-    def __init__(self, context: Context, node: str, own: Address, level: int = LEVEL) -> None:
+    def __init__(self, context: Context, node: str, own: Address, level: int = HIGHEST_LEVEL) -> None:
         super().__init__(context)
         self.node = node
         self.own = own

@@ -21,6 +21,7 @@ COMMANDS = {
     "delete": "keys:delete_command",
     "elect": "locks:elect_command",
     "export": "bulk:export_command",
+    "finalize-upgrade": "nodes:finalize_upgrade_command",
     "get": "keys:get_command",
     "health": "health:health_command",
     "import": "bulk:import_command",

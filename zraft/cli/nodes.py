@@ -13,6 +13,7 @@ from zraft.cli import output
 from zraft.cli.common import ExitStatus, Failure, leader_in, need_answer
 from zraft.cli.health import Members, Report, members_in, trouble_of, troubles_in
 from zraft.cli.session import Session, SessionCommand, SessionGroup
+from zraft.levels import LEVEL_3
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -51,6 +52,14 @@ def status_command(session: Session) -> None:
     need_answer(reports)
     for line in troubles_in(reports):
         click.echo(line, err=True)
+    leader = leader_in(reports) or {}
+    available = leader.get("available_feature_level") or 0
+    if available >= LEVEL_3 and available > leader["feature_level"]:  # lower levels are enabled automatically
+        click.echo(
+            f"feature level {available} is available (now {leader['feature_level']}): `zraft-cli finalize-upgrade` "
+            "enables it and ends rollback",
+            err=True,
+        )
 
 
 def _row(report: Report, members: Members) -> list[str]:
@@ -63,6 +72,19 @@ def _row(report: Report, members: Members) -> list[str]:
         return [name or endpoint, "no answer", *["-"] * (len(COLUMNS) - 2)]
     cells = {**report, "state_hash": (report.get("state_hash") or "")[: 8 if on_terminal else None]}
     return [output.shown(cells.get(field)) for field in COLUMNS.values()]
+
+
+@click.command("finalize-upgrade", cls=SessionCommand, short_help="Enable new features after an upgrade.")
+@click.pass_obj
+def finalize_upgrade_command(session: Session) -> None:
+    """Raise the cluster's feature level after a rolling upgrade. This cannot be undone.
+
+    Every member must be running the new version. Afterwards older versions can neither join the cluster nor open its
+    data, so make a backup first. Running it again changes nothing.
+    """
+    with session.connect() as client:
+        level = client.finalize_upgrade()
+    session.print({"feature_level": level}, f"the cluster is at feature level {level}")
 
 
 @click.group("leader", cls=SessionGroup)

@@ -117,6 +117,7 @@ class AsyncClient:
     remove_member = awaited(Operations.remove_member)
     promote_member = awaited(Operations.promote_member)
     set_members = awaited(Operations.set_members)
+    finalize_upgrade = awaited(Operations.finalize_upgrade)
     transfer_leadership = awaited(Operations.transfer_leadership)
     inject_fault = awaited(Operations.inject_fault)
     compact = awaited(Operations.compact)

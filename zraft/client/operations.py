@@ -20,7 +20,7 @@ from zraft.client.requests import Data, Request, SavedSnapshot
 from zraft.client.survey import members_of
 from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult
 from zraft.client.values import Entries, KeyValue
-from zraft.errors import InvalidRequest, LeaseUnknown, LockLost, Unavailable
+from zraft.errors import InvalidRequest, LeaseUnknown, LockLost, Unavailable, Unsupported
 
 
 class At(NamedTuple):
@@ -293,6 +293,18 @@ class Operations:
     def transfer_leadership(self, to: str | None = None, *, timeout: float | None = None) -> Steps[None]:
         """Ask the leader to hand over to node `to`, or to the one that it finds best."""
         yield requests.transfer_leadership(to)
+
+    def finalize_upgrade(self, *, timeout: float | None = None) -> Steps[int]:
+        """Enable the features of the version that all members now run, and return the cluster's feature level.
+
+        After that no node can be rolled back to an older version. Idempotent. Raises `InvalidRequest`, and changes
+        nothing, while a member is down or runs an older version."""
+        try:
+            return int((yield requests.finalize_upgrade()))
+        except InvalidRequest as error:
+            if "that this version knows" not in str(error):
+                raise
+            raise Unsupported("finalize upgrade: the leader runs an older version: upgrade all members first") from None
 
     # ---- one node ------------------------------------------------------------------------------------------------
 

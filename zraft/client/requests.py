@@ -284,6 +284,16 @@ def set_members(voters: Iterable[str], nodes: Mapping[str, Mapping[str, str]]) -
     return _change_members("members set", {"op": "set", "voters": list(voters), "nodes": addresses})
 
 
+def finalize_upgrade() -> Request:
+    """Ask the leader to raise the feature level to the highest that it supports; answered by that level."""
+    body = json.dumps({"op": "finalize-upgrade"}).encode()
+    return Request("finalize upgrade", int(RequestKind.MEMBERS), _to_level, body)
+
+
+def _to_level(result: tuple[Any, ...]) -> int:
+    return int(json.loads(result[1])["feature_level"])
+
+
 def check_new_member(node: str, client: str, report: Mapping[str, Any] | None) -> None:
     """Raise `InvalidRequest` unless it is `node` that answered at its client address; `report`: the status that the
     node there told, None: there was no answer. Nothing was asked of the cluster yet: a slip of the keyboard ends here.

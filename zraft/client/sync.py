@@ -116,6 +116,7 @@ class Client:
     remove_member = blocking(Operations.remove_member)
     promote_member = blocking(Operations.promote_member)
     set_members = blocking(Operations.set_members)
+    finalize_upgrade = blocking(Operations.finalize_upgrade)
     transfer_leadership = blocking(Operations.transfer_leadership)
     inject_fault = blocking(Operations.inject_fault)
     compact = blocking(Operations.compact)

@@ -100,7 +100,7 @@ class Store:
     async def _begin(self) -> None:
         """Once, before the first answer: learn the cluster's id, which all headers carry.
 
-        An empty transaction raises the feature level to 2. From there on the store's revision is not 0, which clients
+        After an empty transaction the feature level is at least 2 and the store's revision is not 0, which clients
         take for no header at all, and a watch from the present revision on is never refused."""
         if self._ids is not None:
             return

@@ -5,11 +5,10 @@ paper (Ongaro and Ousterhout 2014) and of Ongaro's dissertation.
 """
 
 from zraft.raft.interface import NOTHING, Durable, Output, Role, SavedSnapshot, Settings, Write
-from zraft.raft.membership import LEVEL, Address, Membership
+from zraft.raft.membership import Address, Membership
 from zraft.raft.raft import Raft
 
 __all__ = [
-    "LEVEL",
     "NOTHING",
     "Address",
     "Durable",

@@ -32,6 +32,14 @@ class Change(NamedTuple):
     cancels: bool = False  # whether this ends another change, which waits for a learner to catch up or voters to answer
 
 
+def is_finalize_upgrade(data: bytes) -> bool:
+    """Whether a client's JSON asks to raise the feature level, which is part of the configuration as members are."""
+    try:
+        return bool(json.loads(data) == {"op": "finalize-upgrade"})
+    except (ValueError, RecursionError):
+        return False
+
+
 def parse_change(members: Membership, data: bytes) -> Change:
     """A client's JSON, read against the present members: {"op": "add", "id", "peer", "client", "learner": bool},
     {"op": "remove", "id"}, {"op": "promote", "id"}, or {"op": "set", "voters": [id, ...], "nodes": {id: {"peer",

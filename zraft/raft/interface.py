@@ -7,9 +7,10 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from zraft.enums import direct_members
+from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import Entry, InstallSnapshot
 from zraft.raft.log import RaftLog
-from zraft.raft.membership import LEVEL, Membership
+from zraft.raft.membership import Membership
 
 
 @direct_members
@@ -29,7 +30,8 @@ class Settings(NamedTuple):
     election_timeout_ms: tuple[int, int] = (150, 300)  # the least and the most of the randomized timeout
     heartbeat_ms: int = 50  # how often a leader sends heartbeats
     snapshot_keep: int = 5_000  # how many entries before a snapshot stay in the log, for followers that lag
-    level: int = LEVEL  # the highest feature level that this node knows
+    level: int = HIGHEST_LEVEL  # the highest feature level that this node knows
+    bootstrap_level: int = HIGHEST_LEVEL  # the highest that a new cluster starts at; lower to simulate upgraded ones
 
     @property
     def disk_stall_ms(self) -> int:

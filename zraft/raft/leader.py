@@ -12,6 +12,10 @@ from zraft.raft.node import Node
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.read_index import ReadIndex
 
+CLOCK_CHECKPOINT_MS = 1_000
+"""While there are leases, an idle leader logs its clock this often. Its crash extends them by at most this much, plus
+the election."""
+
 
 class Leader:
     """It is made when a node is elected and dropped when the node steps down, with all that is in it.
@@ -159,10 +163,13 @@ class Leader:
             snapshots.compact(node, self.progress.values(), node.settings.long_away_ms)
         elif self.read_index.confirming and self.fast_quorum.is_late(node.now_ms):
             self.send_heartbeats()
+        # Leases expire by the timestamps of entries, and the next leader continues from the last one.
         lease_ends_ms = node.applying.lease_ends_ms
-        if lease_ends_ms and self.log_now_ms >= lease_ends_ms and not self.transferee:
-            node.applying.lease_ends_ms = 0
-            self.append(EntryKind.NOOP, [b""])  # leases end by the times of entries
+        due_ms = min(lease_ends_ms, self.log.last_time_ms + CLOCK_CHECKPOINT_MS)
+        if lease_ends_ms and self.log_now_ms >= due_ms and not self.transferee:
+            if self.log_now_ms >= lease_ends_ms:
+                node.applying.lease_ends_ms = 0
+            self.append(EntryKind.NOOP, [b""])
         self.fast_quorum.batched_index = self.log.last_index
 
     def send_heartbeats(self) -> None:
@@ -218,6 +225,8 @@ class Leader:
             return f"{target} is not a voting member other than the leader (those are: {', '.join(sorted(successors))})"
         if not successors:
             return "there is no other voting member"
+        if node.applying.lease_ends_ms and not self.transferee:
+            self.append(EntryKind.NOOP, [b""])  # hands over the clock by which leases expire
         self.transferee = target or successors[0]
         self.transfer_deadline_ms = node.now_ms + node.settings.election_timeout_ms[1]
         node.note(f"hands leadership to {self.transferee}")

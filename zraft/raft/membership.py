@@ -22,9 +22,6 @@ class Address(NamedTuple):
 
 Addresses = Mapping[str, Address]
 
-LEVEL = 2
-"""The highest feature level that this version knows."""
-
 
 class Membership(NamedTuple):
     """All nodes are named by their ids."""

@@ -113,6 +113,11 @@ class Node:
         """The highest feature level that a node says it knows."""
         return self.settings.level if node == self.id else self.levels.get(node, 1)
 
+    @property
+    def supported_level(self) -> int:
+        """The highest feature level that all members have announced to this node."""
+        return min(map(self.level_of, (self.id, *self.membership.members)))
+
     def adopt_config(self, index: int, membership: Membership) -> None:
         """Make a configuration active, because its entry has entered the log. Raises NodeMustStop."""
         if membership.level > self.settings.level:

@@ -173,7 +173,9 @@ class Raft(Node):
         leader = self.leader = Leader(self)
         if self.log.last_index == 0:
             stores = dict(sorted(won.votes.items()))
-            initial = self.membership._replace(cluster_id=self.rng.getrandbits(62) + 1, stores=stores)
+            # The first election is unanimous, so every founding member has announced its level.
+            level = min(self.settings.bootstrap_level, self.supported_level)
+            initial = self.membership._replace(cluster_id=self.rng.getrandbits(62) + 1, stores=stores, level=level)
             self.adopt_config(leader.append(EntryKind.CONFIG, [initial.encode()]), initial)
         else:
             leader.append(EntryKind.NOOP, [b""])
@@ -324,6 +326,13 @@ class Raft(Node):
         if self.leader is None:
             raise ChangeRefused("not the leader")
         return reconfiguration.change_members(self.leader, change, stores)
+
+    def finalize_upgrade(self) -> int | None:
+        """Raise the feature level to the highest that this node supports. Returns the index of a configuration with
+        that level, which may not be committed yet; None: retry. Raises ChangeRefused."""
+        if self.leader is None or not reconfiguration.finalize_upgrade(self.leader):
+            return None
+        return self.config_index
 
     # --- this node's disk
 

@@ -104,3 +104,15 @@ def raise_level(leader: Leader, level: int) -> bool:
             )
     append_config(leader, node.membership._replace(level=level))
     return True
+
+
+def finalize_upgrade(leader: Leader) -> bool:
+    """As `raise_level`, to the highest level that this node supports, unless the cluster has it already."""
+    node = leader.node
+    if node.membership.level >= node.settings.level:
+        return True
+    # What a stopped member announced last proves nothing: it may be down for a rollback.
+    silent = sorted(leader.progress.keys() - leader.active_peers())
+    if silent:
+        raise ChangeRefused(f"no response from {', '.join(silent)}: every member must be running, or be removed first")
+    return all(map(leader.has_heard, leader.progress)) and raise_level(leader, node.settings.level)

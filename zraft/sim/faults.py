@@ -50,6 +50,8 @@ class Faults(MemberFaults):
         for machine in self._network.machines.values():
             self._scheduler.at(self._rng.randrange(300_000), self._start, machine)
         self._plan()
+        if self._shared.options.finalizes_upgrade:
+            self._scheduler.at(self._shared.options.faults_ms * 1000 // 3, self._finalize_upgrade, None)
 
     def _plan(self) -> None:
         mean_us = self._shared.options.fault_interval_ms * 1000

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from zraft.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.sim.availability import leader_of, raft_of
 from zraft.sim.link_faults import LinkFaults, both_ways
@@ -21,6 +22,7 @@ HELD_US = 100_000
 UNHEARD_US = 300_000
 CUT_US = (200_000, 2_000_000)
 SPREAD_US = 60_000
+FINALIZE_RETRY_US = 1_000_000
 
 
 class MemberFaults(LinkFaults):
@@ -165,6 +167,13 @@ class MemberFaults(LinkFaults):
         self._availability.unsettle()
         self._operators[name].ask(change, node)
         return f"{name} asks {node} to {change.what}"
+
+    def _finalize_upgrade(self, _argument: None) -> None:
+        """Ask for the highest feature level until the cluster has it: that is refused while a member is down."""
+        if self._active and self._configurations.newest.level < HIGHEST_LEVEL:
+            change = MemberChange(as_json(op="finalize-upgrade"), "finalize the upgrade")
+            self._ask(change, self._rng.choice(self._shared.names))
+            self._scheduler.at(self._scheduler.now_us + FINALIZE_RETRY_US, self._finalize_upgrade, None)
 
     def _members(self, machine: Machine) -> str:
         change = self._draw_change()

@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
+from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3
+
 FAULTS = (
     "kill-actor",
     "crash-process",
@@ -108,6 +110,8 @@ class Options(NamedTuple):
 
     nodes: int = 3  # initial members of the cluster
     spares: int = 3  # machines that may join it later
+    bootstrap_level: int = HIGHEST_LEVEL  # the feature level that the cluster starts at
+    finalizes_upgrade: bool = False  # whether an operator raises it to the highest, among the faults
     clients: int = 4
     watchers: int = 0  # how many of the clients also watch all keys
     accounts: int = 0  # between which the clients also move amounts, in transactions; 0: none
@@ -184,6 +188,8 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         fault_interval_ms=rng.choice([800, 1_500, 3_000] if is_quiet else [150, 500, 1_500, 4_000]),
         spares=rng.choice([1, 2, 3]),
         burst=burst.choice([2, 3, 5]) if burst.random() < 0.2 else 1,
+        bootstrap_level=apart("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_3]),
+        finalizes_upgrade=apart("upgrade").random() < 0.4,
         watchers=apart("watchers").choice([0, 0, 1, 2]),
         accounts=apart("accounts").choice([0, 0, 2, 4]),
         lease_holders=apart("leases").choice([0, 0, 0, 2]),

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
+from zraft.levels import LEVEL_3
 from zraft.messages import Entry, EntryKind
 from zraft.raft.membership import level_of
 from zraft.statemachine.codec import CodecError, Op, decode_command
@@ -73,7 +74,8 @@ class Reference:
             self._apply(index, entry.data)
         elif entry.kind == EntryKind.CONFIG and level_of(entry.data) > self.level:
             self.level = level_of(entry.data)
-            self._revision += 1
+            if self._revision or self.level < LEVEL_3:
+                self._revision += 1
         self.revision_at.append(self._revision)
 
     def _apply(self, index: int, data: bytes) -> None:
@@ -143,6 +145,8 @@ class Reference:
         changed: Changed = {}
         if self._run(transaction, changed):
             self._change(changed)
+        if not any(transaction):
+            self._revision = self._revision or 1
 
     def _run(self, transaction: Transaction, changed: Changed) -> bool:
         """Note what the operations change. Return False if one of them fails, so that all are without effect."""

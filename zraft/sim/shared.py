@@ -33,6 +33,11 @@ class Shared:
         self.founding = Membership(0, {name: self.addresses[name] for name in founders})
         self.endpoint_of = {name: at.client for name, at in self.addresses.items()}
         self.node_at = {at.client: name for name, at in self.addresses.items()}
-        self.settings = Settings(options.election_timeout_ms, options.heartbeat_ms, options.snapshot_keep)
+        self.settings = Settings(
+            options.election_timeout_ms,
+            options.heartbeat_ms,
+            options.snapshot_keep,
+            bootstrap_level=options.bootstrap_level,
+        )
         self.invariants = Invariants(self.founding, self.counts)
         self.answers = AnswerWatch()

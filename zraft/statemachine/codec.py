@@ -25,7 +25,8 @@ from typing import Any
 import msgpack
 
 from zraft.enums import direct_members
-from zraft.statemachine.commands import BATCHED, LEVEL, check_arguments
+from zraft.levels import HIGHEST_LEVEL, LEVEL_2
+from zraft.statemachine.commands import BATCHED, check_arguments
 from zraft.statemachine.commands import Op as Op
 from zraft.statemachine.limits import (
     MAX_BATCH_COMMANDS,
@@ -128,7 +129,7 @@ def pack_batch(session: int, first: int, acknowledged: int, commands: Sequence[C
     return packed
 
 
-def decode_command(data: bytes, level: int = LEVEL) -> tuple[int, int, int, int, Arguments]:
+def decode_command(data: bytes, level: int = HIGHEST_LEVEL) -> tuple[int, int, int, int, Arguments]:
     """Return (session, number, acknowledged, op, arguments). `level`: the feature level at which it is executed.
 
     Only the envelope is checked, and raises `CodecError`. `op` may be unknown, and `check_arguments` checks the
@@ -159,7 +160,7 @@ def _check_batch(first: int, arguments: Arguments, level: int) -> None:
         raise CodecError("a batch takes an array of commands, each an array that begins with what it does")
     # In C, because there are many. Types first: in a set 3.0 equals 3, and a map cannot be looked up in one.
     if set(map(type, map(_first, commands))) != {int} or not BATCHED[level].issuperset(map(_first, commands)):
-        others = " alone" if level < 2 else ", and commands of later versions but for those of sessions"
+        others = " alone" if level < LEVEL_2 else ", and commands of later versions but for those of sessions"
         raise CodecError(f"a batch takes SET, DELETE and CAS{others}")
     if first + len(commands) - 1 > MAX_INTEGER:
         raise CodecError(f"numbers must be at most {MAX_INTEGER}")

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from enum import IntEnum
 
 from zraft.enums import direct_members
+from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.statemachine.limits import (
     MAX_SIGNED,
     MAX_TTL_MS,
@@ -22,12 +23,9 @@ from zraft.statemachine.limits import (
     check_no_arguments,
     check_set,
     unknown_command,
-    unknown_later_command,
+    unknown_level_2_command,
 )
 from zraft.statemachine.operations import check_lease, parse_transaction
-
-LEVEL = 2
-"""The highest feature level that this version knows."""
 
 
 @direct_members
@@ -51,18 +49,18 @@ class Op(IntEnum):
     FORGET = 11
 
 
-_LATER = frozenset(map(int, (Op.TRANSACTION, Op.GRANT, Op.RENEW, Op.REVOKE, Op.FORGET)))
+_LEVEL_2_OPS = frozenset(map(int, (Op.TRANSACTION, Op.GRANT, Op.RENEW, Op.REVOKE, Op.FORGET)))
 _BATCHED = frozenset(map(int, (Op.SET, Op.DELETE, Op.CAS)))
-BATCHED = {1: _BATCHED, 2: _BATCHED | _LATER}
+BATCHED = {LEVEL_1: _BATCHED, LEVEL_2: _BATCHED | _LEVEL_2_OPS, LEVEL_3: _BATCHED | _LEVEL_2_OPS}
 """Feature level -> the commands that a batch may have."""
 
 
-def check_arguments(op: int, arguments: Arguments, level: int = LEVEL) -> Arguments:
+def check_arguments(op: int, arguments: Arguments, level: int = HIGHEST_LEVEL) -> Arguments:
     """Return the arguments of command `op`, those of a transaction as a `Transaction`. Raises `CodecError` unless their
     number, types and sizes are correct, and the command is valid at this feature level."""
     check = _ARGUMENT_CHECKS.get(op)
-    if check is None or (op in _LATER and level < 2):
-        raise unknown_command(op) if level < 2 else unknown_later_command(op)
+    if check is None or (op in _LEVEL_2_OPS and level < LEVEL_2):
+        raise unknown_command(op) if level < LEVEL_2 else unknown_level_2_command(op)
     return check(arguments) or arguments
 
 

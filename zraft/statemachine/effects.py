@@ -14,7 +14,7 @@ from zraft.statemachine.limits import TooMuch
 from zraft.statemachine.operations import Field, Transaction
 from zraft.statemachine.transaction import execute
 from zraft.statemachine.view import field_of
-from zraft.statemachine.writes import Together, WriteSet
+from zraft.statemachine.writes import Step, Together, WriteSet
 
 Values = tuple[Any, ...]
 """What follows the code OK in a result."""
@@ -40,6 +40,11 @@ def _cas(writes: WriteSet, key: bytes, expected: bytes | None, new: bytes) -> Va
 def _transact(writes: WriteSet, *fields: Any) -> Values:
     transaction = Transaction(*fields)
     holds, results = _within_capacity(writes, lambda capacity: execute(writes, transaction, capacity))
+    if not writes.revision and not any(transaction):
+        # The etcd gateway sends an empty transaction to leave revision 0, which etcd clients take for "no revision".
+        # At feature level 2 the raising of the level has done so.
+        writes.revision = 1
+        writes.steps.append(Step(1, 1, (), (), ()))
     return writes.revision, holds, results
 
 

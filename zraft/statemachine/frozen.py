@@ -25,6 +25,7 @@ from hashlib import blake2b
 from struct import pack
 
 from zraft.errors import impossible
+from zraft.levels import LEVEL_2
 from zraft.statemachine.codec import MAX_CHUNK_ROWS, encode_chunk
 from zraft.statemachine.history import Run, take_runs
 from zraft.statemachine.record import mod_revision_of
@@ -32,7 +33,7 @@ from zraft.statemachine.sessions import Sessions
 from zraft.statemachine.store import Store
 
 STATE_FORMAT = 3
-LATER_FORMAT = 4
+LEVEL_2_FORMAT = 4
 """From feature level 2 on."""
 
 HEAD, KEYS, SESSIONS, END, HISTORY, LEASES = 1, 2, 3, 4, 5, 6
@@ -46,7 +47,7 @@ _MOST_BYTES = 4 * 1024 * 1024
 def hashed_numbers(store: Store, log_time_ms: int) -> tuple[int, ...]:
     """Return the numbers of a state that `hash_state` needs in addition to its sessions."""
     numbers = (store.revision, log_time_ms, store.digest_sum)
-    return numbers if store.level < 2 else (*numbers, store.level, store.oldest, store.leases.digest_sum)
+    return numbers if store.level < LEVEL_2 else (*numbers, store.level, store.oldest, store.leases.digest_sum)
 
 
 def hash_state(numbers: tuple[int, ...], sessions_sum: int) -> str:
@@ -70,11 +71,11 @@ class FrozenState:
         self._hashed_numbers = hashed_numbers(store, log_time_ms)
         self._history_begin = runs[0].first - 1 if runs else store.revision
         self._leases = store.leases.rows()
-        self._is_later = store.level > 1
+        self._has_level_2 = store.level >= LEVEL_2
         numbers = (last_applied, log_time_ms, store.revision, len(store), len(sessions), self._history_begin)
-        later_numbers = (len(self._leases), store.level, store.oldest) if self._is_later else ()
-        state_format = LATER_FORMAT if self._is_later else STATE_FORMAT
-        self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *later_numbers)
+        level_2_numbers = (len(self._leases), store.level, store.oldest) if self._has_level_2 else ()
+        state_format = LEVEL_2_FORMAT if self._has_level_2 else STATE_FORMAT
+        self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers)
         self._is_done = False
         self.is_over = False
         """Whether all was handed out, or it was released."""
@@ -112,7 +113,7 @@ class FrozenState:
 
     def _row_of(self, run: Run) -> tuple[object, ...]:
         first, last, keys, records, replaced, size_bytes, _ = run
-        if not self._is_later:
+        if not self._has_level_2:
             return first, keys, records, size_bytes
         before = [b"" if old is not None and mod_revision_of(old)[0] > self._history_begin else old for old in replaced]
         return first, last, keys, records, before, size_bytes

@@ -145,6 +145,6 @@ class TooMuch(CodecError):
     """A command would change, answer or look at more than one entry of the log may."""
 
 
-def unknown_later_command(op: int) -> CodecError:
+def unknown_level_2_command(op: int) -> CodecError:
     """Return the refusal of an unknown command from feature level 2 on."""
     return CodecError(f"unknown command {op}")

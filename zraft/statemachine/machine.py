@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from zraft.errors import impossible
+from zraft.levels import LEVEL_2
 from zraft.statemachine.codec import (
     CodecError,
     Command,
@@ -274,7 +275,7 @@ class StateMachine:
         answers = _answer_sets(session, first, commands, writes, new_answers)
         if answers is None:
             writes = WriteSet(self._store, writes.index, writes.now_ms)  # the other one may have some of the sets
-            if self._store.level > 1 and session.kept_bytes(acknowledged) > MAX_KEPT_BYTES:
+            if self._store.level >= LEVEL_2 and session.kept_bytes(acknowledged) > MAX_KEPT_BYTES:
                 writes.capacity = None
             most = session.free_answers(acknowledged, len(commands))
             answers = [

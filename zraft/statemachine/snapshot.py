@@ -11,15 +11,15 @@ from operator import le, lt
 from typing import Any
 
 from zraft.errors import ZraftError
+from zraft.levels import HIGHEST_LEVEL, LEVEL_2
 from zraft.statemachine.codec import CodecError, decode_chunk
-from zraft.statemachine.commands import LEVEL
 from zraft.statemachine.frozen import (
     END,
     HEAD,
     HISTORY,
     KEYS,
-    LATER_FORMAT,
     LEASES,
+    LEVEL_2_FORMAT,
     SESSIONS,
     STATE_FORMAT,
     FrozenState,
@@ -55,7 +55,7 @@ __all__ = ["FrozenState", "Restoring", "SnapshotError"]
 
 _ORDER = (HEAD, KEYS, SESSIONS, LEASES, HISTORY, END)
 _HEAD_NUMBERS = ("last_applied", "log_time_ms", "revision", "key count", "session count", "history's begin")
-_LATER_HEAD_NUMBERS = (*_HEAD_NUMBERS, "lease count", "level", "oldest revision")
+_LEVEL_2_HEAD_NUMBERS = (*_HEAD_NUMBERS, "lease count", "level", "oldest revision")
 
 
 class SnapshotError(ZraftError):
@@ -156,31 +156,34 @@ class Restoring:
         if self._stage:
             raise SnapshotError("a second head")
         # A later format may have any other fields: so this comes first.
-        if not values or values[0] not in (STATE_FORMAT, LATER_FORMAT):
+        if not values or values[0] not in (STATE_FORMAT, LEVEL_2_FORMAT):
             found = f"{values[0]!r:.40}" if values else "missing"
             raise SnapshotError(
-                f"its format is {found}; this version of zraft reads formats {STATE_FORMAT} and {LATER_FORMAT} alone"
+                f"its format is {found}; this version of zraft reads formats {STATE_FORMAT} and {LEVEL_2_FORMAT} alone"
             )
         self._format, *numbers = values
-        names = _LATER_HEAD_NUMBERS if self._format == LATER_FORMAT else _HEAD_NUMBERS
+        names = _LEVEL_2_HEAD_NUMBERS if self._format == LEVEL_2_FORMAT else _HEAD_NUMBERS
         if len(numbers) != len(names):
             raise SnapshotError(f"a head has {len(names)} numbers, not {len(numbers)}")
         for name, number in zip(names, numbers, strict=True):
             _check_integer(name, number, 0, MAX_INTEGER)
-        self._last_applied, self._log_time_ms, revision, self._key_count, self._session_count, begin, *later = numbers
+        self._last_applied, self._log_time_ms, revision, self._key_count, self._session_count, begin, *rest = numbers
         _check_integer("history's begin", begin, 0, revision)
         self._next_change = begin + 1
         store = self._store
         store.history = History(begin, store.history.most_bytes)
         store.revision = revision
         _check_integer("session count", self._session_count, 0, MAX_SESSIONS)
-        if not later:
+        if not rest:
             _check_integer("revision", revision, self._key_count, self._last_applied * MAX_BATCH_COMMANDS)
             return
-        self._lease_count, store.level, store.oldest = later
-        if not 1 < store.level <= LEVEL:
-            raise SnapshotError(f"its feature level is {store.level}; this version of zraft knows levels up to {LEVEL}")
-        _check_integer("revision", revision, max(1, store.oldest), MAX_INTEGER)
+        self._lease_count, store.level, store.oldest = rest
+        if not LEVEL_2 <= store.level <= HIGHEST_LEVEL:
+            raise SnapshotError(
+                f"its feature level is {store.level}; this version of zraft knows levels up to {HIGHEST_LEVEL}"
+            )
+        lowest = 1 if store.level == LEVEL_2 else 0  # see `Store.raise_level`
+        _check_integer("revision", revision, max(lowest, store.oldest), MAX_INTEGER)
 
     def _take_keys(self, values: list[Any]) -> None:
         if len(values) != 2 or {type(column) for column in values} != {tuple} or not values[0]:
@@ -202,7 +205,7 @@ class Restoring:
             raise SnapshotError("a key that was modified before it was created, or more often than that can be")
         if max(modified) > self._store.revision:
             raise SnapshotError(f"a key of revision {max(modified)} in a state of revision {self._store.revision}")
-        if max(key_bytes) >= LEASED and self._format == LATER_FORMAT:
+        if max(key_bytes) >= LEASED and self._format == LEVEL_2_FORMAT:
             self._take_leased(keys, records)
             key_bytes = tuple([size & ~LEASED for size in key_bytes])
         if key_bytes != tuple(map(len, keys)) or not all(map(is_record_of, keys, records)):
@@ -212,7 +215,7 @@ class Restoring:
 
     @property
     def _most_record_bytes(self) -> int:
-        return MAX_VALUE_BYTES + (LEASED_FIELDS_BYTES if self._format == LATER_FORMAT else FIELDS_BYTES)
+        return MAX_VALUE_BYTES + (LEASED_FIELDS_BYTES if self._format == LEVEL_2_FORMAT else FIELDS_BYTES)
 
     def _take_leased(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Check and take keys of which some belong to leases."""
@@ -223,7 +226,7 @@ class Restoring:
                 self._store.leases.attach(key, record)
 
     def _take_leases(self, values: list[Any]) -> None:
-        if self._format != LATER_FORMAT:
+        if self._format != LEVEL_2_FORMAT:
             raise SnapshotError(f"leases in format {self._format}")
         for row in _rows_of(values, "leases"):
             if type(row) is not tuple or len(row) != 3:
@@ -275,7 +278,7 @@ class Restoring:
     def _take_history(self, values: list[Any]) -> None:
         for row in _rows_of(values, "changes"):
             run = self._run_of(row)
-            if self._format == LATER_FORMAT and not run.size_bytes and run.keys and self._runs:
+            if self._format == LEVEL_2_FORMAT and not run.size_bytes and run.keys and self._runs:
                 whole = joined(self._runs[-1], run)
                 if run[:2] == self._runs[-1][:2] or (run.first == self._next_change and is_apart(whole)):
                     self._runs[-1] = whole
@@ -288,10 +291,10 @@ class Restoring:
             self._next_change = run.last + 1
 
     def _run_of(self, row: Any) -> Run:
-        types = (int, int, tuple, tuple, tuple, int) if self._format == LATER_FORMAT else (int, tuple, tuple, int)
+        types = (int, int, tuple, tuple, tuple, int) if self._format == LEVEL_2_FORMAT else (int, tuple, tuple, int)
         if type(row) is not tuple or tuple(map(type, row)) != types:
             raise SnapshotError("a row of the history must be: revisions, keys, records, replaced, size")
-        if self._format == LATER_FORMAT:
+        if self._format == LEVEL_2_FORMAT:
             first, last, keys, records, replaced, size_bytes = row
         else:
             (first, keys, records, size_bytes), replaced = row, ()
@@ -299,7 +302,7 @@ class Restoring:
         if len(keys) != len(records) or len(replaced) not in (0, len(keys)):
             raise SnapshotError("changes with columns of different lengths")
         run = Run(first, last, keys, records, replaced, size_bytes, 0)
-        if not (is_apart(run) or (last == first and self._format == LATER_FORMAT)) or not last:
+        if not (is_apart(run) or (last == first and self._format == LEVEL_2_FORMAT)) or not last:
             raise SnapshotError(f"{len(keys)} changes with the revisions {first} to {last}")
         if keys:
             _check_bytes("key", keys, 0, MAX_KEY_BYTES)
@@ -307,7 +310,7 @@ class Restoring:
         for revision, key, record in zip(run.revisions, keys, records, strict=True):
             if record and not (is_record_of(key, record) and mod_revision_of(record) == (revision,)):
                 raise SnapshotError(f"the record of revision {revision} does not hold what it was made of")
-        if self._format == LATER_FORMAT:
+        if self._format == LEVEL_2_FORMAT:
             replaced = self._replaced_by(run)
             run = run._replace(replaced=replaced, replaced_bytes=bytes_of(replaced))
         return run

@@ -15,6 +15,7 @@ from typing import Any, cast
 from sortedcontainers import SortedList
 
 from zraft.errors import impossible
+from zraft.levels import LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import MAX_CHUNK_ROWS, Entry
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, runs_of
@@ -54,7 +55,7 @@ class Store(Contents):
         changed: dict[bytes, Any] = writes.records  # None only for keys that are deleted
         # First what allocates memory: the order of keys, and the records that are kept for a frozen state. It does no
         # harm to keep them if the rest fails.
-        runs = runs_of(writes.steps, command_bytes, self.level > 1)
+        runs = runs_of(writes.steps, command_bytes, self.level >= LEVEL_2)
         if self._frozen is not None:
             self._frozen.keep(writes)
         gone: Sequence[bytes] = ()
@@ -85,8 +86,11 @@ class Store(Contents):
                 self.leases.attach(key, record)
 
     def raise_level(self, level: int) -> None:
-        """Make the commands of a feature level valid. This takes a revision, without a change of a key."""
+        """Make the commands of a feature level valid. This takes a revision, without a change of a key, except in a
+        store that starts at level 3 or above: its first write has revision 1."""
         self.level = level
+        if level >= LEVEL_3 and not self.revision:
+            return
         self.revision += 1
         self.history.add(Run(self.revision, self.revision, (), (), (), 1, 0))
 
@@ -96,7 +100,7 @@ class Store(Contents):
         A watcher that has read the keys at this revision may watch from it on, itself included. Nothing was changed at
         it, which only the state format of feature level 2 can say."""
         most_bytes = self.history.most_bytes
-        if self.level > 1 and revision > self.revision:
+        if self.level >= LEVEL_2 and revision > self.revision:
             self.history = History(revision - 1, most_bytes)
             self.history.add(Run(revision, revision, (), (), (), 1, 0))
         else:

@@ -93,7 +93,7 @@ def test_a_batch_is_one_message_of_each_kind_unopened(scene):
     assert scene.port.sent == []
 
 
-def test_commands_that_need_a_later_feature_level_are_handed_on_as_such():
+def test_commands_that_need_feature_level_2_are_handed_on_as_such():
     sent = Scene().ask((1, COMMAND, b"later"), (2, WRITE, b"as ever"), (3, COMMAND, b"later, too"))
     assert [(message.level, [body for _, body in message.proposals]) for _, message in sent] == [
         (2, [b"later", b"later, too"]),

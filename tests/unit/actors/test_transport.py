@@ -8,6 +8,7 @@ import pytest
 from fake_bus import FakeContext, FakePort, run_batch
 
 from zraft.actors.transport import MAX_TEMPORARY_LINKS, Transport
+from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import (
     AppendEntries,
     AppendReply,
@@ -21,7 +22,7 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from zraft.raft import LEVEL, Address
+from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
 from zraft.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 
@@ -94,8 +95,8 @@ def test_a_batch_to_outside_is_one_frame_to_each_peer_in_order(scene):
     scene.say(Outbound((("n2", 0, b"a"), ("n3", 0, b"b"))), Outbound((("n2", 0, b"c"),)))
     frames = {to: unpack_peer_frame(data) for to, data in scene.port.sent}
     assert len(scene.port.sent) == 2
-    assert frames["n2"] == PeerFrame(CLUSTER, "n1", STORE, "tcp://one", "n2", 22, (b"a", b"c"), LEVEL)
-    assert frames["n3"] == PeerFrame(CLUSTER, "n1", STORE, "tcp://one", "n3", 0, (b"b",), LEVEL)
+    assert frames["n2"] == PeerFrame(CLUSTER, "n1", STORE, "tcp://one", "n2", 22, (b"a", b"c"), HIGHEST_LEVEL)
+    assert frames["n3"] == PeerFrame(CLUSTER, "n1", STORE, "tcp://one", "n3", 0, (b"b",), HIGHEST_LEVEL)
     assert scene.say() == []
     assert len(scene.port.sent) == 2
 
@@ -293,7 +294,7 @@ def test_asking_who_is_there():
     assert asked.frames(question) == []
     to, answer = asked.port.sent[-1]
     assert to == "tcp://one"
-    found = NodeFound("tcp://four", "n4", 44, 0xDEF, True, "tcp://one-client", LEVEL)
+    found = NodeFound("tcp://four", "n4", 44, 0xDEF, True, "tcp://one-client", HIGHEST_LEVEL)
     assert asking.frames(answer) == [("consensus", found)]
 
 

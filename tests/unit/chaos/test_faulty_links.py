@@ -9,8 +9,9 @@ from zraft.actors.transport import Transport
 from zraft.faults import links as faulty_links
 from zraft.faults.links import FaultyPeerPort, FaultyTransport
 from zraft.faults.state import Faults
+from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import AppendEntries, Entry, Identity, Inbound, Outbound
-from zraft.raft import LEVEL, Address
+from zraft.raft import Address
 from zraft.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 
 PEERS = {"n2": "tcp://two", "n3": "tcp://three"}
@@ -165,7 +166,7 @@ def test_frames_on_their_way_outlive_the_transport(scene):
 
 def test_a_large_message_is_delayed_or_lost_as_a_whole(scene):
     large = pack_peer(AppendEntries(1, 0, 0, 0, (Entry(1, 0, 1, bytes(1_000_000)),)), EntriesCache())
-    scene.receive(pack_peer_frame(PeerFrame(1, "n2", 22, "", "n1", 0, (b"a",), LEVEL)))
+    scene.receive(pack_peer_frame(PeerFrame(1, "n2", 22, "", "n1", 0, (b"a",), HIGHEST_LEVEL)))
     scene.rules(n2={"out": {"delay_ms": [0, 30]}})
     scene.send(("n2", large))
     scene.wake()

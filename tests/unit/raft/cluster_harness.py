@@ -17,7 +17,8 @@ from zraft.messages import TO_WHO_ASKED, Entry, EntryKind
 from zraft.raft import Address, Durable, Membership, Raft, Role, Settings, Write
 from zraft.raft.reconfiguration import append_config
 
-SETTINGS = Settings(election_timeout_ms=(150, 300), heartbeat_ms=50, snapshot_keep=0)
+# Level 1, because there is no transport here that would announce the feature levels of peers.
+SETTINGS = Settings(election_timeout_ms=(150, 300), heartbeat_ms=50, snapshot_keep=0, bootstrap_level=1)
 LEAST, MOST = SETTINGS.election_timeout_ms
 START_MS = 1_000_000  # the monotonic clock of a machine that has been up for a while
 

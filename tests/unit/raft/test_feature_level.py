@@ -2,7 +2,7 @@
 member says that it knows them. Until then nodes of the older version can come back."""
 
 import pytest
-from cluster_harness import SETTINGS
+from cluster_harness import SETTINGS, Cluster
 from membership_scenes import add, ask, carry_out, config_entries, led, members, remove, until
 
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
@@ -139,6 +139,45 @@ def test_a_node_that_gets_an_entry_of_a_level_that_it_does_not_know_stops_in_wor
     )
 
 
+@pytest.mark.parametrize("oldest", [1, 2, 3])
+def test_a_new_cluster_starts_at_the_highest_level_that_all_founders_support(oldest):
+    cluster = Cluster(3)
+    cluster["n1"].raft.settings = SETTINGS._replace(bootstrap_level=3)
+    hear(cluster, 3)
+    hear(cluster, oldest, "n3")
+    cluster.elect("n1")
+    cluster.settle()
+    assert [config.level for config in config_entries(cluster["n3"])] == [oldest]
+
+
+def finalize(cluster):
+    return cluster.input(cluster.leader(), lambda raft: raft.finalize_upgrade())
+
+
+def test_level_3_is_reached_only_on_request_and_once(cluster):
+    hear(cluster, 3)
+    propose(cluster, b"a")
+    cluster.run(1_000)
+    assert members(cluster["n1"]).level == 2
+    index = finalize(cluster)
+    cluster.settle()
+    assert finalize(cluster) == index
+    assert [config.level for config in config_entries(cluster["n3"])] == [1, 2, 3]
+
+
+def test_an_upgrade_is_not_finalized_while_a_member_is_old_or_down(cluster):
+    hear(cluster, 3)
+    hear(cluster, 2, "n2")
+    with pytest.raises(ChangeRefused, match="n2 runs an older version"):
+        finalize(cluster)
+    hear(cluster, 3)
+    cluster.stop(cluster["n3"])
+    cluster.run(1_000)
+    with pytest.raises(ChangeRefused, match="no response from n3"):
+        finalize(cluster)
+    assert members(cluster["n1"]).level == 1
+
+
 # ---- leases end by the times of entries ---------------------------------------------------------------------------
 
 
@@ -197,3 +236,28 @@ def test_the_clock_of_a_new_leader_is_not_ahead_if_its_tick_comes_late(cluster):
     cluster.now_ms += 5
     cluster.tick(cluster["n2"])
     assert cluster["n2"].raft.leader.log_now_ms <= stamp_ms + 5
+
+
+@pytest.mark.parametrize(("crashes", "lost_ms"), [(False, 200), (True, 1_000)])
+def test_the_lease_clock_of_an_idle_cluster_survives_a_leader_change(cluster, crashes, lost_ms):
+    old = cluster["n1"]
+    for _ in range(580):
+        old.raft.applying.lease_ends_ms = 60_000  # the harness has no state machine that would report it
+        cluster.run(10)
+    old.raft.applying.lease_ends_ms = 60_000
+    clock_ms, last = old.raft.leader.log_now_ms, old.raft.log.last_index
+    assert last <= 7, "about one entry per second"
+    if crashes:
+        cluster.stop(old)
+    else:
+        cluster.input(old, lambda raft: raft.transfer_leadership("n2"))
+    cluster.run(2_000)
+    new = cluster.leader()
+    assert new is not old
+    assert clock_ms - lost_ms <= new.entry(new.raft.leader.term_start_index).time_ms <= clock_ms
+
+
+def test_an_idle_cluster_without_leases_writes_nothing(cluster):
+    last = cluster["n1"].raft.log.last_index
+    cluster.run(5_000)
+    assert cluster["n1"].raft.log.last_index == last

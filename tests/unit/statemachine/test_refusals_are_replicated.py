@@ -128,7 +128,7 @@ TRANSACTION, GRANT, RENEW, REVOKE, FORGET = 7, 8, 9, 10, 11
 SHAPE = "a transaction takes [comparison, ...], [operation, ...], [operation, ...]"
 READS = "a read takes start, end or nil, limit or nil, order, descending, keys_only, [condition, ...]"
 LEASES = "a lease is an integer from -9223372036854775808 to 9223372036854775807"
-LATER_KEPT = [
+LEVEL_2_KEPT = [
     ([12], "unknown command 12"),
     ([TRANSACTION], SHAPE),
     ([TRANSACTION, [], [], 7], SHAPE),
@@ -176,9 +176,9 @@ def test_refused_commands_of_level_2_leave_the_state_that_they_always_left(drive
     driver.skip(level=2)
     session = driver.open()
     level_1 = [(fields, text) for fields, text in KEPT if "unknown command" not in text]
-    for number, (fields, text) in enumerate([*level_1, *LATER_KEPT], start=1):
+    for number, (fields, text) in enumerate([*level_1, *LEVEL_2_KEPT], start=1):
         assert driver.raw(msgpack.packb([session, number, 0, *fields])) == (2, text)
-    batched = [fields for fields, _ in LATER_KEPT if fields[0] < 12]
+    batched = [fields for fields, _ in LEVEL_2_KEPT if fields[0] < 12]
     _, answers = driver.raw(msgpack.packb([session, 100, 0, BATCH, batched]))
     assert {msgpack.unpackb(answer)[0] for answer in answers} == {2}
     assert driver.raw(msgpack.packb([session, 200, 0, BATCH, [[12]]]))[0] == 2

@@ -10,7 +10,7 @@ from zraft.actors.consensus.pending_requests import Answers
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
 from zraft.raft import Raft
-from zraft.raft.change import ChangeRefused, first_step, parse_change
+from zraft.raft.change import ChangeRefused, first_step, is_finalize_upgrade, parse_change
 from zraft.wire import ReplyStatus
 
 
@@ -20,6 +20,7 @@ class Begun(NamedTuple):
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
     term: int
     token: int
+    level: int = 0  # the feature level, if the request was to raise it
 
 
 class MemberChanges:
@@ -36,6 +37,9 @@ class MemberChanges:
         if raft is None or leader is None or leader.transferee or not leader.knows_commit_index:
             self.answers.refuse(raft, [message.token])
             return
+        if is_finalize_upgrade(message.change):
+            self._finalize_upgrade(raft, message.token)
+            return
         try:
             change = parse_change(raft.membership, message.change)
             first_step(raft.membership, change, {})
@@ -44,6 +48,17 @@ class MemberChanges:
         else:
             self.waiting.append(Admission(message.token, message.change, change, raft.now_ms))
             self._begin_complete(raft)
+
+    def _finalize_upgrade(self, raft: Raft, token: int) -> None:
+        try:
+            index = raft.finalize_upgrade()
+        except ChangeRefused as refusal:
+            self._refuse(token, refusal)
+            return
+        if index is None:
+            self.answers.refuse(raft, [token])
+        else:
+            self.waiting.append(Begun(index, raft.current_term, token, raft.membership.level))
 
     def on_found(self, raft: Raft, cluster_id: int, found: NodeFound) -> None:
         """A node answers at an address at which one shall join. `cluster_id`: of this cluster."""
@@ -83,7 +98,8 @@ class MemberChanges:
             elif raft.leader is None or raft.current_term != request.term:
                 self.answers.add(ReplyStatus.UNKNOWN, [request.token])
             elif raft.commit_index >= request.index:
-                self.answers.add(ReplyStatus.OK, [request.token], json.dumps({"index": request.index}).encode())
+                response = {"index": request.index} | ({"feature_level": request.level} if request.level else {})
+                self.answers.add(ReplyStatus.OK, [request.token], json.dumps(response).encode())
             else:
                 continue
             self.waiting.remove(request)

@@ -64,5 +64,7 @@ def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) ->
         "members": [member_report(raft, node, address(raft.membership, node)) for node in raft.membership.members],
         "members_index": raft.config_index,
         "feature_level": raft.membership.level,
+        # Only the leader hears from every member.
+        "available_feature_level": None if raft.leader is None else max(raft.membership.level, raft.supported_level),
         "change": change_report(raft.membership),
     }

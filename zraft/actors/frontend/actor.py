@@ -20,6 +20,7 @@ from zraft.bus.actor import Actor, Context
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
 from zraft.keys.access import Access
+from zraft.levels import LEVEL_1, LEVEL_2
 from zraft.messages import (
     ChangeMembers,
     Endpoints,
@@ -360,8 +361,8 @@ def _term_request(requests: tuple[tuple[int, bytes], ...]) -> TermRequest:
 
 
 GATHERED: dict[int, tuple[str, Callable[[tuple[tuple[int, bytes], ...]], Any]]] = {
-    WRITE: ("consensus", partial(Propose, level=1)),
-    COMMAND: ("consensus", partial(Propose, level=2)),
+    WRITE: ("consensus", partial(Propose, level=LEVEL_1)),
+    COMMAND: ("consensus", partial(Propose, level=LEVEL_2)),
     READ: ("consensus", Read),
     READ_IN_TERM: ("consensus", ReadInTerm),
     TERM: ("consensus", _term_request),

@@ -26,7 +26,7 @@ After each fsync the end marker is written where the next record will be; it is 
 record that is too long to exist, and its `durable` is its own offset. Without it, damage in the last record would look
 like a torn tail. The next append overwrites it, and its records say the same in `durable`.
 
-Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bit 1: written at feature level 2), payload.
+Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bits 1, 2: feature levels 2, 3), payload.
 Body of a hard state: term 8, length of the vote 2 (0xFFFF: none), vote in UTF-8. Body of a reset: index 8, term 8. A
 reset empties the log, which then begins after the entry of this index and term.
 
@@ -43,6 +43,7 @@ from zlib import crc32
 
 from zraft.enums import direct_members
 from zraft.errors import impossible
+from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3
 
 VERSION = 1
 HEADER_BYTES = 4096
@@ -65,7 +66,9 @@ _BATCH_TAIL = struct.Struct("<IQIB3xQQII")
 _BATCH = struct.Struct("<QQII")
 _HARD_STATE = struct.Struct("<QH")
 _RESET = struct.Struct("<QQ")
-_MARKED, _LEVEL_2 = 1, 2
+_MARKED = 1
+# Older versions refuse flags that they do not know, and so never replay entries of a higher feature level.
+_LEVEL_FLAGS = {LEVEL_2: 0b010, LEVEL_3: 0b110}
 _ZEROS = bytes(64 * 1024)
 _PADDING = (b"", b"\0" * 7, b"\0" * 6, b"\0" * 5, b"\0" * 4, b"\0" * 3, b"\0" * 2, b"\0")
 
@@ -223,7 +226,7 @@ class Encoder:
     def add_batch(self, batch: BatchFields, level: int = 1) -> None:
         first_index, count, term, payload, marked = batch
         length = BATCH_BODY_BYTES + len(payload)
-        flags = (_MARKED if marked else 0) | (_LEVEL_2 if level > 1 else 0)
+        flags = (_MARKED if marked else 0) | (_LEVEL_FLAGS[level] if level > LEVEL_1 else 0)
         tail = _BATCH_TAIL.pack(length, self._durable, self._attempt, Kind.BATCH, first_index, term, count, flags)
         self.crc = crc = crc32(payload, crc32(tail, self.crc))
         check = crc32(tail[: _TAIL.size], crc ^ self._identity)
@@ -293,7 +296,7 @@ def batch_fields(data: bytes, record: Record) -> tuple[int, int, int, bool]:
     Raises `UnknownVersion` on a flag that this version does not know.
     """
     first_index, term, count, flags = _BATCH.unpack_from(data, record.body)
-    if flags & ~(_MARKED | _LEVEL_2):
+    if flags & ~(_MARKED | _LEVEL_FLAGS[HIGHEST_LEVEL]):
         raise UnknownVersion(flags)
     return first_index, term, count, bool(flags & _MARKED)
 

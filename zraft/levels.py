@@ -1,0 +1,20 @@
+"""Feature levels: versions of what log entries mean.
+
+Every node must apply an entry in the same way, so new behaviour is enabled by a CONFIG entry that raises the cluster's
+level. The leader appends one only when all members support that level. The level never falls, and a version that does
+not support it can neither open the data nor take part. A new cluster starts at the highest level that all its founding
+members support.
+"""
+
+LEVEL_1 = 1
+"""zraft 0.1: set, delete and compare-and-set."""
+
+LEVEL_2 = 2
+"""zraft 0.2: transactions, leases and reads at earlier revisions. Enabled by the first command that requires it."""
+
+LEVEL_3 = 3
+"""zraft 0.3: see "Feature levels" in docs/OPERATIONS.md. Enabled only by `zraft-cli finalize-upgrade`, so that an
+upgrade can be rolled back until then."""
+
+HIGHEST_LEVEL = LEVEL_3
+"""The highest level that this version supports."""
