@@ -5,12 +5,14 @@ from math import inf
 import pytest
 from scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, Script, ok
 
-from zraft.client import requests
+from zraft.client import requests, txn
+from zraft.client.protocol.carry_over import REJECTION_SECONDS
 from zraft.client.protocol.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS
 from zraft.client.watch import WatchPosition
 from zraft.errors import Forgotten, OutcomeUnknown, Unavailable
 from zraft.statemachine.codec import Op
+from zraft.statemachine.limits import MAX_SIGNED
 from zraft.wire import ReplyStatus, RequestKind, cluster_text
 
 D = "tcp://127.0.0.1:7104"
@@ -162,6 +164,49 @@ def test_a_write_that_surely_was_not_applied_is_made_in_the_other_one(script, re
     assert copy.command == (1000, 1, 0, Op.SET, (b"k", b"v"))
     script.reply(copy, body=ok(1))
     assert outcome.value == 1
+
+
+def switch_with_a_write_in_flight(script):
+    """A rejects a write, which is retried at B. B tells its cluster, but has not responded to the retry yet."""
+    script.sent(after=0.1)
+    script.found_anew()
+    script.cluster_at[C] = None  # the client waits a moment for C, and retries meanwhile
+    outcome = script.set(b"v")
+    assert script.is_refused(script.next_copy())
+    in_flight = script.next_copy()
+    assert (in_flight.endpoint, in_flight.cluster) == (B, CLUSTER)
+    assert script.sent(after=0.09) == []
+    return outcome, in_flight
+
+
+def test_a_write_is_retried_if_its_rejection_arrives_after_the_switch(script, caplog):
+    outcome, in_flight = switch_with_a_write_in_flight(script)
+    assert outcome.error is None
+    assert f"was replaced by cluster {cluster_text(NEXT)}" in caplog.text
+    assert script.is_refused(in_flight)
+    (copy,) = script.open_session(script.sent())
+    assert (copy.cluster, copy.command) == (NEXT, (1001, 1, 0, Op.SET, (b"k", b"v")))
+    script.reply(copy, body=ok(1))
+    assert outcome.value == 1
+
+
+def test_a_write_is_not_retried_if_its_rejection_never_arrives(script):
+    outcome, _ = switch_with_a_write_in_flight(script)
+    assert script.sent(after=REJECTION_SECONDS) == []
+    assert isinstance(outcome.error, OutcomeUnknown)
+
+
+def test_the_fence_of_a_pending_write_does_not_hold_in_another_cluster():
+    compare = [txn.key("lock/1").create_revision == 5, txn.key("absent").create_revision == 0]
+    request = txn.transaction(txn.txn(compare, [txn.put("k", "v")]))
+    script = Clusters()
+    for expected in (5, MAX_SIGNED):
+        script.submit(request)
+        script.reply(script.next_taken(), body=ok(1000))
+        copy = script.next_copy()
+        assert [comparison[-1] for comparison in copy.command[4][0]] == [expected, 0]
+        script.reply(copy, body=ok(1, False, []))
+        script.found_anew()
 
 
 def test_a_change_of_members_is_not_made_in_another_cluster_if_it_may_have_been_made(script):

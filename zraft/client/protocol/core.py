@@ -27,8 +27,10 @@ from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from typing import Any
 
+from zraft.client.connection_log import ConnectionLog
 from zraft.client.leases import KeptLeases
 from zraft.client.protocol.calls import CLOSED, Calls
+from zraft.client.protocol.carry_over import CarryOver, with_void_fences
 from zraft.client.protocol.cluster_check import ClusterCheck
 from zraft.client.protocol.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
@@ -39,7 +41,7 @@ from zraft.client.protocol.term_check import TermChecks
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.statemachine.codec import CodecError, ResultCode, decode_result, decode_revisions
-from zraft.wire import KINDS_WITH_RESULT, ReplyStatus, WireError, cluster_text, unpack_replies
+from zraft.wire import KINDS_WITH_RESULT, ReplyStatus, WireError, unpack_replies
 
 OPEN_SECONDS = 5.0  # opening a session is tried for so long at a time, as long as there are writes that need one
 
@@ -62,6 +64,8 @@ class ClientCore:
         self._checks = TermChecks(self._route)
         self._calls = Calls()
         self._cluster = ClusterCheck(self._route, self._calls)
+        self._carry_over = CarryOver(self._calls, self._outbox)
+        self._log = ConnectionLog()
         self.leases = KeptLeases(self.submit)
         self._opening = False
         self._probe: Call | None = None  # see _look_for_leader
@@ -126,6 +130,8 @@ class ClientCore:
         if route.all_failed:
             route.all_failed = False
             self._discovery.hurry(now)
+            if route.is_searching and not self._calls.closed:
+                self._log.on_search_failed(self._trouble, now)
         if now >= self._cluster.ask_at and not self._calls.closed:
             self._cluster.ask(outbox.is_waiting(), now)
         for link in list(route.links.values()):
@@ -231,7 +237,7 @@ class ClientCore:
         """A batch of sets was answered, whose first has this id. Like `_on_reply`, quicker for those sent once."""
         pending, live = link.pending, self._calls.live
         if self._route.settled(link):
-            self._discovery.due_at = now
+            self._on_leader_found(link, now)
         for one, revision in enumerate(revisions, start=first):
             call = pending.get(one)
             if call is None or call.session is None or call.earlier:
@@ -285,7 +291,7 @@ class ClientCore:
             if kind in KINDS_WITH_RESULT:
                 result = decode_result(body)
                 if kind != READ_HERE and self._route.settled(link):
-                    self._discovery.due_at = now
+                    self._on_leader_found(link, now)
                 if result[0] != _OK_CODE:
                     self._on_result(call, link.endpoint, result, current, now)
                     return
@@ -383,6 +389,8 @@ class ClientCore:
             self._settle_checks(now)
         if self._cluster.round is not None:
             self._settle_cluster(now)
+        if self._carry_over.waiting:
+            self._carry_over.settle(now)
         for link in list(self._route.links.values()):
             if link.pending or link.watches:
                 self._look_after(link, now)
@@ -390,7 +398,7 @@ class ClientCore:
     def next_wakeup(self, now: float) -> float | None:
         """When `tick` and `frames_to_send`, called last with this `now`, have something to do again if nothing happens
         before; None: never."""
-        wakeup = min(self._calls.next_expiry, self._checks.due_at, self.leases.due_at)
+        wakeup = min(self._calls.next_expiry, self._checks.due_at, self.leases.due_at, self._carry_over.due_at)
         is_waiting = self._outbox.is_waiting()
         if not self._calls.closed:
             wakeup = min(wakeup, self._discovery.due_at, self._cluster.due_at(is_waiting))
@@ -447,32 +455,33 @@ class ClientCore:
         if not cluster.settle(now):
             return
         if cluster.cluster_id != before:
-            self._begin_anew()
+            self._switch_cluster(before, now)
         elif cluster.is_hopeless(now):
             for call in self._outbox.take_all():
                 self._calls.give_up(call, cluster.trouble)
 
-    def _begin_anew(self) -> None:
-        """This is the first cluster, or another one than before: what was numbered or counted there means nothing here.
-        A call that may have had its effect there is not made again: this cluster may have begun with that."""
-        self.leases.close(are_lost=True)
-        self._outbox.begin_anew(self._cluster.cluster_id)
+    def _switch_cluster(self, old_id: int, now: float) -> None:
+        """Start with the first cluster (`old_id` is 0) or another one, where sessions and revisions so far are void."""
+        new_id = self._cluster.cluster_id
+        pending = [call for call in self._calls.live if not call.pinned]
+        self._outbox.begin_anew(new_id)
         self._checks = TermChecks(self._route)
         self._discovery.due_at = inf
-        for call in [call for call in self._calls.live if not call.pinned]:
-            call.withdraw()
-            request = call.request
-            if call.done:
-                continue
-            if request.origin is not None and (error := self._cluster.forgotten(request.origin)) is not None:
+        self.leases.close(are_lost=True)
+        if old_id:
+            self._log.on_replaced(old_id, new_id)
+        for call in pending:
+            origin = call.request.origin
+            if origin is not None and not call.done and (error := self._cluster.forgotten(origin)) is not None:
                 self._calls.end(call)
                 call.on_done(None, error)
-            elif request is CLOSE_SESSION or (call.doubts and (call.session is not None or not request.repeatable)):
-                self._calls.give_up(call, f"another cluster, {cluster_text(self._cluster.cluster_id)}, is there now")
-            else:
-                call.session = None
-                call.doubts = 0
-                self._outbox.add(call)
+            elif old_id:
+                call.request = with_void_fences(call.request)
+        self._carry_over.begin(pending, new_id, now)
+
+    def _on_leader_found(self, link: Link, now: float) -> None:
+        self._discovery.due_at = now
+        self._log.on_leader_found(link.endpoint, now)
 
     def _look_for_leader(self, now: float) -> None:
         # A node that takes a watch may say nothing for long, so that it shows by another answer that it leads.

@@ -1,0 +1,36 @@
+"""A client logs each outage once, and its end."""
+
+import logging
+from math import inf
+
+import pytest
+from scripted_cluster import NOT_LEADER, A, B, C, Script, ok
+
+from zraft.client import requests
+
+
+@pytest.fixture(autouse=True)
+def log_everything(caplog):
+    caplog.set_level(logging.DEBUG, "zraft.client")
+
+
+@pytest.mark.parametrize("request_", [requests.get_value(b"k"), requests.watch(0, b"k", None)], ids=["get", "watch"])
+def test_a_lost_and_a_regained_connection_are_logged_once(caplog, request_):
+    script = Script().with_session()
+    script.down = {A, B, C}
+    script.submit(request_, inf)
+    script.sent(after=20.0)
+    (lost,) = caplog.records
+    assert lost.levelname == "WARNING" and lost.message.startswith("lost the connection to the cluster (tcp://")
+    script.down = set()
+    script.reply(script.next_copy(), body=ok(None, 1))
+    _, regained = caplog.records
+    assert regained.levelname == "INFO" and regained.message.startswith("regained the connection")
+
+
+def test_the_first_connection_and_a_redirect_are_not_logged(caplog):
+    script = Script().with_session()
+    outcome = script.get()
+    script.reply(script.next_copy(), NOT_LEADER, B.encode())
+    script.reply(script.next_copy(), body=ok(None, 1))
+    assert outcome.times == 1 and caplog.records == []

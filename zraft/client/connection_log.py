@@ -1,0 +1,33 @@
+"""Reports through `logging` when a client loses and regains its cluster: one record each, however often it retries."""
+
+from __future__ import annotations
+
+import logging
+
+from zraft.wire import cluster_text
+
+log = logging.getLogger("zraft.client")
+log.addHandler(logging.NullHandler())  # otherwise Python prints warnings in programs that do not configure logging
+
+
+class ConnectionLog:
+    """A client counts as connected while a leader serves it."""
+
+    def __init__(self) -> None:
+        self._was_connected = False
+        self._lost_at: float | None = None
+
+    def on_search_failed(self, reason: str, now: float) -> None:
+        """All known nodes were tried, and none of them leads."""
+        if self._was_connected and self._lost_at is None:
+            self._lost_at = now
+            log.warning("lost the connection to the cluster (%s); retrying", reason or "no node responds")
+
+    def on_leader_found(self, endpoint: str, now: float) -> None:
+        if self._lost_at is not None:
+            log.info("regained the connection to the cluster at %s after %.1f s", endpoint, now - self._lost_at)
+        self._was_connected, self._lost_at = True, None
+
+    def on_replaced(self, old_id: int, new_id: int) -> None:
+        text = "cluster %s was replaced by cluster %s: this client has lost its leases, locks and watches"
+        log.warning(text, cluster_text(old_id), cluster_text(new_id))

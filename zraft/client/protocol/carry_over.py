@@ -1,0 +1,79 @@
+"""What happens to pending calls when another cluster replaces the one that they were made for.
+
+A call is retried in the new cluster only if it certainly had no effect in the old one, because the new one may have
+been restored from a backup that includes this effect.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from zraft.client.protocol.calls import Calls
+from zraft.client.protocol.link import Call
+from zraft.client.protocol.outbox import Outbox
+from zraft.client.requests import CLOSE_SESSION, Request
+from zraft.statemachine.codec import Op
+from zraft.statemachine.limits import MAX_SIGNED
+from zraft.statemachine.operations import Field, Operator
+from zraft.wire import cluster_text
+
+REJECTION_SECONDS = 2.0
+"""How long to wait for the new cluster's rejection of a request in flight, which proves that it had no effect."""
+
+
+class CarryOver:
+    """Holds calls until their outcome in the old cluster is known. `due_at`: when to call `settle` at the latest."""
+
+    def __init__(self, calls: Calls, outbox: Outbox) -> None:
+        self.waiting: list[Call] = []
+        self.due_at = inf
+        self._calls = calls
+        self._outbox = outbox
+        self._reason = ""
+
+    def begin(self, pending: list[Call], cluster_id: int, now: float) -> None:
+        """Take over the calls that were pending when the client switched to this cluster."""
+        self._reason = f"another cluster, {cluster_text(cluster_id)}, is there now"
+        self.waiting, self.due_at = pending, now + REJECTION_SECONDS
+        for call in pending:
+            if call.link is not None:
+                call.link.set_aside(call)  # no retransmission, but the response still counts
+        self.settle(now)
+
+    def settle(self, now: float) -> None:
+        """Retry or fail each call for which no further response is expected."""
+        calls, self.waiting = self.waiting, []
+        for call in calls:
+            if call.done:
+                continue
+            if call.request is CLOSE_SESSION:
+                self._calls.give_up(call, self._reason)
+            elif not call.doubts or (call.session is None and call.request.repeatable):
+                call.withdraw()
+                call.session, call.doubts = None, 0
+                self._outbox.add(call)
+            elif now < self.due_at and _in_flight(call) >= call.doubts:
+                self.waiting.append(call)
+            else:
+                self._calls.give_up(call, self._reason)
+        if not self.waiting:
+            self.due_at = inf
+
+
+def _in_flight(call: Call) -> int:
+    """Count the copies of a call that may still be rejected. A node sends rejections at once, and so in order."""
+    return sum(request_id in link.lost and request_id > link.reached_id for link, request_id in call.earlier)
+
+
+def with_void_fences(request: Request) -> Request:
+    """Return the request with fencing tokens that match no key. The client has lost its locks with the old cluster, but
+    a restored backup keeps their keys until their TTL ends."""
+    if request.op != Op.TRANSACTION:
+        return request
+    comparisons, *branches = request.arguments
+    fence = (Field.CREATE_REVISION, Operator.EQUAL)
+    void = tuple(
+        (start, end, field, operator, MAX_SIGNED if operand and (field, operator) == fence else operand)
+        for start, end, field, operator, operand in comparisons
+    )
+    return request._replace(arguments=(void, *branches))
