@@ -1,12 +1,14 @@
-"""What users have keeps working: programs, data and clusters of the released version (`released.RELEASED`).
+"""What users have keeps working: programs, data and clusters of every release (`released.RELEASES`).
 
-- test_interface: every name, argument, command and option is still there (data/interface.jsonl);
+- test_interface: every name, argument, command and option is still there (data/interface-*.jsonl);
 - test_old_programs, test_old_commands, test_old_setups: programs, scripts and configuration files do what they did;
-- test_old_data: a data directory and a backup open whole (data/old_data.tar.gz);
+- test_old_data, test_old_coordination_data: data directories and backups of 0.1.0 and 0.2.0 open whole;
+- test_old_credentials: credential files of 0.2.0 still authenticate;
+- test_shared_recipes: clients of 0.2.0 and current clients share locks and queues, on nodes of either version;
 - test_rolling_upgrade: nodes are replaced one at a time while clients of both versions work.
 
 If one of these fails, mend the code, not the test. Only a corrected wrong result may change what is expected.
-For a new release, set RELEASED and make the two data files anew, as interface.py and old_data.py say.
+For a new release, add it to RELEASES and record its interface, as interface.py says.
 """
 
 from __future__ import annotations
@@ -15,13 +17,19 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from released import PRESENT_CODE, Cluster, unpack_released_code
+from released import PRESENT_CODE, RELEASES, Cluster, unpack_released_code
 
 
 @pytest.fixture(scope="session")
-def released_code(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder that holds the released package `zraft`."""
-    return unpack_released_code(tmp_path_factory.mktemp("released"))
+def releases(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    """The folder that holds the package `zraft` of each release."""
+    return {version: unpack_released_code(version, tmp_path_factory.mktemp("released")) for version in RELEASES}
+
+
+@pytest.fixture(scope="session", params=RELEASES)
+def released_code(releases: dict[str, Path], request: pytest.FixtureRequest) -> Path:
+    """Runs a test once for each release."""
+    return releases[request.param]
 
 
 @pytest.fixture(scope="session")

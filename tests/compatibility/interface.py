@@ -1,9 +1,8 @@
 """Describes what users can call: public names with their parameters, and commands with their options, as plain data.
 
-`data/interface.jsonl` is what this printed for the released version. It is compared with the present code, so it is
-written anew only for a new release: in a checkout of that release,
+`data/interface-VERSION.jsonl` is what this printed for a release, and never changes. For a new release:
 
-    python tests/compatibility/interface.py > tests/compatibility/data/interface.jsonl
+    python tests/compatibility/interface.py > tests/compatibility/data/interface-VERSION.jsonl
 """
 
 from __future__ import annotations
@@ -17,21 +16,18 @@ from typing import Any
 
 import click
 
-DATA = Path(__file__).parent / "data" / "interface.jsonl"
+DATA = Path(__file__).parent / "data"
 
 PUBLIC = {
-    "zraft": (
-        "AsyncClient", "Change", "Client", "Forgotten", "InvalidRequest", "KeyValue", "OutcomeUnknown", "Unavailable",
-        "ZraftError", "__version__",
-    ),
+    **{module: import_module(module).__all__ for module in ("zraft", "zraft.recipes", "zraft.txn", "zraft.testing")},
     "zraft.errors": (
         "ConfigError", "Forgotten", "ImpossibleState", "InvalidRequest", "NodeMustStop", "OutcomeUnknown",
-        "StorageError", "Unavailable", "ZraftError",
+        "StorageError", "Unavailable", "ZraftError", "Closed", "KeyUnknown", "LeaseExists", "LeaseUnknown", "LockLost",
+        "RevisionForgotten", "RevisionUnknown", "Unsupported",
     ),
-    "zraft.client.sync": ("Watch",),
-    "zraft.client.aio": ("AsyncWatch",),
+    "zraft.client.sync": ("Watch", "Transaction"),
+    "zraft.client.aio": ("AsyncWatch", "AsyncTransaction"),
     "zraft.client.requests": ("SavedSnapshot",),
-    "zraft.testing": ("Cluster", "Node", "NotInTime", "cluster"),
     "zraft.chaos.inject": (
         "CUT", "HEAL", "combine_disk", "combine_links", "delay", "disk_fault", "drop", "in_force", "is_cut", "isolate",
         "links_fault", "one_way", "partition", "send", "survey",
@@ -39,7 +35,10 @@ PUBLIC = {
 }  # fmt: skip
 """What the README, the pages in docs/ and the docstrings name for users to import, by the module they name."""
 
-MADE_BY_METHODS = ("Watch", "AsyncWatch", "SavedSnapshot")
+MADE_BY_METHODS = (
+    "Watch", "AsyncWatch", "SavedSnapshot", "Lease", "AsyncLease", "Item", "AsyncItem", "Transaction",
+    "AsyncTransaction", "Attribute", "Comparison", "Operation",
+)  # fmt: skip
 """Classes that users get from a client's methods and never construct."""
 
 PROGRAMS = {
@@ -49,6 +48,7 @@ PROGRAMS = {
     "zraft-chaos": "zraft.cli.chaos",
     "zraft-sim": "zraft.cli.sim",
     "zraft-bench": "zraft.cli.bench",
+    "zraft-etcd": "zraft.cli.etcd",
 }
 
 

@@ -1,13 +1,14 @@
-"""The released version's code beside the present one: unpacked from the history, and run in processes of its own."""
+"""Released code beside the present one: unpacked from the history, and run in processes of its own."""
 
 from __future__ import annotations
 
 import io
+import json
 import os
 import subprocess
 import sys
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -16,21 +17,22 @@ import pytest
 
 from zraft import testing
 
-RELEASED = "a27ceb7"
-"""The commit that users have. Its programs, its data and its nodes must get on with every later version."""
+RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871"}
+"""The commit of each release. Its programs, data and nodes must work with every later version."""
 
 PRESENT_CODE = Path(__file__).parents[2]
 
 
-def unpack_released_code(folder: Path) -> Path:
+def unpack_released_code(version: str, folder: Path) -> Path:
     """Put the released package `zraft` into `folder`, which is returned. Skips the test in a source package."""
+    commit = RELEASES[version]
     if not (PRESENT_CODE / ".git").exists():
-        pytest.skip(f"the released code is in the history, which is only in a clone (commit {RELEASED})")
-    command = ["git", "-C", str(PRESENT_CODE), "archive", RELEASED, "zraft"]
+        pytest.skip(f"the released code is in the history, which is only in a clone (commit {commit})")
+    command = ["git", "-C", str(PRESENT_CODE), "archive", commit, "zraft"]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode != 0:
         why = archive.stderr.decode(errors="replace").strip()
-        pytest.fail(f"no commit {RELEASED} here: fetch the whole history (git fetch --unshallow). git says: {why}")
+        pytest.fail(f"no commit {commit} here: fetch the whole history (git fetch --unshallow). git says: {why}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder)
     found = run_python(folder, "-c", "import zraft; print(zraft.__file__)").stdout.strip()
@@ -48,6 +50,31 @@ def start_python(code: Path, *arguments: str) -> subprocess.Popen[str]:
     """Start Python with the zraft in `code`; it is asked and answers by lines."""
     with using(code):
         return subprocess.Popen([sys.executable, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+
+def ask(program: subprocess.Popen[str], line: object) -> str:
+    """Send a line to a program, and return its response."""
+    assert program.stdin is not None and program.stdout is not None
+    program.stdin.write(f"{line}\n")
+    program.stdin.flush()
+    return program.stdout.readline()
+
+
+@contextmanager
+def interpreter(code: Path, cluster: testing.Cluster) -> Iterator[Callable[[str], Any]]:
+    """Yield a function that evaluates an expression in a client process with the zraft in `code`. See evaluator.py."""
+    script = str(Path(__file__).with_name("evaluator.py"))
+    with start_python(code, script, ",".join(cluster.endpoints)) as program:
+
+        def evaluate(expression: str) -> Any:
+            response = ask(program, expression)
+            assert response, f"{expression} raised an exception: see stderr"
+            return json.loads(response)
+
+        try:
+            yield evaluate
+        finally:
+            program.kill()
 
 
 @contextmanager
@@ -89,7 +116,7 @@ class Cluster(testing.Cluster):
 
     def make_node(self, config: dict[str, Any]) -> Node:
         """One that runs the cluster's version."""
-        config.pop("http", None)  # a key that the released version does not know
+        config.pop("http", None)  # a key that 0.1.0 does not know
         node = Node(self.folder, config)
         node.code = self.code
         return node

@@ -1,4 +1,4 @@
-"""A cluster of the released version is given keys, as docs/SECURITY.md says, and later others."""
+"""A cluster of 0.1.0 is given keys, as docs/SECURITY.md says, and later others."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ THREADS = [
     ["snapshot_writer"],
     ["json_gateway"],
 ]
-"""The list that the released version documents. It knows no authenticator."""
+"""The list that 0.1.0 documents. It knows no authenticator."""
 VALUES = {f"k{number}": str(number).encode() for number in range(50)}
 PAUSE_SECONDS = 15.0
 """Longer than a change takes even on a busy machine."""
@@ -55,8 +55,8 @@ def pause(cluster: Cluster, change: Callable[[], None]) -> float:
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_released_cluster_is_given_keys_and_later_others(released_code: Path, at_once: bool) -> None:
-    with Cluster(released_code, insecure=True, threads=THREADS) as cluster:
+def test_a_released_cluster_is_given_keys_and_later_others(releases: dict[str, Path], at_once: bool) -> None:
+    with Cluster(releases["0.1.0"], insecure=True, threads=THREADS) as cluster:
         cluster.start()
         with cluster.client() as client:
             for key, value in VALUES.items():

@@ -1,6 +1,6 @@
 """Programs written for the released version find every name, argument, command and option that they use.
 
-`data/interface.jsonl` lists those of the released version. Additions are free: new names, new arguments with a default,
+`data/interface-*.jsonl` list those of each release. Additions are free: new names, new arguments with a default,
 new options. What fails here breaks somebody's program: keep the old way beside the new one.
 """
 
@@ -12,25 +12,30 @@ from typing import Any
 
 import interface
 import pytest
+from interface import DATA
+from released import RELEASES
 
 pytestmark = pytest.mark.essential
 
 Fields = dict[str, Any]
 
 
-def released(wanted: str) -> dict[str, Any]:
-    """What each name or command of the released version is."""
-    rows = map(json.loads, interface.DATA.read_text(encoding="utf-8").splitlines())
-    return {name: what for part, name, what in rows if part == wanted}
+def released(wanted: str) -> list[Any]:
+    """A test case for each name or command of each release."""
+    return [
+        pytest.param(name, what, id=f"{version}-{name}")
+        for version in RELEASES
+        for part, name, what in map(json.loads, (DATA / f"interface-{version}.jsonl").read_text().splitlines())
+        if part == wanted
+    ]
 
 
-RELEASED_PYTHON, RELEASED_COMMANDS = released("python"), released("command")
 python_interface, command_interface = cache(interface.python_interface), cache(interface.command_interface)
 
 
-@pytest.mark.parametrize("name", RELEASED_PYTHON)
-def test_name_in_python(name: str) -> None:
-    old, new = RELEASED_PYTHON[name], python_interface().get(name)
+@pytest.mark.parametrize(("name", "old"), released("python"))
+def test_name_in_python(name: str, old: Fields) -> None:
+    new = python_interface().get(name)
     assert new is not None, f"{name} is gone"
     assert new["is"] == old["is"], f"{name} was a {old['is']} and is a {new['is']} now"
     lost = set(old.get("bases", ())) - set(new.get("bases", ()))
@@ -65,9 +70,9 @@ def parameter_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[s
     return problems
 
 
-@pytest.mark.parametrize("name", RELEASED_COMMANDS)
-def test_command(name: str) -> None:
-    old, new = RELEASED_COMMANDS[name], command_interface().get(name)
+@pytest.mark.parametrize(("name", "old"), released("command"))
+def test_command(name: str, old: list[Fields]) -> None:
+    new = command_interface().get(name)
     assert new is not None, f"the command {name} is gone"
     problems = option_problems(old, new) + argument_problems(old, new)
     assert not problems, f"{name}: {'; '.join(problems)}"

@@ -1,4 +1,4 @@
-"""What the released version stored opens whole: a node's data directory and a backup (see old_data.py)."""
+"""What 0.1.0 stored opens whole: a node's data directory and a backup (see old_data.py)."""
 
 from __future__ import annotations
 

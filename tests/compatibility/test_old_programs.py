@@ -50,7 +50,15 @@ def old_nodes(released_code: Path) -> dict[str, str | None]:
 
 
 @pytest.mark.parametrize("part", old_program.PARTS)
-@pytest.mark.parametrize("upgraded", ["present_client", "old_client", "old_nodes"])
-def test_old_program(upgraded: str, part: str, request: pytest.FixtureRequest) -> None:
-    problem = request.getfixturevalue(upgraded)[part]
-    assert problem is None, problem
+def test_everything_upgraded(present_client: dict[str, str | None], part: str) -> None:
+    assert present_client[part] is None, present_client[part]
+
+
+@pytest.mark.parametrize("part", old_program.PARTS)
+def test_only_the_nodes_upgraded(old_client: dict[str, str | None], part: str) -> None:
+    assert old_client[part] is None, old_client[part]
+
+
+@pytest.mark.parametrize("part", old_program.PARTS)
+def test_only_the_client_upgraded(old_nodes: dict[str, str | None], part: str) -> None:
+    assert old_nodes[part] is None, old_nodes[part]

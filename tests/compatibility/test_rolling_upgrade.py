@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +12,7 @@ from typing import Any
 import msgpack
 import old_data
 import pytest
-from released import PRESENT_CODE, Cluster, Node, start_python
+from released import PRESENT_CODE, Cluster, Node, ask, interpreter, start_python
 
 from zraft.local.cluster import eventually
 
@@ -45,14 +44,6 @@ def busy_clients(cluster: Cluster, released_code: Path) -> Iterator[None]:
         seen = [revision for revision, *_ in report["changes"]]
         assert seen == list(range(1, last + 1)), f"the watch of {name} missed or repeated changes"
     assert reports["old"]["changes"] == reports["new"]["changes"]
-
-
-def ask(program: subprocess.Popen[str], line: object) -> str:
-    """Its answer to a line."""
-    assert program.stdin is not None and program.stdout is not None
-    program.stdin.write(f"{line}\n")
-    program.stdin.flush()
-    return program.stdout.readline()
 
 
 def replace(cluster: Cluster, node: Node, code: Path) -> None:
@@ -98,6 +89,26 @@ def test_upgrade_with_the_leader_last_and_the_way_back(released_code: Path) -> N
         with busy_clients(cluster, released_code):
             replace_all(cluster, PRESENT_CODE, leader_first=False)
             replace_all(cluster, released_code, leader_first=False)
+        assert cluster.complaints() == []
+
+
+@pytest.mark.essential
+def test_locks_and_queues_work_through_an_upgrade_and_a_rollback(releases: dict[str, Path]) -> None:
+    with Cluster(releases["0.2.0"]) as cluster:
+        cluster.start()
+        with interpreter(cluster.code, cluster) as old, interpreter(PRESENT_CODE, cluster) as new:
+            assert old("(held := Lock(client, 'held')).acquire()")
+            for program in (old, new):
+                program("(load := RecipeLoad(client))")
+            for code in (PRESENT_CODE, cluster.code):
+                replace_all(cluster, code, leader_first=True)
+                for program in (old, new):
+                    program("load.wait_for_rounds(5)")
+                assert old("not held.lost and client.txn([held.held], then=[]).succeeded")
+                assert not new("Lock(client, 'held').acquire(timeout=0)")
+            taken = old("load.stop()") + new("load.stop()")
+            assert sorted(taken) == list(range(1, new("int(client.get('load/count'))") + 1))
+        cluster.wait_converged()
         assert cluster.complaints() == []
 
 
@@ -151,7 +162,8 @@ def lead(cluster: Cluster, name: str) -> None:
 
 
 @pytest.mark.essential
-def test_transactions_wait_for_the_last_node_and_then_there_is_no_way_back(released_code: Path) -> None:
+def test_transactions_wait_for_the_last_node_and_then_there_is_no_way_back(releases: dict[str, Path]) -> None:
+    released_code = releases["0.1.0"]
     with Cluster(released_code) as cluster:
         cluster.start()
         n1, n2, n3 = cluster.nodes.values()

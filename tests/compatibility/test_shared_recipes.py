@@ -1,0 +1,135 @@
+"""Clients of 0.2.0 and current clients share locks, queues and the other recipes, on nodes of either version."""
+
+from __future__ import annotations
+
+import pytest
+from released import PRESENT_CODE, Cluster, interpreter
+
+from zraft.local.cluster import eventually
+
+pytestmark = pytest.mark.essential
+
+LOCKS = {
+    "lock": "Lock(client, name)",
+    "reader": "ReadWriteLock(client, name).reader()",
+    "writer": "ReadWriteLock(client, name).writer()",
+}
+
+
+@pytest.fixture(scope="module", params=["old nodes", "new nodes"])
+def programs(releases, request):
+    with Cluster(releases["0.2.0"] if request.param == "old nodes" else PRESENT_CODE, nodes=1) as cluster:
+        cluster.start()
+        with interpreter(releases["0.2.0"], cluster) as old, interpreter(PRESENT_CODE, cluster) as new:
+            yield old, new
+        assert cluster.complaints() == []
+
+
+@pytest.fixture
+def old_and_new(programs, request):
+    """A program of each version, in which `name` is unique to the test."""
+    for program in programs:
+        program(f"(name := {request.node.name!r})")
+    return programs
+
+
+@pytest.fixture(params=["old first", "new first"])
+def pair(old_and_new, request):
+    return old_and_new if request.param == "old first" else old_and_new[::-1]
+
+
+def check_hand_over(first, second, wanted):
+    """The lock `wanted` of the second program is granted only when the first one releases `held`."""
+    assert not second(f"{wanted}.acquire(timeout=0)")
+    count_keys = "len(client.range(name + '/'))"
+    before = first(count_keys)
+    second(f"(waiter := pool.submit((wanted := {wanted}).acquire))")
+    eventually("the second program waits", lambda: first(count_keys) > before)
+    assert not second("waiter.done()")
+    token = first("held.token")
+    first("held.release()")
+    assert second("waiter.result(15)")
+    assert second("wanted.token") > token
+    second("client.set(name, 'fenced', fence=wanted), wanted.release()")
+
+
+@pytest.mark.parametrize(
+    "kinds",
+    ["lock lock", "lock writer", "writer lock", "writer writer", "writer reader", "reader writer", "reader lock"],
+)
+def test_locks_exclude_each_other(pair, kinds):
+    first, second = pair
+    held, wanted = (LOCKS[kind] for kind in kinds.split())
+    assert first(f"(held := {held}).acquire()")
+    check_hand_over(first, second, wanted)
+
+
+def test_readers_share_a_lock(pair):
+    for program in pair:
+        assert program(f"(held := {LOCKS['reader']}).acquire(timeout=15)")
+    for program in pair:
+        program("held.release()")
+
+
+def test_a_semaphore_counts_holders_of_both_versions(pair):
+    for program in pair:
+        assert program("(held := Semaphore(client, name, 2)).acquire(timeout=15)")
+    check_hand_over(*pair, "Semaphore(client, name, 2)")
+
+
+def test_an_election_has_one_leader(pair):
+    first, second = pair
+    assert first("(election := Election(client, name)).campaign('first')")
+    assert not second("(election := Election(client, name)).campaign('second', timeout=0)")
+    assert second("election.leader().value") == "first"
+    first("election.resign()")
+    assert second("election.campaign('second', timeout=15)")
+    assert first("next(election.observe()).value") == "second"
+
+
+def test_an_item_has_one_worker_at_a_time(pair):
+    first, second = pair
+    first("(queue := Queue(client, name)).put('a'), queue.put('b')")
+    assert second("(item := (queue := Queue(client, name)).take(15)).value") == "a"
+    assert first("(item := queue.take(15)).value, item.done()") == ["b", True]
+    assert first("queue.take(0), queue.size()") == [None, 1]
+    assert second("item.give_back()")
+    assert first("(item := queue.take(15)).value") == "a"
+    assert not second("item.done()")
+    assert first("item.done()")
+    assert second("queue.take(0), queue.size()") == [None, 0]
+
+
+def test_a_put_wakes_a_worker_of_the_other_version(pair):
+    first, second = pair
+    first("(worker := pool.submit(Queue(client, name).take))")
+    second("Queue(client, name).put('a')")
+    assert first("(item := worker.result(15)).value, item.done()") == ["a", True]
+
+
+def test_parties_and_counters(pair):
+    first, second = pair
+    for number, program in enumerate(pair, 1):
+        program(f"(party := Party(client, name)).join('{number}')")
+        assert program("Counter(client, name).add()") == number
+    assert first("[member.value for member in party.members()]") == ["1", "2"]
+    first("party.leave()")
+    assert second("[member.value for member in party.members()]") == ["2"]
+
+
+def test_a_mirror_follows_transactions_and_keys_with_a_ttl(pair):
+    first, second = pair
+    first("client.set(name + '/a', '0', ttl=600), client.set(name + '/a', '1', ttl=600)")
+    assert second("list((mirror := Mirror(client, name + '/')).values())") == ["1"]
+    first("client.transact(lambda t: t.set(name + '/b', t.get(name + '/a') + b'2'))")
+    eventually("the mirror follows", lambda: second("sorted(mirror.values())") == ["1", "12"])
+    second("mirror.close()")
+
+
+def test_contention_for_one_lock_and_one_queue(old_and_new):
+    old, new = old_and_new
+    for step in ("(loads := [RecipeLoad(client) for _ in range(3)])", "loads[0].wait_for_rounds(10)"):
+        old(step)
+        new(step)
+    stop = "[number for load in loads for number in load.stop()]"
+    assert sorted(old(stop) + new(stop)) == list(range(1, new("int(client.get('load/count'))") + 1))
