@@ -3,29 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import random
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from zraft.client.attempt import Attempt, overtaken
+from zraft.client.attempt import Attempt, until_committed
 from zraft.client.clock import slept
+from zraft.client.contention import Turns
+from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.event_loop import Answer, EventLoopRunner
 from zraft.client.key import find_key
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
-from zraft.client.operations import OPERATIONS, At, Operations, Step, Steps, describe
+from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.protocol.core import ClientCore
 from zraft.client.requests import Change, Data, Request
 from zraft.client.sockets import Sockets
 from zraft.client.survey import STATUS_SECONDS
 from zraft.client.txn import Keys
 from zraft.client.values import ChangeBatch, KeyValue
+from zraft.client.waiting import TASKS
 from zraft.client.watch import WatchPosition
-from zraft.errors import Closed, InvalidRequest, RevisionForgotten, Unavailable, Unsupported, ZraftError
+from zraft.errors import Closed, InvalidRequest, Unsupported, ZraftError
 from zraft.statemachine.queries import Details
 
 # How long the nodes may take to say how far a watch is, where that is asked for.
@@ -61,12 +66,13 @@ class AsyncClient:
     def __init__(
         self,
         endpoints: str | Iterable[str] | None = None,
-        timeout: float = 5.0,
+        timeout: Duration = 5.0,
         key: str | os.PathLike[str] | None = None,
     ) -> None:
         self._endpoints = resolve_endpoints(endpoints)
         self._key = find_key(key)
-        self._timeout = timeout
+        self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
+        self._turns = Turns(TASKS)
         self._runner: EventLoopRunner | None = None
         self._finalizer: weakref.finalize[..., AsyncClient] | None = None
         self._closed = False
@@ -133,7 +139,7 @@ class AsyncClient:
         keys_only: bool = False,
         puts: bool = True,
         deletes: bool = True,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AsyncWatch:
         """As `Client.watch`: ``async for change in await client.watch("config/", prefix=True)``."""
         start = await self.revision(timeout=timeout) if since is None else since
@@ -141,7 +147,7 @@ class AsyncClient:
         return AsyncWatch(WatchPosition(key, prefix, start, details), self._running)
 
     async def lease(
-        self, ttl: float, *, on_lost: Callable[[], object] | None = None, timeout: float | None = None
+        self, ttl: Duration, *, on_lost: Callable[[], object] | None = None, timeout: Duration | None = None
     ) -> AsyncLease:
         """As `Client.lease`: ``async with await client.lease(ttl=10) as lease``. `on_lost` is called by the event loop;
         the method `cancel` of a task is one."""
@@ -154,30 +160,30 @@ class AsyncClient:
         return AsyncLease(kept, self)
 
     async def transact(
-        self, function: Callable[[AsyncTransaction], Awaitable[T]], *, timeout: float | None = None
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
     ) -> T:
         """As `Client.transact`, with an async function, which awaits `t.get` and `t.range`."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + (self._timeout if timeout is None else timeout)
-        is_again = False
-        while True:
-            attempt = AsyncTransaction(self, deadline)
-            try:
-                result = await function(attempt)
-                if await self._run(attempt._commit(), deadline - loop.time()):
-                    return result
-            except RevisionForgotten:  # that of its first read, after very many writes of others
-                if loop.time() >= deadline:
-                    raise
-            except Unavailable as error:
-                if is_again:
-                    raise overtaken(error) from error
-                raise
-            is_again = True
+        deadline = TASKS.now() + self._seconds(timeout)
 
-    async def _run(self, steps: Steps[T], timeout: float | None) -> T:
+        async def call() -> tuple[Attempt, T]:
+            attempt = AsyncTransaction(self, deadline)
+            result = function(attempt)
+            if not inspect.isawaitable(result):
+                raise TypeError("transact: an AsyncClient requires an async function")
+            return attempt, await result
+
+        return await until_committed(call, self._run, self._turns, fence, deadline)
+
+    def _seconds(self, timeout: Duration | None) -> float:
+        return self._timeout if timeout is None else to_seconds(timeout, "timeout", minimum=-inf)
+
+    async def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + (self._timeout if timeout is None else timeout)
+        deadline = loop.time() + self._seconds(timeout)
         try:
             step = next(steps)
             while True:
@@ -243,7 +249,7 @@ class AsyncLease(HeldLease):
         super().__init__(kept, asyncio.get_running_loop().time)
         self._client = client
 
-    async def revoke(self, *, timeout: float | None = None) -> None:
+    async def revoke(self, *, timeout: Duration | None = None) -> None:
         """End it, and delete its keys. Raises `LeaseUnknown` if it has ended already."""
         self._check_process()
         self.kept.unwanted = True
@@ -286,12 +292,12 @@ class AsyncWatch:
         assert change is not None  # without a timeout it is waited for
         return change
 
-    async def next(self, timeout: float | None) -> Change | None:
+    async def next(self, timeout: Duration | None) -> Change | None:
         """The next change; None: there was none within `timeout` seconds (None: wait for ever). Raises `Closed` if this
         watch is closed."""
         return await self._next(self._position.next, timeout)
 
-    async def next_batch(self, timeout: float | None) -> ChangeBatch | None:
+    async def next_batch(self, timeout: Duration | None) -> ChangeBatch | None:
         """The next changes, all those of a revision together; None: no node answered within `timeout` seconds (None:
         wait for ever).
 
@@ -312,9 +318,9 @@ class AsyncWatch:
         question = self._position.question(at_once=True)
         self._running(loop).begin(question, loop.time() + PROGRESS_SECONDS).add_done_callback(on_done)
 
-    async def _next(self, take: Callable[[], T | None], timeout: float | None) -> T | None:
+    async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
         loop, position = asyncio.get_running_loop(), self._position
-        deadline = None if timeout is None else loop.time() + timeout
+        deadline = None if timeout is None else loop.time() + to_seconds(timeout, "timeout", minimum=-inf)
         while not self._closed:
             taken = take()
             if taken is not None:

@@ -1,33 +1,38 @@
-"""What a function does that is given to `transact`: it reads, and says what is to be written if nobody was quicker."""
+"""`transact`: an attempt records what the caller's function reads and writes, and is retried after a conflict."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
 
 from zraft.client import txn
+from zraft.client.contention import Backoff, Turn, Turns
 from zraft.client.leases import LeaseId
-from zraft.client.operations import Steps
+from zraft.client.operations import OPERATIONS, Fence, Steps
 from zraft.client.pages import read_pages
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.txn import Comparison, Keys, Operation
 from zraft.client.values import KeyValue
-from zraft.errors import Unavailable
+from zraft.errors import LockLost, RevisionForgotten, Unavailable
+
+T = TypeVar("T")
+Bounds = tuple[bytes, bytes | None]
 
 
-def overtaken(error: Unavailable) -> Unavailable:
-    """What to raise where this error ended a call that was not the first."""
-    return type(error)(f"transact: others changed the same keys each time, until: {error}; nothing was written")
+def _contains(bounds: Bounds, key: bytes) -> bool:
+    start, end = bounds
+    return start <= key and (end is None or key < end)
 
 
 class Attempt:
     """One call of the function.
 
-    Its reads show the keys as they were at the first read, and what it wrote itself. Its writes are made at the end, in
-    one revision, unless a key or a range that it read was changed meanwhile."""
+    Reads see a snapshot taken at the first read, plus the attempt's own writes. Writes are committed atomically at the
+    end, unless a key or range that was read has changed."""
 
     def __init__(self) -> None:
         self._revision = 0
-        self._comparisons: dict[tuple[bytes, bytes | None], Sequence[Comparison]] = {}
+        self._comparisons: dict[Bounds, Sequence[Comparison]] = {}
         self._written: dict[bytes, bytes | None] = {}
         self._operations: dict[bytes, Operation] = {}
 
@@ -54,7 +59,7 @@ class Attempt:
         keys = prefix if isinstance(prefix, Keys) else txn.prefix(prefix)
         found = {entry.key: entry for entry in (yield from self._read(keys))}
         for name, value in self._written.items():
-            if name >= keys.start and (keys.end is None or name < keys.end):
+            if _contains((keys.start, keys.end), name):
                 found.pop(name, None)
                 if value is not None:
                     found[name] = KeyValue(name, value, 0, 0, 0)
@@ -70,10 +75,59 @@ class Attempt:
         self._comparisons[keys.start, keys.end] = unchanged
         return found
 
-    def _commit(self) -> Steps[bool]:
-        """Make the writes. Returns False, and makes none, if what was read has been changed."""
+    def _updated(self) -> list[Bounds]:
+        """The keys and ranges that were both read and written. Taking turns only helps with conflicts on these."""
+        return [bounds for bounds in self._comparisons if any(_contains(bounds, key) for key in self._written)]
+
+    def _commit(self, fence: Fence | None) -> Steps[list[Bounds] | None]:
+        """Commit the writes and return None. After a conflict, return those of `_updated` that have changed."""
         if not self._operations:
-            return True
+            return None
         comparisons = [each for unchanged in self._comparisons.values() for each in unchanged]
-        result: txn.TxnResult = yield txn.transaction(txn.txn(comparisons, self._operations.values()))
-        return result.succeeded
+        updated = self._updated()
+        probes = [txn.txn(self._comparisons[bounds]) for bounds in updated]
+        if fence is None:
+            result = yield from OPERATIONS.txn(comparisons, self._operations.values(), probes)
+        else:
+            fenced = yield from OPERATIONS.txn([fence.held], [txn.txn(comparisons, self._operations.values(), probes)])
+            if not fenced.succeeded:
+                raise LockLost("transact: the lock was lost, so nothing was written")
+            result = fenced.results[0]
+        if result.succeeded:
+            return None
+        return [bounds for bounds, probe in zip(updated, result.results, strict=True) if not probe.succeeded]
+
+
+async def until_committed(
+    call: Callable[[], Awaitable[tuple[Attempt, T]]],
+    run: Callable[[Steps[Any], float], Awaitable[Any]],
+    turns: Turns,
+    fence: Fence | None,
+    deadline: float,
+) -> T:
+    """The retry loop of `transact`. `call` runs the function on a new attempt; `run` executes steps with a timeout."""
+    now = turns.waiting.now
+    backoff = Backoff(turns.waiting, deadline)
+    is_retry = False
+    with Turn(turns) as turn:
+        while True:
+            started = now()
+            try:
+                attempt, result = await call()
+                # A newcomer that committed ahead of a line would starve the callers in it.
+                conflicts = [] if is_retry else list(filter(turns.is_contended, attempt._updated()))
+                conflicts = conflicts or await run(attempt._commit(fence), deadline - now())
+                if conflicts is None:
+                    return result
+                await backoff.after_conflict(started)
+                if conflicts:
+                    await turn.wait(min(conflicts, key=lambda bounds: bounds[0]), deadline)
+            except RevisionForgotten:  # the snapshot was compacted while the function ran
+                if now() >= deadline:
+                    raise
+            except Unavailable as error:
+                if is_retry:
+                    reason = f"transact: others changed the same keys each time, until: {error}; nothing was written"
+                    raise type(error)(reason) from error
+                raise
+            is_retry = True

@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
 import time
 import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from os import PathLike
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from zraft.client.attempt import Attempt, overtaken
+from zraft.client.attempt import Attempt, until_committed
 from zraft.client.clock import slept
+from zraft.client.contention import Turns
+from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.key import find_key
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
-from zraft.client.operations import OPERATIONS, At, Operations, Step, Steps, describe
+from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.requests import Change, Data, Request
 from zraft.client.survey import STATUS_SECONDS
 from zraft.client.thread import FOREVER_SECONDS, Answer, ClientThread, run_apart
 from zraft.client.txn import Keys
 from zraft.client.values import ChangeBatch, KeyValue
+from zraft.client.waiting import THREADS, finish
 from zraft.client.watch import WatchPosition
-from zraft.errors import Closed, RevisionForgotten, Unavailable, Unsupported, ZraftError
+from zraft.errors import Closed, Unavailable, Unsupported, ZraftError
 from zraft.statemachine.queries import Details
 
 P = ParamSpec("P")
@@ -64,12 +69,13 @@ class Client:
     def __init__(
         self,
         endpoints: str | Iterable[str] | None = None,
-        timeout: float = 5.0,
+        timeout: Duration = 5.0,
         key: str | PathLike[str] | None = None,
     ) -> None:
         self._endpoints = resolve_endpoints(endpoints)
         self._key = find_key(key)
-        self._timeout = timeout
+        self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
+        self._turns = Turns(THREADS)
         self._closed = False
         self._thread = ClientThread(self._endpoints, self._key)
         # The thread holds no reference to the client: a client that is dropped without being closed ends it.
@@ -132,7 +138,7 @@ class Client:
         keys_only: bool = False,
         puts: bool = True,
         deletes: bool = True,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Watch:
         """Watch `key` or, with `prefix`, all keys that begin with it. Returns an iterator of changes.
 
@@ -145,7 +151,9 @@ class Client:
         details = Details(previous, keys_only, puts, deletes)
         return Watch(WatchPosition(key, prefix, start, details), self._serving)
 
-    def lease(self, ttl: float, *, on_lost: Callable[[], object] | None = None, timeout: float | None = None) -> Lease:
+    def lease(
+        self, ttl: Duration, *, on_lost: Callable[[], object] | None = None, timeout: Duration | None = None
+    ) -> Lease:
         """Make a lease that lasts as long as this client renews it, which it does in the background.
 
             with client.lease(ttl=10) as lease:
@@ -161,8 +169,10 @@ class Client:
         self._serving().act(lambda core: core.leases.add(kept))
         return Lease(kept, self)
 
-    def transact(self, function: Callable[[Transaction], T], *, timeout: float | None = None) -> T:
-        """Call `function` and make what it writes in one step; return what it returns.
+    def transact(
+        self, function: Callable[[Transaction], T], *, fence: Fence | None = None, timeout: Duration | None = None
+    ) -> T:
+        """Call `function` and commit its writes atomically, retrying if the keys that it read have changed.
 
             def buy(t):
                 left = int(t.get("stock/43"))
@@ -171,31 +181,44 @@ class Client:
 
             client.transact(buy)
 
-        If somebody else changed what it had read, nothing is written and it is called again, until `timeout`: then this
-        raises `Unavailable`. So it should do nothing but read, compute, and write by `t`. If it raises, nothing is
-        written. It can read 128 keys.
+        Args:
+            function: Reads up to 128 keys and writes through its argument. It may run several times, so it should
+                have no other side effects. If it raises, nothing is written.
+            fence: A lock, election or queue item that must still be held when the writes are committed.
+            timeout: The limit for all attempts together. Defaults to the client's timeout.
+
+        Returns:
+            The result of the call whose writes were committed.
+
+        Raises:
+            Unavailable: No attempt succeeded in time; nothing was written.
+            OutcomeUnknown: The commit timed out and may have been applied.
+            LockLost: `fence` is no longer held; nothing was written.
         """
         deadline = self._deadline(timeout)
-        is_again = False
-        while True:
+
+        async def call() -> tuple[Attempt, T]:
             attempt = Transaction(self, deadline)
-            try:
-                result = function(attempt)
-                if self._run(attempt._commit(), deadline - time.monotonic()):
-                    return result
-            except RevisionForgotten:  # that of its first read, after very many writes of others
-                if time.monotonic() >= deadline:
-                    raise
-            except Unavailable as error:
-                if is_again:
-                    raise overtaken(error) from error
-                raise
-            is_again = True
+            result = function(attempt)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError("transact: an async function requires an AsyncClient")
+            return attempt, result
 
-    def _deadline(self, timeout: float | None) -> float:
-        return time.monotonic() + (self._timeout if timeout is None else timeout)
+        async def run(steps: Steps[Any], seconds: float) -> Any:
+            return self._run(steps, seconds)
 
-    def _run(self, steps: Steps[T], timeout: float | None) -> T:
+        try:
+            return finish(until_committed(call, run, self._turns, fence, deadline))
+        except RuntimeError as error:
+            if error.args == ("coroutine raised StopIteration",) and error.__cause__ is not None:
+                raise error.__cause__ from None  # the function's own exception, which Python wrapped (PEP 479)
+            raise
+
+    def _deadline(self, timeout: Duration | None) -> float:
+        return time.monotonic() + (self._timeout if timeout is None else to_seconds(timeout, "timeout", minimum=-inf))
+
+    def _run(self, steps: Steps[T], timeout: Duration | None) -> T:
         deadline = self._deadline(timeout)
         try:
             step = next(steps)
@@ -254,7 +277,7 @@ class Lease(HeldLease):
         super().__init__(kept, time.monotonic)
         self._client = client
 
-    def revoke(self, *, timeout: float | None = None) -> None:
+    def revoke(self, *, timeout: Duration | None = None) -> None:
         """End it, and delete its keys. Raises `LeaseUnknown` if it has ended already."""
         self._check_process()
         self.kept.unwanted = True
@@ -304,19 +327,27 @@ class Watch:
             raise StopIteration
         return change
 
-    def next(self, timeout: float) -> Change | None:
+    def next(self, timeout: Duration) -> Change | None:
         """The next change; None: there was none within `timeout` seconds. Raises `Closed` if this watch is closed."""
         return self._next(self._position.next, timeout)
 
-    def next_batch(self, timeout: float) -> ChangeBatch | None:
+    def next_batch(self, timeout: Duration) -> ChangeBatch | None:
         """The next changes, all those of a revision together; None: no node answered within `timeout` seconds.
 
         If nothing happens, a batch without changes comes every 5 seconds or so: there were none up to its revision."""
         return self._next(self._position.next_batch, timeout)
 
-    def _next(self, take: Callable[[], T | None], timeout: float) -> T | None:
+    def request_progress(self) -> None:
+        """Make `next_batch` return soon even without changes, also if it is waiting in another thread."""
+        # In this order: if the position advances in between, `answer` has arrived and nothing is requested.
+        answer = self._answer
+        question = self._position.question(at_once=True)
+        if answer is not None:
+            answer.race(question, time.monotonic() + LOOK_SECONDS)
+
+    def _next(self, take: Callable[[], T | None], timeout: Duration) -> T | None:
         position = self._position
-        deadline = time.monotonic() + timeout
+        deadline = time.monotonic() + to_seconds(timeout, "timeout", minimum=-inf)
         while not self._closed:
             taken = take()
             if taken is not None:

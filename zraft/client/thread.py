@@ -115,6 +115,17 @@ class Answer:
         if self._thread is not None:
             self._thread.act(self.withdraw)
 
+    def race(self, request: Request, deadline: float) -> None:
+        """Send an equivalent request, and use its response if that arrives first."""
+
+        def on_done(core: ClientCore, value: Any, error: ZraftError | None) -> None:
+            if error is None and not self.is_there and self._call is not None:
+                core.cancel(self._call)
+                self(value, None)
+
+        if self._thread is not None and not self.is_there and not self.is_lost():
+            self._thread.act(lambda core: core.submit(request, deadline, partial(on_done, core)))
+
     def submit(self, request: Request, deadline: float, endpoint: str | None, core: ClientCore) -> None:
         """Hand the request to the core. Only the client's thread calls this."""
         self._call = core.submit(request, deadline, self, endpoint)

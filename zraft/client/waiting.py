@@ -1,0 +1,76 @@
+"""Waiting in a thread or in a task behind one interface, so that a coroutine can serve both kinds of client."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
+
+from zraft.client.thread import Answer
+
+T = TypeVar("T")
+
+
+def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that blocks instead of suspending, in the calling thread."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return cast(T, end.value)
+    finally:
+        coroutine.close()
+    raise RuntimeError("this coroutine needs an event loop")
+
+
+class Signal(Protocol):
+    """A one-shot event with a single waiter."""
+
+    def set(self) -> None:
+        """Wake the waiter. Further calls do nothing."""
+
+    async def wait(self, seconds: float) -> bool:
+        """Return whether the signal was set within this time."""
+
+
+class _ThreadSignal:
+    """Unlike `threading.Event`, it is safe in signal handlers and between greenlets and native threads."""
+
+    def __init__(self) -> None:
+        self._answer = Answer()
+
+    def set(self) -> None:
+        with suppress(RuntimeError):  # already set
+            self._answer(None, None)
+
+    async def wait(self, seconds: float) -> bool:
+        return self._answer.wait(seconds)
+
+
+class _TaskSignal:
+    def __init__(self) -> None:
+        self._future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def set(self) -> None:
+        if not self._future.done() and not self._future.get_loop().is_closed():
+            self._future.set_result(None)
+
+    async def wait(self, seconds: float) -> bool:
+        if not self._future.done():
+            await asyncio.wait([self._future], timeout=max(0.0, seconds))
+        return self._future.done()
+
+
+class Waiting(NamedTuple):
+    """The clock and the signals of one kind of caller."""
+
+    now: Callable[[], float]
+    signal: Callable[[], Signal]
+
+    async def sleep(self, seconds: float) -> None:
+        await self.signal().wait(seconds)
+
+
+THREADS = Waiting(time.monotonic, _ThreadSignal)
+TASKS = Waiting(lambda: asyncio.get_running_loop().time(), _TaskSignal)
