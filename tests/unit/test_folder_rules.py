@@ -58,6 +58,7 @@ RULES = {
             "zraft.client.protocol",
             "zraft.client.requests",
             "zraft.client.leases",
+            "zraft.client.connection_log",  # write-only, so the protocol stays deterministic
             "zraft.client.endpoints",
             "zraft.wire",
             "zraft.statemachine",
