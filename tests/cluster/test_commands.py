@@ -106,3 +106,39 @@ def test_a_command_for_each_change(run, tmp_path):
     assert json.loads(printed)["previous"] == "one"
     run("watch", "site", "sh", status=2)
     run("watch", "--since", str(revision - 1), "site", "--", "no-such-program", status=2)
+
+
+def test_writes_take_a_ttl_and_a_fence(run, cluster):
+    fence = f"{int(run('set', 'fence:holder', '').stdout)}:fence:holder"
+    writes = [
+        (("set", "--ttl", "600", "fenced/a", "1"), None),
+        (("cas", "--ttl", "600", "--absent", "fenced/b", "1"), None),
+        (("txn",), '{"then": [{"put": "fenced/c", "value": "1", "ttl": 600}]}'),
+        (("import",), '{"key": "imported", "value": "1"}'),
+    ]
+    for arguments, stdin in writes:
+        run(*arguments, "--fence", fence, stdin=stdin)
+    run("delete", "fence:holder", "--fence", fence)
+    with cluster.client() as client:
+        assert [client.show_lease(entry.lease).ttl for entry in client.range("fenced/")] == [600] * 3
+        for arguments, stdin in [*writes, (("delete", "fenced/a"), None), (("delete", "--prefix", "fenced/"), None)]:
+            assert "the lock was lost" in run(*arguments, "--fence", fence, stdin=stdin, status=1).stderr
+        assert [entry.version for entry in client.range("fenced/")] == [1] * 3
+        client.delete_prefix("fenced/")
+    for invalid in ("", "7", "0:absent"):
+        assert "ZRAFT_FENCE" in run("set", "fenced/a", "2", "--fence", invalid, status=2).stderr
+
+
+def test_import_checks_sizes_before_it_writes(run):
+    lines = "".join(f'{{"key": "sized/{name}", "value": ""}}\n' for name in (*range(300), "x" * 100_000))
+    assert "line 301: key has" in run("import", stdin=lines, status=2).stderr
+    assert run("range", "--count", "sized/").stdout == "0\n"
+
+
+def test_a_new_cluster_has_all_features_from_its_first_write(make_cluster):
+    cluster = make_cluster()
+    with cluster.client() as client:
+        assert [client.set("colour", colour) for colour in ("red", "blue")] == [1, 2]
+        assert client.get("colour", revision=1) == b"red"
+        assert cluster.run("zraft-cli", "finalize-upgrade").stdout == "the cluster is at feature level 3\n"
+        assert client.revision() == 2

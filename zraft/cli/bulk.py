@@ -13,11 +13,11 @@ import click
 from zraft.cli import output
 from zraft.cli.common import FILE, ExitStatus, Failure
 from zraft.cli.files import given_file, name_of, progress_bar
-from zraft.cli.json_input import Mistake, check_fields, mistakes_in, parse, to_bytes, to_integer
-from zraft.cli.keys import revision_option
-from zraft.cli.session import Session, SessionCommand
+from zraft.cli.json_input import Mistake, check_fields, checked_at, mistakes_in, parse, to_bytes, to_integer
+from zraft.cli.keys import Holder, fence_option, revision_option
+from zraft.cli.session import Session, SessionCommand, given
 from zraft.config.typed import encoding_of
-from zraft.errors import ZraftError
+from zraft.errors import RevisionForgotten, ZraftError
 
 if TYPE_CHECKING:
     from zraft.client.requests import KeyValue
@@ -53,7 +53,16 @@ def export_command(session: Session, backup: Path | None, revision: int | None, 
         _print_lines(_entries_in(backup, os.fsencode(prefix)))
         return
     with session.connect() as client:
-        _print_lines(_entries_of(client, os.fsencode(prefix), revision or 0))
+        try:
+            _print_lines(_entries_of(client, os.fsencode(prefix), revision or 0))
+        except RevisionForgotten as error:
+            if revision is not None:
+                raise
+            raise Failure(
+                "the export is incomplete: its revision was compacted because of concurrent writes. Use "
+                "`zraft-cli backup FILE`, then `zraft-cli export --backup FILE`",
+                ExitStatus.NO,
+            ) from error
 
 
 def _print_lines(entries: Iterable[KeyValue]) -> None:
@@ -121,9 +130,10 @@ def inspect_command(session: Session, file: Path) -> None:
 
 
 @click.command("import", cls=SessionCommand, short_help="Set the keys in JSON lines.")
+@fence_option
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
-def import_command(session: Session, file: Path) -> None:
+def import_command(session: Session, fence: Holder | None, file: Path) -> None:
     """Set all keys in the JSON lines of FILE, or of stdin, like {"key": "a", "value": "1"}. Takes a JSON list, too.
 
     All lines are checked before the first key is set. Keys that are not in the file stay as they are. Keys that
@@ -141,7 +151,7 @@ def import_command(session: Session, file: Path) -> None:
         with session.connect() as client, progress_bar(f"{total} keys") as show:
             try:
                 for puts in _batches(filter(None, _puts(path, source))):
-                    client.txn([], [put(key, value) for key, value in puts.items()])
+                    client.txn([], [put(key, value) for key, value in puts.items()], **given(fence=fence))
                     done += len(puts)
                     show(done, total)
             except (ZraftError, KeyboardInterrupt):
@@ -157,6 +167,8 @@ def import_command(session: Session, file: Path) -> None:
 def _puts(path: Path, source: str) -> Iterator[tuple[bytes, bytes] | None]:
     """Yield the keys and values in the file; None for a key that belonged to a lease. Ends the program at the first
     entry that is wrong."""
+    from zraft.client.requests import checked_key, checked_value
+
     try:
         for place, data in _entries(path, source):
             with mistakes_in(f"{source}: {place}"):
@@ -164,7 +176,9 @@ def _puts(path: Path, source: str) -> Iterator[tuple[bytes, bytes] | None]:
                 for name in ("key", "value"):
                     if name not in fields:
                         raise Mistake("", f'the field "{name}" is missing')
-                key, value = to_bytes(fields["key"], "key"), to_bytes(fields["value"], "value")
+                with checked_at(""):
+                    key = checked_key(to_bytes(fields["key"], "key"))
+                    value = checked_value(to_bytes(fields["value"], "value"))
                 belongs_to_lease = to_integer(fields.get("lease", 0), "lease")
             yield None if belongs_to_lease else (key, value)
     except UnicodeDecodeError as error:

@@ -6,11 +6,12 @@ import base64
 import binascii
 import difflib
 import json
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
 from zraft.cli.common import ExitStatus, Failure
+from zraft.errors import InvalidRequest
 
 MOST_DIGITS = 19
 """Of a whole number that fits into 64 bits."""
@@ -47,6 +48,15 @@ def mistakes_in(source: str) -> Iterator[None]:
         raise Failure(f"{source}: too deeply nested", ExitStatus.USAGE) from error
 
 
+@contextmanager
+def checked_at(place: str) -> Iterator[None]:
+    """Turn the client's rejection of an argument into a Mistake at this place."""
+    try:
+        yield
+    except InvalidRequest as error:
+        raise Mistake(place, str(error)) from error
+
+
 def _integer(digits: str) -> int:
     if len(digits.lstrip("-")) > MOST_DIGITS:
         raise Mistake("", f"{digits[:40]} is too large")
@@ -68,14 +78,18 @@ def shown(value: object) -> str:
     return text if len(text) <= 40 else f"{text[:37]}..."
 
 
-def check_fields(fields: object, place: str, known: Collection[str]) -> dict[str, Any]:
-    """Return the object if it has no unknown fields. Raises Mistake."""
+def check_fields(
+    fields: object, place: str, known: Collection[str], hints: Mapping[str, str] | None = None
+) -> dict[str, Any]:
+    """Return the object if it has no unknown fields. `hints`: advice for some unknown ones. Raises Mistake."""
     if not isinstance(fields, dict):
         raise Mistake(place, f"expected an object, got {shown(fields)}")
     for name in fields:
         if name not in known:
             near = difflib.get_close_matches(name, known, n=1)
             hint = f"did you mean {shown(near[0])}? " if near else ""
+            if hints and name in hints:
+                hint = f"{hints[name]} "
             raise Mistake(place, f"unknown field {shown(name)}; {hint}expected: {', '.join(known)}")
     return fields
 

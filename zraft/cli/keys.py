@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from zraft.cli import output
-from zraft.cli.common import TTL, ExitStatus, Failure, WholeNumber
+from zraft.cli.common import TTL, ExitStatus, Failure, Parsed, WholeNumber
 from zraft.cli.files import stdin
 from zraft.cli.session import Session, SessionCommand, given
 from zraft.errors import InvalidRequest, ZraftError
@@ -17,6 +17,7 @@ from zraft.statemachine.limits import MAX_VALUE_BYTES
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
+    from zraft.txn import Comparison
 
 DELETED_AT_ONCE = 4096
 """A transaction changes no more keys."""
@@ -29,23 +30,62 @@ revision_option = click.option(
 )
 
 
+class Holder(NamedTuple):
+    """The holder of a lock or an election, as `lock` and `elect` describe it in ZRAFT_FENCE: TOKEN:KEY."""
+
+    token: int
+    key: bytes
+
+    @classmethod
+    def parse(cls, text: str) -> Holder:
+        token, _, key = text.partition(":")
+        if not (token.isdecimal() and int(token) and key):  # token 0 would match an absent key
+            raise ValueError(f"expected $ZRAFT_FENCE, which `lock` and `elect` set for their command, not {text!r}")
+        return cls(int(token), os.fsencode(key))
+
+    @property
+    def held(self) -> Comparison:
+        from zraft.txn import key
+
+        return key(self.key).create_revision == self.token
+
+
+fence_option = click.option(
+    "--fence",
+    type=Parsed("FENCE", Holder.parse),
+    help='Write only while a lock is held. Under `lock` or `elect`, pass "$ZRAFT_FENCE".',
+)
+ttl_option = click.option(
+    "--ttl", type=TTL, metavar="S", help="Delete the key after so many seconds, unless it is set again."
+)
+lease_option = click.option("--lease", type=int, metavar="ID", help="Delete the key when this lease ends.")
+
+
+def _put_options(ttl: float | None, lease: int | None, fence: Holder | None) -> dict[str, Any]:
+    if ttl and lease:
+        raise click.UsageError("--ttl makes a lease of its own: give --ttl or --lease")
+    return given(ttl=ttl, lease=lease, fence=fence)
+
+
 @click.command("set", cls=SessionCommand, short_help="Set a key to a value.")
-@click.option("--ttl", type=TTL, metavar="S", help="Delete the key after so many seconds, unless it is set again.")
-@click.option("--lease", type=int, metavar="ID", help="Delete the key when this lease ends.")
+@ttl_option
+@lease_option
+@fence_option
 @click.argument("key")
 @click.argument("value")
 @click.pass_obj
-def set_command(session: Session, ttl: float | None, lease: int | None, key: str, value: str) -> None:
+def set_command(
+    session: Session, ttl: float | None, lease: int | None, fence: Holder | None, key: str, value: str
+) -> None:
     """Give KEY the value VALUE and print the revision. VALUE - is read from stdin, every byte of it."""
     if not key:
         click.echo("the key is empty: is a variable of your script not set?", err=True)
-    if ttl and lease:
-        raise click.UsageError("--ttl makes a lease of its own: give --ttl or --lease")
+    options = _put_options(ttl, lease, fence)
     data = stdin().read(MAX_VALUE_BYTES + 1) if value == "-" else os.fsencode(value)
     if len(data) > MAX_VALUE_BYTES:
         raise Failure(f"the value is too large: the limit is {MAX_VALUE_BYTES:,} bytes", ExitStatus.NO)
     with session.connect() as client:
-        revision = client.set(os.fsencode(key), data, **given(ttl=ttl, lease=lease))
+        revision = client.set(os.fsencode(key), data, **options)
     session.print({"revision": revision}, revision)
 
 
@@ -81,9 +121,10 @@ def get_command(session: Session, raw: bool, revision: int | None, key: str) -> 
 @click.command("delete", cls=SessionCommand, short_help="Delete a key, or all with a prefix.")
 @click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY; asks first on a terminal.")
 @click.option("--yes", is_flag=True, help="With --prefix: do not ask.")
+@fence_option
 @click.argument("key")
 @click.pass_obj
-def delete_command(session: Session, prefix: bool, yes: bool, key: str) -> None:
+def delete_command(session: Session, prefix: bool, yes: bool, fence: Holder | None, key: str) -> None:
     """Delete KEY; status 1 if there was none.
 
     With --prefix, up to 4,096 keys go in one step, more in several.
@@ -93,16 +134,16 @@ def delete_command(session: Session, prefix: bool, yes: bool, key: str) -> None:
         raise click.UsageError("an empty prefix means all keys: add --yes if you want to delete them all")
     with session.connect() as client:
         if prefix:
-            count = _delete_prefix(client, os.fsencode(key), ask=not yes and can_ask)
+            count = _delete_prefix(client, os.fsencode(key), fence, ask=not yes and can_ask)
         else:
-            count = int(client.delete(os.fsencode(key)))
+            count = int(client.delete(os.fsencode(key), **given(fence=fence)))
     text = (f"deleted {count}" if prefix else "deleted") if count else None
     session.print({"deleted": count if prefix else bool(count)}, text)
     if not count:
         raise Failure(f"no key begins with {key!r}" if prefix else f"{key!r} is absent", ExitStatus.NO)
 
 
-def _delete_prefix(client: Client, prefix: bytes, ask: bool) -> int:
+def _delete_prefix(client: Client, prefix: bytes, fence: Holder | None, ask: bool) -> int:
     from zraft.txn import between, delete
 
     if ask:
@@ -115,7 +156,7 @@ def _delete_prefix(client: Client, prefix: bytes, ask: bool) -> int:
         while keys := client.range(prefix, limit=at_once, keys_only=True):
             keys_to_last = between(keys[0].key, keys[-1].key + b"\0")
             try:
-                count += client.txn([], [delete(keys_to_last)]).results[0]
+                count += client.txn([], [delete(keys_to_last)], **given(fence=fence)).results[0]
             except InvalidRequest:  # these are too large for one step
                 if at_once == 1:
                     raise
@@ -129,16 +170,28 @@ def _delete_prefix(client: Client, prefix: bytes, ask: bool) -> int:
 
 @click.command("cas", cls=SessionCommand, short_help="Set a key if it has an expected value.")
 @click.option("--absent", is_flag=True, help="Expect no value at all: cas --absent KEY NEW.")
+@ttl_option
+@lease_option
+@fence_option
 @click.argument("key")
 @click.argument("values", nargs=-1, required=True, metavar="[OLD] NEW")
 @click.pass_obj
-def cas_command(session: Session, absent: bool, key: str, values: tuple[str, ...]) -> None:
+def cas_command(
+    session: Session,
+    absent: bool,
+    ttl: float | None,
+    lease: int | None,
+    fence: Holder | None,
+    key: str,
+    values: tuple[str, ...],
+) -> None:
     """Give KEY the value NEW if its value is OLD (with --absent: if it has none); status 1 if it is not."""
     if len(values) != (1 if absent else 2):
         raise click.UsageError("expected KEY OLD NEW, or --absent KEY NEW")
     expected = None if absent else os.fsencode(values[0])
+    options = _put_options(ttl, lease, fence)
     with session.connect() as client:
-        swapped = client.cas(os.fsencode(key), expected, os.fsencode(values[-1]))
+        swapped = client.cas(os.fsencode(key), expected, os.fsencode(values[-1]), **options)
     session.print({"swapped": swapped}, "swapped" if swapped else None)
     if not swapped:
         what = "has a value" if absent else "has another value or none"

@@ -13,8 +13,9 @@ from zraft import txn
 from zraft.cli import output
 from zraft.cli.common import FILE, ExitStatus
 from zraft.cli.files import read_text
-from zraft.cli.json_input import Mistake, check_fields, mistakes_in, parse, shown, to_bytes, to_integer
-from zraft.cli.session import Session, SessionCommand
+from zraft.cli.json_input import Mistake, check_fields, checked_at, mistakes_in, parse, shown, to_bytes, to_integer
+from zraft.cli.keys import Holder, fence_option
+from zraft.cli.session import Session, SessionCommand, given
 
 ATTRIBUTES = ("value", "version", "create_revision", "mod_revision", "lease", "count")
 OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
@@ -23,12 +24,15 @@ OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     "<": operator.lt,
     ">": operator.gt,
 }
+HINTS = {"set": 'did you mean "put"?', ">=": 'for ">= N" use ">" with N - 1;', "<=": 'for "<= N" use "<" with N + 1;'}
+"""For mistakes where the most similar name means something else."""
 
 
 @click.command("txn", cls=SessionCommand, short_help="Do several operations in one step.")
+@fence_option
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
-def txn_command(session: Session, file: Path) -> None:
+def txn_command(session: Session, fence: Holder | None, file: Path) -> None:
     """Do several operations in one step, if all comparisons hold. FILE is JSON; without it stdin is read.
 
     \b
@@ -42,7 +46,8 @@ def txn_command(session: Session, file: Path) -> None:
     or count: as it has to be, or like {">": 7} with one of ==, !=, <, >.
 
     Operations: {"put": KEY, "value": VALUE}, {"delete": KEY}, {"delete_prefix": PREFIX}, {"get": KEY},
-    {"range": PREFIX, "limit": 10}, and {"txn": {...}} for a transaction within this one.
+    {"range": PREFIX, "limit": 10}, and {"txn": {...}} for a transaction within this one. A put also takes
+    "ttl": SECONDS or "lease": ID.
 
     Exit status: 0 all comparisons held; 1 one did not, and `otherwise` was done.
     """
@@ -50,7 +55,7 @@ def txn_command(session: Session, file: Path) -> None:
     with mistakes_in(source):
         compare, then, otherwise = _transaction(parse(text, source), "")
     with session.connect() as client:
-        result = client.txn(compare, then, otherwise)
+        result = client.txn(compare, then, otherwise, **given(fence=fence))
     if session.as_json:
         output.print_json(_as_json(result))
     else:
@@ -100,10 +105,12 @@ def _comparisons(data: object, place: str) -> list[txn.Comparison]:
         raise Mistake(place, f"nothing to compare: add one of {', '.join(ATTRIBUTES)}")
     found = []
     for name in names:
-        given, at = fields[name], f"{place}.{name}"
-        if not isinstance(given, dict) or set(given) == {"base64"}:
-            given = {"==": given}
-        for sign, operand in check_fields(given, at, tuple(OPERATORS)).items():
+        wanted, at = fields[name], f"{place}.{name}"
+        if not isinstance(wanted, dict) or set(wanted) == {"base64"}:
+            wanted = {"==": wanted}
+        if not wanted:
+            raise Mistake(at, f"nothing to compare: add one of {', '.join(OPERATORS)}")
+        for sign, operand in check_fields(wanted, at, tuple(OPERATORS), HINTS).items():
             value = to_bytes(operand, at) if name == "value" else to_integer(operand, at)
             found.append(OPERATORS[sign](getattr(keys, name), value))
     return found
@@ -113,7 +120,9 @@ def _put(fields: dict[str, Any], key: bytes, place: str) -> txn.Operation:
     if "value" not in fields:
         raise Mistake(place, 'the field "value" is missing')
     value = to_bytes(fields["value"], f"{place}.value")
-    return txn.put(key, value, lease=to_integer(fields.get("lease", 0), f"{place}.lease"))
+    if type(fields.get("ttl", 0)) not in (int, float):
+        raise Mistake(f"{place}.ttl", f"expected a number of seconds, got {shown(fields['ttl'])}")
+    return txn.put(key, value, lease=to_integer(fields.get("lease", 0), f"{place}.lease"), ttl=fields.get("ttl"))
 
 
 def _range(fields: dict[str, Any], prefix: bytes, place: str) -> txn.Operation:
@@ -122,7 +131,7 @@ def _range(fields: dict[str, Any], prefix: bytes, place: str) -> txn.Operation:
 
 
 OPERATIONS: dict[str, tuple[tuple[str, ...], Callable[[dict[str, Any], bytes, str], txn.Operation]]] = {
-    "put": (("value", "lease"), _put),
+    "put": (("value", "lease", "ttl"), _put),
     "delete": ((), lambda fields, key, place: txn.delete(key)),
     "delete_prefix": ((), lambda fields, prefix, place: txn.delete(txn.prefix(prefix))),
     "get": ((), lambda fields, key, place: txn.get(key)),
@@ -134,13 +143,16 @@ OPERATIONS: dict[str, tuple[tuple[str, ...], Callable[[dict[str, Any], bytes, st
 def _operation(data: object, place: str) -> txn.Operation:
     names = (*OPERATIONS, "txn")
     extra = tuple({field for fields, _ in OPERATIONS.values() for field in fields})
-    fields = check_fields(data, place, (*names, *sorted(extra)))
+    fields = check_fields(data, place, (*names, *sorted(extra)), HINTS)
     name = _one_of(fields, place, names)
     if name == "txn":
+        if "ttl" in fields:
+            raise Mistake(place, '"ttl" belongs to a put, not to a txn')
         return txn.txn(*_transaction(fields["txn"], f"{place}.txn"))
     others, make = OPERATIONS[name]
     check_fields(fields, place, (name, *others))
-    return make(fields, to_bytes(fields[name], f"{place}.{name}"), place)
+    with checked_at(place):
+        return make(fields, to_bytes(fields[name], f"{place}.{name}"), place)
 
 
 def _one_of(fields: dict[str, Any], place: str, names: Sequence[str]) -> str:

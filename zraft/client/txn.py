@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from zraft.client.leases import LeaseId, lease_id
+from zraft.client.durations import Duration
+from zraft.client.leases import LeaseId, checked_ttl, lease_id
 from zraft.client.requests import Data, KeyValue, Request, checked_bound, checked_key, checked_value, command
 from zraft.client.values import Entries, key_value
 from zraft.errors import InvalidRequest
@@ -163,11 +165,27 @@ class TxnResult(NamedTuple):
     revision: int
 
 
-def put(key: Data, value: Data | None, *, lease: LeaseId | None = 0, previous: bool = False) -> Operation:
-    """Set `key` to `value`, and have it belong to `lease` (0: to none). None leaves the value, or the lease, as it is;
-    then the key must exist. Its result is None; with `previous` the `KeyValue` that was replaced, if there was one."""
+class Ttl(int):
+    """Milliseconds. It takes the place of a put's lease until `zraft.client.writes` has granted one."""
+
+
+def checked_expiry(name: str, lease: LeaseId | None, ttl: Duration | None) -> int | None:
+    """Return the lease field of a put for these arguments of the call `name`."""
+    if ttl is None:
+        return None if lease is None else lease_id(lease)
+    if lease:
+        raise InvalidRequest(f"{name}: give a lease or a ttl, not both")
+    return Ttl(round(checked_ttl(ttl, name) * 1000))
+
+
+def put(
+    key: Data, value: Data | None, *, lease: LeaseId | None = 0, ttl: Duration | None = None, previous: bool = False
+) -> Operation:
+    """Set `key` to `value`, and attach it to `lease` (0: to none) or let it expire after `ttl`. None leaves the value,
+    or the lease, as it is; then the key must exist. Its result is None; with `previous` the `KeyValue` that was
+    replaced, if there was one."""
     given = None if value is None else checked_value(value)
-    fields = operations.Put(checked_key(key), given, None if lease is None else lease_id(lease), previous)
+    fields = operations.Put(checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous))
     return Operation(fields, lambda result, revision: None if result[0] is None else key_value(result[0]))
 
 
@@ -229,6 +247,8 @@ def read(
         keys = prefix(keys)
     if not (order is None or isinstance(order, Attribute)):
         raise TypeError("range: `order` takes an attribute of `zraft.txn.entry`, such as `entry.version`")
+    if limit not in (None, inf) and not isinstance(limit, int):
+        raise InvalidRequest(f"range: `limit` must be an int or None, not {type(limit).__name__}")
     if isinstance(limit, int) and limit > MAX_INTEGER:
         raise InvalidRequest(f"range: `limit` is at most {MAX_INTEGER}")
     comparisons = list(where)
@@ -265,8 +285,8 @@ def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
     return parts
 
 
-def transaction(operation: Operation) -> Request:
+def transaction(operation: Operation, name: str = "txn") -> Request:
     """The request that does what `txn` made; answered by its `TxnResult`. Raises `InvalidRequest`."""
     assert isinstance(operation.fields, operations.Transaction)
     arguments = fields_of_transaction(operation.fields)
-    return command("txn", Op.TRANSACTION, arguments, lambda result: operation.convert(result[2:], result[1]))
+    return command(name, Op.TRANSACTION, arguments, lambda result: operation.convert(result[2:], result[1]))

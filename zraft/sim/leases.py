@@ -10,7 +10,7 @@ from zraft import txn
 from zraft.client import leases
 from zraft.client.leases import KeptLease
 from zraft.client.protocol.core import ClientCore
-from zraft.client.requests import Request
+from zraft.client.requests import Request, delete_key
 from zraft.client.txn import transaction
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
@@ -44,7 +44,7 @@ class SimLease:
 
     def _forget(self) -> None:
         self._kept: KeptLease | None = None
-        self._is_asking = self._is_revoked = False
+        self._is_asking = self._is_revoked = self._auto_revoke = False
         self._held_until_s = 0.0
         self.next_us = self._shared.scheduler.now_us + self._rng.randrange(PAUSE_US)
 
@@ -67,7 +67,7 @@ class SimLease:
             kept.unwanted = True
             if not stops and self._rng.random() < 0.02:
                 self._is_revoked = True
-                self._ask(leases.revoke(kept.id))
+                self._ask(delete_key(self._key_of(kept.id)) if self._auto_revoke else leases.revoke(kept.id))
 
     def _grant(self, now_us: int) -> None:
         ttl_ms = self._rng.randint(*TTL_MS)
@@ -80,10 +80,16 @@ class SimLease:
             self._kept = kept = KeptLease(granted.id, granted.ttl, now_us / 1_000_000 + granted.ttl, lambda: None)
             self._release_us = now_us + self._rng.randrange(HELD_US)
             self._core.leases.add(kept)
-            put = txn.put(f"l{self._name}", f"{granted.id}", lease=granted.id)
+            put = txn.put(self._key_of(granted.id), f"{granted.id}", lease=granted.id)
             self._ask(transaction(txn.txn(then=[put])))
 
-        self._ask(leases.grant(ttl_ms / 1000, 0), on_done)
+        request = leases.grant(ttl_ms / 1000, 0)
+        self._auto_revoke = self._rng.random() < 0.3  # as for `ttl=`; rejected below feature level 3
+        self._ask(request._replace(arguments=(0, ttl_ms, True)) if self._auto_revoke else request, on_done)
+
+    def _key_of(self, lease: int) -> str:
+        """A delayed write for an earlier lease must not take the key of an `auto_revoke` one, which would end it."""
+        return f"l{self._name}-{lease}" if self._auto_revoke else f"l{self._name}"
 
     def _ask(self, request: Request, on_done: Callable[[Any, Exception | None], None] = lambda *answer: None) -> None:
         self._core.submit(request, self._shared.scheduler.now_us / 1_000_000 + ANSWER_S, on_done)

@@ -60,6 +60,8 @@ class Reference:
         self.level = 1
         self._now_ms = 0
         self._values: dict[bytes, Kept] = {}
+        self._auto_revoked: set[int] = set()  # leases that end with their last key
+        self._detached: set[int] = set()  # leases that lost a key in this entry
         self._sessions: dict[int, set[int]] = {}
         self._marks: dict[int, int] = {}
 
@@ -76,6 +78,10 @@ class Reference:
             self.level = level_of(entry.data)
             if self._revision or self.level < LEVEL_3:
                 self._revision += 1
+        for lease in sorted(self._detached & self._auto_revoked):
+            if all(kept.lease != lease for kept in self._values.values()):
+                self._end_lease(lease)
+        self._detached.clear()
         self.revision_at.append(self._revision)
 
     def _apply(self, index: int, data: bytes) -> None:
@@ -107,10 +113,14 @@ class Reference:
         if op == Op.TRANSACTION:
             self._transact(parse_transaction(tuple(arguments)))
         elif op == Op.GRANT:
-            wanted, ttl_ms = arguments
+            wanted, ttl_ms, *options = arguments
+            if options and self.level < LEVEL_3:
+                return
             lease = wanted or self._index * MAX_BATCH_COMMANDS
             while not wanted and lease in self.leases:
                 lease += 1
+            if options == [True] and lease not in self.leases:
+                self._auto_revoked.add(lease)
             self.leases.setdefault(lease, (ttl_ms, self._now_ms + ttl_ms))
         elif op == Op.RENEW:
             for lease in arguments[0]:
@@ -132,12 +142,14 @@ class Reference:
         self._revision += bool(changed)
         for key, new in changed.items():
             old = self._values.pop(key, ABSENT)
+            self._detached.add(old.lease)
             if new is not None:
                 self._values[key] = Kept(*new, old.created or self._revision, old.version + 1)
             self.changes.append((self._revision, key, None if new is None else new[0], old.value))
 
     def _end_lease(self, ended: int) -> None:
         del self.leases[ended]
+        self._auto_revoked.discard(ended)
         self.ended_leases[ended] = self._index
         self._change(dict.fromkeys(sorted(key for key, kept in self._values.items() if kept.lease == ended)))
 

@@ -61,6 +61,8 @@ def check_arguments(op: int, arguments: Arguments, level: int = HIGHEST_LEVEL) -
     check = _ARGUMENT_CHECKS.get(op)
     if check is None or (op in _LEVEL_2_OPS and level < LEVEL_2):
         raise unknown_command(op) if level < LEVEL_2 else unknown_level_2_command(op)
+    if op == Op.GRANT and level >= LEVEL_3:
+        check = _check_level_3_grant
     return check(arguments) or arguments
 
 
@@ -68,6 +70,12 @@ def _check_grant(arguments: Arguments) -> None:
     check_count("a grant", arguments, 2, "lease or 0, ttl_ms")
     check_lease(arguments[0], or_none=True)
     check_integer("ttl_ms", arguments[1], MIN_TTL_MS, MAX_TTL_MS)
+
+
+def _check_level_3_grant(arguments: Arguments) -> None:
+    if len(arguments) < 2 or [type(option) for option in arguments[2:]] not in ([], [bool]):
+        raise CodecError("a grant takes a lease or 0, ttl_ms and optionally the boolean auto_revoke")
+    _check_grant(arguments[:2])
 
 
 def _check_renew(arguments: Arguments) -> None:

@@ -48,11 +48,11 @@ def _transact(writes: WriteSet, *fields: Any) -> Values:
     return writes.revision, holds, results
 
 
-def _grant(writes: WriteSet, lease_id: int, ttl_ms: int) -> Values:
+def _grant(writes: WriteSet, lease_id: int, ttl_ms: int, auto_revoke: bool = False) -> Values:
     if lease_id and writes.has_lease(lease_id):
         raise Refused(ResultCode.LEASE_EXISTS, lease_id)
     lease_id = lease_id or writes.new_lease_id()
-    writes.leases[lease_id] = Lease(ttl_ms, writes.now_ms + ttl_ms)
+    writes.leases[lease_id] = Lease(ttl_ms, writes.now_ms + ttl_ms, auto_revoke)
     return lease_id, ttl_ms, writes.revision
 
 
@@ -61,7 +61,7 @@ def _renew(writes: WriteSet, lease_ids: tuple[int, ...]) -> Values:
     for lease_id in lease_ids:
         lease = writes.find_lease(lease_id)
         if lease is not None:
-            writes.leases[lease_id] = Lease(lease.ttl_ms, writes.now_ms + lease.ttl_ms)
+            writes.leases[lease_id] = Lease(lease.ttl_ms, writes.now_ms + lease.ttl_ms, lease.auto_revoke)
         granted.append(0 if lease is None else lease.ttl_ms)
     return granted, writes.revision
 

@@ -8,7 +8,8 @@ is applied to each of them meanwhile. `zraft.statemachine.snapshot` reads them.
     keys      [2, keys, records]    two columns; keys ascend over all pieces; `zraft.statemachine.record` has the other
     sessions  [3, rows]     a session: [id, acknowledged, last_used_index, last_used_ms], ids ascend over all pieces;
                             then its answers, over several pieces if need be: [number, answer], numbers ascend
-    leases    [6, rows]     from feature level 2 on: [id, ttl_ms, expires_ms], ids ascend over all pieces
+    leases    [6, rows]     from feature level 2 on: [id, ttl_ms, expires_ms], ids ascend over all pieces;
+                            from level 3 on a fourth field, true, marks `auto_revoke`
     history   [5, runs]     the newest changes, for those who watch (`zraft.statemachine.history`); a run:
                             [revision of its first change, keys, records, size]; none is missing between them
     end       [4, state_hash]

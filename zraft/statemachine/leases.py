@@ -23,10 +23,12 @@ _MOST_STALE = 64  # entries of the queue, beside one for each lease
 
 
 class Lease(NamedTuple):
-    """`ttl_ms`: how long a renewal lasts. `expires_ms`: the log time at which the lease ends."""
+    """`ttl_ms`: how long a renewal lasts. `expires_ms`: the log time at which the lease ends. `auto_revoke`: it
+    also ends with the entry in which its last key is overwritten or deleted (feature level 3)."""
 
     ttl_ms: int
     expires_ms: int
+    auto_revoke: bool = False
 
 
 class LeasedKeys:
@@ -137,9 +139,18 @@ class Leases:
                 if not self._locks[name]:
                     del self._locks[name]
 
-    def rows(self) -> list[tuple[int, int, int]]:
-        """Return (id, ttl_ms, expires_ms) of each lease, in the order of ids."""
-        return sorted([(lease_id, *lease) for lease_id, lease in self.by_id.items()])
+    def revoke_emptied(self, replaced: Iterable[bytes | None]) -> None:
+        """End the `auto_revoke` leases of these former records that have no key left."""
+        for lease_id in map(lease_of, filter(None, replaced)):
+            lease = self.by_id.get(lease_id)
+            if lease is not None and lease.auto_revoke and lease_id not in self._keys:
+                self.update({lease_id: None})
+
+    def rows(self) -> list[tuple[int, ...]]:
+        """Return (id, ttl_ms, expires_ms) of each lease, followed by True for `auto_revoke`, in the order of ids."""
+        return sorted(
+            [(lease_id, *(lease if lease.auto_revoke else lease[:2])) for lease_id, lease in self.by_id.items()]
+        )
 
     def ids_with_keys(self) -> Iterable[int]:
         return self._keys.keys()
@@ -165,4 +176,5 @@ def _lock_of(key: bytes, lease_id: int) -> bytes:
 
 
 def _digest_of(lease_id: int, lease: Lease) -> int:
-    return int.from_bytes(blake2b(_FIELDS(lease_id, *lease), digest_size=8).digest(), "little")
+    data = _FIELDS(lease_id, lease.ttl_ms, lease.expires_ms) + (b"\1" if lease.auto_revoke else b"")
+    return int.from_bytes(blake2b(data, digest_size=8).digest(), "little")

@@ -76,7 +76,9 @@ def _lease(store: Store, lease_id: int, now_ms: int) -> bytes:
 
 def _leases(store: Store, after: int | None, limit: int, now_ms: int) -> bytes:
     rows = [row for row in store.leases.rows() if (after is None or row[0] > after) and row[2] > now_ms]
-    page = [(lease_id, ttl_ms, expires_ms - now_ms) for lease_id, ttl_ms, expires_ms in rows[: min(limit, MAX_LEASES)]]
+    page = [
+        (lease_id, ttl_ms, expires_ms - now_ms) for lease_id, ttl_ms, expires_ms, *_ in rows[: min(limit, MAX_LEASES)]
+    ]
     return encode_result(_OK, page, len(rows) > len(page), store.revision)
 
 

@@ -11,7 +11,7 @@ from operator import le, lt
 from typing import Any
 
 from zraft.errors import ZraftError
-from zraft.levels import HIGHEST_LEVEL, LEVEL_2
+from zraft.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import CodecError, decode_chunk
 from zraft.statemachine.frozen import (
     END,
@@ -229,15 +229,16 @@ class Restoring:
         if self._format != LEVEL_2_FORMAT:
             raise SnapshotError(f"leases in format {self._format}")
         for row in _rows_of(values, "leases"):
-            if type(row) is not tuple or len(row) != 3:
+            auto_revoke = self._store.level >= LEVEL_3 and type(row) is tuple and row[3:] == (True,)
+            if type(row) is not tuple or len(row) != (4 if auto_revoke else 3):
                 raise SnapshotError("a lease must be: id, ttl_ms, expires_ms")
-            lease_id, ttl_ms, expires_ms = row
+            lease_id, ttl_ms, expires_ms = row[:3]
             _check_integer("lease", lease_id, self._last_lease + 1, MAX_SIGNED)
             if not lease_id:
                 raise SnapshotError("a lease cannot have the id 0")
             _check_integer("ttl_ms", ttl_ms, MIN_TTL_MS, MAX_TTL_MS)
             _check_integer("expires_ms", expires_ms, ttl_ms, self._log_time_ms + ttl_ms)
-            self._store.leases.update({lease_id: Lease(ttl_ms, expires_ms)})
+            self._store.leases.update({lease_id: Lease(ttl_ms, expires_ms, auto_revoke)})
             self._last_lease = lease_id
 
     def _take_sessions(self, values: list[Any]) -> None:

@@ -13,7 +13,7 @@ from programs import run as run_program
 from programs import run_cli as run
 
 from zraft.cli import bench, chaos, main
-from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.errors import InvalidRequest, OutcomeUnknown, RevisionForgotten, Unavailable
 
 LOOPBACK = ("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7103")
 
@@ -324,3 +324,17 @@ def test_tables_are_aligned_on_a_terminal(client, terminal):
     assert [line.split()[0] for line in run("status").stdout.splitlines()] == ["NODE", "n1", "n2", "n2"]
     assert max(map(len, run("status").stdout.splitlines())) <= 80
     assert run("members", "list").stdout.splitlines()[0].split() == ["ID", "ROLE", "PEER", "CLIENT", "MATCH"]
+
+
+@pytest.mark.parametrize(("level", "available", "hints"), [(1, 3, True), (2, 3, True), (1, 2, False), (3, 3, False)])
+def test_status_says_when_an_upgrade_can_be_finalized(client, level, available, hints):
+    client.reports[0].update(feature_level=level, available_feature_level=available)
+    result = run_cli("status")
+    assert (result.exit_code, "zraft-cli finalize-upgrade" in result.stderr) == (0, hints)
+
+
+def test_an_export_that_is_overtaken_by_compaction_suggests_a_backup(client):
+    client.error = RevisionForgotten(9)
+    result = run_cli("export")
+    assert result.exit_code == 1 and "incomplete" in result.stderr and "export --backup" in result.stderr
+    assert "ask for revision 9" in run_cli("export", "--revision", "3").stderr

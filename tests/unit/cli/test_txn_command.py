@@ -77,7 +77,7 @@ def test_the_answer(given, client):
         ({"otherwise": [{"txn": {"then": [{}]}}]}, "stdin: otherwise[0].txn.then[0]: expected one of "),
         ({"compare": [{"key": "a"}]}, "stdin: compare[0]: nothing to compare: add one of value, version"),
         ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: expected a whole number, got "1"'),
-        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown field ">="; did you '),
+        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown field ">="; for ">= N" use'),
         ({"compare": [{"key": {"base64": "?"}, "version": 1}]}, "stdin: compare[0].key: not base64: "),
     ],
 )  # fmt: skip
@@ -92,3 +92,19 @@ def test_a_file(given, tmp_path):
     assert run_cli("txn", tmp_path / "t.json").exit_code == 0
     assert given[0][1][0].fields == get("ä").fields
     assert run_cli("txn", tmp_path / "none.json").exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("data", "text"),
+    [
+        ({"then": [{"set": "a", "value": ""}]}, 'then[0]: unknown field "set"; did you mean "put"?'),
+        ({"then": [{"put": "a", "value": "", "ttl": "5"}]}, "then[0].ttl: expected a number of seconds"),
+        ({"then": [{"put": "a", "value": "", "ttl": 0}]}, "then[0]: put: a lease lasts from 1 to"),
+        ({"then": [{"put": "a", "value": "", "ttl": 5, "lease": 7}]}, "then[0]: put: give a lease or a ttl"),
+        ({"then": [{"txn": {}, "ttl": 5}]}, 'then[0]: "ttl" belongs to a put'),
+        ({"compare": [{"key": "a", "version": {}}]}, "compare[0].version: nothing to compare"),
+    ],
+)
+def test_invalid_fields_are_rejected_before_the_request(given, data, text):
+    result = run(data)
+    assert (result.exit_code, given) == (2, []) and text in result.stderr

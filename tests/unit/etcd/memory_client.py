@@ -11,6 +11,7 @@ from zraft.errors import InvalidRequest, ZraftError
 from zraft.etcd.api import Api
 from zraft.etcd.members import Members
 from zraft.etcd.store import Store
+from zraft.levels import HIGHEST_LEVEL
 from zraft.statemachine.codec import Op, decode_result, encode_command
 from zraft.statemachine.machine import StateMachine
 
@@ -28,7 +29,7 @@ class MemoryClient(AsyncClient):
     def __init__(self):
         super().__init__(["tcp://127.0.0.1:1"])
         self.machine = StateMachine()
-        self.machine.skip(1, 0, level=2)
+        self.machine.skip(1, 0, level=HIGHEST_LEVEL)
         self.session = decode_result(self.apply(encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
         self.number = 0
 

@@ -75,10 +75,10 @@ class Driver:
 
 
 class User(Driver):
-    """Has a session at feature level 2, and acknowledges each answer with the next command."""
+    """Has a session, and acknowledges each answer with the next command."""
 
-    def __init__(self):
-        super().__init__(level=2)
+    def __init__(self, level=2):
+        super().__init__(level)
         self.session, self.number = self.open(), 0
 
     def do(self, op, *arguments):

@@ -1,0 +1,159 @@
+"""`ttl=` and `fence=` on every write, against a real state machine in virtual time."""
+
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from zraft import Client
+from zraft.client.requests import READ, refusal
+from zraft.errors import InvalidRequest, KeyUnknown, LockLost, OutcomeUnknown
+from zraft.statemachine.codec import Op, decode_result, encode_command
+from zraft.statemachine.machine import StateMachine
+from zraft.txn import key, put, txn
+
+
+class DirectClient(Client):
+    """Applies requests to its own state machine. The responses to commands in `lost` never arrive."""
+
+    def __init__(self, level):
+        super().__init__(["tcp://127.0.0.1:1"])
+        self.machine, self.lost = StateMachine(), ()
+        self.machine.skip(1, 0, level)
+        self.session = decode_result(self.machine.apply(2, 0, encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
+
+    def advance(self, seconds):
+        self.machine.skip(self.machine.last_applied + 1, self.machine.log_time_ms + seconds * 1000)
+
+    def _answer(self, step, *_):
+        if isinstance(step, list):
+            return [self._answer(each) for each in step]
+        if step.kind == READ:
+            result = decode_result(self.machine.query(step.body))
+        else:
+            index = self.machine.last_applied + 1
+            command = encode_command(self.session, index, index - 1, step.op, *step.arguments)
+            result = decode_result(self.machine.apply(index, 0, command))
+        if step.op in self.lost:
+            raise OutcomeUnknown(step.name)
+        if result[0]:
+            raise refusal(step, *result[:2]) or InvalidRequest(f"{step.name}: {result[1]}")
+        return step.convert(result)
+
+
+@pytest.fixture(params=[2, 3], ids="level-{}".format)
+def client(request):
+    with DirectClient(request.param) as client:
+        client.set("a", "old")
+        yield client
+
+
+def fence_of(client):
+    return SimpleNamespace(held=key("lock").create_revision == client.set("lock", ""))
+
+
+PUTS = {
+    "set": lambda client, **options: client.set("a", "new", **options),
+    "cas": lambda client, **options: client.cas("a", client.get("a"), "new", **options),
+    "set_many": lambda client, **options: client.set_many({"a": "new"}, **options),
+    "txn": lambda client, fence=None, **options: client.txn([], [txn([], [put("a", "new", **options)])], fence=fence),
+}
+WRITES = {
+    **PUTS,
+    "delete": lambda client, fence: client.delete("a", fence=fence),
+    "delete_prefix": lambda client, fence: client.delete_prefix("a", fence=fence),
+}
+
+
+@pytest.mark.parametrize("name", PUTS)
+def test_a_key_expires_after_its_latest_ttl(client, name):
+    for _ in range(2):
+        PUTS[name](client, ttl=timedelta(seconds=5), fence=fence_of(client))
+        client.delete("lock")
+        client.advance(4)
+        assert client.get("a") == b"new"
+    client.advance(1)
+    assert client.get("a") is None
+
+
+@pytest.mark.parametrize("name", PUTS)
+def test_rewriting_a_key_does_not_accumulate_leases(name):
+    with DirectClient(3) as client:
+        for _ in range(5):
+            PUTS[name](client, ttl=86_400)
+        assert [lease.id for lease in client.leases()] == [client.get_entry("a").lease]
+        client.delete("a")
+        assert client.leases() == []
+
+
+@pytest.mark.parametrize("name", WRITES)
+def test_a_fenced_write_requires_the_lock(client, name):
+    stale = fence_of(client)
+    client.delete("lock")
+    current = fence_of(client)
+    with pytest.raises(LockLost, match=f"^{name}: "):
+        WRITES[name](client, fence=stale)
+    assert client.get("a") == b"old"
+    WRITES[name](client, fence=current)
+    assert client.get("a") != b"old"
+
+
+def test_a_failed_comparison_is_not_a_lost_lock(client):
+    fence = fence_of(client)
+    assert client.cas("a", None, "new", fence=fence) is False
+    assert client.delete("a", expected="other", fence=fence) is False
+    assert client.delete("absent", fence=fence) is False
+
+
+def test_puts_that_are_not_executed_leave_no_lease(client):
+    assert not client.cas("a", None, "new", ttl=60)
+    with pytest.raises(LockLost):
+        client.set_many({"a": "", "b": ""}, ttl=60, fence=SimpleNamespace(held=key("lock").version == 1))
+    with pytest.raises(KeyUnknown):
+        client.txn([], [put("absent", None, ttl=60)])
+    client.txn([key("a").version == 0], [put("b", "", ttl=60), put("c", "", ttl=7)], [put("d", "", ttl=7)])
+    assert [(lease.id, lease.ttl) for lease in client.leases()] == [(client.get_entry("d").lease, 7)]
+
+
+def test_cleanup_neither_deletes_a_write_in_doubt_nor_hides_a_result(client):
+    client.lost = (Op.TRANSACTION,)
+    with pytest.raises(OutcomeUnknown):
+        client.set("a", "new", ttl=60)
+    assert client.get("a") == b"new"
+    client.lost = (Op.REVOKE,)
+    assert client.cas("a", None, "", ttl=60) is False
+
+
+def test_set_many_gives_every_key_its_ttl(client):
+    client.set_many({f"k{number}": "" for number in range(600)}, ttl=5)
+    assert len(client.range("k")) == 600
+    client.advance(5)
+    assert client.range("k") == []
+
+
+@pytest.mark.parametrize(
+    ("call", "text"),
+    [
+        (lambda client: client.set("a", 5, ttl=60), "a value is bytes or str"),
+        (lambda client: client.set("a", "", ttl="60"), "set: .*timedelta, not str"),
+        (lambda client: client.set("a", "", ttl=60, fence=7), "set: fence must be"),
+        (lambda client: client.cas("a", "old", None, ttl=60), "a value is bytes or str"),
+        (lambda client: client.cas("a", "old", "", ttl=60, lease=7), "cas: give a lease or a ttl"),
+        (lambda client: client.set_many([("a", "")]), "set_many: expected a mapping"),
+        (lambda client: client.set_many({**dict.fromkeys(map(str, range(300)), ""), "z": 1}, ttl=60), "not int"),
+        (lambda client: client.txn([], [put("a", "", ttl=60), put("a", "")]), "txn: .* put a key twice"),
+        (lambda client: client.range("a", limit="3"), "range: `limit` must be an int"),
+    ],
+)
+def test_invalid_arguments_are_rejected_before_anything_is_written(client, call, text):
+    before = client.machine.last_applied
+    with pytest.raises((TypeError, InvalidRequest), match=text):
+        call(client)
+    assert client.machine.last_applied == before
+
+
+def test_delete_prefix_says_what_to_do_about_its_limit(client):
+    client.set_many({f"k{number}": bytes(1 << 20) for number in range(5)})
+    with pytest.raises(InvalidRequest, match=r"^delete_prefix: .*nothing was deleted.*zraft-cli delete --prefix"):
+        client.delete_prefix("k")
+    assert client.range("k", limit=0).total == 5

@@ -1,0 +1,127 @@
+"""`ttl=` and `fence=` for all writes, which are sent as transactions when they have either.
+
+A put with a TTL needs a lease, which is granted first. From feature level 3 on the cluster revokes that lease when its
+last key is overwritten or deleted. Below that level it stays until it expires: a client cannot revoke it safely,
+because it cannot check in the same step that no key is attached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import suppress
+from operator import itemgetter
+from typing import Any, Protocol, TypeVar
+
+from zraft.client import leases, txn
+from zraft.client.requests import Request, command
+from zraft.client.txn import Comparison, Operation, Ttl, TxnResult
+from zraft.errors import InvalidRequest, LockLost, ZraftError
+from zraft.statemachine.codec import Op
+from zraft.statemachine.operations import Put, Transaction
+
+T = TypeVar("T")
+Steps = Generator[Request | list[Request], Any, T]
+
+NO_AUTO_REVOKE = "a grant takes 2 arguments"
+"""How nodes below feature level 3 reject that option. The text is replicated state, so it never changes."""
+
+
+class Fence(Protocol):
+    """What one program holds at a time. `held`: the comparison that is true while this program holds it."""
+
+    @property
+    def held(self) -> Comparison: ...
+
+
+def commit(name: str, transaction: Operation, fence: Fence | None) -> Steps[TxnResult]:
+    """Execute a transaction. `name`: what errors call it. Raises `LockLost` if the fence does not hold."""
+    (result,) = yield from commit_each(name, [transaction], fence)
+    if result is None:
+        raise LockLost(f"{name}: the lock was lost, so nothing was written")
+    return result
+
+
+def commit_each(name: str, transactions: Sequence[Operation], fence: Fence | None) -> Steps[Sequence[TxnResult | None]]:
+    """Execute independent transactions concurrently. The result of one that the fence rejected is None."""
+    if fence is None:
+        return (yield from _execute(name, transactions))
+    held = getattr(fence, "held", None)
+    if not isinstance(held, Comparison):
+        raise TypeError(f"{name}: fence must be a lock, an election or a queue item, not {type(fence).__name__}")
+    results = yield from _execute(name, [txn.txn([held], [each]) for each in transactions])
+    return [result.results[0] if result.succeeded else None for result in results]
+
+
+def _execute(name: str, transactions: Sequence[Operation]) -> Steps[list[TxnResult]]:
+    """Grant a lease for each TTL of each transaction, execute them, and revoke the leases that got no key."""
+    lease_ids = [dict.fromkeys(_ttls(each.fields), 0) for each in transactions]
+
+    def requests() -> list[Request]:
+        return [
+            txn.transaction(each._replace(fields=_with_leases(each.fields, ids)) if ids else each, name)
+            for each, ids in zip(transactions, lease_ids, strict=True)
+        ]
+
+    validated = requests()  # before any lease is granted
+    if not any(lease_ids):
+        return (yield from _send(validated))
+    granted = yield from _grant(name, [ttl for ids in lease_ids for ttl in ids])
+    unassigned = iter(granted)
+    lease_ids = [{ttl: next(unassigned) for ttl in ids} for ids in lease_ids]
+    try:
+        results = yield from _send(requests())
+    except InvalidRequest:
+        if len(transactions) == 1:  # of several, others may have been applied
+            yield from _revoke(granted)
+        raise
+    used = {
+        ids[ttl]
+        for each, ids, result in zip(transactions, lease_ids, results, strict=True)
+        for ttl in _ttls(each.fields, result)
+    }
+    yield from _revoke([lease for lease in granted if lease not in used])
+    return results
+
+
+def _ttls(fields: object, result: TxnResult | None = None) -> Iterator[Ttl]:
+    """Yield the TTLs of all puts in an operation or, given its result, of those that were executed."""
+    if isinstance(fields, Put) and isinstance(fields.lease, Ttl):
+        yield fields.lease
+    elif isinstance(fields, Transaction):
+        if result is None:
+            for each in (*fields.then, *fields.otherwise):
+                yield from _ttls(each)
+        else:
+            branch = fields.then if result.succeeded else fields.otherwise
+            for each, its_result in zip(branch, result.results, strict=True):
+                yield from _ttls(each, its_result)
+
+
+def _with_leases(fields: Any, lease_ids: Mapping[Ttl, int]) -> Any:
+    if isinstance(fields, Put) and isinstance(fields.lease, Ttl):
+        return fields._replace(lease=lease_ids[fields.lease])
+    if isinstance(fields, Transaction):
+        branches = [tuple([_with_leases(each, lease_ids) for each in branch]) for branch in fields[1:]]
+        return Transaction(fields.comparisons, *branches)
+    return fields
+
+
+def _grant(name: str, ttls: Sequence[Ttl]) -> Steps[list[int]]:
+    try:
+        return (yield from _send([command(name, Op.GRANT, (0, int(ttl), True), itemgetter(1)) for ttl in ttls]))
+    except InvalidRequest as error:
+        if NO_AUTO_REVOKE not in str(error):
+            raise
+    return (yield from _send([command(name, Op.GRANT, (0, int(ttl)), itemgetter(1)) for ttl in ttls]))
+
+
+def _revoke(lease_ids: Sequence[int]) -> Steps[None]:
+    if lease_ids:
+        with suppress(ZraftError):  # they expire anyway, and the caller needs the outcome of the write
+            yield from _send([leases.revoke(lease) for lease in lease_ids])
+
+
+def _send(requests: list[Request]) -> Steps[list[Any]]:
+    # A single request has a faster path through the client than a list.
+    responses: list[Any] = [(yield requests[0])] if len(requests) == 1 else (yield requests)
+    return responses
