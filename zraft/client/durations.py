@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from datetime import timedelta
 from math import inf, isnan
-from numbers import Real
 
 from zraft.errors import InvalidRequest
 
@@ -17,7 +16,7 @@ def to_seconds(value: Duration, name: str, *, minimum: float = 0.0, maximum: flo
     Infinity passes unless `maximum` is given. For a timeout, which may have passed already, use `timeout_seconds`."""
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
-    elif isinstance(value, Real):
+    elif hasattr(value, "__float__"):  # any number, Decimal included, but no str
         try:
             seconds = float(value)
         except OverflowError:

@@ -329,12 +329,12 @@ def test_tables_are_aligned_on_a_terminal(client, terminal):
 @pytest.mark.parametrize(("level", "available", "hints"), [(1, 3, True), (2, 3, True), (1, 2, False), (3, 3, False)])
 def test_status_says_when_an_upgrade_can_be_finalized(client, level, available, hints):
     client.reports[0].update(feature_level=level, available_feature_level=available)
-    result = run_cli("status")
+    result = run("status")
     assert (result.exit_code, "zraft-cli finalize-upgrade" in result.stderr) == (0, hints)
 
 
 def test_an_export_that_is_overtaken_by_compaction_suggests_a_backup(client):
     client.error = RevisionForgotten(9)
-    result = run_cli("export")
+    result = run("export")
     assert result.exit_code == 1 and "incomplete" in result.stderr and "export --backup" in result.stderr
-    assert "ask for revision 9" in run_cli("export", "--revision", "3").stderr
+    assert "ask for revision 9" in run("export", "--revision", "3").stderr

@@ -77,7 +77,7 @@ def test_the_answer(given, client):
         ({"otherwise": [{"txn": {"then": [{}]}}]}, "stdin: otherwise[0].txn.then[0]: expected one of "),
         ({"compare": [{"key": "a"}]}, "stdin: compare[0]: nothing to compare: add one of value, version"),
         ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: expected a whole number, got "1"'),
-        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown field ">="; for ">= N" use'),
+        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown field ">="; for ">= N'),
         ({"compare": [{"key": {"base64": "?"}, "version": 1}]}, "stdin: compare[0].key: not base64: "),
     ],
 )  # fmt: skip

@@ -124,7 +124,7 @@ def test_unknown_flags_are_refused_as_a_newer_version(monkeypatch):
     script = Script(MemoryDisk())
     tail = script.log._tail
     newer = layout.Encoder(tail.crc, tail.end, 0, tail.identity)
-    monkeypatch.setattr(layout, "_MARKED", 4)
+    monkeypatch.setattr(layout, "_MARKED", 1 << 31)
     newer.add_batch(Batch(1, 1, 1, b"", True))
     monkeypatch.undo()
     with pytest.raises(UnsupportedVersion, match="flags at byte 8192"):
