@@ -15,6 +15,7 @@ from heapq import heapify, heappop, heappush
 from struct import Struct
 from typing import NamedTuple
 
+from zraft.statemachine.contenders import Contenders
 from zraft.statemachine.record import lease_of
 
 _SUM_MASK = (1 << 64) - 1
@@ -48,7 +49,7 @@ class Leases:
         self.by_id: dict[int, Lease] = {}
         self.digest_sum = 0
         self._keys: dict[int, LeasedKeys] = {}  # of leases that have any
-        self._locks: dict[bytes, int] = {}  # by name: how many hold a lock or wait for it (see `_lock_of`)
+        self.contenders = Contenders()
         # (time, id): a heap. No lease expires before its time here; a renewal leaves the earlier time standing.
         self._queue: list[tuple[int, int]] = []
 
@@ -58,7 +59,7 @@ class Leases:
     @property
     def lock_count(self) -> int:
         """The number of locks, semaphores and elections that somebody holds."""
-        return len(self._locks)
+        return len(self.contenders.by_name)
 
     def keys_of(self, lease_id: int) -> LeasedKeys:
         """Return the keys that belong to a lease. They must not be changed."""
@@ -122,8 +123,7 @@ class Leases:
             leased = self._keys.setdefault(lease_id, LeasedKeys())
             leased.keys.add(key)
             leased.size_bytes += len(key) + len(record)
-            if name := _lock_of(key, lease_id):
-                self._locks[name] = self._locks.get(name, 0) + 1
+            self.contenders.add(key, record)
 
     def detach(self, key: bytes, record: bytes) -> None:
         """Note that a key loses this record."""
@@ -134,10 +134,7 @@ class Leases:
             leased.size_bytes -= len(key) + len(record)
             if not leased.keys:
                 del self._keys[lease_id]
-            if name := _lock_of(key, lease_id):
-                self._locks[name] -= 1
-                if not self._locks[name]:
-                    del self._locks[name]
+            self.contenders.remove(key, record)
 
     def revoke_emptied(self, replaced: Iterable[bytes | None]) -> None:
         """End the `auto_revoke` leases of these former records that have no key left."""
@@ -161,18 +158,11 @@ class Leases:
         freed = 0
         while self._keys and freed < count:
             freed += len(self._keys.popitem()[1].keys)
-        for rest in (self.by_id, self._locks):
+        for rest in (self.by_id, self.contenders.by_name):
             while rest and freed < count:
                 rest.popitem()
                 freed += 1
         return freed
-
-
-def _lock_of(key: bytes, lease_id: int) -> bytes:
-    """The name of the lock for which this key is a place in the line (see `zraft/recipes/line.py`); empty: it is none.
-    The holder has a place, too."""
-    name, _, lease = key.rpartition(b"/")
-    return name if lease == b"%x" % lease_id else b""
 
 
 def _digest_of(lease_id: int, lease: Lease) -> int:

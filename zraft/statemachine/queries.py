@@ -13,7 +13,9 @@ from zraft.statemachine.limits import (
     check_bounds,
     check_count,
     check_integer,
+    check_key,
     check_key_alone,
+    check_value,
 )
 from zraft.statemachine.operations import check_lease, parse_read
 
@@ -29,6 +31,8 @@ class Query(IntEnum):
     - CHANGES: since, start, end, then the fields of `Details`
     - LEASE: lease
     - LEASES: after which lease (None: from the first on), limit
+    - CONTENDERS: name of a lock, limit
+    - POSITION: key of a contender, value of the contenders to skip (None: none)
     """
 
     GET = 1
@@ -38,6 +42,8 @@ class Query(IntEnum):
     CHANGES = 5
     LEASE = 6
     LEASES = 7
+    CONTENDERS = 8
+    POSITION = 9
 
 
 class Details(NamedTuple):
@@ -103,6 +109,19 @@ def _check_leases(arguments: Arguments) -> None:
     check_integer("leases limit", arguments[1], 1)
 
 
+def _check_contenders(arguments: Arguments) -> None:
+    check_count("contenders", arguments, 2, "name, limit")
+    check_key(arguments[0])
+    check_integer("contenders limit", arguments[1], 1)
+
+
+def _check_position(arguments: Arguments) -> None:
+    check_count("position", arguments, 2, "key, skip")
+    check_key(arguments[0])
+    if arguments[1] is not None:
+        check_value(arguments[1])
+
+
 _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.GET: check_key_alone,
     Query.RANGE: _check_range,
@@ -111,4 +130,6 @@ _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.CHANGES: _parse_changes,
     Query.LEASE: _check_one_lease,
     Query.LEASES: _check_leases,
+    Query.CONTENDERS: _check_contenders,
+    Query.POSITION: _check_position,
 }

@@ -31,6 +31,10 @@ def answer_query(store: Store, data: bytes, now_ms: int) -> bytes:
             return _read(store, *arguments)
         if query == Query.LEASE:
             return _lease(store, arguments[0], now_ms)
+        if query == Query.CONTENDERS:
+            return encode_result(_OK, *store.leases.contenders.oldest(store.records, *arguments), store.revision)
+        if query == Query.POSITION:
+            return encode_result(_OK, store.leases.contenders.position(store.records, *arguments), store.revision)
         after, limit = arguments
         return _leases(store, after, limit, now_ms)
     except CodecError as error:

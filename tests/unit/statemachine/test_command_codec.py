@@ -97,7 +97,7 @@ def test_encoding_refuses_what_decoding_would():
     [
         ([], "begins with an integer"),
         ([True, b"k"], "begins with an integer"),
-        ([8, b"k"], r"unknown query 8; known are 1 \(GET\), 2 \(RANGE\), 3 \(WATCH\)"),
+        ([99, b"k"], r"unknown query 99; known are 1 \(GET\), 2 \(RANGE\), 3 \(WATCH\)"),
         ([3, b"", None], "watch takes 3 arguments"),
         ([3, True, b"", None], "watch since must be an integer"),
         ([3, -1, b"", None], "watch since must be an integer"),

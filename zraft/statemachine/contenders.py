@@ -1,0 +1,74 @@
+"""An index of the holders and waiters of every lock, so that lock operations need not scan a key range.
+
+A contender for `NAME` is a key `NAME/LEASE` that is attached to that lease (see `zraft/recipes/acquisition.py`). The
+index is derived from the records: it is in no snapshot, and no log entry depends on it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Mapping, Sequence
+
+from zraft.statemachine.limits import MAX_ANSWER_BYTES
+from zraft.statemachine.operations import Field
+from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
+
+MAX_LISTED = 4096
+
+Contender = tuple[int, bytes]
+"""Create revision and key."""
+
+
+def name_of(key: bytes, lease: int) -> bytes | None:
+    """Return the name of the lock for which this key contends, or None for any other key."""
+    name, slash, suffix = key.rpartition(b"/")
+    return name if lease and slash and suffix == b"%x" % lease else None
+
+
+class Contenders:
+    """`by_name` holds the contenders for each lock, oldest first."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[bytes, list[Contender]] = {}
+
+    def add(self, key: bytes, record: bytes) -> None:
+        name = name_of(key, lease_of(record))
+        if name is not None:
+            insort(self.by_name.setdefault(name, []), _contender(key, record))
+
+    def remove(self, key: bytes, record: bytes) -> None:
+        name = name_of(key, lease_of(record))
+        if name is not None:
+            line = self.by_name[name]
+            del line[bisect_left(line, _contender(key, record))]
+            if not line:
+                del self.by_name[name]
+
+    def oldest(self, records: Mapping[bytes, bytes], name: bytes, limit: int) -> tuple[list[FullEntry], int]:
+        """Answer the query CONTENDERS: the first entries, as far as they fit into a response, and the total."""
+        line: Sequence[Contender] = self.by_name.get(name, ())
+        entries, size_bytes = [], 0
+        for _, key in line[: min(limit, MAX_LISTED)]:
+            size_bytes += len(key) + len(records[key])
+            if size_bytes > MAX_ANSWER_BYTES:
+                break
+            entries.append(full_entry_of(key, records[key]))
+        return entries, len(line)
+
+    def position(
+        self, records: Mapping[bytes, bytes], key: bytes, skip: bytes | None
+    ) -> tuple[int, int, FullEntry | None] | None:
+        """Answer the query POSITION: the numbers of contenders ahead of and behind `key`, and the nearest one ahead
+        whose value is not `skip`. Returns None if `key` is not a contender."""
+        record = records.get(key)
+        if record is None or (name := name_of(key, lease_of(record))) is None:
+            return None
+        line = self.by_name[name]
+        ahead = bisect_left(line, _contender(key, record))
+        earlier = (line[index][1] for index in reversed(range(ahead)))
+        entries = (full_entry_of(other, records[other]) for other in earlier if value_of(records[other]) != skip)
+        return ahead, len(line) - ahead - 1, next(entries, None)
+
+
+def _contender(key: bytes, record: bytes) -> Contender:
+    return fields_of(record)[Field.CREATE_REVISION], key
