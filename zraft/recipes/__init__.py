@@ -1,8 +1,9 @@
-"""What programs coordinate with, on the public client alone: locks, elections, queues and the like.
+"""Coordination recipes: locks, elections, group membership, queues, counters and mirrors.
 
-Each recipe is there for `Client` and, with `Async` before its name, for `AsyncClient`.
+Each recipe has a class for `Client`, and one with the prefix `Async` for `AsyncClient`.
 """
 
+from zraft.recipes.acquisition import Acquisition
 from zraft.recipes.counter import AsyncCounter, Counter
 from zraft.recipes.election import AsyncElection, Election
 from zraft.recipes.locks import (
@@ -18,6 +19,7 @@ from zraft.recipes.party import AsyncParty, Party
 from zraft.recipes.queue import AsyncItem, AsyncQueue, Item, Queue
 
 __all__ = [
+    "Acquisition",
     "AsyncCounter",
     "AsyncElection",
     "AsyncItem",

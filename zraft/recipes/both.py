@@ -9,34 +9,23 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from zraft.client.aio import AsyncClient, AsyncLease
 from zraft.client.leases import Guard
 from zraft.client.sync import Client, Lease, Watch
+from zraft.client.waiting import TASKS, THREADS, Waiting
+from zraft.client.waiting import finish as finish
 
 P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
 
 
-def finish(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine whose every await returns at once."""
-    try:
-        coroutine.send(None)
-    except StopIteration as end:
-        return cast(T, end.value)
-    finally:
-        coroutine.close()
-    raise RuntimeError("this coroutine needs an event loop")
-
-
 def blocking(method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[S, P], T]:
-    """The method for `Client` that does what this one does for `AsyncClient`."""
+    """Turn a recipe's coroutine method into the blocking method for `Client`."""
 
     @wraps(method)
     def call(self: S, *arguments: P.args, **options: P.kwargs) -> T:
@@ -62,12 +51,9 @@ def check_client(recipe: object, client: object, expected: type[Client] | type[A
         raise TypeError(f"{name} requires a zraft.Client, not {given}")
 
 
-async def sleep(client: AsyncClient, seconds: float) -> None:
-    """Suspend the calling task or, if `client` wraps a `Client`, the calling thread."""
-    if isinstance(client, _Awaited):
-        time.sleep(seconds)
-    else:
-        await asyncio.sleep(seconds)
+def waiting_for(client: AsyncClient) -> Waiting:
+    """Return how callers of the result of `awaited` wait: as threads or as tasks."""
+    return THREADS if isinstance(client, _Awaited) else TASKS
 
 
 def guard(lease: AsyncLease, key: bytes, create_revision: int) -> None:
@@ -82,31 +68,8 @@ def guard(lease: AsyncLease, key: bytes, create_revision: int) -> None:
         client._serving().act(lambda core: core.leases.add(kept))
 
 
-class Signal:
-    """A one-time wakeup for a single waiting task or, if `client` wraps a `Client`, thread."""
-
-    def __init__(self, client: AsyncClient) -> None:
-        self._future = None if isinstance(client, _Awaited) else asyncio.get_running_loop().create_future()
-        self._lock = threading.Lock()  # not an Event, whose `set` can deadlock in a signal handler
-        self._lock.acquire()
-
-    def set(self) -> None:
-        if self._future is None:
-            with suppress(RuntimeError):  # already set
-                self._lock.release()
-        elif not self._future.done():
-            self._future.set_result(None)
-
-    async def wait(self, seconds: float) -> None:
-        """Return once the signal is set, or after a finite number of `seconds`."""
-        if self._future is None:
-            self._lock.acquire(timeout=seconds)
-        else:
-            await asyncio.wait([self._future], timeout=seconds)
-
-
 class _Awaited:
-    """What a call returns is wrapped, too, if it has methods of its own: a watch, or a lease."""
+    """Makes the methods of a `Client` awaitable, and those of the watches and leases that it returns."""
 
     def __init__(self, wrapped: Any) -> None:
         self._wrapped = wrapped
@@ -124,7 +87,7 @@ class _Awaited:
 
 
 def caller() -> object:
-    """The thread or, in an event loop, the task that runs now."""
+    """Return the current task or, outside an event loop, the current thread."""
     try:
         task = asyncio.current_task()
     except RuntimeError:

@@ -1,49 +1,81 @@
-"""Elections: one leader among all candidates, and everybody can see who it is."""
+"""Leader election among programs."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeVar
 
-from zraft.client.aio import AsyncClient, AsyncWatch
+from zraft.client import txn
+from zraft.client.aio import AsyncClient
+from zraft.client.durations import Duration
 from zraft.client.requests import Data
 from zraft.client.thread import FOREVER_SECONDS
-from zraft.client.txn import put
 from zraft.client.values import KeyValue
 from zraft.errors import Forgotten, InvalidRequest
 from zraft.recipes.both import blocking
-from zraft.recipes.line import Line, in_order
+from zraft.recipes.contenders import read_contenders
+from zraft.recipes.line import Line
+from zraft.recipes.waiting import Deadline, retrying
+from zraft.statemachine.contenders import name_of
 
 T = TypeVar("T")
 
 
 class _Election(Line):
-    def _waits_for(self, earlier: Sequence[KeyValue]) -> Sequence[KeyValue]:
-        return earlier[-1:]
+    async def _campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
+        """Wait to become the leader.
 
-    async def _campaign(self, value: Data = b"", timeout: float | None = None) -> bool:
-        """Wait until we lead, at most `timeout` seconds (None: for ever). Returns whether we do.
+        Args:
+            value: What observers see while this candidate leads, such as its address.
+            timeout: The longest wait. None waits indefinitely, through any outage.
+            blocking: If false, become the leader only if there is none.
 
-        `value` is what everybody sees of the leader, for instance its address."""
-        return await self._enter(value, timeout)
+        Returns:
+            Whether the caller is now the leader.
+
+        Raises:
+            InvalidRequest: The caller is already the leader, or an argument is invalid.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
+        """
+        return await self._enter(value, timeout, blocking)
 
     async def _proclaim(self, value: Data) -> None:
-        """Show another value. Raises `InvalidRequest` if we do not lead."""
-        done = await self._client.txn([self.held], then=[put(self.key, value, lease=None)])
+        """Publish a new value without giving up leadership.
+
+        Args:
+            value: What observers see from now on.
+
+        Raises:
+            InvalidRequest: This candidate is not the leader.
+            Unavailable, OutcomeUnknown: The cluster did not respond in time.
+        """
+        acquisition = self.acquisition
+        done = await self._client.txn([acquisition.held], then=[txn.put(acquisition.key, value, lease=None)])
         if not done.succeeded:
-            raise InvalidRequest(f"{self._title}: somebody else leads by now")
+            raise InvalidRequest(f"{self._title}: this candidate is no longer the leader")
 
     async def _leader(self) -> KeyValue | None:
-        """Who leads: the candidate's key with its value; None: nobody."""
-        return first(self._name, await self._client.range(self._name + b"/"))
+        """Look up the leader.
+
+        Returns:
+            The leader's key and value, or None if there are no candidates.
+
+        Raises:
+            Unavailable: The cluster did not respond in time.
+        """
+        return next(iter(await read_contenders(self._client, self._name, 1)), None)
+
+    def _check_function(self, function: object) -> None:
+        if not callable(function):
+            raise TypeError(f"{self._title}: run requires a function, not {type(function).__name__}")
 
 
 class Election(_Election):
-    """One leader at a time among all who campaign for `name`; whoever came first is next.
+    """Elects one leader among the candidates for `name`, in order of arrival. Loss and fencing work as for `Lock`.
 
-        Election(client, "cron").run(job)  # on each machine: it runs on one of them
-
-    `lost` tells that somebody else may lead by now; `token` is for fencing, as with `Lock`.
+    Example:
+        Election(client, "cron").run(job)  # started on every machine, the job runs on one at a time
     """
 
     campaign = blocking(_Election._campaign)
@@ -52,20 +84,36 @@ class Election(_Election):
     leader = blocking(_Election._leader)
 
     def run(self, function: Callable[[], T], value: Data = b"") -> T:
-        """Wait until we lead, call `function`, and resign. Returns what it returned."""
+        """Wait to become the leader, call `function`, and resign.
+
+        Args:
+            function: The leader's work. A loss does not interrupt it, so it should check `lost` or use fencing.
+            value: What observers see while this candidate leads.
+
+        Returns:
+            The result of `function`.
+
+        Raises:
+            Exception: Whatever `campaign` or `function` raises.
+        """
+        self._check_function(function)
         self.campaign(value)
         try:
+            self._claims.enter_block()
             return function()
         finally:
-            self.resign()
+            with self._claims.leaving_block():
+                self.resign()
 
     def observe(self) -> Leaders:
-        """Whoever leads, from the present leader on: an endless iterator of keys with their values."""
+        """Return an endless iterator over the current leader and each later one. It waits through outages."""
         return Leaders(self._client, self._name)
 
 
 class AsyncElection(_Election):
     """`Election` for `AsyncClient`."""
+
+    _client_type = AsyncClient
 
     campaign = _Election._campaign
     proclaim = _Election._proclaim
@@ -73,46 +121,54 @@ class AsyncElection(_Election):
     leader = _Election._leader
 
     async def run(self, function: Callable[[], Awaitable[T]], value: Data = b"") -> T:
-        """Wait until we lead, await `function()`, and resign. Returns what it returned."""
+        """Wait to become the leader, await `function()`, and resign. See `Election.run`."""
+        self._check_function(function)
         await self.campaign(value)
         try:
+            self._claims.enter_block()
             return await function()
         finally:
-            await self.resign()
+            with self._claims.leaving_block():
+                await self.resign()
 
     def observe(self) -> AsyncLeaders:
-        """Whoever leads, from the present leader on: an endless asynchronous iterator."""
+        """Return an endless asynchronous iterator over the leaders. See `Election.observe`."""
         return AsyncLeaders(self._client, self._name)
-
-
-def first(name: bytes, entries: Sequence[KeyValue]) -> KeyValue | None:
-    return next(iter(in_order(name, entries)), None)
 
 
 class _Leaders:
     def __init__(self, client: AsyncClient, name: bytes) -> None:
         self._client = client
         self._name = name
-        self._watch: AsyncWatch | None = None
-        self._told: tuple[int, int] | None = None  # create and mod revision of the leader that was told last
+        self._reported: tuple[bytes, int] | None = None  # key and mod revision
 
     async def _next(self) -> KeyValue:
-        """Wait for a leader, or a value, that was not told yet."""
+        """Wait for a leader or value that has not been reported yet."""
         while True:
-            if self._watch is None:
-                self._watch = await self._client.watch(self._name + b"/", prefix=True)
-            leader = first(self._name, await self._client.range(self._name + b"/", timeout=FOREVER_SECONDS))
-            if leader is not None and (leader.create_revision, leader.mod_revision) != self._told:
-                self._told = leader.create_revision, leader.mod_revision
+            leader = await retrying(self._client, Deadline(), self._poll)
+            if leader is not None:
+                self._reported = leader.key, leader.mod_revision
                 return leader
-            try:
-                await self._watch.next(FOREVER_SECONDS)
-            except Forgotten:
-                self._watch = None
+
+    async def _poll(self) -> KeyValue | None:
+        """Return the leader if it is new; otherwise wait until that may have changed."""
+        found = await read_contenders(self._client, self._name, 1)
+        if found and (found[0].key, found[0].mod_revision) != self._reported:
+            return found[0]
+        keys = txn.key(found[0].key) if found else txn.prefix(self._name + b"/")
+        watch = await self._client.watch(keys, since=found.revision)
+        try:
+            with suppress(Forgotten):
+                while change := await watch.next(FOREVER_SECONDS):
+                    if found or name_of(change.key, change.lease) == self._name:
+                        break
+            return None
+        finally:
+            await watch.close()
 
 
 class Leaders(_Leaders):
-    """What `Election.observe` returns."""
+    """The iterator that `Election.observe` returns."""
 
     __next__ = blocking(_Leaders._next)
 
@@ -121,7 +177,7 @@ class Leaders(_Leaders):
 
 
 class AsyncLeaders(_Leaders):
-    """What `AsyncElection.observe` returns."""
+    """The iterator that `AsyncElection.observe` returns."""
 
     __anext__ = _Leaders._next
 

@@ -1,195 +1,231 @@
-"""Waiting in line: what locks, semaphores, read-write locks and elections have in common.
-
-Everybody who wants `NAME` has a key `NAME/LEASE`, with the id of his lease in hexadecimal. Whoever came first has the
-smallest create revision. Go's clients of etcd use the same keys, so their locks and these exclude each other.
-"""
+"""The base of locks, semaphores, elections and parties: an object through which callers line up for a name."""
 
 from __future__ import annotations
 
+import inspect
 import os
-from abc import abstractmethod
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
-from time import monotonic
+from collections.abc import Callable
+from math import inf
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
-from zraft.client.aio import AsyncClient, AsyncLease
-from zraft.client.leases import REVOKE_SECONDS
-from zraft.client.requests import Data, checked_key
+from zraft.client.aio import AsyncClient
+from zraft.client.durations import Duration, timeout_seconds
+from zraft.client.leases import REVOKE_SECONDS, checked_ttl
+from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
-from zraft.client.txn import Comparison, key, put, range
-from zraft.client.values import KeyValue
-from zraft.errors import Forgotten, InvalidRequest, LeaseUnknown, ZraftError
-from zraft.recipes.both import awaited, blocking, caller
+from zraft.client.txn import Comparison
+from zraft.errors import InvalidRequest
+from zraft.recipes.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
+from zraft.recipes.both import awaited, blocking, check_client
+from zraft.recipes.claims import Claim, Claims
+from zraft.recipes.waiting import Deadline
+from zraft.statemachine.limits import MAX_KEY_BYTES
 
-LOOK_SECONDS = 1.0
-"""How often somebody who waits looks whether his own lease is still there."""
+MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
 
 Blocking = TypeVar("Blocking", bound="BlockingLine")
 Awaited = TypeVar("Awaited", bound="AwaitedLine")
 
 
-def in_order(name: bytes, entries: Iterable[KeyValue]) -> list[KeyValue]:
-    """The places in the line for `name`, oldest first. Other keys can begin with `NAME/` as well, such as those of a
-    queue `NAME` or of a lock `NAME/OTHER`."""
-    places = [entry for entry in entries if entry.key == b"%s/%x" % (name, entry.lease)]
-    return sorted(places, key=lambda place: place.create_revision)
-
-
-def _left(deadline: float | None) -> float | None:
-    """How long the cluster may take for an answer: also with a timeout of 0 a lock that is free can be had."""
-    return None if deadline is None else max(LOOK_SECONDS, deadline - monotonic())
-
-
 class Line:
-    """A place in the line for `name`. One object is one place, for one thread or task at a time.
+    """The state of an object that threads or tasks may share. Its properties describe the caller's acquisition."""
 
-    `ttl`: if the program dies, or cannot reach the cluster for so many seconds, its place is gone.
-    """
+    _client_type: type[Client] | type[AsyncClient] = Client
+    _limit = 1
+    _is_exclusive = True  # whether a holder that acquires the name through a second object could wait for itself
+    _contending: WeakKeyDictionary[Client | AsyncClient, set[tuple[bytes, int, object]]] = WeakKeyDictionary()
 
-    _once = True  # whether a thread that has a place would wait for itself
-    _kind = b""  # the value of the key, where it is not the caller's
-    _places: WeakKeyDictionary[Client | AsyncClient, set[tuple[bytes, int, object]]] = WeakKeyDictionary()
+    def __init__(
+        self,
+        client: Client | AsyncClient,
+        name: Data,
+        *,
+        ttl: Duration = 10.0,
+        on_lost: Callable[[], object] | None = None,
+    ) -> None:
+        """Create the object without contacting the cluster.
 
-    def __init__(self, client: Client | AsyncClient, name: Data, *, ttl: float = 10.0) -> None:
-        self._places.setdefault(client, set())
-        self._taken = self._places[client]
-        self._client = awaited(client)
+        Args:
+            client: A `Client` or, for the classes whose names start with `Async`, an `AsyncClient`.
+            name: The name that all contenders use. Their keys are stored under `name/`.
+            ttl: How long a contender keeps its place after it crashes or loses contact. At least one second.
+            on_lost: Called when a holder loses its turn: in a new thread for a `Client`, otherwise in the event loop.
+
+        Raises:
+            TypeError: `client`, `name` or `on_lost` is of the wrong kind.
+            InvalidRequest: `name` is too long, or `ttl` is invalid.
+        """
+        check_client(self, client, self._client_type)
         self._name = checked_key(name)
-        self._title = self._name.decode(errors="replace")  # for errors
-        self._ttl = ttl
-        self._place: tuple[bytes, int, object] | None = None
-        self._lease: AsyncLease | None = None
-        self.key = b""
-        """The key that holds the place; empty while there is none."""
-        self.token = 0
-        """The create revision of that key, larger than those of all who had the turn before; 0: it is not our turn."""
+        if len(self._name) > MAX_NAME_BYTES:
+            raise InvalidRequest(f"{type(self).__name__}: the name must be at most {MAX_NAME_BYTES} bytes long")
+        self._title = repr(self._name.decode(errors="replace"))[1:-1]  # escaped, because errors reach terminals
+        if on_lost is not None and (not callable(on_lost) or inspect.iscoroutinefunction(on_lost)):
+            raise TypeError(f"{self._title}: on_lost must be a regular function, not {on_lost!r}")
+        self._terms = Terms(self._name, checked_ttl(ttl, self._title), self._limit)
+        self._on_lost = on_lost
+        self._client = awaited(client)
+        self._claims = Claims(1)
+        self._callers = self._contending.setdefault(client, set())
+
+    def _share(self, limit: int = 1, *, is_reader: bool = False) -> None:
+        """Allow several holders."""
+        self._terms = self._terms._replace(limit=limit, is_reader=is_reader)
+        self._claims = Claims(UNLIMITED if is_reader else limit)
 
     @property
-    def lost(self) -> bool:
-        """Whether somebody else may have the turn by now: the lease could not be renewed in time."""
-        return self._lease is not None and self._lease.lost
+    def acquisition(self) -> Acquisition:
+        """The caller's acquisition, to pass to work that may outlive it.
+
+        Raises:
+            InvalidRequest: The object is not held, or it has several holders and the caller is none of them.
+        """
+        claims = self._claims.of_caller()
+        if not claims:
+            raise InvalidRequest(f"{self._title} is not held by this object")
+        if len(claims) > 1:
+            raise InvalidRequest(f"{self._title} has several holders: pass the holder's `acquisition` to this thread")
+        return claims[0].acquisition
 
     @property
     def held(self) -> Comparison:
-        """For transactions: holds as long as it is our turn, as the cluster sees it."""
-        if not self.token:
-            raise InvalidRequest(f"{self._title} is not held by this object")
-        return key(self.key).create_revision == self.token
+        """A comparison for transactions that is true only during the caller's turn. Raises as `acquisition` does."""
+        return self.acquisition.held
 
-    @abstractmethod
-    def _waits_for(self, earlier: Sequence[KeyValue]) -> Sequence[KeyValue]:
-        """Of those who came before, oldest first, the ones of whom one must go before it can be our turn."""
+    @property
+    def key(self) -> bytes:
+        """The key of the holder or waiter, or `b""` if there is none."""
+        return next((claim.acquisition.key for claim in self._claims.of_caller() or self._claims.admitted()), b"")
 
-    async def _enter(self, value: Data = b"", timeout: float | None = None) -> bool:
-        """Wait until it is our turn, at most `timeout` seconds (None: for ever). Returns whether it is."""
-        process = os.getpid()
-        if self._place is not None and (self.lost or self._place[1] != process):
-            await self._leave()  # that place is gone or, in a forked process, the parent's, who keeps it
-        place = (self._name, process, caller())
-        if self._place is not None or (self._once and place in self._taken):
-            raise InvalidRequest(f"{self._title} is taken by this thread already, which would wait for itself")
-        deadline = None if timeout is None else monotonic() + timeout
+    @property
+    def token(self) -> int:
+        """The fencing token, which is greater than that of every earlier holder, or 0 if the object is not held."""
+        return next((claim.acquisition.token for claim in self._claims.of_caller()), 0)
+
+    @property
+    def lost(self) -> bool:
+        """Whether the holder's key or lease is gone, or may be, so that another contender may have taken over."""
+        return self.lost_reason is not None
+
+    @property
+    def lost_reason(self) -> str | None:
+        """Why `lost` is true, such as "its lease could not be renewed in time"; otherwise None."""
+        return next((claim.acquisition.lost_reason for claim in self._claims.of_caller()), None)
+
+    @property
+    def valid_until(self) -> float:
+        """The `time.monotonic()` value before which the lease cannot expire, or `-inf` if it is not held."""
+        return next((claim.acquisition.valid_until for claim in self._claims.of_caller()), -inf)
+
+    async def _acquire(self, timeout: Duration | None = None, *, blocking: bool = True) -> bool:
+        """Wait for the lock. Waiters are served in order of arrival.
+
+        Args:
+            timeout: The longest wait; zero or less means no wait. None waits indefinitely, through any outage.
+                As in `threading`, `acquire(True)` waits indefinitely and `acquire(False)` does not wait.
+            blocking: If false, acquire the lock only if it is free.
+
+        Returns:
+            Whether the lock was acquired.
+
+        Raises:
+            InvalidRequest: The caller already holds the lock, or an argument is invalid.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
+        """
+        return await self._enter(READER if self._terms.is_reader else WRITER, timeout, blocking)
+
+    async def _enter(self, value: Data, timeout: Duration | None, blocking: bool = True) -> bool:
+        deadline = self._deadline(timeout, blocking)
+        acquisition = Acquisition(self._client, self._terms, checked_value(value))
+        claim = Claim(acquisition)
+        for superseded in self._claims.superseded_by(claim):
+            await self._end(superseded, REVOKE_SECONDS)
+        self._check_reentry(claim)
+        is_acquired = False
         try:
-            self._place = place
-            self._taken.add(place)
-            while not await self._wait(value, deadline):
-                await self._withdraw(REVOKE_SECONDS)
-                if deadline is not None and monotonic() >= deadline:
-                    return False
-            return True
+            self._callers.add((self._name, claim.pid, claim.owner))
+            if await self._claims.admit(claim, deadline):
+                is_acquired = await acquisition._acquire(deadline, self._loss_handler(acquisition))
+            return is_acquired
         finally:
-            if not self.token:
-                self._taken.discard(place)
-                self._place = None
-                await self._withdraw(REVOKE_SECONDS)
+            if not is_acquired:
+                await self._end(claim, REVOKE_SECONDS)
 
-    async def _acquire(self, timeout: float | None = None) -> bool:
-        """Wait until it is our turn, at most `timeout` seconds (None: for ever). Returns whether it is."""
-        return await self._enter(self._kind, timeout)
+    def _deadline(self, timeout: Duration | None, blocking: bool) -> Deadline:
+        if not blocking:
+            if timeout is not None:
+                raise InvalidRequest(f"{self._title}: pass either a timeout or blocking=False, not both")
+            return Deadline(0)
+        return Deadline(None if timeout is True else timeout_seconds(timeout, f"{self._title}: timeout"))
 
-    async def _wait(self, value: Data, deadline: float | None) -> bool:
-        """Take a place and wait for our turn. Returns whether it came; else the time is over, or the lease is lost."""
-        lease = self._lease = await self._client.lease(self._ttl, timeout=_left(deadline))
-        self.key = b"%s/%x" % (self._name, lease.id)
-        try:
-            enter = [put(self.key, value, lease=lease), range(self._name + b"/")]
-            entered = await self._client.txn([], then=enter, timeout=_left(deadline))
-        except LeaseUnknown:
-            return False
-        line = entered.results[1]
-        while True:
-            places = in_order(self._name, line)
-            index = next((index for index, entry in enumerate(places) if entry.key == self.key), None)
-            if index is None or self.lost:
-                return False
-            blockers = self._waits_for(places[:index])
-            if not blockers:
-                self.token = places[index].create_revision
-                return True
-            if not await self._until_one_left({entry.key for entry in blockers}, line.revision, deadline):
-                return False
-            line = await self._client.range(self._name + b"/", timeout=_left(deadline))
+    def _check_reentry(self, new: Claim) -> None:
+        is_reentry = self._is_exclusive and (self._name, new.pid, new.owner) in self._callers
+        blocks_thread = self._client_type is Client  # then no other task of this thread could release meanwhile
+        for claim in self._claims.holding():
+            is_reentry |= claim.thread is new.thread if blocks_thread else claim.owner is new.owner
+        if is_reentry:
+            who = "thread" if blocks_thread else "task"
+            raise InvalidRequest(f"{self._title} is taken by this {who} already, which would wait for itself")
 
-    async def _until_one_left(self, keys: set[bytes], since: int, deadline: float | None) -> bool:
-        """Wait until one of these keys is deleted. Returns False if the time is over first, or our lease lost."""
-        alone = next(iter(keys)) if len(keys) == 1 else None
-        watch = await self._client.watch(alone or self._name + b"/", prefix=alone is None, since=since)
-        try:
-            while not self.lost:
-                left = LOOK_SECONDS if deadline is None else min(LOOK_SECONDS, deadline - monotonic())
-                if left <= 0:
-                    return False
-                change = await watch.next(left)
-                if change is not None and change.value is None and change.key in keys:
-                    return True
-            return False
-        except Forgotten:
-            return True  # so much was written meanwhile that the line must be read anew
-        finally:
-            await watch.close()
+    def _loss_handler(self, acquisition: Acquisition) -> Callable[[], object] | None:
+        return self._on_lost
 
     async def _leave(self) -> None:
-        """Give up the place: whoever is next has his turn. If the cluster does not answer, the lease ends by itself."""
-        if self._place is None:
-            raise InvalidRequest(f"{self._title}: there is nothing to release")
-        if self._lease is not None:
-            self._lease.kept.unwanted = True  # so it ends even if a signal raises an exception in the next line
-        self._taken.discard(self._place)
-        self._place = None
-        await self._withdraw()
+        """End the caller's turn or, from a thread or task that has none, the holder's.
 
-    async def _withdraw(self, timeout: float | None = None) -> None:
-        lease, self._lease, self.key, self.token = self._lease, None, b"", 0
-        if lease is not None:
-            with suppress(ZraftError):  # it ends by itself soon
-                await lease.revoke(timeout=timeout)
+        This succeeds after a loss, and during an outage, in which case the key expires with its lease.
+
+        Raises:
+            InvalidRequest: There is nothing to release.
+        """
+        for claim in self._claims.of_caller():
+            if await self._end(claim):
+                return
+        # Shutdown code may release while another thread is still waiting for its turn.
+        if self._claims.holding() or not self._claims.admitted():
+            raise InvalidRequest(f"{self._title}: there is nothing to release")
+
+    async def _end(self, claim: Claim, timeout: float | None = None) -> bool:
+        """Release `claim`. Returns False if another thread has already done that."""
+        claim.acquisition._abandon()
+        self._callers.discard((self._name, claim.pid, claim.owner))
+        if not self._claims.remove(claim):
+            return False
+        if claim.pid == os.getpid():  # after a fork, the key stays with the parent
+            await claim.acquisition._release(timeout)
+        return True
 
 
 class BlockingLine(Line):
-    """For `Client`."""
+    """The lock interface for `Client`."""
 
     acquire = blocking(Line._acquire)
     release = blocking(Line._leave)
 
     def __enter__(self: Blocking) -> Blocking:
         self.acquire()
+        self._claims.enter_block()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.release()
+        with self._claims.leaving_block():
+            self.release()
 
 
 class AwaitedLine(Line):
-    """For `AsyncClient`."""
+    """The lock interface for `AsyncClient`."""
+
+    _client_type = AsyncClient
 
     acquire = Line._acquire
     release = Line._leave
 
     async def __aenter__(self: Awaited) -> Awaited:
         await self.acquire()
+        self._claims.enter_block()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.release()
+        with self._claims.leaving_block():
+            await self.release()

@@ -1,63 +1,77 @@
-"""Locks: one holder, some holders, or many readers and one writer.
+"""Locks with one holder, a limited number of holders, or many readers and one writer.
 
-A lock by itself protects nothing: a holder that was paused for longer than its lease goes on without knowing that
-somebody else has the lock now. `client.set(..., fence=lock)` and comparisons with `lock.token` are refused then.
+A lock alone cannot stop a holder that was paused for longer than its TTL and resumes without knowing that it has lost
+the lock. Fencing does: `client.set(..., fence=lock)` is then rejected.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable
+from functools import partial
+from numbers import Real
 from typing import Generic, TypeVar
 
 from zraft.client.aio import AsyncClient
+from zraft.client.durations import Duration
 from zraft.client.requests import Data
 from zraft.client.sync import Client
-from zraft.client.values import KeyValue
 from zraft.errors import InvalidRequest
+from zraft.recipes.acquisition import READER as READER
+from zraft.recipes.acquisition import UNLIMITED
+from zraft.recipes.acquisition import WRITER as WRITER
+from zraft.recipes.both import check_client
 from zraft.recipes.line import AwaitedLine, BlockingLine, Line
-
-READER, WRITER = b"reader", b"writer"
 
 AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")
 
 
-class _Lock(Line):
-    def _waits_for(self, earlier: Sequence[KeyValue]) -> Sequence[KeyValue]:
-        if self._kind == READER:
-            earlier = [entry for entry in earlier if entry.value == WRITER]
-        return earlier[-1:]  # each waits for the one before him, so that a release wakes only one
+class Lock(BlockingLine):
+    """A fair, non-reentrant distributed lock. Threads may share one object, as they would a `threading.Lock`.
 
-
-class Lock(_Lock, BlockingLine):
-    """One holder at a time; whoever came first is next.
-
+    Example:
         with Lock(client, "nightly-report") as lock:
             client.set("report/state", "running", fence=lock)
-
-    To take it twice in one thread is an error. `token` is larger with every holder: hand it to what you protect, and
-    let that refuse smaller ones. `lost` tells that somebody else may have the lock.
     """
 
 
-class AsyncLock(_Lock, AwaitedLine):
+class AsyncLock(AwaitedLine):
     """`Lock` for `AsyncClient`: ``async with AsyncLock(client, "nightly-report") as lock``."""
 
 
 class _Semaphore(Line):
-    _once = False
+    _is_exclusive = False
 
-    def __init__(self, client: Client | AsyncClient, name: Data, limit: int, *, ttl: float = 10.0) -> None:
-        super().__init__(client, name, ttl=ttl)
+    def __init__(
+        self,
+        client: Client | AsyncClient,
+        name: Data,
+        limit: int,
+        *,
+        ttl: Duration = 10.0,
+        on_lost: Callable[[], object] | None = None,
+    ) -> None:
+        """Create the semaphore without contacting the cluster. See `Lock` for the other arguments.
+
+        Args:
+            limit: The maximum number of holders. All contenders must use the same limit.
+
+        Raises:
+            TypeError: `limit` is not a number.
+            InvalidRequest: `limit` is not a whole number of at least 1.
+        """
+        super().__init__(client, name, ttl=ttl, on_lost=on_lost)
+        if not isinstance(limit, (int, Real)):
+            raise TypeError(f"{self._title}: the limit must be an int, not {type(limit).__name__}")
         if limit < 1:
             raise InvalidRequest(f"{self._title}: a semaphore has at least 1 holder, not {limit}")
-        self._limit = limit
-
-    def _waits_for(self, earlier: Sequence[KeyValue]) -> Sequence[KeyValue]:
-        return earlier if len(earlier) >= self._limit else ()
+        limit = min(limit, UNLIMITED)
+        if limit % 1:
+            raise InvalidRequest(f"{self._title}: the limit must be a whole number, not {limit}")
+        self._share(int(limit))
 
 
 class Semaphore(_Semaphore, BlockingLine):
-    """At most `limit` holders at a time; whoever came first is next. All must name the same limit."""
+    """A fair lock with up to `limit` holders. Threads may share one object, through which each holds one permit."""
 
 
 class AsyncSemaphore(_Semaphore, AwaitedLine):
@@ -67,29 +81,37 @@ class AsyncSemaphore(_Semaphore, AwaitedLine):
 class _ReadWriteLock(Generic[AnyLock]):
     _lock: type[AnyLock]
 
-    def __init__(self, client: Client | AsyncClient, name: Data, *, ttl: float = 10.0) -> None:
-        self._client, self._name, self._ttl = client, name, ttl
+    def __init__(
+        self,
+        client: Client | AsyncClient,
+        name: Data,
+        *,
+        ttl: Duration = 10.0,
+        on_lost: Callable[[], object] | None = None,
+    ) -> None:
+        """Create the lock without contacting the cluster. The arguments and exceptions are those of `Lock`."""
+        check_client(self, client, self._lock._client_type)
+        self._new_lock: Callable[[], AnyLock] = partial(self._lock, client, name, ttl=ttl, on_lost=on_lost)
+        self._new_lock()  # validates the arguments now rather than at first use
 
     def reader(self) -> AnyLock:
-        """A lock that other readers may hold at the same time."""
-        return self._made(READER)
+        """Return a new lock that shares the name with other readers, and waits for every other kind of holder."""
+        lock = self._new_lock()
+        lock._share(is_reader=True)
+        return lock
 
     def writer(self) -> AnyLock:
-        """A lock that nobody else holds at the same time."""
-        return self._made(WRITER)
-
-    def _made(self, kind: bytes) -> AnyLock:
-        lock = self._lock(self._client, self._name, ttl=self._ttl)
-        lock._kind = kind
-        return lock
+        """Return a new exclusive lock, which is equivalent to a plain `Lock` of the same name."""
+        return self._new_lock()
 
 
 class ReadWriteLock(_ReadWriteLock[Lock]):
-    """Many readers or one writer at a time, in the order in which they came.
+    """A lock for many readers or one writer, served in order of arrival so that neither kind starves.
 
-    lock = ReadWriteLock(client, "catalogue")
-    with lock.reader(): ...
-    with lock.writer(): ...
+    Example:
+        lock = ReadWriteLock(client, "catalogue")
+        with lock.reader(): ...
+        with lock.writer(): ...
     """
 
     _lock = Lock

@@ -1,48 +1,126 @@
-"""Who is there."""
+"""Group membership: which programs are running."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+import logging
+from abc import abstractmethod
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
 
-from zraft.client.requests import Data
+from zraft.client.aio import AsyncClient
+from zraft.client.durations import Duration
+from zraft.client.leases import REVOKE_SECONDS
+from zraft.client.requests import Data, checked_value
+from zraft.client.thread import run_apart
 from zraft.client.values import KeyValue
+from zraft.client.waiting import finish
+from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
+from zraft.recipes.acquisition import UNLIMITED, Acquisition
 from zraft.recipes.both import blocking
-from zraft.recipes.line import Line, in_order
+from zraft.recipes.contenders import read_contenders
+from zraft.recipes.line import Line
+from zraft.recipes.waiting import Deadline
+
+log = logging.getLogger(__name__)
+
+_rejoining: set[asyncio.Task[None]] = set()  # an event loop keeps only weak references to its tasks
 
 
 class _Party(Line):
-    _once = False
+    _is_exclusive = False
+    _limit = UNLIMITED
+    _interrupted: Acquisition | None = None  # the membership, if it was ever lost
 
-    def _waits_for(self, earlier: Sequence[KeyValue]) -> Sequence[KeyValue]:
-        return ()
+    async def _join(self, data: Data = b"", *, timeout: Duration | None = None) -> None:
+        """Be a member until `leave` is called, the client is closed or the program ends.
 
-    async def _join(self, data: Data = b"") -> None:
-        """Be there, with `data` for the others to see, until `leave` or the death of this program."""
-        await self._enter(data)
+        Args:
+            data: What other members see, such as this program's address.
+            timeout: The longest wait for the cluster. None waits indefinitely, through any outage.
+
+        Raises:
+            InvalidRequest: This object has already joined, or an argument is invalid.
+            Unavailable, OutcomeUnknown: The cluster did not respond within `timeout`, or the client was closed.
+        """
+        value = checked_value(data)
+        for claim in self._claims.admitted():
+            # A program that joins again when it sees `lost` must not fail because the background rejoin was faster.
+            if not (claim.acquisition.lost or claim.acquisition is self._interrupted):
+                raise InvalidRequest(f"{self._title}: this object has already joined; use one object per member")
+            await self._end(claim)
+        if not await self._enter(value, timeout):
+            raise Unavailable(f"{self._title}: could not join within the timeout")
 
     async def _members(self) -> list[KeyValue]:
-        """Who is there, with their data: whoever came first is the first."""
-        return in_order(self._name, await self._client.range(self._name + b"/"))
+        """List the members.
+
+        Returns:
+            Each member's key and data, in the order in which they joined.
+
+        Raises:
+            Unavailable: The cluster did not respond in time.
+        """
+        return list(await read_contenders(self._client, self._name))
+
+    def _loss_handler(self, acquisition: Acquisition) -> Callable[[], object]:
+        return partial(self._handle_loss, acquisition)
+
+    def _handle_loss(self, acquisition: Acquisition) -> None:
+        log.info("rejoining party %s because %s", self._title, acquisition.lost_reason)
+        self._interrupted = acquisition
+        self._start(self._rejoin(acquisition))
+        if self._on_lost is not None:
+            self._on_lost()
+
+    async def _rejoin(self, acquisition: Acquisition) -> None:
+        has_joined = False
+        try:
+            has_joined = await acquisition._acquire(Deadline(), self._loss_handler(acquisition))
+        except Closed:
+            pass
+        except ZraftError as error:
+            log.error("cannot rejoin party %s: %s", self._title, error)
+        finally:
+            if not has_joined:
+                await acquisition._release(REVOKE_SECONDS)
+
+    @abstractmethod
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run `work` in the background."""
 
 
 class Party(_Party):
-    """Programs that are there, and what they say of themselves.
+    """A group of running programs. One object represents one member.
 
+    A member that crashes or cannot reach the cluster disappears after `ttl`. If it is still running, it rejoins as
+    soon as it can; `lost` is true in the meantime.
+
+    Example:
         party = Party(client, "workers")
         party.join("10.0.0.7:80")
-        [member.value for member in party.members()]
-
-    Whoever dies, or cannot reach the cluster for `ttl` seconds, is gone.
+        addresses = [member.value for member in party.members()]
     """
 
     join = blocking(_Party._join)
     leave = blocking(_Party._leave)
     members = blocking(_Party._members)
 
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        run_apart(partial(finish, work))
+
 
 class AsyncParty(_Party):
     """`Party` for `AsyncClient`."""
 
+    _client_type = AsyncClient
+
     join = _Party._join
     leave = _Party._leave
     members = _Party._members
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.Task(work)
+        _rejoining.add(task)
+        task.add_done_callback(_rejoining.discard)

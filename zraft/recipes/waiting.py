@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from zraft.client.aio import AsyncClient
 from zraft.errors import Closed, OutcomeUnknown, Unavailable
-from zraft.recipes.both import sleep
+from zraft.recipes.both import waiting_for
 
 T = TypeVar("T")
 
@@ -54,4 +54,4 @@ async def retrying(client: AsyncClient, deadline: Deadline, attempt: Callable[[]
         except (Unavailable, OutcomeUnknown) as error:
             if isinstance(error, Closed) or deadline.expired or sys.is_finalizing():
                 raise
-        await sleep(client, min(RETRY_SECONDS, deadline.remaining))
+        await waiting_for(client).sleep(min(RETRY_SECONDS, deadline.remaining))

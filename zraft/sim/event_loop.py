@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from zraft.client import aio
-from zraft.recipes import line, queue, waiting
+from zraft.recipes import queue, waiting
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
 
@@ -100,6 +100,6 @@ def recipes_in_virtual_time() -> AbstractContextManager[None]:
     clock = SimpleNamespace(monotonic=lambda: _loop().time(), time_ns=lambda: int(_loop().time() * 1_000_000) * 1_000)
     drawn = SimpleNamespace(token_hex=lambda size: _loop().rng.randbytes(size).hex())
     return replaced(
-        (line, "monotonic", clock.monotonic), (queue, "time", clock), (queue, "secrets", drawn),
+        (queue, "time", clock), (queue, "secrets", drawn),
         (waiting, "monotonic", clock.monotonic), (aio, "slept", lambda: 0.0),
     )  # fmt: skip

@@ -1,0 +1,210 @@
+"""One acquisition of a lock, semaphore, election or party: its key in the cluster, and the wait for its turn.
+
+Every contender for `NAME` creates the key `NAME/LEASE`, with its lease id in hexadecimal, and contenders take turns in
+the order of their create revisions. etcd's Go client uses the same keys, so its locks and these exclude each other.
+
+A waiter watches only its predecessor, so a release wakes one waiter. In a semaphore any holder can free a permit, so
+the first waiter watches them all. When its turn comes it rewrites its key, which wakes the next waiter to take over.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from zraft.client import txn
+from zraft.client.aio import AsyncClient, AsyncLease
+from zraft.client.leases import Loss
+from zraft.errors import Forgotten, LeaseUnknown, ZraftError
+from zraft.recipes.both import guard
+from zraft.recipes.contenders import Position, read_position
+from zraft.recipes.waiting import Deadline, retrying
+
+READER, WRITER = b"reader", b"writer"
+"""The values of lock keys. Readers of 0.2.0 wait only for `WRITER`, so locks and semaphores use that value too."""
+
+UNLIMITED = sys.maxsize
+
+POLL_SECONDS = 1.0
+"""How often a waiter checks its local state. This sends no request."""
+
+RECHECK_SECONDS = 5.0
+"""How often a semaphore's waiter reads its position, in case its predecessor has stalled and cannot wake it."""
+
+
+class Terms(NamedTuple):
+    """What to acquire. `limit` is the number of concurrent holders; a reader shares with any number of readers."""
+
+    name: bytes
+    ttl: float
+    limit: int = 1
+    is_reader: bool = False
+
+
+class _Place:
+    """A contender's lease and key. `created` is the key's create revision, or 0 while that is unknown."""
+
+    def __init__(self, name: bytes, lease: AsyncLease) -> None:
+        self.lease = lease
+        self.key = b"%s/%x" % (name, lease.id)
+        self.created = 0
+
+    @property
+    def exists(self) -> txn.Comparison:
+        return txn.key(self.key).create_revision == self.created
+
+
+class Acquisition:
+    """One holder's turn. Unlike the lock object, it never refers to a later holder. It works as `fence=`.
+
+    Attributes:
+        key: The holder's key.
+        token: The fencing token, which is the create revision of that key.
+    """
+
+    def __init__(self, client: AsyncClient, terms: Terms, value: bytes) -> None:
+        self.key = b""
+        self.token = 0
+        self._client = client
+        self._terms = terms
+        self._value = value
+        self._place: _Place | None = None
+        self._lease: AsyncLease | None = None  # the one with which the turn came
+        self._is_released = False
+
+    @property
+    def lost(self) -> bool:
+        """Whether the turn is over, or may be."""
+        return self._lease is not None and self._lease.lost
+
+    @property
+    def lost_reason(self) -> str | None:
+        """Why the turn is over, or None while it lasts."""
+        return None if self._lease is None else self._lease.lost_reason
+
+    @property
+    def valid_until(self) -> float:
+        """The `time.monotonic()` value before which the lease cannot expire, or `-inf` once it is lost."""
+        return -inf if self._lease is None or self.lost else self._lease.kept.valid_until
+
+    @property
+    def held(self) -> txn.Comparison:
+        """A comparison for transactions that is true only during this turn."""
+        if self._lease is not None and self._lease.kept.loss is not None:
+            # Never true. The key may still exist: overwritten, or in a cluster that was restored from a backup.
+            return txn.key(self.key).create_revision < 0
+        return txn.key(self.key).create_revision == self.token
+
+    async def _acquire(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> bool:
+        """Wait for the turn, and line up again whenever the place is lost. Returns whether the turn came in time."""
+        while not await retrying(self._client, deadline, partial(self._attempt, deadline, on_lost)):
+            if deadline.expired or self._is_released:
+                return False
+        return True
+
+    async def _attempt(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> bool:
+        if self._is_released:
+            return False
+        await self._withdraw(deadline.request_timeout)  # or we would wait behind our own earlier key
+        armed: list[Callable[[], object]] = []  # losing a place is no news to a caller that is still waiting
+        notify = None if on_lost is None else partial(_call_if_armed, armed)
+        lease = await self._client.lease(self._terms.ttl, on_lost=notify, timeout=deadline.request_timeout)
+        place = self._place = _Place(self._terms.name, lease)
+        self.key = place.key
+        if self._is_released or not await self._line_up(place, deadline) or lease.lost:
+            return False
+        self._lease, self.token = lease, place.created
+        if on_lost is not None:
+            armed.append(on_lost)
+            if lease.kept.loss is not None:  # lost just before the callback was armed
+                lease.kept.on_lost()
+        return True
+
+    async def _line_up(self, place: _Place, deadline: Deadline) -> bool:
+        """Create the key and wait for its turn. Returns False if the place is lost or the deadline passes first."""
+        client, terms = self._client, self._terms
+        create_and_count = [txn.put(place.key, self._value, lease=place.lease), txn.range(terms.name + b"/", limit=0)]
+        try:
+            created = await client.txn([], create_and_count, timeout=deadline.request_timeout)
+        except LeaseUnknown:
+            return False
+        place.created = created.revision
+        guard(place.lease, place.key, place.created)
+        if created.results[1].total <= terms.limit:
+            return True
+        while True:
+            position = await retrying(client, deadline, partial(self._advance, place, deadline))
+            if position is None or self._is_turn(position):
+                return position is not None
+            if not await self._wait_for_change(place, position, deadline):
+                return False
+
+    def _is_turn(self, position: Position) -> bool:
+        return position.predecessor is None or position.ahead < self._terms.limit
+
+    async def _advance(self, place: _Place, deadline: Deadline) -> Position | None:
+        """Read the position and, if that gives us a semaphore's permit, wake the next waiter."""
+        skip = READER if self._terms.is_reader else None
+        position = await read_position(self._client, place.key, skip, deadline.request_timeout)
+        if self._terms.limit > 1 and position is not None and position.behind and self._is_turn(position):
+            rewrite = txn.put(place.key, None, lease=None)
+            if not (await self._client.txn([place.exists], [rewrite], timeout=deadline.request_timeout)).succeeded:
+                return None
+        return position
+
+    async def _wait_for_change(self, place: _Place, position: Position, deadline: Deadline) -> bool:
+        """Wait until the position is worth reading again. Returns False if the place is lost or time runs out."""
+        assert position.predecessor is not None
+        terms = self._terms
+        is_semaphore = terms.limit > 1
+        # A semaphore of 0.2.0, whose value is empty, does not wake its successor.
+        watch_all = is_semaphore and (position.ahead == terms.limit or position.predecessor.value != WRITER)
+        keys = txn.prefix(terms.name + b"/") if watch_all else txn.key(position.predecessor.key)
+        recheck = Deadline(RECHECK_SECONDS if is_semaphore else None)
+        watch = await self._client.watch(keys, since=position.revision, keys_only=True, puts=not watch_all)
+        try:
+            while not (place.lease.lost or deadline.expired):
+                if await watch.next(min(POLL_SECONDS, deadline.remaining)) is not None or recheck.expired:
+                    return True
+            return False
+        except Forgotten:
+            return True
+        finally:
+            await watch.close()
+
+    def _abandon(self) -> None:
+        """Stop renewing, so that the key expires even if a signal handler interrupts the rest of the release."""
+        self._is_released = True
+        if (place := self._place) is not None:
+            place.lease.kept.unwanted = True
+
+    async def _release(self, timeout: float | None = None) -> None:
+        self._abandon()
+        with suppress(ZraftError):  # the lease expires by itself
+            await self._withdraw(timeout)
+
+    async def _withdraw(self, timeout: float | None) -> None:
+        place = self._place
+        if place is None:
+            return
+        loss = place.lease.kept.loss
+        if loss is None or not place.created:
+            with suppress(LeaseUnknown):
+                await place.lease.revoke(timeout=timeout)
+        elif loss is Loss.TIMED_OUT:
+            # The cluster may have been restored during the outage, and given this lease id to another client.
+            await self._client.txn([place.exists], [txn.delete(place.key)], timeout=timeout)
+        if self._place is place:
+            self._place = None
+
+
+def _call_if_armed(armed: list[Callable[[], object]]) -> None:
+    try:
+        callback = armed.pop()
+    except IndexError:
+        return
+    callback()

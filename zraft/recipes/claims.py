@@ -1,0 +1,126 @@
+"""Which thread or task owns which acquisition of a shared lock object.
+
+Callers queue up here before they contend in the cluster, and keep their slot until they release, even if they lose the
+lock. So a `Lock` object has one acquisition at a time, and a helper thread cannot fence with the next holder's.
+
+There is no mutex, because signal handlers may call in at any point: each change is a single list operation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from weakref import ref
+
+from zraft.recipes.acquisition import POLL_SECONDS, Acquisition
+from zraft.recipes.both import caller, waiting_for
+from zraft.recipes.waiting import Deadline
+
+_in_context: ContextVar[tuple[ref[Claim], ...]] = ContextVar("zraft_claims", default=())
+"""The claims of this context, which child tasks and `asyncio.to_thread` inherit."""
+
+
+class Claim:
+    """An acquisition, and the thread or task that made it."""
+
+    def __init__(self, acquisition: Acquisition) -> None:
+        self.acquisition = acquisition
+        self.owner = caller()
+        self.thread = threading.current_thread()
+        self.pid = os.getpid()
+        self.admitted = waiting_for(acquisition._client).signal()
+
+    @property
+    def owner_has_ended(self) -> bool:
+        return self.owner.done() if isinstance(self.owner, asyncio.Future) else not self.thread.is_alive()
+
+    @property
+    def is_in_context(self) -> bool:
+        return ref(self) in _in_context.get()
+
+    def add_to_context(self) -> None:
+        others = (each for each in _in_context.get() if each() not in (None, self))
+        _in_context.set((*others, ref(self)))
+
+
+class Claims:
+    """The claims on one object in order of arrival, of which the first `capacity` may contend in the cluster."""
+
+    def __init__(self, capacity: int) -> None:
+        self._in_block: list[object] = []  # the threads and tasks that are inside a `with` block of the object
+        self._capacity = capacity
+        self._queue: list[Claim] = []
+
+    def admitted(self) -> list[Claim]:
+        return self._queue[: self._capacity]
+
+    def holding(self) -> list[Claim]:
+        return [claim for claim in self.admitted() if claim.acquisition.token]
+
+    async def admit(self, claim: Claim, deadline: Deadline) -> bool:
+        """Queue `claim` and wait for a slot. Returns whether it got one in time; `remove` it in either case."""
+        self._queue.append(claim)
+        while claim not in self.admitted():
+            if deadline.expired:
+                return False
+            await claim.admitted.wait(min(POLL_SECONDS, deadline.remaining))
+        if self._capacity > 1:
+            claim.add_to_context()
+        return True
+
+    def remove(self, claim: Claim) -> bool:
+        """Pass the slot of `claim` on. Returns False if another thread has already done that."""
+        try:
+            self._queue.remove(claim)
+        except ValueError:
+            return False
+        for other in self.admitted():
+            if not other.acquisition.key and other.pid == os.getpid():
+                other.admitted.set()
+        return True
+
+    def of_caller(self) -> list[Claim]:
+        """Return the claims that the caller may mean: its own or else, for a helper, all of them, lost ones first."""
+        me, holding = caller(), self.holding()
+        own = [claim for claim in holding if claim.owner is me]
+        if own or me in self._in_block:  # if its claim was released for it, it must not use the next holder's
+            return own[:1]
+        for inherited in reversed(_in_context.get()):
+            if (claim := inherited()) is not None and claim in holding:
+                return [claim]
+        if len(holding) == 1 and holding[0].owner_has_ended:
+            holding[0].add_to_context()  # see `_is_left_to_caller`
+        return sorted(holding, key=self._preference)
+
+    def _preference(self, claim: Claim) -> tuple[bool, ...]:
+        return not claim.acquisition.lost, claim.owner in self._in_block, not claim.owner_has_ended
+
+    def superseded_by(self, new: Claim) -> list[Claim]:
+        """Return the claims that nobody will release: those of a parent process, and lost ones that `new` renews."""
+        if any(claim.pid != new.pid for claim in self._queue[:1]):
+            return [claim for claim in self._queue if claim.pid != new.pid]
+        own = (claim for claim in self.holding() if claim.owner is new.owner or self._is_left_to_caller(claim))
+        return [claim for claim in own if claim.acquisition.lost]
+
+    def _is_left_to_caller(self, claim: Claim) -> bool:
+        # Before Python 3.12, `asyncio.wait_for(lock.acquire())` acquires in a task that ends at once, while the real
+        # holder carries on. That holder is recognized by having used the claim.
+        is_task = claim.owner is not claim.thread
+        return claim.owner_has_ended and claim.owner not in self._in_block and (claim.is_in_context or not is_task)
+
+    def enter_block(self) -> None:
+        self._in_block.append(caller())
+
+    @contextmanager
+    def leaving_block(self) -> Iterator[None]:
+        """Wrap the release at the end of a block, which a framework may run in another thread than its start."""
+        owner = next((claim.owner for claim in self.of_caller() if claim.owner in self._in_block), caller())
+        try:
+            yield
+        finally:
+            with suppress(ValueError):
+                self._in_block.remove(owner)

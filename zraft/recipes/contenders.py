@@ -1,0 +1,66 @@
+"""Reads of a lock's holders and waiters: from the nodes' index or, on nodes of 0.2.0, by a scan of `NAME/`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from zraft.client.aio import AsyncClient
+from zraft.client.operations import Steps
+from zraft.client.requests import query
+from zraft.client.txn import entry
+from zraft.client.values import Entries, KeyValue, key_value
+from zraft.errors import InvalidRequest, Unsupported
+from zraft.statemachine.codec import Query
+from zraft.statemachine.contenders import name_of
+from zraft.statemachine.limits import MAX_INTEGER
+
+
+class Position(NamedTuple):
+    """How many contenders are ahead of and behind a key at `revision`, and the nearest one ahead."""
+
+    ahead: int
+    behind: int
+    predecessor: KeyValue | None
+    revision: int
+
+
+async def read_position(client: AsyncClient, key: bytes, skip: bytes | None, timeout: float | None) -> Position | None:
+    """Return the position of `key`, or None if it is gone. A contender whose value is `skip` is no predecessor."""
+    with suppress(Unsupported):
+        found, revision = await client._run(_query(Query.POSITION, key, skip), timeout)
+        if found is None:
+            return None
+        ahead, behind, predecessor = found
+        return Position(ahead, behind, None if predecessor is None else key_value(predecessor), revision)
+    line = await _scan(client, key.rpartition(b"/")[0], timeout)
+    ahead = next((index for index, contender in enumerate(line) if contender.key == key), None)
+    if ahead is None:
+        return None
+    predecessor = next((contender for contender in reversed(line[:ahead]) if contender.value != skip), None)
+    return Position(ahead, len(line) - ahead - 1, predecessor, line.revision)
+
+
+async def read_contenders(client: AsyncClient, name: bytes, limit: int = MAX_INTEGER) -> Entries:
+    """Return the first `limit` contenders for `name`, oldest first."""
+    with suppress(Unsupported):
+        rows, total, revision = await client._run(_query(Query.CONTENDERS, name, limit), None)
+        if len(rows) == min(limit, total):  # otherwise they are too large for one response
+            return Entries(map(key_value, rows), total, total > limit, revision)
+    line = await _scan(client, name, None)
+    return Entries(line[:limit], len(line), len(line) > limit, line.revision)
+
+
+def _query(kind: Query, *arguments: object) -> Steps[Any]:
+    request = query("read contenders", lambda result: result[1:], kind, *arguments)
+    return (yield request._replace(tells_revision=True))
+
+
+async def _scan(client: AsyncClient, name: bytes, timeout: float | None) -> Entries:
+    try:
+        entries = await client.range(name + b"/", where=[entry.lease != 0], timeout=timeout)
+    except InvalidRequest:  # the range has more keys than a node will filter
+        entries = await client.range(name + b"/", timeout=timeout)
+    line = [found for found in entries if name_of(found.key, found.lease) == name]
+    line.sort(key=lambda contender: contender.create_revision)
+    return Entries(line, len(line), False, entries.revision)
