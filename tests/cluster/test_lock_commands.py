@@ -1,13 +1,18 @@
-"""zraft-cli lock, elect and locks: a command runs while its lock is held, and no longer."""
+"""zraft-cli lock, elect, locks and watch: a command runs while its lock is held, and no longer."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
-import time
+
+import pytest
 
 from zraft.local.cluster import eventually
-from zraft.recipes import Lock
+from zraft.recipes import Lock, Semaphore
+
+SCRIPT = "sh -c 'echo ready; exec sleep 60'; true"
+"""Its child inherits stdout, so `communicate` returns only when the whole process group has ended."""
 
 
 def start(cluster, *arguments):
@@ -45,17 +50,93 @@ def test_readers_are_listed_as_holders_until_a_writer_waits(cluster):
     assert states == ["holds", "holds", "waits", "waits"]
 
 
-def test_a_command_whose_lock_is_lost_is_ended(cluster):
-    process = start(cluster, "elect", "--ttl", "1", "--value", "me", "boss", "--", "sleep", "60")
+def test_the_holders_of_a_semaphore_are_listed(cluster):
+    with cluster.client() as client, Semaphore(client, "pool", 2), Semaphore(client, "pool", 2):
+        waiter = client.grant_lease(30)
+        client.set(f"pool/{waiter.id:x}", "", lease=waiter)
+        rows = json.loads(cluster.run("zraft-cli", "locks", "pool", "--holders", "2", "-o", "json").stdout)
+    assert [row["state"] for row in rows] == ["holds", "holds", "waits"]
+
+
+@pytest.mark.parametrize("cause", ["revoked", "deleted"])
+def test_a_loss_ends_the_process_group_and_its_cause_is_reported(cluster, cause):
+    process = start(cluster, "elect", "--value", "me", "boss", "--", "sh", "-c", SCRIPT)
+    assert process.stdout.readline() == "ready\n"
     with cluster.client() as client:
-        eventually("it leads", lambda: client.range("boss/"))
         [entry] = client.range("boss/")
         assert entry.value == b"me"
-        client.revoke_lease(entry.lease)
-        began = time.monotonic()
-        _, errors = process.communicate(timeout=20)
-    assert process.returncode == 4 and "'boss' was lost" in errors
-    assert time.monotonic() - began < 5
+        if cause == "revoked":
+            client.revoke_lease(entry.lease)
+        else:
+            client.delete(entry.key)
+    _, errors = process.communicate(timeout=20)
+    assert process.returncode == 4 and "'boss' was lost" in errors and cause in errors
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_the_process_group_is_gone_before_the_next_holder_starts(cluster, tmp_path, number):
+    os.mkfifo(tmp_path / "alive")
+    with open(os.open(tmp_path / "alive", os.O_RDONLY | os.O_NONBLOCK), "rb", 0) as alive, cluster.client() as client:
+        script = f"trap '' TERM; exec 3>{tmp_path}/alive; {SCRIPT}"
+        process = start(cluster, "lock", "--ttl", "4", "stubborn", "--", "sh", "-c", script)
+        assert process.stdout.readline() == "ready\n"
+        process.send_signal(number)
+        with Lock(client, "stubborn"):
+            has_ended = alive.read(1) == b""
+    process.send_signal(signal.SIGCONT)
+    _, errors = process.communicate(timeout=20)
+    assert has_ended
+    if number == signal.SIGSTOP:
+        assert process.returncode == 4 and "not renewed in time" in errors
+
+
+def test_a_terminated_waiter_leaves_the_queue(cluster):
+    with cluster.client() as client, Lock(client, "busy"):
+        process = start(cluster, "lock", "--ttl", "600", "busy", "--", "echo", "never")
+        eventually("it waits", lambda: len(client.range("busy/")) == 2)
+        process.terminate()
+        assert process.communicate(timeout=20) == ("", "")
+        assert process.returncode == -signal.SIGTERM
+        assert len(client.range("busy/")) == 1
+
+
+def test_an_outage_ends_the_leader_and_standbys_take_over_afterwards(make_cluster):
+    cluster = make_cluster(1)
+    elect = ("--timeout", "1", "elect", "--ttl", "3", "job", "--")
+    leader = start(cluster, *elect, "sh", "-c", SCRIPT)
+    assert leader.stdout.readline() == "ready\n"
+    early = start(cluster, *elect, "echo", "leads")
+    with cluster.client() as client:
+        eventually("the standby waits", lambda: len(client.range("job/")) == 2)
+    cluster.kill_node("n1")
+    _, errors = leader.communicate(timeout=20)
+    assert leader.returncode == 4 and "not renewed in time" in errors
+    late = start(cluster, *elect, "echo", "leads")
+    assert any("waiting for the cluster" in line for line in late.stderr)
+    cluster.run("zraft-cli", "--timeout", "1", "lock", "job", "--", "true", status=3)
+    cluster.restart_node("n1")
+    for standby in (early, late):
+        assert (standby.communicate(timeout=30)[0], standby.returncode) == ("leads\n", 0)
+
+
+def watch_with(cluster, value, script, *options):
+    with cluster.client() as client:
+        revision = client.set("watched", value)
+    return start(cluster, "watch", "--since", str(revision - 1), *options, "watched", "--", "sh", "-c", script)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_a_watch_ends_with_its_command_even_if_that_reads_no_input(cluster, number):
+    process = watch_with(cluster, bytes(500_000), f"trap 'exit 0' TERM; {SCRIPT}")
+    assert process.stdout.readline() == "ready\n"
+    process.send_signal(number)
+    process.communicate(timeout=20)
+    assert process.returncode == -number
+
+
+def test_the_command_of_a_watch_gets_a_large_value_and_may_leave_a_process_behind(cluster):
+    process = watch_with(cluster, bytes(500_000), "wc -c; (sleep 1.5; echo survived) &", "-n", "1")
+    assert process.communicate(timeout=20)[0].split() == ["500000", "survived"]
 
 
 def test_a_signal_is_the_commands(cluster, tmp_path):

@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import os
-import signal
-import subprocess
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 import click
 
 from zraft.cli import output
-from zraft.cli.common import TTL, ExitStatus, Failure, Number, handling
+from zraft.cli.child.locked import run_locked
+from zraft.cli.child.process import POLL_SECONDS
+from zraft.cli.child.signals import cleanup_on_signals
+from zraft.cli.common import TTL, ExitStatus, Failure, Number, WholeNumber
 from zraft.cli.session import RunningCommand, Session, SessionCommand
+from zraft.errors import Unavailable
 
 if TYPE_CHECKING:
     from zraft.recipes.line import Line
-
-LOOK_SECONDS = 0.1
-END_SECONDS = 5.0
-"""How long a command that lost its lock has to end after SIGTERM, before SIGKILL."""
 
 _ttl_option = click.option(
     "--ttl",
@@ -47,16 +46,19 @@ _command_argument = click.argument("command", nargs=-1, required=True, type=clic
 def lock_command(session: Session, ttl: float, wait: float | None, name: str, command: Sequence[str]) -> None:
     """Wait for the lock NAME, run COMMAND while holding it, and return its exit status.
 
-    ZRAFT_LOCK_TOKEN is larger for each holder than for those before: have what the command writes to refuse smaller
-    ones. If the lock is lost the command gets SIGTERM, 5 seconds later SIGKILL, and the status is 4.
+    ZRAFT_LOCK_TOKEN is a fencing token: it is larger for each holder, so a resource can reject earlier holders.
+
+    If the lock is lost or zraft-cli dies, the command's process group gets SIGTERM, and SIGKILL at most 5 seconds
+    later, before the lease can expire. After a loss the status is 4. Background processes end with the command.
 
     Example: zraft-cli lock nightly-report -- ./report.sh
     """
     from zraft.recipes import Lock
 
-    with session.connect() as client:
+    with cleanup_on_signals(), session.connect() as client:
+        client.revision()  # fails if the cluster is unavailable, so that periodic jobs do not pile up
         lock = Lock(client, os.fsencode(name), ttl=ttl)
-        _run(lock, name, lambda: lock.acquire(timeout=wait), lock.release, command)
+        _run(lock, name, ttl, lambda: lock.acquire(timeout=wait), lock.release, command)
 
 
 @click.command("elect", cls=RunningCommand, short_help="Run a command while leading an election.")
@@ -75,81 +77,55 @@ def elect_command(
     """
     from zraft.recipes import Election
 
-    with session.connect() as client:
+    with cleanup_on_signals(), session.connect() as client:
+        if wait is None:
+            try:
+                client.revision()
+            except Unavailable as error:  # a standby may start before its cluster, but the endpoints may also be wrong
+                click.echo(f"zraft-cli: waiting for the cluster: {error}", err=True)
         election = Election(client, os.fsencode(name), ttl=ttl)
-        _run(election, name, lambda: election.campaign(os.fsencode(value), timeout=wait), election.resign, command)
+        _run(election, name, ttl, lambda: election.campaign(os.fsencode(value), timeout=wait), election.resign, command)
 
 
 def _run(
-    line: Line, name: str, acquire: Callable[[], bool], release: Callable[[], None], command: Sequence[str]
+    line: Line, name: str, ttl: float, acquire: Callable[[], bool], release: Callable[[], None], command: Sequence[str]
 ) -> None:
-    """Run the command while it is our turn, and exit with its status."""
-    if not acquire():
-        raise Failure(f"{name!r} is held by somebody else", ExitStatus.NO)
-    try:
-        status = _attend(line, name, command)
-    finally:
-        release()
-    raise SystemExit(status)
-
-
-def _attend(line: Line, name: str, command: Sequence[str]) -> int:
-    """Wait for the end of the command, and end it if the lock is lost. Return its exit status."""
-    signals: list[int] = []
-    # Before the command begins: a signal that ended this program then would leave the command without its lock.
-    with handling(_PASSED_ON, signals.append):
-        process = subprocess.Popen(command, env={**os.environ, "ZRAFT_LOCK_TOKEN": str(line.token)})
-        while process.poll() is None:
-            while signals:
-                number = signals.pop(0)
-                if number != signal.SIGINT or not _is_in_foreground():
-                    process.send_signal(number)
-            if line.lost:
-                process.terminate()
-                try:
-                    process.wait(END_SECONDS)
-                except subprocess.TimeoutExpired:
-                    process.kill()
-                    process.wait()
-                raise Failure(f"{name!r} was lost: the cluster did not answer in time", ExitStatus.LOST)
-            time.sleep(LOOK_SECONDS)
-    return process.returncode if process.returncode >= 0 else 128 - process.returncode
-
-
-def _is_in_foreground() -> bool:
-    """Whether Ctrl-C in the terminal reaches the command anyway. Many programs end at once when they get it twice."""
-    try:
-        with open("/dev/tty") as terminal:
-            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    except OSError:
-        return False
-
-
-_PASSED_ON = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-"""The command decides what they mean."""
+    """Run the command while holding the lock, and exit with its status."""
+    while acquire():
+        try:
+            # Right after an outage the lease may be about to expire: the command would be terminated at once.
+            while not line.lost and line.valid_until - time.monotonic() < ttl / 2:
+                time.sleep(POLL_SECONDS)
+            if not line.lost:
+                raise SystemExit(run_locked(line, name, ttl, command))
+        finally:
+            release()
+    raise Failure(f"{name!r} is held by somebody else", ExitStatus.NO)
 
 
 @click.command("locks", cls=SessionCommand, short_help="List locks and elections.")
+@click.option("--holders", type=WholeNumber(min=1), default=1, metavar="N", help="For semaphores: their limit.")
 @click.argument("prefix", default="")
 @click.pass_obj
-def locks_command(session: Session, prefix: str) -> None:
+def locks_command(session: Session, holders: int, prefix: str) -> None:
     """List locks and elections whose names begin with PREFIX: who holds each, and who waits.
 
-    A holder is shown by its lease; `zraft-cli lease show` tells how long that is left. Of a semaphore's holders all but
-    the first are shown as if they waited, for only they know the limit.
+    A holder is shown by its lease; `zraft-cli lease show` tells how long that is left. The cluster does not store a
+    semaphore's limit: pass it as --holders, or all holders but the first are shown as waiting.
     """
     from zraft.recipes.locks import READER
 
     with session.connect() as client:
         entries = sorted(client.range(os.fsencode(prefix)), key=lambda entry: entry.create_revision)
     rows = []
-    only_readers: dict[bytes, bool] = {}  # whether all are who came so far
+    contenders: Counter[bytes] = Counter()
+    readers: Counter[bytes] = Counter()
     for entry in entries:
         name, _, lease = entry.key.rpartition(b"/")
         if entry.lease and lease == b"%x" % entry.lease:
-            is_reader = entry.value == READER
-            holds = only_readers.get(name, True) if is_reader else name not in only_readers
-            only_readers[name] = is_reader and holds
+            contenders[name] += 1
+            readers[name] += entry.value == READER
+            holds = contenders[name] <= holders or readers[name] == contenders[name]
             rows.append((name, "holds" if holds else "waits", entry))
     rows.sort(key=lambda row: row[0])
     data = [

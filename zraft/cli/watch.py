@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import itertools
 import os
-import subprocess
+import signal
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from zraft.cli import output
+from zraft.cli.child.process import running
+from zraft.cli.child.signals import TERMINATING, cleanup_on_signals
+from zraft.cli.child.watchdog import GRACE_SECONDS, now
 from zraft.cli.common import WholeNumber
 from zraft.cli.session import RunningCommand, Session, given
 
@@ -41,13 +44,14 @@ def watch_command(
     Nothing is missed while the cluster elects a leader or the connection is lost. --timeout is for the first answer.
 
     After -- you can name a command, which is run for each change, one after the other: the value is its stdin, and
-    ZRAFT_WATCH_KEY, ZRAFT_WATCH_REVISION and ZRAFT_WATCH_EVENT (set or deleted) are in its environment.
+    ZRAFT_WATCH_KEY, ZRAFT_WATCH_REVISION and ZRAFT_WATCH_EVENT (set or deleted) are in its environment. A command
+    that is running when zraft-cli ends is terminated with its process group.
 
     \b
     Example: zraft-cli watch --prefix config/
              zraft-cli watch site.conf -- sh -c 'cat >site.conf && nginx -s reload'
     """
-    with session.connect() as client:
+    with cleanup_on_signals(), session.connect() as client:
         present = client.revision()
         since = present if since is None else since
         changes = client.watch(os.fsencode(key), prefix=prefix, since=since, **given(previous=previous or None))
@@ -63,15 +67,25 @@ def watch_command(
 
 
 def _run(command: tuple[str, ...], change: Change) -> None:
-    """Run the command for one change. One that fails is told, and the watch goes on. Ends the program if there is no
-    such command."""
-    environment: dict[Any, Any] = {
-        **os.environb,
-        b"ZRAFT_WATCH_KEY": change.key.replace(b"\0", b"\\0"),  # no environment can have a NUL byte
-        b"ZRAFT_WATCH_REVISION": b"%d" % change.revision,
-        b"ZRAFT_WATCH_EVENT": b"deleted" if change.value is None else b"set",
+    """Run the command for one change. A failure is reported, and the watch continues. Raises OSError if the command
+    cannot be started."""
+    variables = {
+        "ZRAFT_WATCH_KEY": os.fsdecode(change.key.replace(b"\0", b"\\0")),  # no environment can have a NUL byte
+        "ZRAFT_WATCH_REVISION": str(change.revision),
+        "ZRAFT_WATCH_EVENT": "deleted" if change.value is None else "set",
     }
-    status = subprocess.run(command, input=change.value or b"", env=environment, check=False).returncode
+    with running(command, variables, stdin=change.value or b"", shares_terminal=True) as child:
+        while child.status is None and child.forwarded.isdisjoint(TERMINATING):
+            child.poll()
+        if child.forwarded.isdisjoint(TERMINATING):
+            child.detach()  # it may have started a server, and there is no lock to protect
+        else:
+            until = now() + GRACE_SECONDS
+            while not child.finished and now() < until:
+                child.poll()
+    for number in child.forwarded.intersection(TERMINATING):
+        signal.raise_signal(number)  # it is meant for the watch too, however the command handled it
+    status = child.status
     if status:
         what = f"status {status}" if status > 0 else f"signal {-status}"
         click.echo(f"{command[0]} ended with {what} for revision {change.revision}", err=True)
