@@ -30,6 +30,12 @@ def test_a_command_has_the_token_and_its_status_is_returned(cluster):
         assert client.range("report/") == []
 
 
+def test_a_command_can_fence_its_writes(cluster):
+    script = '"$0" -m zraft.cli.main set --fence "$ZRAFT_FENCE" fenced 1 >/dev/null && printf %s "$ZRAFT_FENCE"'
+    fence, _ = start(cluster, "lock", "a: b", "--", "sh", "-c", script, sys.executable).communicate(timeout=30)
+    cluster.run("zraft-cli", "set", "--fence", fence, "fenced", "2", status=1)
+
+
 def test_whoever_does_not_wait_is_told_that_the_lock_is_held(cluster):
     with cluster.client() as client, Lock(client, "held") as lock:
         process = start(cluster, "lock", "held", "--wait", "0.1", "--", "echo", "never")

@@ -53,10 +53,7 @@ def check_hand_over(first, second, wanted):
     second("client.set(name, 'fenced', fence=wanted), wanted.release()")
 
 
-@pytest.mark.parametrize(
-    "kinds",
-    ["lock lock", "lock writer", "writer lock", "writer writer", "writer reader", "reader writer", "reader lock"],
-)
+@pytest.mark.parametrize("kinds", [f"{a} {b}" for a in LOCKS for b in LOCKS if not a == b == "reader"])
 def test_locks_exclude_each_other(pair, kinds):
     first, second = pair
     held, wanted = (LOCKS[kind] for kind in kinds.split())

@@ -47,6 +47,7 @@ def lock_command(session: Session, ttl: float, wait: float | None, name: str, co
     """Wait for the lock NAME, run COMMAND while holding it, and return its exit status.
 
     ZRAFT_LOCK_TOKEN is a fencing token: it is larger for each holder, so a resource can reject earlier holders.
+    `zraft-cli set --fence "$ZRAFT_FENCE"` writes only while the lock is held.
 
     If the lock is lost or zraft-cli dies, the command's process group gets SIGTERM, and SIGKILL at most 5 seconds
     later, before the lease can expire. After a loss the status is 4. Background processes end with the command.

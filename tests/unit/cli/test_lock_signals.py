@@ -20,7 +20,7 @@ from zraft.cli.child.locked import run_locked
 from zraft.cli.child.signals import cleanup_on_signals
 
 class Lock:
-    token, lost, lost_reason, ttl = 1, False, None, 60
+    key, token, lost, lost_reason, ttl = b"a/1", 1, False, None, 60
     valid_until = property(lambda self: time.monotonic() + self.ttl)
 
 exec(os.environ.get("SETUP", ""))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -17,7 +18,8 @@ if TYPE_CHECKING:
 def run_locked(lock: Line, name: str, ttl: float, command: Sequence[str]) -> int:
     """Return the command's exit status, once its process group has ended. Raises Failure if the lock was lost."""
     deadlines = _deadlines(lock, ttl)
-    with running(command, {"ZRAFT_LOCK_TOKEN": str(lock.token)}, deadlines) as child:
+    variables = {"ZRAFT_LOCK_TOKEN": str(lock.token), "ZRAFT_FENCE": f"{lock.token}:{os.fsdecode(lock.key)}"}
+    with running(command, variables, deadlines) as child:
         while not child.finished and not lock.lost and child.watchdog.poll() is None:
             renewed = _deadlines(lock, ttl)
             if renewed[0] > deadlines[0]:
