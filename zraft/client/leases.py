@@ -19,24 +19,28 @@ from zraft.statemachine.operations import Read
 from zraft.statemachine.queries import Details
 
 RENEWALS = 3
-"""How often a lease is renewed within its time."""
+"""How often a lease is renewed per TTL."""
 
 EARLY_SHARE = 0.05
-"""When one lease is renewed, so are those whose turn comes before this share of their time has passed."""
+"""When one lease is renewed, so are those that are due within this fraction of their TTL."""
 
 RETRY_SHARE = 0.1
-"""After a renewal that failed, the next one follows after this share of the lease's time."""
+"""A failed renewal is retried after this fraction of the TTL."""
 
 REVOKE_SECONDS = 1.0
-"""How long the end of a `with` block waits for a lease to be revoked. It ends by itself if that takes longer."""
+"""How long the end of a `with` block waits for a lease to be revoked. It expires if that takes longer."""
 
 PAGE_LEASES = 1000
 
 
 class LeaseState(NamedTuple):
-    """A lease as the cluster knows it. `ttl`: the seconds for which a renewal counts; `left`: those until it ends.
+    """The state of a lease in the cluster.
 
-    `revision`: the store's at that time. `keys`: those that belong to the lease; None: they were not asked for.
+    Attributes:
+        ttl: How many seconds the lease lasts after a renewal.
+        left: The seconds until it expires.
+        revision: The store's revision at the time of the response.
+        keys: The keys attached to the lease, or None if they were not requested.
     """
 
     id: int
@@ -70,17 +74,17 @@ def _to_granted(result: tuple[Any, ...]) -> LeaseState:
 
 
 def renew(lease: int) -> Request:
-    """Renew a lease; answered by (its seconds or 0: there is no such lease, revision). Raises `InvalidRequest`."""
+    """Renew a lease; the response is its TTL (0 if it does not exist) and the revision."""
     return command("renew lease", Op.RENEW, ((lease,),), lambda result: (result[1][0] / 1000, result[2]))
 
 
 def revoke(lease: int) -> Request:
-    """End a lease; answered by the revision. Raises `InvalidRequest`."""
+    """Revoke a lease; the response is the revision. Raises `InvalidRequest`."""
     return command("revoke lease", Op.REVOKE, (lease,), lambda result: result[1])
 
 
 def show(lease: int) -> Request:
-    """Answered by a `LeaseState` with its keys."""
+    """Look up a lease; the response is a `LeaseState` with its keys."""
 
     def convert(result: tuple[Any, ...]) -> LeaseState:
         _, ttl_ms, left_ms, keys, revision = result[:5]
@@ -90,7 +94,7 @@ def show(lease: int) -> Request:
 
 
 def page_of_leases(after: int | None) -> Request:
-    """The leases with higher ids, None: all; answered by (list of `LeaseState`, whether there are more)."""
+    """List the leases with ids above `after`; the response is their states and whether more follow."""
 
     def convert(result: tuple[Any, ...]) -> tuple[list[LeaseState], bool]:
         _, rows, more, revision = result[:4]
@@ -140,12 +144,14 @@ class Guard:
 
 
 class KeptLease:
-    """A lease as its holder knows it.
+    """The client's state of a lease that it renews.
 
-    `valid_until`: the holder has it until then (the client's clock). That is its time after the *sending* of the last
-    renewal that was answered: the cluster counts from some later moment, so it never ends the lease before. `on_lost`
-    is called when that time passes, or when the cluster knows the lease no more. `slept`: see `clock.slept`.
-    `unwanted`: it is renewed no more, and ends by itself. Any thread may set this.
+    Attributes:
+        valid_until: One TTL after the last acknowledged renewal was *sent*, on the client's clock. The cluster counts
+            from a later moment, so the lease cannot expire earlier.
+        on_lost: Called once, when `loss` is set.
+        slept: See `clock.slept`.
+        unwanted: Stops the renewals, so that the lease expires. Any thread may set this.
     """
 
     def __init__(
@@ -169,7 +175,7 @@ class KeptLease:
 
     @property
     def valid_until(self) -> float:
-        """It comes earlier by as much as the computer sleeps."""
+        """Moves earlier by the time for which the computer is suspended."""
         return self._valid_until - self.slept()
 
     @valid_until.setter
@@ -178,7 +184,7 @@ class KeptLease:
 
 
 class HeldLease:
-    """What a lease tells whoever holds it. `clock`: that of its client."""
+    """The holder's view of a lease. `clock` is the clock of its client."""
 
     def __init__(self, kept: KeptLease, clock: Callable[[], float]) -> None:
         self.kept = kept
@@ -196,8 +202,9 @@ class HeldLease:
 
     @property
     def lost(self) -> bool:
-        """Whether the lease has ended, or may have: its time has passed since the last renewal that was answered. Its
-        keys are gone then, or will be soon. In a forked process it is lost from the start: it stays the parent's."""
+        """Whether the lease has ended, or may have because no renewal was acknowledged within its TTL.
+
+        This is always true in a forked child, because the lease stays with the parent."""
         return self.kept.unwanted or self._pid != os.getpid() or self._clock() >= self.kept.valid_until
 
     @property
@@ -222,7 +229,10 @@ LeaseId = int | HeldLease | LeaseState
 
 
 def lease_id(lease: LeaseId) -> int:
-    return lease if isinstance(lease, int) else lease.id
+    found = getattr(lease, "id", lease)
+    if not isinstance(found, int):
+        raise TypeError(f"a lease is an int or a lease object, not {type(lease).__name__}")
+    return found
 
 
 class KeptLeases:

@@ -151,7 +151,7 @@ class Acquisition:
         skip = READER if self._terms.is_reader else None
         position = await read_position(self._client, place.key, skip, deadline.request_timeout)
         if self._terms.limit > 1 and position is not None and position.behind and self._is_turn(position):
-            rewrite = txn.put(place.key, None, lease=None)
+            rewrite = txn.put(place.key, self._value, lease=place.lease)
             if not (await self._client.txn([place.exists], [rewrite], timeout=deadline.request_timeout)).succeeded:
                 return None
         return position

@@ -233,3 +233,8 @@ def test_a_command_that_the_nodes_refuse_has_no_effect():
 def test_a_time_that_no_lease_can_have(client, ttl):
     with pytest.raises(zraft.InvalidRequest, match=f"from 1 to 9000000000 seconds, not {ttl}"):
         client.grant_lease(ttl)
+
+
+def test_a_lease_id_of_the_wrong_type(client):
+    with pytest.raises(TypeError, match="a lease is an int or a lease object, not str"):
+        client.revoke_lease("7")

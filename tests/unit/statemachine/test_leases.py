@@ -22,6 +22,23 @@ def test_a_lease_ends_with_the_first_entry_of_its_time_and_takes_its_keys_along(
     assert user.query(Query.LEASE, 7) == (ResultCode.LEASE_UNKNOWN, 7)
 
 
+def test_contenders_are_indexed_in_order_of_arrival(user):
+    for lease, value in ((12, b"writer"), (10, b"reader"), (11, b"reader")):
+        user.do(Op.GRANT, lease, 5_000)
+        user.transact([], (Put(b"x/%x" % lease, value, lease), Put(b"x/nested/%x" % lease, b"", lease)))
+    user.transact([], (Put(b"x/c", b"rewritten", 12), Put(b"x/0", b"data")))
+    for machine in (user.machine, restored(pieces_of(user.machine))):
+        user.machine = machine
+        _, (first, second), total, _ = user.query(Query.CONTENDERS, b"x", 2)
+        assert (first[0], second[0], total) == (b"x/c", b"x/a", 3)
+        assert user.query(Query.POSITION, b"x/c", None)[1] == (0, 2, None)
+        assert user.query(Query.POSITION, b"x/b", None)[1] == (2, 0, second)
+        assert user.query(Query.POSITION, b"x/b", b"reader")[1] == (2, 0, first)
+    user.do(Op.REVOKE, 12)
+    assert user.query(Query.POSITION, b"x/b", b"reader")[1] == (1, 0, None)
+    assert [user.query(Query.POSITION, key, None)[1] for key in (b"x/c", b"x/0")] == [None, None]
+
+
 def test_a_lock_counts_while_somebody_has_a_place_in_its_line(user):
     for lease in (10, 11, 12):
         user.do(Op.GRANT, lease, 5_000)
