@@ -165,10 +165,12 @@ class Reference:
         comparisons, then, otherwise = transaction
         for operation in then if all(map(self._holds, comparisons)) else otherwise:
             if isinstance(operation, Put):
-                assert operation.value is not None and operation.lease is not None
-                if operation.lease and operation.lease not in self.leases:
+                old = self._values.get(operation.key, ABSENT)
+                value = old.value if operation.value is None else operation.value
+                lease = old.lease if operation.lease is None else operation.lease
+                if value is None or (operation.lease is None and old is ABSENT) or (lease and lease not in self.leases):
                     return False
-                changed[operation.key] = operation.value, operation.lease
+                changed[operation.key] = value, lease
             elif isinstance(operation, Delete):
                 changed.update(dict.fromkeys(self._keys(operation.start, operation.end)))
             elif isinstance(operation, Transaction) and not self._run(operation, changed):
