@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 from zraft.client import txn
 from zraft.client.contention import Backoff, Turn, Turns
+from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId
 from zraft.client.operations import OPERATIONS, Fence, Steps
 from zraft.client.pages import read_pages
@@ -36,11 +37,12 @@ class Attempt:
         self._written: dict[bytes, bytes | None] = {}
         self._operations: dict[bytes, Operation] = {}
 
-    def set(self, key: Data, value: Data, *, lease: LeaseId = 0) -> None:
-        """Set `key` to `value` when the function has returned. `lease`: the key is deleted when this lease ends."""
+    def set(self, key: Data, value: Data, *, lease: LeaseId = 0, ttl: Duration | None = None) -> None:
+        """Set `key` to `value` when the function has returned. `lease` and `ttl`: as in `Client.set`."""
         name = checked_key(key)
-        self._written[name] = checked_value(value)
-        self._operations[name] = txn.put(name, value, lease=lease)
+        data = checked_value(value)
+        self._operations[name] = txn.put(name, data, lease=lease, ttl=ttl)
+        self._written[name] = data
 
     def delete(self, key: Data) -> None:
         """Delete `key` when the function has returned."""

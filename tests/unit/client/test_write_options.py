@@ -56,6 +56,9 @@ PUTS = {
     "set": lambda client, **options: client.set("a", "new", **options),
     "cas": lambda client, **options: client.cas("a", client.get("a"), "new", **options),
     "set_many": lambda client, **options: client.set_many({"a": "new"}, **options),
+    "transact": lambda client, fence=None, **options: client.transact(
+        lambda t: t.set("a", "new", **options), fence=fence
+    ),
     "txn": lambda client, fence=None, **options: client.txn([], [txn([], [put("a", "new", **options)])], fence=fence),
 }
 WRITES = {
