@@ -31,7 +31,7 @@ class RecipeLoad:
         while not self._stopping:
             with recipes.Lock(client, "load/lock") as lock:
                 number = str(int(client.get("load/count") or 0) + 1)
-                client.set("load/count", number, fence=lock)
+                client.set("load/count", number, ttl=600, fence=lock)
             queue.put(number)
             with queue.take() as item:
                 self._taken.append(int(item.value))

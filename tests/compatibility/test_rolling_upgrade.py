@@ -14,6 +14,7 @@ import old_data
 import pytest
 from released import PRESENT_CODE, Cluster, Node, ask, interpreter, start_python
 
+from zraft import InvalidRequest
 from zraft.local.cluster import eventually
 
 BUSY_CLIENT = str(Path(__file__).with_name("busy_client.py"))
@@ -191,13 +192,46 @@ def test_transactions_wait_for_the_last_node_and_then_there_is_no_way_back(relea
         with cluster.client() as client:
             client.set("k", "3")
             eventually("n1 says why", lambda: "n3 runs an older version, which does not know" in n1.log())
-            assert {member["id"]: member["feature_level"] for member in client.members()} == {"n1": 2, "n2": 2, "n3": 1}
+            assert {member["id"]: member["feature_level"] for member in client.members()} == {"n1": 3, "n2": 3, "n3": 1}
             replace(cluster, n3, PRESENT_CODE)
             assert client.revision() == revision + 1
 
         # Now it has entries of the new level, and the older version refuses to start.
         assert n3.stop() == 0
         n3.code = released_code
+        n3.start()
+        assert n3.wait() != 0
+        assert "start the version that wrote it" in n3.log()
+        n3.code = PRESENT_CODE
+        n3.start()
+        assert len(cluster.wait_converged()) == 3
+
+
+@pytest.mark.essential
+def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Path]) -> None:
+    with Cluster(releases["0.2.0"]) as cluster, cluster.client(15.0) as client:
+        cluster.start()
+        n1, n2, n3 = cluster.nodes.values()
+        with interpreter(cluster.code, cluster) as old, interpreter(PRESENT_CODE, cluster) as new:
+            for program in (old, new):
+                program("(load := RecipeLoad(client)).wait_for_rounds(1)")
+            replace(cluster, n1, PRESENT_CODE)
+            replace(cluster, n2, PRESENT_CODE)
+            for leader in ("n3", "n1"):
+                lead(cluster, leader)
+                with pytest.raises(InvalidRequest, match="older version"):
+                    client.finalize_upgrade()
+            replace(cluster, n3, PRESENT_CODE)
+            assert client.finalize_upgrade() == 3
+            for program in (old, new):
+                program("load.wait_for_rounds(5)")
+            taken = old("load.stop()") + new("load.stop()")
+        assert sorted(taken) == list(range(1, int(client.get("load/count") or 0) + 1))
+        cluster.wait_converged()
+        assert cluster.complaints() == []
+
+        assert n3.stop() == 0
+        n3.code = releases["0.2.0"]
         n3.start()
         assert n3.wait() != 0
         assert "start the version that wrote it" in n3.log()
