@@ -468,6 +468,10 @@ class Inbound(NamedTuple):
     levels: tuple[tuple[str, int], ...] = ()  # (peer, feature level that it knows), if that is news. Until then it is 1
 
 
+VACANT = -1
+"""The store id of a member of a restored cluster that has not joined it yet. No data directory has it."""
+
+
 class Identity(NamedTuple):
     """consensus -> transport: the ids that this node writes on its frames and expects on others', and its peers."""
 
@@ -475,6 +479,7 @@ class Identity(NamedTuple):
     store_id: int
     waiting: bool  # as in IAm
     peers: dict[str, tuple[str, int]]  # id -> (address, store id or 0)
+    provisional_id: int = 0  # of a restored cluster; it is also `cluster_id` until the final one is committed
 
 
 class FindNode(NamedTuple):

@@ -12,7 +12,8 @@ from cluster import eventually, run_node
 from probe import fill
 from recorded_load import RecordedLoad
 
-from zraft import Client, Forgotten
+from zraft import Client, Forgotten, LockLost
+from zraft.recipes import Lock
 from zraft.statemachine.history import MAX_WEIGHT, SAVED_WEIGHT
 
 OFTEN = {"entries": 200, "keep": 50}
@@ -191,15 +192,41 @@ def test_backup_wipe_restore(make_cluster, tmp_path):
         answer = json.loads(cluster.run("zraft-cli", "-o", "json", "backup", str(file)).stdout)
         assert answer["bytes"] == file.stat().st_size
         client.set("filler/1", "after the backup")
+        restored_us = time.time_ns() // 1000
         made = wipe_and_restore(cluster, file)
         assert all(f"{len(before)} keys at revision 601" in line for line in made), made
         assert contents(cluster.endpoints) == before
         assert cluster.run("zraft-cli", "range", "").stdout == printed
-        assert client.set("filler/1", "again") == 1_000_000_602
+        assert restored_us < client.set("filler/1", "again") < time.time_ns() // 1000
         with pytest.raises(Forgotten):
             next(old_watch)
     cluster.wait_converged()
     assert len({report["cluster_id"] for report in cluster.statuses().values()}) == 1
+
+
+def test_a_second_restore_of_one_backup_is_another_history(make_cluster, tmp_path):
+    cluster = make_cluster(1)
+    file = tmp_path / "backup"
+    with cluster.client(timeout=20.0) as old:
+        in_backup = Lock(old, "in the backup", ttl=600)
+        in_backup.acquire()
+        cluster.run("zraft-cli", "backup", str(file))
+        wipe_and_restore(cluster, file)
+        for _ in ("before the client has noticed the restore", "and after"):
+            with pytest.raises(LockLost):
+                old.set("guarded", "x", fence=in_backup)
+        first = Lock(old, "lock", ttl=600)
+        first.acquire()
+        first_token, first_fence = first.token, first.held
+        wipe_and_restore(cluster, file)
+        with cluster.client(timeout=20.0) as new, Lock(new, "lock") as second:
+            assert first_token < second.token < 2**53
+            assert not new.txn([first_fence], then=[]).succeeded
+            keys = [b"key/%02d" % number for number in range(20)]
+            for key, client in zip(keys, [new, old] * 10, strict=True):
+                client.set(key, "x")
+            assert [entry.key for entry in new.range("key/")] == keys
+            assert first.lost
 
 
 def leads(cluster, node):

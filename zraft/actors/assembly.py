@@ -60,6 +60,8 @@ class Parts(NamedTuple):
     """The port towards the other nodes."""
     clients: Any
     """The port towards the clients."""
+    unix_us: Callable[[], int]
+    """Reads the wall clock, in microseconds since 1970."""
     json: Mapping[str, Any] | None = None
     """The ports of the JSON lines gateway; None: the node has none."""
     json_endpoints: list[str] = []
@@ -88,7 +90,7 @@ def actor_specs(parts: Parts) -> list[ActorSpec]:
     node, classes = parts.node, parts.classes
 
     def make_consensus(context: Any) -> Consensus:
-        return classes.consensus(context, node, parts.founding, parts.addresses, parts.settings)
+        return classes.consensus(context, node, parts.founding, parts.addresses, parts.settings, parts.unix_us)
 
     def make_frontend(context: Any) -> Frontend:
         return classes.frontend(context, node, names, parts.parse_fault, parts.facts, parts.keys is not None)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from zraft.bus.actor import Actor, Context
 from zraft.levels import HIGHEST_LEVEL
-from zraft.messages import FindNode, IAm, Identity, Inbound, NodeFound, Outbound, WhoAreYou
+from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, NodeFound, Outbound, WhoAreYou
 from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
 from zraft.wire import WireError
@@ -150,7 +150,14 @@ class Transport(Actor):
             return f"it takes this node ({self.node}) for {frame.receiver}: check the addresses"
         if frame.sender == self.node:
             return "it goes by the name of this node: check the configs"
-        if frame.cluster_id != identity.cluster_id and frame.cluster_id and identity.cluster_id:
+        if frame.cluster_id not in (0, identity.cluster_id, identity.provisional_id) and identity.cluster_id:
+            if identity.cluster_id == identity.provisional_id:  # only a cluster that admitted it knows its store id
+                if frame.receiver_store_id == identity.store_id:
+                    return ""
+                return (
+                    f"it belongs to cluster {frame.cluster_id:016x}, and this node was restored for a new one: restore "
+                    "the same backup with the same members on all nodes"
+                )
             return f"it belongs to cluster {frame.cluster_id:016x}, this node to {identity.cluster_id:016x}"
         if frame.sender in identity.peers:
             return ""
@@ -257,6 +264,8 @@ class Transport(Actor):
             return False
         alternate = self.alternate_addresses.get(peer) if store_id else None
         store_id = store_id or identity.peers.get(peer, ("", 0))[1]
+        if store_id == VACANT and identity.cluster_id != identity.provisional_id:
+            return False  # it would take this for a frame of another cluster
         own = (identity.cluster_id, self.node, identity.store_id, self.own.peer)
         frame = PeerFrame(*own, peer, store_id, bodies, self.level, part)
         data = pack_peer_frame(frame)

@@ -51,9 +51,10 @@ def restore_command(
 ) -> None:
     """Make the data directory of one node of a new cluster from the backup FILE. No node runs meanwhile.
 
-    FILE - is read from stdin. To be done for each node, with the same FILE and the same members, before any of them is
-    started. `zraft-cli -c CONFIG restore FILE` takes directory, node and members from the node's configuration. If
-    members were changed after that was written, it asks for --members.
+    FILE - is read from stdin. Run this for each node, with the same FILE and the same members: all print the same
+    provisional cluster id, and agree on the final one when a majority is started. `zraft-cli -c CONFIG restore FILE`
+    takes directory, node and members from the node's configuration. If members were changed after that was written, it
+    asks for --members.
 
     Without a configuration, name each member by --cluster, or take those of the backup by --members backup.
     """

@@ -39,7 +39,11 @@ items of queues."""
 )
 @click.option("--steps", type=click.IntRange(min=0), default=0, help="End the faults after so many events.")
 @click.option("--mutant", type=click.Choice(sorted(MUTANTS)), metavar="NAME", help="Plant a deliberate bug first.")
-@click.option("--scenario", type=click.Choice(["naive"]), help="naive: replication without Raft loses a write.")
+@click.option(
+    "--scenario",
+    type=click.Choice(["naive", "histories"]),
+    help="naive: replication without Raft loses a write. histories: repeated bootstraps, restores and forced clusters.",
+)
 @click.option("--lines", default=SHOWN_LINES, show_default=True, help="Of the transcript, on a violation; 0: all.")
 @click.option("--transcript", is_flag=True, help="Show the transcript even if all is well.")
 @version_option(PROGRAM)
@@ -58,12 +62,12 @@ def cli(
 
     The same seed gives the same run. Exit status: 0 all invariants held; 1 a violation; 2 usage.
     """
-    if scenario is not None:
+    if scenario == "naive":
         _show_naive(seed or 0)
         return
     if (seed is None) == (seeds is None):
         raise click.UsageError("give either --seed N or --seeds A:B")
-    plan = Plan(seed or 0, nodes or 0, int(seconds * 1000), steps, mutant or "")
+    plan = Plan(seed or 0, nodes or 0, int(seconds * 1000), steps, mutant or "", scenario == "histories")
     if seed is not None:
         _run_one(plan, lines, transcript)
     else:
@@ -114,7 +118,7 @@ def _run_many(plans: list[Plan]) -> None:
     wall_s = time.monotonic() - started
     click.echo("", err=True)
     click.echo(f"{'took effect':<22}{'times':>12}")
-    for name in EFFECTS:
+    for name in sorted(counts) if plans[0].histories else EFFECTS:
         click.echo(f"{name:<22}{counts[name]:>12,}")
     click.echo(f"{wall_s:.0f} s of wall time, {virtual_us / 1_000_000 / wall_s:.1f} virtual seconds a second", err=True)
     click.echo(f"{len(plans)} seeds, {virtual_us / 3_600_000_000:.2f} virtual hours: {len(failed)} failed")

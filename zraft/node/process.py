@@ -231,6 +231,7 @@ class Node:
             open_snapshots=Opener(partial(open_snapshots, config), world.disk),
             peers=world.peer_port,
             clients=clients,
+            unix_us=lambda: time.time_ns() // 1000,
             notify=find_notifier(),
             keys=keys,
             zap=zap,

@@ -7,15 +7,19 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from hashlib import blake2b
 from pathlib import Path
+from random import Random, SystemRandom
 from typing import IO
 
 from zraft.errors import ConfigError, StorageError
+from zraft.messages import VACANT
 from zraft.offline.data_directory import (
     PIECE_BYTES,
     Progress,
     Restored,
     State,
+    detach,
     members_in,
+    new_store_id,
     read_state,
     refuse_used,
     write_store,
@@ -27,6 +31,10 @@ from zraft.statemachine.operations import Read
 from zraft.statemachine.record import FullEntry
 from zraft.statemachine.snapshot import SnapshotError
 from zraft.storage import CorruptSnapshot, SnapshotParser, UnsupportedVersion
+
+TERM_SPREAD = 1_000_000_000
+"""A restored node starts in a random term. Raft takes entries of equal index and term to be equal, and a survivor of an
+earlier restore may hold another founding entry at the same index without knowing that it was committed."""
 
 _COMPRESSED = {b"\x1f\x8b": "gunzip", b"\x28\xb5\x2f\xfd": "unzstd", b"\xfd7zXZ\0": "unxz", b"BZh": "bunzip2"}
 
@@ -81,9 +89,7 @@ def _opened(backup: Path) -> Iterator[IO[bytes]]:
 def restore(backup: Path, data_dir: Path, node: str, members: Mapping[str, Address], on_progress: Progress) -> Restored:
     """Make the data directory of `node` in a new cluster of `members`, which begins with the state in the backup.
 
-    The ids of the cluster and of each data directory are computed from the backup and the members. So the same call on
-    every node makes one cluster. Its members know each other's store ids from the start, as in a cluster that starts
-    empty; otherwise a node that is wiped and added again would be taken for its former self (new-disk-is-a-new-node).
+    Nodes that get the same backup and members found one cluster when they start: see `zraft.raft.founding`.
 
     What an interrupted call has left in the directory is replaced. Raises StorageError, also if the directory contains
     anything else, and ConfigError if the node is no member.
@@ -95,14 +101,23 @@ def restore(backup: Path, data_dir: Path, node: str, members: Mapping[str, Addre
         state, digest = read_backup(backup, on_progress)
     except StorageError as error:
         raise type(error)(f"{error}; nothing was restored") from error
-    named = Membership(0, dict(sorted(members.items())))
-    origin = digest + named.encode()
-    stores = {member: _id_from(origin + member.encode()) for member in named.voters}
-    return write_store(data_dir, node, state, named._replace(cluster_id=_id_from(origin), stores=stores), state.term)
+    state, term = restored_state(state, digest, node, members, SystemRandom())
+    write_store(data_dir, node, state, term)
+    machine = state.machine
+    return Restored(machine.last_applied, state.term, machine.revision, machine.key_count, state.members.cluster_id)
 
 
-def _id_from(origin: bytes) -> int:
-    return int.from_bytes(blake2b(origin, digest_size=8).digest(), "big") >> 2 | 1
+def restored_state(
+    backup: State, digest: bytes, node: str, members: Mapping[str, Address], rng: Random
+) -> tuple[State, int]:
+    """Return the provisional state with which `node` starts, and its term. Takes over the backup's state machine."""
+    machine = backup.machine
+    detach(machine)
+    named = Membership(0, dict(sorted(members.items())), level=machine.level, epoch=machine.highest_number)
+    shared_id = int.from_bytes(blake2b(digest + named.encode(), digest_size=8).digest(), "big") >> 2 | 1
+    stores = dict.fromkeys(named.voters, VACANT) | {node: new_store_id(rng)}
+    provisional = named._replace(cluster_id=shared_id, provisional_id=shared_id, stores=stores)
+    return backup._replace(members=provisional), backup.term + rng.randrange(TERM_SPREAD)
 
 
 def entries_in(machine: StateMachine, prefix: bytes) -> Iterator[FullEntry]:

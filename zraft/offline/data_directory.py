@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from random import SystemRandom
+from random import Random
 from typing import NamedTuple
 
 from zraft.errors import StorageError
+from zraft.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot import Restoring
@@ -22,14 +23,15 @@ from zraft.storage import (
     SnapshotStore,
     WriteAheadLog,
 )
+from zraft.storage.disk import Disk
+from zraft.storage.log.wal import SEGMENT_BYTES
 
 PIECE_BYTES = 1024 * 1024
 
 INDEX_JUMP = 1_000_000_000
 """How far the log of a new cluster jumps ahead of the state with which it begins.
 
-The old cluster may have gone on after that state. The id of a session is the index of an entry, so without the jump an
-old id could come to mean another session. The same applies to revisions, from which clients may be watching.
+Scripts that compare the `index` of backups or of nodes then take the new cluster for the later one.
 """
 
 MARK_NAME = "restore.unfinished"
@@ -47,7 +49,7 @@ class State(NamedTuple):
 
 
 class Restored(NamedTuple):
-    """What a new data directory contains."""
+    """What a new data directory was made of. After `restore`, `cluster_id` is the provisional id."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
     term: int
@@ -87,8 +89,8 @@ def read_state(pieces: Iterable[bytes]) -> State:
     return State(machine, parser.header.term, members_in(parser.header))
 
 
-def new_store_id() -> int:
-    return SystemRandom().randrange(1, 1 << 63)
+def new_store_id(rng: Random) -> int:
+    return rng.randrange(1, 1 << 63)
 
 
 @contextmanager
@@ -128,31 +130,30 @@ def _empty(data_dir: Path) -> None:
             path.unlink()
 
 
-def write_store(data_dir: Path, node: str, state: State, members: Membership, term: int) -> Restored:
-    """Make a data directory that contains only this state.
-
-    `members`: with the id of this directory. `term`: the latest term that the node will know.
-    """
-    machine = state.machine
-    members = members._replace(level=machine.level)
+def detach(machine: StateMachine) -> None:
+    """Detach a state from the log of its old cluster. Raises StorageError if there is no state."""
     if machine.last_applied < 1:
         raise StorageError("there is nothing to begin a cluster with: no entry was ever applied")
-    index, revision = machine.last_applied + INDEX_JUMP, machine.revision
-    machine.jump(index)
+    machine.jump(machine.last_applied + INDEX_JUMP, HIGHEST_LEVEL)
+
+
+def write_store(data_dir: Path, node: str, state: State, term: int) -> None:
+    """Make a data directory that contains only this state, atomically. See `write_files`."""
     disk = RealDisk()
     with _unfinished(disk, data_dir):
-        snapshots = SnapshotStore.open(disk, str(data_dir))
-        try:
-            _write_snapshot(snapshots, machine, SnapshotHeader(index, state.term, members.encode()))
-        finally:
-            snapshots.close()
-        write_ahead_log = WriteAheadLog.open(disk, str(data_dir), node, new_store_id=members.stores[node])
-        try:
-            write_ahead_log.append([], HardState(term, None), (index, state.term))
-            write_ahead_log.set_cluster_id(members.cluster_id)
-        finally:
-            write_ahead_log.close()
-    return Restored(index, term, revision, machine.key_count, members.cluster_id)
+        write_files(disk, str(data_dir), node, state, term, SEGMENT_BYTES)
+
+
+def write_files(disk: Disk, data_dir: str, node: str, state: State, term: int, segment_bytes: int) -> None:
+    """Write a snapshot of the state and an empty log. `term`: the latest term that the node will know."""
+    index, members = state.machine.last_applied, state.members
+    with closing(SnapshotStore.open(disk, data_dir)) as snapshots:
+        _write_snapshot(snapshots, state.machine, SnapshotHeader(index, state.term, members.encode()))
+    log = WriteAheadLog.open(disk, data_dir, node, new_store_id=members.stores[node], segment_bytes=segment_bytes)
+    with closing(log):
+        log.append([], HardState(term, None), (index, state.term))
+        if not members.is_provisional:
+            log.set_cluster_id(members.cluster_id)
 
 
 def _write_snapshot(snapshots: SnapshotStore, machine: StateMachine, header: SnapshotHeader) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import takewhile
 from pathlib import Path
-from random import SystemRandom
+from random import Random, SystemRandom
 from typing import NamedTuple
 
 from zraft.errors import StorageError
@@ -18,11 +19,13 @@ from zraft.offline.data_directory import (
     PIECE_BYTES,
     Restored,
     State,
+    detach,
     new_store_id,
     read_state,
     write_store,
 )
 from zraft.raft import Address, Membership
+from zraft.raft.founding import choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot import SnapshotError
 from zraft.storage import CorruptSnapshot, RealDisk, SnapshotHeader, SnapshotStore, WriteAheadLog
@@ -62,11 +65,11 @@ def stopped_node(data_dir: Path, node: str) -> Iterator[Survivor]:
     except OSError as error:
         raise StorageError(f"{data_dir}: cannot look into this directory: {error.strerror}") from error
     disk = RealDisk()
-    write_ahead_log = WriteAheadLog.open(disk, str(data_dir), node, new_store_id=new_store_id())
+    write_ahead_log = WriteAheadLog.open(disk, str(data_dir), node, new_store_id=new_store_id(SystemRandom()))
     try:
         snapshots = SnapshotStore.open(disk, str(data_dir))
         try:
-            state = _newest_state(data_dir, snapshots, write_ahead_log)
+            state = newest_state(data_dir, snapshots, write_ahead_log)
         finally:
             snapshots.close()
         term = write_ahead_log.hard_state.term if write_ahead_log.hard_state is not None else 0
@@ -89,9 +92,11 @@ def force_new_cluster(survivor: Survivor, address: Address) -> tuple[Restored, P
         )
     fresh = _fresh(data_dir)
     _remove_leftover(fresh)
-    cluster_id, stores = SystemRandom().getrandbits(62) + 1, {survivor.node: new_store_id()}
-    members = Membership(cluster_id, {survivor.node: address}, stores=stores)
-    made = write_store(fresh, survivor.node, survivor.state, members, survivor.term + 1)
+    machine, term = survivor.state.machine, survivor.term + 1
+    revision = machine.revision
+    state = forced_state(survivor.state, survivor.node, address, time.time_ns() // 1000, SystemRandom())
+    write_store(fresh, survivor.node, state, term)
+    made = Restored(machine.last_applied, term, revision, machine.key_count, state.members.cluster_id)
     old = next(path for path in _names_beside(data_dir) if not path.exists())
     disk = RealDisk()
     try:
@@ -106,6 +111,19 @@ def force_new_cluster(survivor: Survivor, address: Address) -> tuple[Restored, P
             _remove_leftover(fresh)
         raise StorageError(f"{data_dir}: cannot put {fresh} in its place: {error.strerror}") from error
     return made, old
+
+
+def forced_state(old: State, node: str, address: Address, unix_us: int, rng: Random) -> State:
+    """Return the state of a new history whose only member is `node`, which needs nobody's agreement on id and epoch.
+    Takes over the old state machine."""
+    machine, cluster_id = old.machine, rng.getrandbits(62) + 1
+    detach(machine)
+    epoch = choose_epoch(unix_us, machine.highest_number, cluster_id, log.warning)
+    machine.start_epoch(epoch)
+    stores = {node: new_store_id(rng)}
+    return old._replace(
+        members=Membership(cluster_id, {node: address}, stores=stores, level=machine.level, epoch=epoch)
+    )
 
 
 def settle(data_dir: Path) -> None:
@@ -171,7 +189,7 @@ def _remove_leftover(fresh: Path) -> None:
 # --- reading
 
 
-def _newest_state(data_dir: Path, snapshots: SnapshotStore, write_ahead_log: WriteAheadLog) -> State:
+def newest_state(data_dir: Path, snapshots: SnapshotStore, write_ahead_log: WriteAheadLog) -> State:
     """Return the state of the newest snapshot with the log applied to it."""
     newest = snapshots.newest
     state = State(StateMachine(), 0, Membership(0, {})) if newest is None else _load(data_dir, snapshots, newest.header)
@@ -211,7 +229,7 @@ def _replay(state: State, write_ahead_log: WriteAheadLog) -> State:
                     machine.apply(index, entry.time_ms, entry.data)
                 elif entry.kind == EntryKind.CONFIG:
                     members = Membership.decode(entry.data)
-                    machine.skip(index, entry.time_ms, members.level)
+                    machine.skip(index, entry.time_ms, members.level, members.epoch)
                 else:
                     machine.skip(index, entry.time_ms)
                 term = entry.term

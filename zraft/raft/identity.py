@@ -9,7 +9,16 @@ from __future__ import annotations
 from typing import Any, NoReturn
 
 from zraft.errors import NodeMustStop
-from zraft.messages import PEER_REPLIES, AppendEntries, Heartbeat, InstallSnapshot, Removed, RequestVote, TimeoutNow
+from zraft.messages import (
+    PEER_REPLIES,
+    VACANT,
+    AppendEntries,
+    Heartbeat,
+    InstallSnapshot,
+    Removed,
+    RequestVote,
+    TimeoutNow,
+)
 from zraft.raft.node import Node
 
 FROM_LEADERS = (AppendEntries, Heartbeat, InstallSnapshot)
@@ -22,12 +31,15 @@ def admits(node: Node, sender: str, message: Any, store_id: int, meant_for: int)
     reply counts only from a member with the data directory that the active configuration names."""
     if sender == node.id:
         return False
-    if meant_for and node.store_id and meant_for != node.store_id:
+    if meant_for == VACANT and not node.fresh:
+        if not is_founding_election(node, message):
+            return False
+    elif meant_for and node.store_id and meant_for != node.store_id:
         on_other_store(node, sender)
         return False
     membership = node.membership
     if type(message) in PEER_REPLIES:
-        if not (sender in membership.members and membership.is_store(sender, store_id)):
+        if not (sender in membership.members and (membership.is_store(sender, store_id) or membership.is_provisional)):
             return False  # new-disk-is-a-new-node
     elif store_id and (node.unknown_stores or store_id != membership.stores.get(sender)):
         hear_store(node, sender, store_id)
@@ -36,6 +48,13 @@ def admits(node: Node, sender: str, message: Any, store_id: int, meant_for: int)
             return False
         stop_if_wiped(node, sender, message)
     return type(message) is not RequestVote or not tell_if_removed(node, sender, message)
+
+
+def is_founding_election(node: Node, message: Any) -> bool:
+    """Whether a restored node asks another one for its vote while neither has more than the backup. No other message
+    counts that does not name the receiver's store id (restores-do-not-mix)."""
+    is_restored = node.membership.is_provisional and node.is_voter
+    return is_restored and type(message) is RequestVote and message.last_log_index == node.log.last_index
 
 
 def on_other_store(node: Node, sender: str) -> None:
@@ -114,7 +133,7 @@ def tell_if_removed(node: Node, candidate: str, request: RequestVote) -> bool:
     index, membership, log = node.config_index, node.membership, node.log
     store_id = node.unknown_stores.get(candidate, 0)
     is_member = candidate in membership.members and membership.is_store(candidate, store_id)
-    if is_member or not 0 < index <= node.commit_index:
+    if is_member or membership.stores.get(candidate) == VACANT or not 0 < index <= node.commit_index:
         return False
     term = log.term(index)
     knows = (request.last_log_term, request.last_log_index) >= (term, index)

@@ -39,6 +39,8 @@ class Leader:
         # The last of the node's `configs`, once no change has to follow it.
         self.settled_config: tuple[int, Membership] | None = None
         self.outdated_peers: set[str] = set()  # Peers that run too old a version, as was noted.
+        # Restored nodes that apply for a vacant seat, as (store id, the entry that has to commit first).
+        self.arrivals: dict[str, tuple[int, int]] = {}
 
     def set_members(self, membership: Membership) -> None:
         """Replicate to the members of a configuration from now on."""

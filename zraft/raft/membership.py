@@ -42,6 +42,18 @@ class Membership(NamedTuple):
     level: int = 1
     """The feature level, which says what commands are valid after this entry. It never falls."""
 
+    epoch: int = 0
+    """The number from which this history counts (see `founding`); 0 if it was founded below feature level 3. In a
+    provisional configuration: the highest number that the backup has used."""
+
+    provisional_id: int = 0
+    """The id that `restore` derived from the backup and the members; 0 if the cluster was not restored."""
+
+    @property
+    def is_provisional(self) -> bool:
+        """Whether `restore` wrote this configuration, and no leader has founded the cluster yet."""
+        return self.cluster_id == self.provisional_id != 0
+
     @property
     def electorate(self) -> Addresses:
         """The nodes that vote, and may lead."""
@@ -97,6 +109,9 @@ class Membership(NamedTuple):
             fields["stores"] = dict(self.stores)
         if self.level > 1:
             fields["level"] = self.level
+        for name in ("epoch", "provisional_id"):
+            if getattr(self, name):
+                fields[name] = getattr(self, name)
         return json.dumps(fields, sort_keys=True).encode()
 
     @classmethod
@@ -106,12 +121,18 @@ class Membership(NamedTuple):
         cluster_id, voters = fields["cluster_id"], _decode_nodes(fields["voters"])
         learners, outgoing = (_decode_nodes(fields.get(name, {})) for name in ("learners", "outgoing"))
         target, stores = tuple(fields.get("target", ())), dict(fields.get("stores", {}))
-        return cls(cluster_id, voters, learners, outgoing, target, stores, fields.get("level", 1))
+        level, epoch, provisional_id = fields.get("level", 1), fields.get("epoch", 0), fields.get("provisional_id", 0)
+        return cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id)
 
 
 def level_of(config: bytes) -> int:
     """The feature level in the data of a CONFIG entry."""
     return int(json.loads(config).get("level", 1)) if b'"level"' in config else 1
+
+
+def epoch_of(config: bytes) -> int:
+    """Return the epoch in the data of a CONFIG entry; 0 if the cluster was founded below feature level 3."""
+    return int(json.loads(config).get("epoch", 0)) if b'"epoch"' in config else 0
 
 
 def _decode_nodes(nodes: Any) -> Addresses:

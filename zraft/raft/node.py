@@ -22,6 +22,7 @@ class Node:
         self.settings = settings
         self.rng = rng
         self.now_ms = 0  # The time of the last tick. 0: there was none yet.
+        self.unix_us = 0  # The wall clock at the last tick. Only the founding of a cluster uses it.
         self.output = Output()  # What was decided since the caller took the last output.
 
         # Persistent state. A change is on disk before a message that depends on it leaves (durable-before-said).

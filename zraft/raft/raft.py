@@ -42,6 +42,7 @@ from typing import Any
 
 from zraft.errors import NodeMustStop, impossible
 from zraft.messages import (
+    VACANT,
     AppendEntries,
     AppendReply,
     EntryKind,
@@ -54,7 +55,7 @@ from zraft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from zraft.raft import election, follower, identity, reconfiguration, replication, snapshots
+from zraft.raft import election, follower, founding, identity, reconfiguration, replication, snapshots
 from zraft.raft.change import Change, ChangeRefused
 from zraft.raft.election import Election
 from zraft.raft.identity import FROM_LEADERS
@@ -125,6 +126,11 @@ class Raft(Node):
         A node that an uncommitted entry removed, or may have, campaigns: it may hold what nobody can be elected without
         (dissertation 4.2.2)."""
         self.arm_election()
+        if self.membership.stores.get(self.id) == VACANT:
+            # The entry that admits this node may have been lost with its leader. Apply again, but count no votes.
+            if not self.membership.is_provisional and not self.removed_at:
+                Election(self, self.current_term + 1, is_pre_vote=True, is_transfer=False).request_votes()
+            return
         may_vote = any(self.votes_in(membership) for membership in self.configs_in_doubt())
         if not may_vote or self.removed_at or self.disk_stalled() or not self.applying.is_ready:
             return
@@ -171,11 +177,8 @@ class Raft(Node):
         self.election = None
         self.note(f"becomes leader of term {self.current_term}, elected by {', '.join(sorted(won.votes))}")
         leader = self.leader = Leader(self)
-        if self.log.last_index == 0:
-            stores = dict(sorted(won.votes.items()))
-            # The first election is unanimous, so every founding member has announced its level.
-            level = min(self.settings.bootstrap_level, self.supported_level)
-            initial = self.membership._replace(cluster_id=self.rng.getrandbits(62) + 1, stores=stores, level=level)
+        if self.log.last_index == 0 or self.membership.is_provisional:
+            initial = founding.first_config(self, won.votes)
             self.adopt_config(leader.append(EntryKind.CONFIG, [initial.encode()]), initial)
         else:
             leader.append(EntryKind.NOOP, [b""])
@@ -222,6 +225,9 @@ class Raft(Node):
 
         store_id: the sender's data directory. meant_for: the one that the sender takes this node to have. 0: it does
         not say."""
+        if self.leader is not None and self.membership.stores.get(sender) == VACANT:
+            founding.on_arrival(self.leader, sender, message, store_id)
+            return
         if not identity.admits(self, sender, message, store_id, meant_for):
             return
         kind = type(message)
@@ -437,6 +443,8 @@ class Raft(Node):
         if leader is not None:
             if self.commit_index < self.log.last_index:
                 leader.commit()
+            if leader.arrivals:
+                founding.fill_seat(leader)
             if self.configs[-1] is not leader.settled_config:
                 reconfiguration.advance(leader)
             leader.replicate()

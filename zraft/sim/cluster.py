@@ -35,6 +35,7 @@ from zraft.storage.kill_points import KillPointDisk
 
 PEER_INBOX = 100  # frames that may wait at transport's port; any more are lost
 CLIENT_INBOX = 200
+START_UNIX_US = 1_800_000_000_000_000  # the wall clock when a run starts
 SLICE_US = 50_000
 CHANGE_US = 2_000_000  # a change of members that takes longer after the faults is cancelled by an operator
 CANCEL_US = 1_000_000
@@ -156,6 +157,7 @@ class Cluster:
                 open_snapshots=opener.open_snapshots,
                 peers=Port(partial(self._from_transport, name), PEER_INBOX),
                 clients=Port(partial(self._from_frontend, name), CLIENT_INBOX),
+                unix_us=lambda: START_UNIX_US + self.scheduler.now_us,
                 classes=self.classes,
             )
         )

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from zraft.levels import LEVEL_3
 from zraft.messages import Entry, EntryKind
-from zraft.raft.membership import level_of
+from zraft.raft.membership import epoch_of, level_of
 from zraft.statemachine.codec import CodecError, Op, decode_command
 from zraft.statemachine.limits import MAX_BATCH_COMMANDS
 from zraft.statemachine.operations import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
@@ -57,6 +57,7 @@ class Reference:
         self.ended_leases: dict[int, int] = {}
         self._revision = 0
         self._index = 0
+        self._last_id = 0
         self.level = 1
         self._now_ms = 0
         self._values: dict[bytes, Kept] = {}
@@ -82,6 +83,8 @@ class Reference:
             if all(kept.lease != lease for kept in self._values.values()):
                 self._end_lease(lease)
         self._detached.clear()
+        if index == 1:
+            self._last_id = epoch_of(entry.data)
         self.revision_at.append(self._revision)
 
     def _apply(self, index: int, data: bytes) -> None:
@@ -90,8 +93,9 @@ class Reference:
         except CodecError:
             return
         if op == Op.OPEN_SESSION:
-            self._sessions[index] = set()
-            self._marks[index] = 0
+            session = self._next_id() or index
+            self._sessions[session] = set()
+            self._marks[session] = 0
             return
         done = self._sessions.get(session)
         if done is None:
@@ -109,6 +113,11 @@ class Reference:
                 self._execute(what, rest)
         self._marks[session] = max(self._marks[session], acknowledged)
 
+    def _next_id(self) -> int:
+        """Return a new session or lease id; 0 in a history without an epoch."""
+        self._last_id += bool(self._last_id)
+        return self._last_id
+
     def _execute(self, op: int, arguments: Sequence[Any]) -> None:
         if op == Op.TRANSACTION:
             self._transact(parse_transaction(tuple(arguments)))
@@ -116,7 +125,7 @@ class Reference:
             wanted, ttl_ms, *options = arguments
             if options and self.level < LEVEL_3:
                 return
-            lease = wanted or self._index * MAX_BATCH_COMMANDS
+            lease = wanted or self._next_id() or self._index * MAX_BATCH_COMMANDS
             while not wanted and lease in self.leases:
                 lease += 1
             if options == [True] and lease not in self.leases:

@@ -14,9 +14,11 @@ from zraft.actors.applier import state_transfer
 from zraft.checker.history import Operation
 from zraft.checker.linearizability import Verdict, check, explain
 from zraft.client.protocol import term_check
+from zraft.errors import ZraftError
 from zraft.raft import fast_quorum, progress
 from zraft.sim.cluster import Cluster
 from zraft.sim.event_loop import recipes_in_virtual_time
+from zraft.sim.histories import Histories
 from zraft.sim.mutants import MUTANTS, OPTIONAL, planted
 from zraft.sim.options import draw_options, nodes_of
 from zraft.sim.replaced import replaced
@@ -39,6 +41,7 @@ class Plan(NamedTuple):
     faults_ms: int = DEFAULT_FAULTS_MS
     steps: int = 0
     mutant: str = ""
+    histories: bool = False  # run the scenario of `zraft.sim.histories`
 
     def command(self) -> str:
         """Return the command that repeats this run."""
@@ -49,6 +52,8 @@ class Plan(NamedTuple):
             words += ["--steps", str(self.steps)]
         if self.mutant:
             words += ["--mutant", self.mutant]
+        if self.histories:
+            words += ["--scenario", "histories"]
         return " ".join(words)
 
 
@@ -80,6 +85,8 @@ def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> R
     """Run one seed. `clock`: returns seconds; it only limits the time for judging the history."""
     trace = trace or Trace()
     nodes = plan.nodes or nodes_of(plan.seed)
+    if plan.histories:
+        return _run_histories(plan, nodes, trace)
     options = draw_options(plan.seed, nodes, plan.faults_ms)._replace(max_events=plan.steps)
     if plan.mutant:
         left_out: dict[str, Any] = dict.fromkeys(set(OPTIONAL) - set(MUTANTS[plan.mutant].needs), 0)
@@ -122,6 +129,26 @@ def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> R
         sum(client.acknowledged for client in cluster.clients.values()),
         len(cluster.invariants.committed),
         cluster.counts,
+    )
+
+
+def _run_histories(plan: Plan, nodes: int, trace: Trace) -> Result:
+    invariant = what = ""
+    with planted(plan.mutant), _quiet_log() as package_log:
+        histories = Histories(plan.seed, nodes, trace)
+        scheduler, counts = histories.site.scheduler, histories.site.shared.counts
+        if trace.recording:
+            package_log.addHandler(NotesHandler(trace, lambda: scheduler.now_us))
+            package_log.setLevel(logging.INFO)
+        try:
+            histories.run()
+        except Violation as violation:
+            invariant, what = violation.invariant, str(violation)
+        except ZraftError as error:
+            invariant, what = "every client is served", str(error)
+    writes = len(histories.locks)
+    return Result(
+        plan, nodes, invariant, what, trace.digest(), scheduler.now_us, scheduler.events, writes, writes, writes, counts
     )
 
 

@@ -233,6 +233,8 @@ def encode_result(code: int, *values: object) -> bytes:
 _SMALL_REVISION, _LARGE_REVISION = 1 << 16, 1 << 32
 _REVISION = Struct(">HBI")
 _REVISION_HEAD = (0x9200, 0xCE)  # [0, unsigned integer of 32 bits]
+_WIDE_REVISION = Struct(">HBQ")  # a restored cluster has no others
+_WIDE_REVISION_HEAD = (0x9200, 0xCF)
 
 
 def encode_revision(revision: int) -> bytes:
@@ -245,19 +247,27 @@ def encode_revision(revision: int) -> bytes:
 def encode_revisions(first: int, count: int) -> list[bytes]:
     """Encode the answers to `count` sets, with the revisions from `first` on."""
     if _SMALL_REVISION <= first < _LARGE_REVISION - count:
-        # Encoded without msgpack, because there are many.
         pack, (head, kind) = _REVISION.pack, _REVISION_HEAD
-        return [pack(head, kind, revision) for revision in range(first, first + count)]
-    return [encode_result(ResultCode.OK, revision) for revision in range(first, first + count)]
+    elif first >= _LARGE_REVISION:
+        pack, (head, kind) = _WIDE_REVISION.pack, _WIDE_REVISION_HEAD
+    else:
+        return [encode_result(ResultCode.OK, revision) for revision in range(first, first + count)]
+    # Encoded without msgpack, because there are many.
+    return [pack(head, kind, revision) for revision in range(first, first + count)]
 
 
 def decode_revisions(results: Sequence[bytes]) -> Sequence[int]:
     """Return the revisions, if all results are as `encode_revisions` makes them above 65,535. Otherwise return none:
     then `decode_result` is needed."""
-    if set(map(len, results)) != {_REVISION.size}:
+    sizes = set(map(len, results))
+    if sizes == {_REVISION.size}:
+        layout, (head, kind) = _REVISION, _REVISION_HEAD
+    elif sizes == {_WIDE_REVISION.size}:
+        layout, (head, kind) = _WIDE_REVISION, _WIDE_REVISION_HEAD
+    else:
         return ()
-    heads, kinds, revisions = zip(*_REVISION.iter_unpack(b"".join(results)), strict=True)
-    return revisions if (set(heads), set(kinds)) == ({_REVISION_HEAD[0]}, {_REVISION_HEAD[1]}) else ()
+    heads, kinds, revisions = zip(*layout.iter_unpack(b"".join(results)), strict=True)
+    return revisions if (set(heads), set(kinds)) == ({head}, {kind}) else ()
 
 
 def batch_results(result: tuple[Any, ...], count: int) -> Sequence[bytes]:

@@ -12,6 +12,8 @@ class Contents:
 
     - `revision`: starts at 0 and grows with every command that changes a key;
     - `level`: the feature level, which says which commands are valid;
+    - `last_id`: the latest session or lease id, counted from the history's epoch; 0 in a history without an epoch,
+      where ids follow from the log index;
     - `oldest`: the oldest revision that may be read. It follows from the log alone, while the history of a node may not
       reach so far back.
     """
@@ -19,6 +21,7 @@ class Contents:
     def __init__(self) -> None:
         self.revision = 0
         self.level = 1
+        self.last_id = 0
         self.oldest = 0
         # Not one sorted dictionary: giving a present key another value is the common case, and must not cost more
         # than it does in a plain dictionary.

@@ -4,7 +4,8 @@ The pieces are a pure function of the state: two machines that are equal at the 
 is applied to each of them meanwhile. `zraft.statemachine.snapshot` reads them.
 
     head      [1, format, last_applied, log_time_ms, revision, key count, session count, revision before the history]
-                            from feature level 2 on also: lease count, level, oldest revision that may be read
+                            from feature level 2 on also: lease count, level, oldest revision that may be read;
+                            in a history with an epoch also: the latest session or lease id
     keys      [2, keys, records]    two columns; keys ascend over all pieces; `zraft.statemachine.record` has the other
     sessions  [3, rows]     a session: [id, acknowledged, last_used_index, last_used_ms], ids ascend over all pieces;
                             then its answers, over several pieces if need be: [number, answer], numbers ascend
@@ -47,8 +48,13 @@ _MOST_BYTES = 4 * 1024 * 1024
 
 def hashed_numbers(store: Store, log_time_ms: int) -> tuple[int, ...]:
     """Return the numbers of a state that `hash_state` needs in addition to its sessions."""
-    numbers = (store.revision, log_time_ms, store.digest_sum)
+    numbers = (store.revision, log_time_ms, store.digest_sum, *_last_id(store))
     return numbers if store.level < LEVEL_2 else (*numbers, store.level, store.oldest, store.leases.digest_sum)
+
+
+def _last_id(store: Store) -> tuple[int, ...]:
+    """Left out without an epoch, so that hashes and snapshots equal those of older versions."""
+    return (store.last_id,) if store.last_id else ()
 
 
 def hash_state(numbers: tuple[int, ...], sessions_sum: int) -> str:
@@ -76,7 +82,7 @@ class FrozenState:
         numbers = (last_applied, log_time_ms, store.revision, len(store), len(sessions), self._history_begin)
         level_2_numbers = (len(self._leases), store.level, store.oldest) if self._has_level_2 else ()
         state_format = LEVEL_2_FORMAT if self._has_level_2 else STATE_FORMAT
-        self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers)
+        self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_last_id(store))
         self._is_done = False
         self.is_over = False
         """Whether all was handed out, or it was released."""

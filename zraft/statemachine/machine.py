@@ -87,6 +87,11 @@ class StateMachine:
         return self._store.revision
 
     @property
+    def highest_number(self) -> int:
+        """The epoch of a history that starts with this state must be above this revision or id."""
+        return max(self._store.revision, self._store.last_id, self.last_applied)
+
+    @property
     def key_count(self) -> int:
         return len(self._store)
 
@@ -153,23 +158,31 @@ class StateMachine:
             effect = self._work_out(index, max(self.log_time_ms, time_ms), data)
             self._expected = None if effect is None else ((index, time_ms, data), effect)
 
-    def skip(self, index: int, time_ms: int, level: int = 1) -> None:
+    def skip(self, index: int, time_ms: int, level: int = 1, epoch: int = 0) -> None:
         """Pass over a committed entry that is no command, such as a leader's no-op. Its time counts. `level`: the
-        feature level that it names; the machine's level never falls."""
+        feature level that it names; the machine's level never falls. `epoch`: see `start_epoch`."""
         if index != self.last_applied + 1:
             raise impossible("an entry skipped out of order", index=index, last_applied=self.last_applied)
+        self.start_epoch(epoch)
         self._pass_over(index, max(self.log_time_ms, time_ms))
         if level > self._store.level:
             self._store.raise_level(level)
 
-    def jump(self, index: int) -> None:
-        """Continue behind entry `index` with the present state, which becomes the beginning of another log.
+    def start_epoch(self, epoch: int) -> None:
+        """Count session and lease ids from `epoch`, unless they do already. A state that comes from another history
+        also continues at that revision, so fencing tokens rise and watch positions from there are refused."""
+        if epoch > self._store.last_id:
+            self._store.last_id = epoch
+            if self.last_applied:
+                self._store.begin_anew(epoch)
 
-        The revision grows by as much as the index, so a client that watched the other log is refused here instead of
-        missing changes. Raises `ImpossibleState` if `index` was passed already."""
+    def jump(self, index: int, level: int) -> None:
+        """Make the present state the beginning of another log, which continues after entry `index` at this feature
+        level. Raises `ImpossibleState` if `index` was passed already."""
         if index < self.last_applied:
             raise impossible("a jump back", index=index, last_applied=self.last_applied)
-        self._store.begin_anew(self._store.revision + index - self.last_applied)
+        self._store.level = max(level, self._store.level)
+        self._store.begin_anew(self._store.revision)
         self.last_applied = index
 
     def query(self, data: bytes, now_ms: int = 0) -> bytes:
@@ -256,10 +269,13 @@ class StateMachine:
         elif arguments:
             result = self._execute(op, arguments, WriteSet(self._store, index, now_ms))
         else:
-            result = encode_result(_OK, index)
+            session_id = self._store.last_id + 1 if self._store.last_id else index
+            result = encode_result(_OK, session_id)
         self._pass_over(index, now_ms)
         if op == _OPEN_SESSION and not arguments:
-            self._sessions.open(index, now_ms)
+            self._sessions.open(session_id, index, now_ms)
+            if self._store.last_id:
+                self._store.last_id = session_id
         return result
 
     def _answer_batch(

@@ -30,18 +30,18 @@ _DIGEST_ANSWER = Struct("<QI").pack
 class Session:
     """One client's session.
 
-    - `session_id`: the index of the log entry that opened it;
+    - `session_id`: see `Contents.last_id`;
     - `acknowledged`: the client has its answers to all numbers up to this one;
     - `answers`: number -> encoded result, for the numbers above it;
     - `last_used_index`, `last_used_ms`: the last entry that named the session, and the log time of that entry."""
 
     __slots__ = ("_digest", "acknowledged", "answers", "last_used_index", "last_used_ms", "session_id")
 
-    def __init__(self, session_id: int, now_ms: int) -> None:
+    def __init__(self, session_id: int, index: int, now_ms: int) -> None:
         self.session_id = session_id
         self.acknowledged = 0
         self.answers: Answers = {}
-        self.last_used_index = session_id
+        self.last_used_index = index
         self.last_used_ms = now_ms
         self._digest: int | None = None
 
@@ -110,11 +110,11 @@ class Sessions:
             return None
         return session
 
-    def open(self, session_id: int, now_ms: int) -> None:
+    def open(self, session_id: int, index: int, now_ms: int) -> None:
         """Open a session. If there are `MAX_SESSIONS` already, the least recently used one ends."""
         if len(self._by_use) >= MAX_SESSIONS:
             self._end_oldest()
-        self._by_use[session_id] = Session(session_id, now_ms)
+        self._by_use[session_id] = Session(session_id, index, now_ms)
 
     def close(self, session_id: int) -> None:
         session = self._by_use.pop(session_id)

@@ -163,6 +163,9 @@ class Restoring:
             )
         self._format, *numbers = values
         names = _LEVEL_2_HEAD_NUMBERS if self._format == LEVEL_2_FORMAT else _HEAD_NUMBERS
+        if self._format == LEVEL_2_FORMAT and len(numbers) == len(names) + 1:
+            self._store.last_id = numbers.pop()
+            _check_integer("latest id", self._store.last_id, 1, MAX_SIGNED)
         if len(numbers) != len(names):
             raise SnapshotError(f"a head has {len(names)} numbers, not {len(numbers)}")
         for name, number in zip(names, numbers, strict=True):
@@ -255,13 +258,14 @@ class Restoring:
         if len(self._sessions) == self._session_count:
             raise SnapshotError(f"more than the {self._session_count} sessions that the head says")
         after = self._sessions[-1].session_id if self._sessions else 0
-        _check_integer("session id", session_id, after + 1, self._last_applied)
+        last_id = self._store.last_id  # without one, the id of a session is the index that opened it
+        _check_integer("session id", session_id, after + 1, last_id or self._last_applied)
         _check_integer("acknowledged", acknowledged, 0, MAX_INTEGER)
-        _check_integer("last_used_index", last_used_index, session_id, self._last_applied)
+        _check_integer("last_used_index", last_used_index, 1 if last_id else session_id, self._last_applied)
         _check_integer("last_used_ms", last_used_ms, 0, self._log_time_ms)
         self._digest_last()
-        session = Session(session_id, last_used_ms)
-        session.acknowledged, session.last_used_index = acknowledged, last_used_index
+        session = Session(session_id, last_used_index, last_used_ms)
+        session.acknowledged = acknowledged
         self._sessions.append(session)
 
     def _take_answer(self, number: Any, answer: Any) -> None:

@@ -74,6 +74,7 @@ class Store(Contents):
             self.history.add(run)
         if writes.leases:
             self.leases.update(writes.leases)
+            self.last_id = writes.last_id
         if writes.has_leased:
             for step in writes.steps:  # a key can pass through several leases in one entry
                 self.leases.revoke_emptied(step.replaced)

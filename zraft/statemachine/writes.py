@@ -42,13 +42,13 @@ class WriteSet(View):
     - `digest_change`: the difference that they make to the sum of digests;
     - `revision`: the store's revision after them;
     - `leases`: those that are new, renewed or ended (None); `has_leased`: whether a changed key has or had a lease;
-    - `oldest`: the oldest revision that may be read after them;
+    - `oldest`: the oldest revision that may be read after them; `last_id`: the latest id that was assigned;
     - `capacity`: how much more the transactions of this entry may do; None: nothing.
     """
 
     __slots__ = (
         "capacity", "created_keys", "digest_change", "has_deleted", "has_leased", "index",
-        "leases", "now_ms", "oldest", "revision", "steps",
+        "last_id", "leases", "now_ms", "oldest", "revision", "steps",
     )  # fmt: skip
 
     def __init__(self, contents: Contents, index: int, now_ms: int) -> None:
@@ -63,6 +63,7 @@ class WriteSet(View):
         self.digest_change = 0
         self.revision = contents.revision
         self.oldest = contents.oldest
+        self.last_id = contents.last_id
         self.leases: dict[int, Lease | None] = {}
         self.capacity: Capacity | None = _FULL_CAPACITY
         if contents.leases.by_id:
@@ -115,9 +116,11 @@ class WriteSet(View):
 
     def new_lease_id(self) -> int:
         """Return an id that no lease has or had."""
-        lease_id = self.index * MAX_BATCH_COMMANDS
+        lease_id = self.last_id + 1 if self.last_id else self.index * MAX_BATCH_COMMANDS
         while lease_id in self.leases or lease_id in self._contents.leases.by_id:
             lease_id += 1
+        if self.last_id:
+            self.last_id = lease_id
         return lease_id
 
     def keys_of_lease(self, lease_id: int) -> list[bytes]:

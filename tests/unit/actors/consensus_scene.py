@@ -54,7 +54,7 @@ class Scene:
         self.stores = {}  # the data directories that peers name
         self.context = FakeContext("consensus", clock=self.clock)
         founding = members(size)
-        self.actor = Consensus(self.context, "n1", Membership(0, founding), founding, settings or Settings())
+        self.actor = Consensus(self.context, "n1", Membership(0, founding), founding, settings or Settings(), lambda: 0)
         self.actor.on_start()
         assert self.taken() == [(name, Recover()) for name in ("log_writer", "snapshot_writer", "applier")]
         if recovered is not None:

@@ -216,10 +216,7 @@ def test_it_says_what_can_be_lost_and_asks(tmp_path, backup, config, started):
     run("-c", config, "restore", backup)
     result = force(config, stdin="n1\n")
     assert result.exit_code == 0 and started == ["n1"]
-    assert (
-        f"n1 holds 0 keys at revision {offline.INDEX_JUMP}, after log entry {30 + offline.INDEX_JUMP} of term 2"
-        in result.stderr
-    )
+    assert f"n1 holds 0 keys at revision 0, after log entry {30 + offline.INDEX_JUMP} of term 2" in result.stderr
     assert "members: n1, n2" in result.stderr and "are lost" in result.stderr and "take effect" in result.stderr
     assert result.stderr.endswith(f" of n1 alone; the old data is in {tmp_path / 'data.old-1'}\n")
     assert result.stdout == ""

@@ -4,6 +4,7 @@ import pytest
 
 from zraft import offline
 from zraft.errors import StorageError
+from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import Entry, EntryKind
 from zraft.offline import INDEX_JUMP
 from zraft.raft import Address, Membership
@@ -40,10 +41,11 @@ def state_at(last):
     return machine
 
 
-def in_new_cluster():
+def in_new_cluster(epoch=0):
     """Return the hash of the state with which a new cluster begins if it continues from the last entry."""
     machine = state_at(LAST_INDEX)
-    machine.jump(LAST_INDEX + INDEX_JUMP)
+    machine.jump(LAST_INDEX + INDEX_JUMP, HIGHEST_LEVEL)
+    machine.start_epoch(epoch)
     return machine.state_hash
 
 

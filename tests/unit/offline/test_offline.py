@@ -1,6 +1,7 @@
 """New clusters from a backup or from one remaining node: what they contain, and what is refused."""
 
 import os
+import time
 from pathlib import Path
 from zlib import crc32
 
@@ -24,6 +25,7 @@ from old_cluster import (
 
 from zraft import offline
 from zraft.errors import ConfigError
+from zraft.messages import VACANT
 from zraft.offline import INDEX_JUMP
 from zraft.statemachine.codec import Op, encode_command
 from zraft.storage import (
@@ -45,25 +47,24 @@ def test_restore_makes_each_member_of_one_new_cluster(tmp_path, backup):
     for node, one in made.items():
         found = Found(tmp_path / "new" / node, node)
         assert found.hash == in_new_cluster()
-        assert found.cluster_id == one.cluster_id == found.state.members.cluster_id
+        assert found.cluster_id == 0, "the first leader draws it"
+        assert found.state.members.is_provisional and found.state.members.cluster_id == one.cluster_id
         assert found.state.members.voters == MEMBERS
         assert (found.base, found.last_index) == ((LAST_INDEX + INDEX_JUMP, 2), LAST_INDEX + INDEX_JUMP)
-        assert found.hard_state == HardState(2, None)
+        assert found.hard_state.term >= 2 and found.hard_state.voted_for is None
         assert (one.keys, one.revision) == (30, 98)
 
 
-def test_new_disk_is_a_new_node__the_members_of_a_restored_cluster_know_one_anothers_data_directories(tmp_path, backup):
-    """Otherwise a node that is removed, wiped and added again counts as the voter that an older configuration names."""
-    found = {}
-    for node in MEMBERS:
-        restore(backup, tmp_path / node, node)
-        found[node] = Found(tmp_path / node, node)
-    stores = {node: one.store_id for node, one in found.items()}
-    assert [one.state.members.stores for one in found.values()] == [stores] * len(MEMBERS)
-    assert len({0, *stores.values()}) == 1 + len(MEMBERS)
+def test_new_disk_is_a_new_node__each_restore_makes_another_store(tmp_path, backup):
+    """Otherwise a node that is restored again counts as the voter that an older configuration names."""
+    for name in ("first", "second"):
+        restore(backup, tmp_path / name)
+    first, second = Found(tmp_path / "first"), Found(tmp_path / "second")
+    assert first.state.members.stores == {"n1": first.store_id, "n2": VACANT, "n3": VACANT}
+    assert first.store_id != second.store_id
 
 
-def test_new_disk_is_a_new_node__and_so_does_a_survivor_its_own(tmp_path):
+def test_new_disk_is_a_new_node__and_so_does_each_forced_cluster(tmp_path):
     data_dir = make_node(tmp_path / "n1")
     force(data_dir)
     first = Found(data_dir)
@@ -178,9 +179,11 @@ def test_a_backup_that_is_not_there_or_a_directory(tmp_path):
 
 def test_force_new_cluster_keeps_the_state_and_the_old_data(tmp_path):
     data_dir = make_node(tmp_path / "n1")
+    began_us = time.time_ns() // 1000
     made, old = force(data_dir)
     found = Found(data_dir)
-    assert found.hash == in_new_cluster()
+    assert found.hash == in_new_cluster(found.state.members.epoch)
+    assert began_us <= found.state.machine.revision <= time.time_ns() // 1000
     assert list(found.state.members.voters) == ["n1"]
     assert found.cluster_id == made.cluster_id not in (0, OLD_CLUSTER)
     assert found.hard_state == HardState(5, None)

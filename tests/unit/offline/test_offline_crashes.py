@@ -81,7 +81,8 @@ def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch):
                 assert Found(data_dir).hash == in_new_cluster()
                 shutil.rmtree(data_dir)
         assert restore(backup, data_dir) == expected
-        assert not (data_dir / MARK_NAME).exists() and Found(data_dir).cluster_id == expected.cluster_id
+        assert not (data_dir / MARK_NAME).exists()
+        assert Found(data_dir).state.members.cluster_id == expected.cluster_id
         if not died:
             break
     assert not died and refused > 15
@@ -95,7 +96,7 @@ def test_a_crash_anywhere_in_force_new_cluster(tmp_path, monkeypatch):
         data_dir = make_node(folder / "n1")
         died = dies(monkeypatch, lambda data_dir=data_dir: force(data_dir), at)
         found = Found(data_dir)
-        assert found.is_old or found.hash == in_new_cluster()
+        assert found.is_old or found.hash == in_new_cluster(found.state.members.epoch)
         outcomes.add(found.is_old)
         kept = folder / "n1.old-1"
         assert found.is_old or Found(kept).is_old
@@ -137,7 +138,7 @@ def test_an_error_anywhere_leaves_what_was_there(tmp_path, backup, monkeypatch, 
             raise
         use_disk(monkeypatch, RealDisk)
         found = Found(data_dir)
-        assert found.is_old or found.hash == in_new_cluster()
+        assert found.is_old or found.hash == in_new_cluster(found.state.members.epoch)
         if not found.is_old:
             break
 

@@ -135,6 +135,7 @@ def test_revisions_are_encoded_as_single_results_are(border, count):
 def test_revisions_are_read_together_or_not_at_all():
     several = encode_revisions(70_000, 3)
     assert [*decode_revisions(several)] == [70_000, 70_001, 70_002]
+    assert [*decode_revisions(encode_revisions(1 << 50, 2))] == [1 << 50, (1 << 50) + 1]
     others = (ResultCode.OK, 7), (ResultCode.OK, b"abc"), (ResultCode.OK, False), (ResultCode.SESSION_UNKNOWN, 70_000)
     for other in [encode_result(*fields) for fields in others]:
         for results in ([*several, other], [other, *several], [other]):

@@ -140,7 +140,7 @@ def test_an_expired_session_makes_room_before_a_living_one_has_to_go(monkeypatch
 
 def test_a_sessions_digest_follows_everything_that_happens_to_it():
     opened = Sessions()
-    opened.open(7, 1_000)
+    opened.open(7, 7, 1_000)
     session = opened.find(7, 1_000)
     digests = [session.digest()]
     for change in (

@@ -144,7 +144,8 @@ def test_pieces_that_no_machine_can_have_made_are_refused(user):
 
 def test_after_a_restore_the_present_revision_can_be_watched(user):
     """Itself included: a client reads the keys, and watches from the revision that it is told."""
-    user.machine.jump(user.machine.last_applied + 1_000)
+    user.machine.jump(user.machine.last_applied + 1_000, level=3)
+    user.machine.start_epoch(1_004)
     user.machine = restored(pieces_of(user.machine))
     present = user.machine.revision
     assert present == 1_004

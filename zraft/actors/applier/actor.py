@@ -34,7 +34,7 @@ from zraft.messages import (
     Watch,
 )
 from zraft.raft.applying import MAX_APPLYING_RUNS
-from zraft.raft.membership import level_of
+from zraft.raft.membership import epoch_of, level_of
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
 from zraft.wire import ReplyStatus
@@ -168,10 +168,11 @@ class Applier(Actor):
                 result = machine.apply(index, time_ms, data)
                 if index in tokens:
                     self.replies.append((tokens[index], _OK, result))
+            elif kind == _CONFIG:
+                machine.skip(index, time_ms, level_of(data), epoch_of(data))
+                self.config = data
             else:
-                machine.skip(index, time_ms, level_of(data) if kind == _CONFIG else 1)
-                if kind == _CONFIG:
-                    self.config = data
+                machine.skip(index, time_ms)
             index += 1
         if entries:
             self.term = entries[-1][0]

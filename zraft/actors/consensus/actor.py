@@ -9,7 +9,7 @@ never leads in the term that it finds on its disk.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
@@ -73,7 +73,8 @@ _kind = itemgetter(Entry._fields.index("kind"))
 
 
 class Consensus(Actor):
-    """`node`: this node's id. `founding`: the members if the log names none. `overrides`: see `Addresses`."""
+    """`node`: this node's id. `founding`: the members if the log names none. `overrides`: see `Addresses`.
+    `unix_us`: reads the wall clock."""
 
     name = "consensus"
 
@@ -84,11 +85,13 @@ class Consensus(Actor):
         founding: Membership,
         overrides: Mapping[str, Address],
         settings: Settings,
+        unix_us: Callable[[], int],
     ) -> None:
         super().__init__(context)
         self.node = node
         self.founding = founding
         self.settings = settings
+        self.unix_us = unix_us
         self.raft: Raft | None = None  # None until log_writer and snapshot_writer have answered
         self.recovered: Recovered | None = None
         self.snapshot: SavedSnapshot | None = None
@@ -307,6 +310,7 @@ class Consensus(Actor):
         if raft is not None:
             tick, self.last_tick = self.last_tick, None
             if tick is not None:
+                raft.unix_us = self.unix_us()
                 raft.tick(tick.now_ms)
                 self.reachability.look(raft)
                 self.round_trips.begin(raft, self.cache)

@@ -68,22 +68,30 @@ class Announcer:
     def announce(self, raft: Raft) -> None:
         """Tell each neighbour what is new to it.
 
-        The cluster's id is certain when a founder has committed it, and for all others when they hear of it. Nodes that
-        leave stay peers until their removal is committed: one of them may be the leader, which needs the answers of
-        this node for that."""
+        Nodes that leave stay peers until their removal is committed: one of them may be the leader, which needs the
+        answers of this node for that."""
         membership = raft.membership
-        if not self.cluster_id and membership.cluster_id and (raft.commit_index > 0 or not self.founding.voters):
+        if not self.cluster_id and membership.cluster_id and self.is_id_certain(raft):
             self.cluster_id, self.membership = membership.cluster_id, None  # the frontend is told the id, too
             self.context.send("log_writer", SaveClusterId(self.cluster_id))
         is_final = bool(self.cluster_id) and raft.config_index <= raft.commit_index
         self.settled_config = raft.configs[-1] if is_final else None
         peers = self.addresses.of_peers(raft)
-        identity = Identity(self.cluster_id, self.store_id, not membership.members, peers)
+        provisional = membership.provisional_id
+        identity = Identity(self.cluster_id or provisional, self.store_id, not membership.members, peers, provisional)
         if identity != self.identity:
             self.identity = identity
             self.context.send("transport", identity)
         if membership is not self.membership:
             self.tell_frontend(membership)
+
+    def is_id_certain(self, raft: Raft) -> bool:
+        """Whether the entry with the cluster's id is committed. A node that is added hears only of a committed one."""
+        if raft.membership.provisional_id:
+            # It must be durable as well: after a crash without it, this node could help to found another cluster.
+            stable = min(raft.commit_index, raft.log.durable_index)
+            return any(index <= stable and not config.is_provisional for index, config in raft.configs)
+        return raft.commit_index > 0 or not self.founding.voters
 
     def tell_frontend(self, membership: Membership) -> None:
         """Tell the frontend where clients reach the members, and of which cluster they are."""

@@ -138,7 +138,7 @@ class Frontend(Actor):
     ) -> tuple[tuple[int, int, bytes], ...]:
         """Return the requests of a frame after the first, which names a cluster. If it is not this one, refuse them.
 
-        Sessions and revisions count from 1 in each cluster, so those of one cluster mean something else in another."""
+        Sessions and revisions of one cluster can mean something else in another."""
         if requests[0][2] == self.cluster:
             return requests[1:]
         status = ReplyStatus.OTHER_CLUSTER if self.cluster else ReplyStatus.NOT_LEADER

@@ -1,7 +1,7 @@
 """Which cluster a client works with, and whether the endpoints that it was given agree on that.
 
-Session ids, the numbers of a session's writes and revisions count from 1 in every cluster. What a client keeps of one
-would mean something else in another that is set up at the same addresses. So each frame for the leader begins with the
+Session ids, the numbers of a session's writes and revisions belong to one cluster. What a client keeps of one
+could mean something else in another that is set up at the same addresses. So each frame for the leader begins with the
 id of the cluster that it is for, and the nodes of another one refuse it.
 
 The nodes at the endpoints that the user gave tell that id. All are asked at once before the first call, and again when

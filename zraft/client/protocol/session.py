@@ -11,7 +11,7 @@ MAX_UNANSWERED = 4096
 class Session:
     """Numbers a client's writes and knows up to where it needs no answer any more.
 
-    `id`: index of the log entry that opened it. `low_water`: this number and all below it are settled: answered, or
+    `id`: as the cluster assigned it. `low_water`: this number and all below it are settled: answered, or
     given up for good. A node forgets the answers up to the mark that it is told, so a number that may still be sent
     must be above it.
     """

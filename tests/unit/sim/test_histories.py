@@ -1,0 +1,184 @@
+"""Restored clusters in virtual time: who founds them, who joins later, and who is kept out."""
+
+import logging
+import time
+
+import pytest
+
+from zraft.client import requests
+from zraft.messages import VACANT
+from zraft.offline import backups
+from zraft.raft import founding
+from zraft.sim.availability import leader_of, raft_of
+from zraft.sim.options import Options
+from zraft.sim.runner import Plan, run
+from zraft.sim.shared import Shared
+from zraft.sim.site import Site
+from zraft.sim.transcript import Trace
+from zraft.sim.violation import Violation
+
+ALL = ("n1", "n2", "n3")
+SECOND_US = 1_000_000
+YEAR_US = 365 * 86_400 * SECOND_US
+
+
+class Scene(Site):
+    """Three wiped machines, and a backup of their former cluster."""
+
+    def __init__(self):
+        super().__init__(Shared(1, Options(spares=0), Trace()))
+        self.start(*ALL)
+        assert self.write() == 1
+        self.backup = self.read_state(self.leader().id)
+        for name in ALL:
+            self.wipe(name)
+
+    def start(self, *names):
+        for name in names:
+            self.machines[name].start()
+
+    def restore_on(self, *names):
+        for name in names:
+            self.wipe(name)
+        for name in names:
+            self.restore(name, self.backup)
+        self.start(*names)
+
+    def write(self):
+        return self.call("client", requests.set_key("k", "v"))
+
+    def leader(self):
+        self.wait("a leader", lambda: leader_of(self.machines.values()), step_us=100)
+        return leader_of(self.machines.values())
+
+    def settled_ids(self):
+        self.advance(3 * SECOND_US)
+        return [self.cluster_id(name) for name in ALL]
+
+
+@pytest.fixture
+def scene(caplog):
+    caplog.set_level(logging.INFO, "zraft")
+    return Scene()
+
+
+def test_three_nodes_that_are_restored_at_different_times_form_one_cluster(scene, caplog):
+    scene.restore_on("n1")
+    assert scene.settled_ids() == [0, 0, 0]
+    scene.restore_on("n2")
+    token = scene.write()
+    scene.restore_on("n3")
+    assert set(scene.settled_ids()) == {scene.cluster_id("n1")}
+    scene.wipe("n1")
+    assert scene.write() == token + 1, "n3 counts towards the quorum"
+    assert "was dropped" not in caplog.text
+
+
+@pytest.mark.parametrize("first", [ALL, ("n2", "n3")], ids=["all seats bound", "a vacant seat"])
+def test_restores_do_not_mix__a_survivor_stays_out_until_it_is_restored(scene, caplog, first):
+    scene.restore_on(*first)
+    old_token, old_id = scene.write(), scene.settled_ids()[2]
+    scene.wipe("n1")
+    scene.restore_on("n2")
+    assert scene.settled_ids() == [0, 0, old_id]
+    assert "this node was restored for a new one: restore the same backup" in caplog.text
+    scene.restore_on("n1")
+    new_id, *others = scene.settled_ids()
+    assert others == [new_id, old_id] and new_id not in (0, old_id)
+    scene.restore_on("n3")
+    assert scene.settled_ids() == [new_id] * 3
+    assert scene.write() > old_token
+
+
+def test_restores_do_not_mix__a_paused_leader_gets_no_new_quorum(scene):
+    scene.restore_on("n1", "n2")
+    scene.write()
+    leader = scene.leader()
+    scene.machines[leader.id].process.paused_until_us = scene.scheduler.now_us + SECOND_US
+    scene.wipe("n1" if leader.id == "n2" else "n2")
+    scene.restore_on("n3")
+    assert scene.settled_ids()[2] == 0
+    assert leader.membership.stores["n3"] == VACANT
+
+
+def outlive_an_unfinished_founding(scene):
+    """A leader crashes with its founding entry on disk, and returns after the others were restored again."""
+    scene.restore_on(*ALL)
+    survivor = scene.leader()
+    others = [name for name in ALL if name != survivor.id]
+    for name in others:
+        scene.wipe(name)
+    scene.advance(20_000)
+    scene.machines[survivor.id].crash(power=False)
+    scene.restore_on(*others)
+    scene.write()
+    scene.start(survivor.id)
+    return scene.settled_ids()
+
+
+def test_restores_do_not_mix__an_uncommitted_founding_entry_is_replaced(scene):
+    assert len(set(outlive_an_unfinished_founding(scene)) - {0}) == 1
+    assert len({scene.actor(name, "applier").machine.state_hash for name in ALL}) == 1
+
+
+def test_that_relies_on_random_terms(scene, monkeypatch):
+    monkeypatch.setattr(backups, "TERM_SPREAD", 1)
+    with pytest.raises(Violation, match="equal state"):
+        outlive_an_unfinished_founding(scene)
+
+
+def test_nodes_with_different_backups_found_nothing(scene):
+    scene.restore_on("n1")
+    scene.backup.machine.log_time_ms += 1
+    scene.restore_on("n2")
+    assert scene.settled_ids() == [0, 0, 0]
+
+
+def test_an_empty_node_does_not_take_a_vacant_seat(scene, caplog):
+    scene.restore_on("n1", "n2")
+    scene.write()
+    scene.start("n3")
+    assert scene.settled_ids()[2] == 0
+    assert "n3 runs on an empty data directory" in caplog.text
+    scene.restore_on("n3")
+    assert len(set(scene.settled_ids())) == 1
+
+
+def test_a_member_that_was_never_restored_is_replaced_like_a_dead_one(scene):
+    """The new node receives the provisional configuration first, with the leader's only snapshot."""
+    scene.restore_on("n1", "n2")
+    token = scene.write()
+    scene.call("client", requests.remove_member("n3"))
+    scene.machines["n3"].joins = True
+    scene.start("n3")
+    address = scene.shared.addresses["n3"]
+    scene.call("client", requests.add_member("n3", address.peer, address.client, False))
+    assert len(set(scene.settled_ids())) == 1 and raft_of(scene.machines["n3"]).is_voter
+    scene.wipe("n1")
+    assert scene.write() == token + 1
+
+
+@pytest.mark.parametrize("error_years", [-57, -1, 500])
+def test_with_a_wrong_clock_revisions_still_differ_and_exceed_those_of_the_backup(scene, caplog, error_years):
+    scene.restore_on(*ALL)
+    in_backup = scene.write()
+    scene.backup = scene.read_state(scene.leader().id)
+    scene.clock_error_us = error_years * YEAR_US
+    tokens = set()
+    for _ in range(2):
+        scene.restore_on(*ALL)
+        tokens.add(scene.write())
+    assert len(tokens) == 2 and all(in_backup < token < 2**53 for token in tokens)
+    assert "fencing tokens may be lower" in caplog.text
+
+
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))])
+def test_new_history_new_numbers__in_a_random_series_of_histories(seed):
+    plan = Plan(seed, histories=True)
+    result = run(plan, time.monotonic)
+    assert not result.invariant, f"{result.what}\nreplay: {plan.command()}"
+
+
+def test_the_simulator_finds_an_epoch_that_follows_from_the_backup_alone(monkeypatch):
+    monkeypatch.setattr(founding, "choose_epoch", lambda unix_us, used, cluster_id, warn: used + 1_000_000_000)
+    assert run(Plan(0, histories=True), time.monotonic).invariant == "a new history has new numbers"

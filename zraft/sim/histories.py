@@ -1,0 +1,201 @@
+"""A random series of bootstraps, restores and forced new clusters at the same addresses.
+
+Faults hit each founding, nodes are restored late, and survivors of the previous history keep running. Each history must
+hold exactly its acknowledged writes, and accept no number of another (new-history-new-numbers, restores-do-not-mix).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+from typing import NamedTuple
+
+from zraft.client import leases, requests, txn
+from zraft.client.watch import WatchPosition
+from zraft.errors import Forgotten
+from zraft.messages import VACANT
+from zraft.offline import State
+from zraft.sim.availability import raft_of
+from zraft.sim.options import NO_SNAPSHOTS, Options
+from zraft.sim.shared import Shared
+from zraft.sim.site import Site
+from zraft.sim.transcript import Trace
+from zraft.sim.violation import Violation
+
+HISTORIES = 6
+VETERAN = "veteran"  # the client that lives through all histories
+LEASE_SECONDS = 3_600
+KILLED_ACTORS = ("consensus", "log_writer", "applier", "transport")
+NEW_NUMBERS = "a new history has new numbers"
+
+
+class Backup(NamedTuple):
+    state: State
+    tokens: dict[bytes, int]
+
+
+class Histories:
+    """One run. `run` raises Violation."""
+
+    def __init__(self, seed: int, nodes: int, trace: Trace) -> None:
+        rng = self._rng = Random(f"histories {seed}")
+        options = Options(
+            nodes=nodes,
+            spares=0,
+            loss=rng.choice([0.0, 0.05]),
+            duplication=rng.choice([0.0, 0.05]),
+            long_delay=rng.choice([0.0, 0.05]),
+            snapshot_entries=rng.choice([3, NO_SNAPSHOTS]),
+        )
+        self.site = Site(Shared(seed, options, trace))
+        self.locks: list[tuple[bytes, int]] = []  # (key, fencing token), of all histories
+        self._names = list(self.site.machines)
+        self._members = self._names
+        self._backups: list[Backup] = []
+        self._tokens: dict[bytes, int] = {}  # of the locks that the present history must have
+        self._last_token = 0  # since the last bootstrap
+        self._ids: set[tuple[str, int]] = set()
+
+    def run(self) -> None:
+        self._bootstrap()
+        for _ in range(HISTORIES):
+            if not self._backups or self._rng.random() < 0.3:
+                self._backups.append(Backup(self.site.read_state(self._members[0]), dict(self._tokens)))
+            self._rng.choice([self._bootstrap, self._force, self._restore, self._restore, self._restore])()
+
+    # --- the ways to start a history
+
+    def _bootstrap(self) -> None:
+        self.site.shared.counts["bootstraps"] += 1
+        for name in self._names:
+            self.site.wipe(name)
+        self.site.advance(1_000_000)  # an empty node stops if a frame of the old cluster still reaches it
+        self._tokens, self._last_token = {}, 0
+        self._found(self._names)
+
+    def _force(self) -> None:
+        self.site.shared.counts["forced-clusters"] += 1
+        name = self._rng.choice(self._members)
+        self.site.force_new_cluster(name)
+        self._found([name])
+
+    def _restore(self) -> None:
+        site, rng = self.site, self._rng
+        site.shared.counts["restores"] += 1
+        backup = rng.choice(self._backups)
+        if rng.random() < 0.3:  # the operator starts over, so survivors may not know whether their founding committed
+            self._start(self._restore_majority(backup))
+            site.advance(rng.randrange(3_000))
+        self._tokens = dict(backup.tokens)
+        self._found(self._restore_majority(backup))
+        for name in sorted(set(self._names) - set(self._members)):
+            site.machines[name].crash(power=False)
+            site.advance(1_000_000)
+            # A survivor that never served may have been admitted as it is.
+            rafts = [raft_of(site.machines[member]) for member in self._members]
+            if all(raft and raft.membership.stores[name] == VACANT for raft in rafts):
+                site.shared.counts["late-restores"] += 1
+                site.restore(name, backup.state)
+            self._members = [*self._members, name]
+            self._start([name])
+            self._disturb()
+
+    def _restore_majority(self, backup: Backup) -> list[str]:
+        count = len(self._names)
+        names = self._rng.sample(self._names, self._rng.randint(count // 2 + 1, count))
+        for name in names:
+            self.site.wipe(name)
+        for name in names:
+            self.site.restore(name, backup.state)
+        return names
+
+    def _found(self, members: list[str]) -> None:
+        self._members = members
+        self._start(members)
+        self._disturb()
+        self._check_new("cluster", self.site.cluster_id(members[0]))
+        self._use()
+        self._converge()
+
+    def _start(self, names: list[str]) -> None:
+        """Start nodes at different times. Returns as soon as one has a new entry: the best moment for a fault."""
+        site = self.site
+        for name in names:
+            site.advance(self._rng.randrange(200_000))
+            site.machines[name].start()
+
+        def has_entry() -> bool:
+            rafts = [raft_of(site.machines[name]) for name in names]
+            return any(raft and raft.log.last_index and not raft.membership.is_provisional for raft in rafts)
+
+        site.wait("a leader is elected", has_entry, step_us=200)
+
+    def _disturb(self) -> None:
+        site, rng = self.site, self._rng
+        for _ in range(rng.randrange(4)):
+            site.advance(rng.randrange(3_000))
+            leaders = [name for name in self._members if (raft := raft_of(site.machines[name])) and raft.leader]
+            machine, dice = site.machines[rng.choice(self._members + 3 * leaders)], rng.random()
+            if dice < 0.4:
+                machine.crash(power=rng.random() < 0.5)
+            elif dice < 0.6 and machine.process:
+                machine.process.kill(rng.choice(KILLED_ACTORS), 0)
+            else:
+                for name in self._names:
+                    site.network.cut_link(machine.name, name, hold=rng.random() < 0.5)
+            site.advance(rng.randrange(700_000))
+            site.network.heal()
+            if machine.process is None:
+                machine.start()
+        self._converge()
+
+    # --- checks
+
+    def _converge(self) -> None:
+        site = self.site
+
+        def is_converged() -> bool:
+            states = set()
+            for name in self._members:
+                raft, applier = raft_of(site.machines[name]), site.actor(name, "applier")
+                if not (raft and applier and raft.is_voter and raft.leader_id and site.cluster_id(name)):
+                    return False
+                states |= {(site.cluster_id(name), at) for at in (raft.log.last_index, applier.machine.last_applied)}
+            return len(states) == 1
+
+        site.wait(f"{', '.join(self._members)} form one cluster", is_converged)
+
+    def _check_new(self, kind: str, number: int) -> None:
+        if (kind, number) in self._ids:
+            raise Violation(NEW_NUMBERS, f"the {kind} id {number} was assigned twice")
+        self._ids.add((kind, number))
+
+    def _use(self) -> None:
+        """Take locks, and present the numbers of earlier histories through a client that does not know their origin."""
+        site, newcomer = self.site, f"client {len(self.locks)}"
+        for name in self._names:
+            for client in (VETERAN, newcomer) if site.cluster_id(name) != site.cluster_id(self._members[0]) else ():
+                site.network.cut_link(client, name, hold=False)  # clients refuse endpoints of two clusters
+        self._check_new("session", site.call(newcomer, requests.OPEN_SESSION))
+        position = self._last_token
+        for client in (newcomer, VETERAN, newcomer, VETERAN):
+            self._lock(client)
+        for key, token in self.locks:
+            holds = site.call(newcomer, txn.transaction(txn.txn([txn.key(key).create_revision == token], []))).succeeded
+            if holds != (self._tokens.get(key) == token):
+                raise Violation("a history holds its own writes", f"the fence {key!r}, {token} holds: {holds}")
+        if position:
+            with suppress(Forgotten):
+                site.call(newcomer, WatchPosition(b"", True, position).question())
+                raise Violation(NEW_NUMBERS, f"a watch resumes at revision {position} of the previous history")
+        site.network.heal()
+
+    def _lock(self, client: str) -> None:
+        lease = self.site.call(client, leases.grant(LEASE_SECONDS, 0)).id
+        self._check_new("lease", lease)
+        key = b"lock/%x" % lease
+        token = self.site.call(client, txn.transaction(txn.txn([], [txn.put(key, b"", lease=lease)]))).revision
+        if not (self._last_token < token < 1 << 53 if self._last_token else token == 1):
+            raise Violation(NEW_NUMBERS, f"the fencing token {token} follows {self._last_token}")
+        self._last_token = self._tokens[key] = token
+        self.locks.append((key, token))

@@ -1,0 +1,197 @@
+"""Machines on which one cluster follows another, with the operator's commands that start a history.
+
+`Invariants` follows a single log from its first entry, so it does not apply here. `histories` has the checks that span
+several logs; this module checks only that the replicas of one cluster agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from copy import deepcopy
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from zraft.actors.applier.actor import Applier
+from zraft.actors.assembly import Boundary, Parts, actor_specs
+from zraft.bus.actor import ActorSpec
+from zraft.client.protocol.core import ClientCore
+from zraft.client.requests import Request
+from zraft.messages import ActorDied
+from zraft.offline.backups import restored_state
+from zraft.offline.data_directory import State, new_store_id, write_files
+from zraft.offline.new_cluster import forced_state, newest_state
+from zraft.raft import Membership
+from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, START_UNIX_US, EagerPolicy
+from zraft.sim.disk import SimDisk
+from zraft.sim.network import Network
+from zraft.sim.node import Machine, Process
+from zraft.sim.shared import Shared
+from zraft.sim.slot import Port
+from zraft.sim.violation import Violation
+from zraft.storage import SnapshotStore, WriteAheadLog
+from zraft.storage.kill_points import KillPointDisk
+
+DATA_DIR = "/data"
+STEP_US = 2_000
+PATIENCE_US = 20_000_000
+
+
+class Site:
+    """The machines start switched off, with empty disks. `clock_error_us`: how far their wall clocks are ahead."""
+
+    def __init__(self, shared: Shared) -> None:
+        self.shared = shared
+        self.scheduler = shared.scheduler
+        self.clock_error_us = 0
+        self.network = Network(shared, self._answer, lambda: None)
+        self.machines = self.network.machines
+        self._clients: dict[str, ClientCore] = {}
+        self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
+        self._hashes: dict[tuple[int, int], str] = {}  # by (cluster id, index)
+        for name in shared.founding.voters:
+            disk = SimDisk(self.scheduler, Random(f"disk {shared.seed} {name}"), shared.options.sync_us, shared.counts)
+            self.machines[name] = Machine(shared, self, self._specs_for, name, disk, joins=False)
+            shared.invariants.add(name)
+
+    def unix_us(self) -> int:
+        return START_UNIX_US + self.scheduler.now_us + self.clock_error_us
+
+    def advance(self, duration_us: int) -> None:
+        self.scheduler.run_until(self.scheduler.now_us + duration_us)
+
+    def wait(self, what: str, is_done: Callable[[], object], step_us: int = STEP_US) -> None:
+        """Let time pass until a condition holds. Raises Violation if it does not."""
+        deadline_us = self.scheduler.now_us + PATIENCE_US
+        while not is_done():
+            if self.scheduler.now_us > deadline_us:
+                raise Violation("liveness", f"not within {PATIENCE_US // 1_000_000} s: {what}")
+            self.advance(step_us)
+
+    def actor(self, name: str, actor: str) -> Any:
+        """Return an actor of a node; None while either is down."""
+        process = self.machines[name].process
+        return None if process is None else process.actor(actor)
+
+    def cluster_id(self, name: str) -> int:
+        """Return the id that a node tells clients; 0 if it serves none."""
+        consensus = self.actor(name, "consensus")
+        return 0 if consensus is None else int(consensus.announcer.cluster_id)
+
+    # --- the operator's commands; each leaves its node stopped
+
+    def wipe(self, name: str) -> None:
+        self.machines[name].crash(power=False)
+        self.machines[name].disk.wipe()
+
+    def read_state(self, name: str) -> State:
+        """Return what is on a node's disk. It also serves as a backup."""
+        disk, segment_bytes = self.machines[name].disk, self.shared.options.segment_bytes
+        self.machines[name].crash(power=False)
+        with (
+            closing(WriteAheadLog.open(disk, DATA_DIR, name, new_store_id=1, segment_bytes=segment_bytes)) as log,
+            closing(SnapshotStore.open(disk, DATA_DIR)) as snapshots,
+        ):
+            return newest_state(Path(DATA_DIR), snapshots, log)
+
+    def restore(self, name: str, backup: State) -> None:
+        digest, members = backup.machine.state_hash.encode(), self.shared.founding.voters
+        self._write(name, *restored_state(deepcopy(backup), digest, name, members, self.shared.disk_rng))
+
+    def force_new_cluster(self, name: str) -> None:
+        old, address = self.read_state(name), self.shared.addresses[name]
+        self._write(name, forced_state(old, name, address, self.unix_us(), self.shared.disk_rng), old.term + 1)
+
+    def _write(self, name: str, state: State, term: int) -> None:
+        self.shared.trace.event(self.scheduler.now_us, f"{name} gets the data of {state.members.cluster_id:016x}")
+        self.wipe(name)
+        disk = self.machines[name].disk
+        disk.elapsed_us = 0
+        write_files(disk, DATA_DIR, name, state, term, self.shared.options.segment_bytes)
+        self.advance(disk.elapsed_us)
+
+    # --- clients
+
+    def call(self, client: str, request: Request) -> Any:
+        """Return the response that the client of this name gets, or raise its error."""
+        shared = self.shared
+        if client not in self._clients:
+            endpoints = [shared.endpoint_of[name] for name in self.machines]
+            self._clients[client] = ClientCore(endpoints, Random(f"client {shared.seed} {client}"))
+        core = self._clients[client]
+        outcomes: list[tuple[Any, Exception | None]] = []
+        deadline = (self.scheduler.now_us + PATIENCE_US) / 1_000_000
+        core.submit(request, deadline, lambda value, error: outcomes.append((value, error)))
+        while not outcomes:
+            now = self.scheduler.now_us / 1_000_000
+            core.tick(now)
+            for outgoing in core.frames_to_send(now):
+                node = shared.node_at[outgoing.endpoint]
+                if not (self.machines[node].process and self.network.send_client(client, node, outgoing.frame, False)):
+                    core.on_send_failed(outgoing, now)
+            self.advance(STEP_US)
+        ((value, error),) = outcomes
+        if error is not None:
+            raise error
+        return value
+
+    def _answer(self, client: str, node: str, frame: bytes) -> None:
+        self._clients[client].on_frame(self.shared.endpoint_of[node], frame, self.scheduler.now_us / 1_000_000)
+
+    # --- nodes
+
+    def _specs_for(self, machine: Machine) -> list[ActorSpec]:
+        shared, name = self.shared, machine.name
+        opened: dict[Any, Any] = {}
+
+        def reopen(kind: Any, kill_point: Boundary, **arguments: Any) -> Any:
+            if kind in opened:  # by an actor that was killed
+                opened.pop(kind).close()
+            opened[kind] = kind.open(KillPointDisk(machine.disk, kill_point), DATA_DIR, **arguments)
+            return opened[kind]
+
+        def to_peer(to: str, frame: bytes, bulky: bool = False) -> bool:
+            receiver = self._peer_at.get(peers.peers.get(to, ""))
+            return receiver is not None and self.network.send_peer(name, receiver, frame, bulky)
+
+        def to_client(connection: bytes, frame: bytes) -> bool:
+            return self.network.send_client(name, connection.decode(), frame, answer=True)
+
+        peers = Port(to_peer, PEER_INBOX)
+        parts = Parts(
+            node=name,
+            own=shared.addresses[name],
+            founding=Membership(0, {}) if machine.joins else shared.founding,
+            addresses=shared.founding.voters,
+            settings=shared.settings,
+            snapshot_policy=EagerPolicy(shared.options.snapshot_entries),
+            open_log=partial(
+                reopen,
+                WriteAheadLog,
+                node_id=name,
+                new_store_id=new_store_id(shared.disk_rng),
+                segment_bytes=shared.options.segment_bytes,
+            ),
+            open_snapshots=partial(reopen, SnapshotStore),
+            peers=peers,
+            clients=Port(to_client, CLIENT_INBOX),
+            unix_us=self.unix_us,
+        )
+        return actor_specs(parts)
+
+    def after_run(self, process: Process, actor: Any) -> None:
+        name = process.machine.name
+        if isinstance(actor, Applier) and actor.machine.last_applied and (cluster_id := self.cluster_id(name)):
+            index, state_hash = actor.machine.last_applied, actor.machine.state_hash
+            if self._hashes.setdefault((cluster_id, index), state_hash) != state_hash:
+                raise Violation("equal state", f"{name} differs at entry {index} of cluster {cluster_id:016x}")
+
+    def on_actor_died(self, process: Process, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
+        if not death.killed:
+            what = f"{death.actor} of {process.machine.name}: {''.join(traceback())}"
+            raise Violation("no actor dies of an error", what)
+
+    def on_process_ended(self, machine: Machine, status: int, reason: str) -> None:
+        raise Violation("no node stops", f"{machine.name}: {reason}")
