@@ -20,6 +20,7 @@ comparison-sees-own-writes: {seed: 0, seconds: 10, invariant: the sum of all acc
 confirms-what-is-lost: {seed: 1159, seconds: 10, invariant: one worker confirms an item of the queue}
 cuts-damage: {seed: 221, seconds: 10, invariant: what was durable is found}
 double-counted-votes: {seed: 15, seconds: 10, invariant: elected by a majority}
+epoch-from-the-backup: {seed: 0, seconds: 10, invariant: a new history has new numbers}
 expiry-by-use: {seed: 0, seconds: 10, invariant: equal state}
 fence-of-anybody: {seed: 1159, seconds: 10, invariant: no write with an older token follows one with a newer token}
 first-election-by-majority: {seed: 2126, seconds: 10, invariant: no node ends by itself}
@@ -55,6 +56,7 @@ removed-campaigns: {seed: 15, seconds: 10, invariant: who has no vote raises no 
 removed-leader-counts-itself: {seed: 52, seconds: 10, invariant: committed is on a quorum}
 removed-leader-leads-on: {seed: 2, seconds: 10, invariant: who was removed leads no more}
 renewal-without-effect: {seed: 431, seconds: 10, invariant: applied once}
+restore-repeats-store-ids: {seed: 3, seconds: 10, invariant: a new history has new numbers}
 saved-before-durable: {seed: 70, seconds: 10, invariant: no node ends by itself}
 session-of-a-former-cluster: {seed: 1747, seconds: 10, invariant: linearizable}
 silent-learner: {seed: 15, seconds: 10, invariant: liveness}

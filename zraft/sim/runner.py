@@ -85,7 +85,7 @@ def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> R
     """Run one seed. `clock`: returns seconds; it only limits the time for judging the history."""
     trace = trace or Trace()
     nodes = plan.nodes or nodes_of(plan.seed)
-    if plan.histories:
+    if plan.histories or plan.mutant and "histories" in MUTANTS[plan.mutant].needs:
         return _run_histories(plan, nodes, trace)
     options = draw_options(plan.seed, nodes, plan.faults_ms)._replace(max_events=plan.steps)
     if plan.mutant:

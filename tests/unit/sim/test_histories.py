@@ -8,7 +8,6 @@ import pytest
 from zraft.client import requests
 from zraft.messages import VACANT
 from zraft.offline import backups
-from zraft.raft import founding
 from zraft.sim.availability import leader_of, raft_of
 from zraft.sim.options import Options
 from zraft.sim.runner import Plan, run
@@ -177,8 +176,3 @@ def test_new_history_new_numbers__in_a_random_series_of_histories(seed):
     plan = Plan(seed, histories=True)
     result = run(plan, time.monotonic)
     assert not result.invariant, f"{result.what}\nreplay: {plan.command()}"
-
-
-def test_the_simulator_finds_an_epoch_that_follows_from_the_backup_alone(monkeypatch):
-    monkeypatch.setattr(founding, "choose_epoch", lambda unix_us, used, cluster_id, warn: used + 1_000_000_000)
-    assert run(Plan(0, histories=True), time.monotonic).invariant == "a new history has new numbers"

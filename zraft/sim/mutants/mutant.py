@@ -13,7 +13,7 @@ Plant = Callable[[Callable[[Any, str, Any], None]], None]
 
 class Mutant(NamedTuple):
     """A deliberate bug. `rule`: the safety rule that it breaks. `plant`: applies it. `needs`: those of `OPTIONAL`
-    without which no run finds it."""
+    without which no run finds it, or the scenario "histories"."""
 
     rule: str
     plant: Plant

@@ -1,0 +1,19 @@
+"""Deliberate bugs in the founding of a cluster. The scenario `histories` finds them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zraft.offline import backups
+from zraft.raft import founding
+from zraft.sim.mutants.mutant import mutant
+
+
+@mutant("epoch-from-the-backup", "new-history-new-numbers", needs=("histories",))
+def _epoch_from_the_backup(patch: Any) -> None:
+    patch(founding, "choose_epoch", lambda unix_us, used, cluster_id, warn: used + founding.FALLBACK_GAP)
+
+
+@mutant("restore-repeats-store-ids", "restores-do-not-mix", needs=("histories",))
+def _restore_repeats_store_ids(patch: Any) -> None:
+    patch(backups, "new_store_id", lambda rng: 1)
