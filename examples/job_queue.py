@@ -4,6 +4,7 @@
     python job_queue.py work                 # on each machine that helps
 """
 
+import logging
 import sys
 import time
 
@@ -13,15 +14,19 @@ from zraft.recipes import Queue
 
 def main() -> None:
     with zraft.Client() as client:
-        queue = Queue(client, "greetings", ttl=2)
+        queue = Queue(client, "greetings", ttl=2, max_attempts=5)
         if sys.argv[1] == "put":
             for name in sys.argv[2:]:
                 queue.put(name)
             return
         while True:
-            with queue.take() as job:  # confirmed at the end of this block, or given back after an exception
-                time.sleep(0.1)  # the work
-                print(f"Hello, {job.value.decode()}!", flush=True)
+            job = queue.take()
+            try:
+                with job:  # acknowledged at the end of this block, or retried after an exception
+                    time.sleep(0.1)  # the work
+                    print(f"Hello, {job.value.decode()}!", flush=True)
+            except Exception:
+                logging.exception("attempt %d at %r failed", job.attempts, job.value)
 
 
 if __name__ == "__main__":

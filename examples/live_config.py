@@ -18,7 +18,7 @@ def main() -> None:
             def do_GET(self) -> None:  # noqa: N802 (its name)
                 self.send_response(200)
                 self.end_headers()
-                self.wfile.write(config.get(b"config/greeting", b"Hello") + b"\n")  # from memory: no request to zraft
+                self.wfile.write(config.get("config/greeting", b"Hello") + b"\n")  # from memory: no request to zraft
 
         ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
 

@@ -22,6 +22,7 @@ README, GUIDE, REFERENCE, OPERATIONS, CHAOS, PROTOCOL = (
         "README.md", "docs/GUIDE.md", "docs/REFERENCE.md", "docs/OPERATIONS.md", "docs/CHAOS.md", "docs/PROTOCOL.md",
     )
 )  # fmt: skip
+QUEUES = (ROOT / "docs/QUEUES.md").read_text("utf-8")
 LOCKS = (ROOT / "docs/LOCKS.md").read_text("utf-8")
 
 
@@ -81,7 +82,7 @@ def examples(page):
 
 
 @pytest.mark.essential
-@pytest.mark.parametrize("code", [*examples(README), *examples(GUIDE), *examples(LOCKS)])
+@pytest.mark.parametrize("code", [*examples(README), *examples(GUIDE), *examples(LOCKS), *examples(QUEUES)])
 def test_examples_run(cluster, code):
     done = subprocess.run(
         [sys.executable, "-c", code], env=cluster.environment, capture_output=True, text=True, timeout=30

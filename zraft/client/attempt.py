@@ -9,12 +9,13 @@ from zraft.client import txn
 from zraft.client.contention import Backoff, Turn, Turns
 from zraft.client.durations import Duration
 from zraft.client.leases import LeaseId
-from zraft.client.operations import OPERATIONS, Fence, Steps
+from zraft.client.operations import Steps
 from zraft.client.pages import read_pages
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.txn import Comparison, Keys, Operation
 from zraft.client.values import KeyValue
-from zraft.errors import LockLost, RevisionForgotten, Unavailable
+from zraft.client.writes import Fence, commit
+from zraft.errors import RevisionForgotten, Unavailable
 
 T = TypeVar("T")
 Bounds = tuple[bytes, bytes | None]
@@ -38,9 +39,8 @@ class Attempt:
         self._operations: dict[bytes, Operation] = {}
 
     def set(self, key: Data, value: Data, *, lease: LeaseId = 0, ttl: Duration | None = None) -> None:
-        """Set `key` to `value` when the function has returned. `lease` and `ttl`: as in `Client.set`."""
-        name = checked_key(key)
-        data = checked_value(value)
+        """Set `key` to `value` on commit. The key expires with `lease`, or after `ttl`."""
+        name, data = checked_key(key), checked_value(value)
         self._operations[name] = txn.put(name, data, lease=lease, ttl=ttl)
         self._written[name] = data
 
@@ -88,13 +88,7 @@ class Attempt:
         comparisons = [each for unchanged in self._comparisons.values() for each in unchanged]
         updated = self._updated()
         probes = [txn.txn(self._comparisons[bounds]) for bounds in updated]
-        if fence is None:
-            result = yield from OPERATIONS.txn(comparisons, self._operations.values(), probes)
-        else:
-            fenced = yield from OPERATIONS.txn([fence.held], [txn.txn(comparisons, self._operations.values(), probes)])
-            if not fenced.succeeded:
-                raise LockLost("transact: the lock was lost, so nothing was written")
-            result = fenced.results[0]
+        result = yield from commit("transact", txn.txn(comparisons, self._operations.values(), probes), fence)
         if result.succeeded:
             return None
         return [bounds for bounds, probe in zip(updated, result.results, strict=True) if not probe.succeeded]

@@ -1,49 +1,100 @@
-"""A number that many programs count up."""
+"""An integer that many programs update atomically."""
 
 from __future__ import annotations
 
+from operator import index
+from typing import SupportsIndex
+
 from zraft.client.aio import AsyncClient
+from zraft.client.contention import Backoff, Turn
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
-from zraft.client.txn import key, put, range
+from zraft.client.txn import get, key, put
+from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest
-from zraft.recipes.both import awaited, blocking
+from zraft.recipes.both import awaited, blocking, check_client
 
 
 class _Counter:
     def __init__(self, client: Client | AsyncClient, name: Data) -> None:
         self._client = awaited(client)
+        self._turns = client._turns
         self._key = checked_key(name)
-        self._known = 0, 0  # the number, and the revision that set it, when this program saw them last
+        self._last_seen: bytes | None = None  # saves a round trip while nobody else counts
 
-    async def _add(self, amount: int = 1) -> int:
-        """Add `amount`. Returns the new number, which nobody else got."""
-        while True:
-            number, revision = self._known
-            done = await self._client.txn(
-                [key(self._key).mod_revision == revision],
-                then=[put(self._key, str(number + amount))],
-                otherwise=[range(key(self._key))],
-            )
-            if done.succeeded:
-                self._known = number + amount, done.revision
-                return number + amount
-            self._known = next(((self._number(entry.value), entry.mod_revision) for entry in done.results[0]), (0, 0))
+    async def _add(self, amount: int = 1, *, fence: Fence | None = None) -> int:
+        """Add to the counter atomically.
+
+        Args:
+            amount: An integer, which may be negative.
+            fence: A lock, election or queue item that must still be held.
+
+        Returns:
+            The new value.
+
+        Raises:
+            InvalidRequest: `amount` or the stored value is not an integer.
+            LockLost: `fence` is no longer held; nothing was added.
+            Unavailable: The request timed out; nothing was added.
+            OutcomeUnknown: The request timed out and may have been applied.
+        """
+        if not isinstance(amount, SupportsIndex):
+            raise InvalidRequest(f"add: amount must be an integer, not {type(amount).__name__}")
+        counter = key(self._key)
+        backoff = Backoff(self._turns.waiting)
+        with Turn(self._turns) as turn:
+            while True:
+                await turn.wait(("counter", self._key))
+                started, expected = self._turns.waiting.now(), self._last_seen
+                total = self._parse(expected) + index(amount)
+                unchanged = counter.version == 0 if expected is None else counter.value == expected
+                result = await self._client.txn(
+                    [unchanged], then=[put(self._key, b"%d" % total)], otherwise=[get(self._key)], fence=fence
+                )
+                if result.succeeded:
+                    self._last_seen = b"%d" % total
+                    return total
+                (stored,) = result.results
+                self._parse(stored)  # a cached invalid value would keep failing after the key is repaired
+                self._last_seen = stored
+                await backoff.after_conflict(started)
 
     async def _value(self) -> int:
-        """The number; 0 if nobody has counted yet."""
-        return self._number(await self._client.get(self._key) or b"0")
+        """Read the counter.
 
-    def _number(self, value: bytes) -> int:
+        Returns:
+            The current value; 0 if the key does not exist.
+
+        Raises:
+            InvalidRequest: The stored value is not an integer.
+            Unavailable: The request timed out.
+        """
+        return self._parse(await self._client.get(self._key))
+
+    def _parse(self, stored: bytes | None) -> int:
+        if not stored:
+            return 0
         try:
-            return int(value)
+            return int(stored)
         except ValueError:
             name = self._key.decode(errors="replace")
-            raise InvalidRequest(f"{name}: {value!r} is no number to count from") from None
+            raise InvalidRequest(f"counter {name!r} holds {stored[:40]!r}: set it to an integer or delete it") from None
 
 
 class Counter(_Counter):
-    """A number that many programs count up: ``Counter(client, "invoices").add()`` returns each number once."""
+    """A shared integer: ``Counter(client, "invoices").add()`` returns each number once.
+
+    Args:
+        client: The client to use.
+        name: The key that stores the value as decimal text.
+
+    Raises:
+        TypeError: `client` is not a `Client`.
+    """
+
+    def __init__(self, client: Client, name: Data) -> None:
+        check_client(self, client, Client)
+        super().__init__(client, name)
 
     add = blocking(_Counter._add)
     value = blocking(_Counter._value)
@@ -51,6 +102,10 @@ class Counter(_Counter):
 
 class AsyncCounter(_Counter):
     """`Counter` for `AsyncClient`."""
+
+    def __init__(self, client: AsyncClient, name: Data) -> None:
+        check_client(self, client, AsyncClient)
+        super().__init__(client, name)
 
     add = _Counter._add
     value = _Counter._value

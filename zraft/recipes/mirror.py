@@ -1,118 +1,280 @@
-"""A dict of all keys that begin with a prefix, which keeps itself up to date."""
+"""A read-only local copy of the keys under a prefix, kept up to date by a watch."""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
+import logging
 import os
 import threading
-import time
-from abc import abstractmethod
-from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from itertools import groupby
+from typing import Any
 
 from zraft.client.aio import AsyncClient, AsyncWatch
+from zraft.client.durations import Duration, timeout_seconds
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
-from zraft.client.thread import FOREVER_SECONDS
-from zraft.errors import Closed, Forgotten, ZraftError
-from zraft.recipes.both import awaited, finish
+from zraft.client.values import Change
+from zraft.client.waiting import Signal, finish
+from zraft.errors import Closed, Forgotten, InvalidRequest, Unavailable, ZraftError
+from zraft.recipes.both import awaited, blocking, caller, check_client
+from zraft.recipes.waiting import Deadline
+
+log = logging.getLogger(__name__)
 
 RETRY_SECONDS = 1.0
-"""After an error, the cluster is asked again so much later."""
+SILENCE_SECONDS = 12.0
+"""Nodes respond to an idle watch every 5 seconds, so a silence this long means an outage."""
+
+PROGRESS_SECONDS = 0.02
+"""How long `wait_for` waits before it requests progress: a write outside the prefix does not wake the watch."""
+
+LOAD_ATTEMPTS = 3
+"""The pages of a range mix revisions if the first is compacted meanwhile. Nodes of 0.1.0 always mix them under load."""
+
+OnChange = Callable[[list[Change]], object]
 
 
-class _Mirror(Mapping[bytes, bytes]):
-    def __init__(self, client: Client | AsyncClient, prefix: Data) -> None:
+class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can also be looked up as str
+    def __init__(self, client: Client | AsyncClient, prefix: Data, on_change: OnChange | None) -> None:
+        if on_change is not None and not callable(on_change):
+            raise TypeError(f"on_change must be a function, not {type(on_change).__name__}")
         self._client = awaited(client)
+        self._waiting = client._turns.waiting
         self._prefix = checked_key(prefix)
-        self._values: dict[bytes, bytes] = {}
+        self._title = f"mirror of {self._prefix.decode(errors='replace')!r}"
+        self._on_change = on_change
+        self._values: dict[bytes, bytes | None] = {}
+        self._size = 0
+        self._revision = 0
+        self._error: ZraftError | None = None
         self._watch: AsyncWatch | None = None
+        self._waiters: dict[Signal, int] = {}
+        self._follower: object = None
+        self._loaded = False
         self._closed = False
 
+    @property
+    def revision(self) -> int:
+        """The store revision up to which all changes have been applied."""
+        return self._revision
+
+    @property
+    def error(self) -> ZraftError | None:
+        """Why the mirror is not being updated, or None while it is."""
+        return self._error
+
     def __getitem__(self, key: Data) -> bytes:
-        return self._values[checked_key(key)]
+        self._check_readable()
+        value = self._values.get(checked_key(key))
+        if value is None:
+            raise KeyError(checked_key(key))
+        return value
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(sorted(self._values))
+        return iter(self.snapshot())
 
     def __len__(self) -> int:
-        return len(self._values)
+        self._check_readable()
+        return self._size
+
+    def snapshot(self) -> dict[bytes, bytes]:
+        """Copy the mirror atomically.
+
+        Returns:
+            All keys and values as of a single revision, in key order.
+
+        Raises:
+            InvalidRequest: The mirror was never started, or the cluster rejects its requests.
+        """
+        self._check_readable()
+        return {key: value for key, value in sorted(self._values.copy().items()) if value is not None}
+
+    def keys(self) -> KeysView[bytes]:
+        """Return a live view of the keys."""
+        return KeysView(self)
 
     def items(self) -> ItemsView[bytes, bytes]:
-        """All keys with their values as they are now: what is deleted while somebody iterates makes no `KeyError`."""
-        return dict(sorted(self._values.copy().items())).items()
+        """Return the items of a `snapshot`."""
+        return self.snapshot().items()
 
     def values(self) -> ValuesView[bytes]:
-        """All values as they are now, in the order of their keys."""
-        return dict(self.items()).values()
+        """Return the values of a `snapshot`."""
+        return self.snapshot().values()
+
+    def _check_readable(self) -> None:
+        if not self._loaded:
+            raise InvalidRequest(f"{self._title} is not started: use `async with` or `await mirror.start()`")
+        # An outage ends by itself. A rejection does not, so the values would stay stale indefinitely.
+        if isinstance(error := self._error, InvalidRequest):
+            raise InvalidRequest(f"{self._title} is stale: {error}")
+
+    async def _wait_for(self, revision: int, timeout: Duration | None = None) -> bool:
+        """Wait until the mirror includes a revision, for example to read your own write.
+
+        Args:
+            revision: A store revision, such as the result of `client.set`.
+            timeout: The longest time to wait. None waits indefinitely, through any outage.
+
+        Returns:
+            True once the revision is applied, False on timeout.
+
+        Raises:
+            Closed: The mirror or its client was closed first.
+            InvalidRequest: The mirror cannot be read (see `snapshot`), or `on_change` would wait for itself.
+        """
+        if type(revision) is not int:
+            raise InvalidRequest(f"wait_for: revision must be an integer, not {type(revision).__name__}")
+        deadline, pause = Deadline(timeout_seconds(timeout)), PROGRESS_SECONDS
+        signal = self._waiting.signal()
+        try:
+            self._waiters[signal] = revision
+            while self._revision < revision:
+                self._check_readable()
+                if self._closed:
+                    raise Closed(f"{self._title} is closed")
+                if deadline.expired:
+                    return False
+                if caller() is self._follower:
+                    raise InvalidRequest("wait_for: the mirror cannot advance until on_change returns")
+                if not await signal.wait(min(pause, deadline.remaining)) and (watch := self._watch) is not None:
+                    request: Callable[[], object] = watch.request_progress
+                    await _resolve(request())
+                    pause = min(2 * pause, RETRY_SECONDS)
+            return True
+        finally:
+            self._waiters.pop(signal, None)
 
     async def _load(self) -> None:
-        """Read all keys, and watch from there on."""
-        entries = await self._client.range(self._prefix)
-        self._values = {entry.key: entry.value for entry in entries}
+        """Read all keys, apply the difference as one revision, and watch from there."""
+        for _ in range(LOAD_ATTEMPTS):
+            entries = await self._client.range(self._prefix)
+            if all(entry.mod_revision <= entries.revision for entry in entries):
+                break
         self._watch = await self._client.watch(self._prefix, prefix=True, since=entries.revision)
+        changes = [
+            Change(entry.key, entry.value, entry.mod_revision, entry.create_revision, entry.version, entry.lease)
+            for entry in entries
+            if self._values.get(entry.key) != entry.value
+        ]
+        deleted = self._values.keys() - {entry.key for entry in entries}
+        changes += [Change(key, None, entries.revision, 0, 0) for key in sorted(deleted)]
+        await self._apply(changes, entries.revision)
+        self._loaded = True
+
+    async def _apply(self, changes: list[Change], revision: int) -> None:
+        if self._closed:
+            return
+        # One `update` is atomic for other threads, so deletions first go in as None. A lock could deadlock a reader in
+        # a signal handler or a forked child, and copying the dict would make every revision cost O(size).
+        self._values.update({change.key: change.value for change in changes})
+        deleted = {change.key for change in changes if self._values[change.key] is None}
+        self._size = len(self._values) - len(deleted)
+        for key in deleted:
+            del self._values[key]
+        self._revision = revision
+        if self._error is not None and not self._closed:
+            self._error = None
+            log.info("%s is being updated again", self._title)
+        self._wake()
+        if changes and self._loaded and self._on_change is not None:
+            try:
+                await _resolve(self._on_change(changes))
+            except Exception:
+                log.exception("%s: on_change failed", self._title)
+
+    def _wake(self) -> None:
+        for signal, revision in self._waiters.copy().items():
+            if self._closed or revision <= self._revision:
+                signal.set()
 
     async def _follow(self) -> None:
-        """Take over every change until the mirror or its client is closed."""
-        while not self._closed:
-            try:
-                if self._watch is None:
-                    await self._load()
-                    continue
-                change = await self._watch.next(FOREVER_SECONDS)
-            except Closed:
-                return
-            except Forgotten:
-                self._watch = None
-            except ZraftError:  # for instance no answer to `_load`: the cluster may be back later
-                await self._pause()
-            else:
-                if change is not None and change.value is not None:
-                    self._values[change.key] = change.value
-                elif change is not None:
-                    self._values.pop(change.key, None)
+        """Apply changes until the mirror or its client is closed."""
+        self._follower = caller()
+        try:
+            while not self._closed:
+                try:
+                    await (self._load() if self._watch is None else self._apply_next(self._watch))
+                except Closed:
+                    return
+                except Forgotten:
+                    self._watch = None
+                except ZraftError as error:
+                    if type(error) is not type(self._error):
+                        log.warning("%s is stale at revision %d: %s", self._title, self._revision, error)
+                    self._error = error
+                    await self._waiting.sleep(RETRY_SECONDS)
+        finally:
+            await self._close()
 
-    @abstractmethod
-    async def _pause(self) -> None:
-        """Wait before the cluster is asked again."""
+    async def _apply_next(self, watch: AsyncWatch) -> None:
+        batch = await watch.next_batch(SILENCE_SECONDS)
+        if batch is None:
+            raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")
+        for revision, changes in groupby(batch.changes, key=lambda change: change.revision):
+            await self._apply(list(changes), revision)
+        await self._apply([], batch.revision)
 
     async def _close(self) -> None:
         self._closed = True
+        self._error = Closed(f"{self._title} is closed")
+        self._wake()
         if self._watch is not None:
             await self._watch.close()
 
 
+async def _resolve(result: object) -> None:
+    if inspect.iscoroutine(result):
+        await result
+
+
 class Mirror(_Mirror):
-    """All keys that begin with a prefix, as a dict that keeps itself up to date in the background.
+    """The keys under a prefix as a read-only dict, which a background thread updates one whole revision at a time.
 
         config = Mirror(client, "config/")
-        config["config/colour"]  # bytes; asks nobody
+        config["config/colour"]  # read from memory
 
-    It is a little behind the cluster, and stays as it is while the cluster cannot be reached.
+    During an outage it keeps its last values and sets `error`. While the cluster rejects its requests, for example
+    because the client's credentials were revoked, reads raise `InvalidRequest`.
+
+    Args:
+        client: The client to use.
+        prefix: The prefix of the keys to copy.
+        on_change: Called in the background thread with the list of changes after each revision, but not for the
+            initial load. Updates pause while it runs, and its exceptions are logged.
+
+    Raises:
+        TypeError: `client` is not a `Client`, or `on_change` is not a regular function.
+        Unavailable: The initial load timed out.
     """
 
-    def __init__(self, client: Client, prefix: Data) -> None:
-        super().__init__(client, prefix)
+    def __init__(self, client: Client, prefix: Data, *, on_change: OnChange | None = None) -> None:
+        check_client(self, client, Client)
+        if inspect.iscoroutinefunction(on_change):
+            raise TypeError("an async on_change requires an AsyncMirror")
+        super().__init__(client, prefix, on_change)
         finish(self._load())
         self._start()
         _open_mirrors[id(self)] = self
+
+    wait_for = blocking(_Mirror._wait_for)
 
     def _start(self) -> None:
         self._thread = threading.Thread(target=finish, args=(self._follow(),), name="zraft-mirror", daemon=True)
         self._thread.start()
 
-    async def _pause(self) -> None:
-        time.sleep(RETRY_SECONDS)
-
     def _start_in_child(self) -> None:
-        """Go on in a forked process, where the thread does not exist. It may have been about to note a change."""
+        """Reload after a fork, because the parent's thread may have held changes that it had not applied yet."""
         self._watch = None
         self._start()
 
     def close(self) -> None:
-        """Follow no more changes. The dict stays as it is."""
+        """Stop updating. The last values remain readable."""
         _open_mirrors.pop(id(self), None)
         finish(self._close())
-        self._thread.join()
+        if self._thread is not threading.current_thread():
+            self._thread.join()
 
     def __enter__(self) -> Mirror:
         return self
@@ -134,16 +296,43 @@ if hasattr(os, "register_at_fork"):
 
 
 class AsyncMirror(_Mirror):
-    """`Mirror` for `AsyncClient`: ``async with AsyncMirror(client, "config/") as config``."""
+    """`Mirror` for `AsyncClient`: ``async with AsyncMirror(client, "config/") as config``.
 
-    async def __aenter__(self) -> AsyncMirror:
-        await self._load()
-        self._task = asyncio.create_task(self._follow())
+    Reads raise `InvalidRequest` until it is entered or started. `on_change` may be an async function.
+    """
+
+    def __init__(self, client: AsyncClient, prefix: Data, *, on_change: OnChange | None = None) -> None:
+        check_client(self, client, AsyncClient)
+        super().__init__(client, prefix, on_change)
+        self._task: asyncio.Task[None] | None = None
+        self._starting = asyncio.Lock()
+
+    wait_for = _Mirror._wait_for
+
+    async def start(self) -> AsyncMirror:
+        """Load the keys and start updating them, unless the mirror is already running.
+
+        Returns:
+            This mirror.
+
+        Raises:
+            Unavailable: The initial load timed out.
+        """
+        async with self._starting:
+            if self._task is None or self._task.done():
+                self._closed = False
+                await self._load()
+                self._task = asyncio.create_task(self._follow())
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def close(self) -> None:
+        """Stop updating. The last values remain readable."""
         await self._close()
-        await self._task
+        if self._task is not None and self._task is not asyncio.current_task():
+            await asyncio.wait([self._task])
 
-    async def _pause(self) -> None:
-        await asyncio.sleep(RETRY_SECONDS)
+    async def __aenter__(self) -> AsyncMirror:
+        return await self.start()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,67 +1,153 @@
-"""A queue of jobs that are not lost with the worker who took them."""
+"""A job queue with at-least-once delivery, retries, delays and a dead-letter queue.
+
+The key layout is shared with the workers of 0.2.0, which take any item that has no claim:
+
+- `NAME/items/TIME-RANDOM[+N]` holds the payload and nothing else. Each claim rewrites the key, so its version counts
+  deliveries even if workers crash. N is the count from before the item was moved to this position.
+- `NAME/claims/...` belongs to the worker's lease. A delay is a claim whose lease nobody renews, so it runs on the
+  cluster's clock and ends without the help of any client.
+"""
 
 from __future__ import annotations
 
+import logging
+import re
 import secrets
 import time
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from math import inf
-from typing import overload
+from functools import cached_property, partial
+from typing import Any, Generic, TypeVar, overload
 from weakref import WeakSet, finalize
 
 from zraft.client.aio import AsyncClient, AsyncLease
-from zraft.client.leases import REVOKE_SECONDS
-from zraft.client.requests import Data, checked_key
+from zraft.client.durations import Duration, timeout_seconds, to_seconds
+from zraft.client.leases import REVOKE_SECONDS, checked_ttl
+from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
-from zraft.client.txn import Operation, delete, get, key, put
-from zraft.errors import Forgotten, LeaseUnknown, ZraftError
-from zraft.recipes.both import awaited, blocking, finish
+from zraft.client.txn import Comparison, Operation, delete, key, put, txn
+from zraft.client.values import KeyValue
+from zraft.client.waiting import finish
+from zraft.client.writes import Fence
+from zraft.errors import InvalidRequest, LeaseUnknown, OutcomeUnknown, Unavailable, ZraftError
+from zraft.recipes.both import awaited, blocking, check_client, guard
+from zraft.recipes.queue_search import Search
+from zraft.recipes.waiting import Deadline, retrying
+from zraft.statemachine.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
 
-LOOKED_AT = 16
-"""How many free items a worker reads at a time: while it does, others may take some of them."""
+log = logging.getLogger(__name__)
+
+MIN_TTL, MAX_TTL = MIN_TTL_MS / 1000, MAX_TTL_MS / 1000
+MAX_NAME_BYTES = MAX_KEY_BYTES - 64
+MAX_DELIVERIES_IN_PLACE = 3
+"""An item that crashes its workers is never given back, so the next worker moves it after this many deliveries."""
+
+T = TypeVar("T")
+ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
+ItemT = TypeVar("ItemT", bound="_Item")
+
+
+def exponential_backoff(attempts: int) -> float:
+    """The default `retry_delay`: none after the first failed attempt, then 1, 2, 4... seconds, up to a minute."""
+    return 0.0 if attempts <= 1 else min(2.0 ** min(attempts - 2, 6), 60.0)
 
 
 class _Item:
-    """An item that this worker has, by a lease that holds nothing else."""
-
-    def __init__(self, queue: _Queue, lease: AsyncLease, name: bytes, token: int, value: bytes) -> None:
+    def __init__(self, queue: _Queue[Any, Any], lease: AsyncLease, claim: bytes, token: int, entry: KeyValue) -> None:
         self._queue = queue
         self._lease: AsyncLease | None = lease
-        self._name = name
+        self._claim = claim
+        self._entry = entry
+        earlier = re.search(rb"\+(\d+)\Z", entry.key)
+        self.attempts = entry.version + (int(earlier[1]) if earlier else 0)
         self.token = token
-        """Larger with each worker that has this item: for fencing, as with `Lock`."""
-        self.value = value
+        self.value = entry.value
+
+    @property
+    def held(self) -> Comparison:
+        """A comparison for transactions that is true while this worker holds the item. `fence=item` uses it."""
+        # Revisions can repeat in a cluster that has replaced this one, so a lost claim must never match again.
+        return key(self._claim).create_revision == (-1 if self._lease is None or self.lost else self.token)
+
+    @property
+    def lost(self) -> bool:
+        """Whether the claim expired or was deleted, so that another worker may have the item."""
+        return (lease := self._lease) is not None and lease.lost
 
     async def _done(self) -> bool:
-        """Take it out of the queue. Returns whether this worker still had it: else another one does it, too."""
-        return await self._end(delete(self._queue._items + self._name))
+        """Acknowledge the item, which removes it from the queue.
 
-    async def _give_back(self) -> bool:
-        """Let another worker have it. Returns whether this worker still had it."""
-        return await self._end()
+        Returns:
+            Whether this worker still held the item. If not, nothing changes.
 
-    async def _end(self, *operations: Operation) -> bool:
-        claim = self._queue._claims + self._name
-        is_ours = key(claim).create_revision == self.token
-        done = await self._queue._client.txn([is_ours], then=[*operations, delete(claim)])
-        if done.succeeded and self._lease is not None:
-            self._queue._free.append(self._lease)
+        Raises:
+            Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
+        """
+        return await self._release([delete(self._entry.key)])
+
+    async def _give_back(self, *, delay: Duration | None = None) -> bool:
+        """End this attempt as failed: schedule a retry or, after `max_attempts`, move the item to `dead_letters`.
+
+        Args:
+            delay: The time until the retry. Defaults to the queue's `retry_delay`.
+
+        Returns:
+            Whether this worker still held the item. If not, nothing changes.
+
+        Raises:
+            InvalidRequest: `delay` is not a valid duration.
+            Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
+        """
+        queue = self._queue
+        seconds = to_seconds(queue._retry_delay(self.attempts) if delay is None else delay, "delay", maximum=MAX_TTL)
+        if queue._is_exhausted(self.attempts):
+            dead_key = queue._name + b"/dead/items/" + queue._new_name()
+            if moved := await self._move([put(dead_key, self._entry.value)]):
+                log.warning("moved a queue item to %r after %d attempts", dead_key, self.attempts)
+            return moved
+        if self.attempts == 1 and not seconds:
+            return await self._release([])
+        return await queue._schedule(self._entry.value, seconds, self.attempts, self._move)
+
+    async def _move(self, insert: list[Operation]) -> bool:
+        # The comparison keeps an item that an operator has deleted from coming back.
+        item_key = self._entry.key
+        return await self._release([txn([key(item_key).version > 0], then=[delete(item_key), *insert])])
+
+    async def _release(self, operations: list[Operation]) -> bool:
+        if (lease := self._lease) is None:
+            return False
+        lease.kept.guard = None  # deleting the claim must not cost the lease, which the next item reuses
+        # Not `held`: after an outage the claim may have survived although its lease counts as lost here.
+        is_ours = [key(self._claim).create_revision == self.token, key(self._claim).lease == lease.id]
+        result = await self._queue._client.txn(is_ours, then=[*operations, delete(self._claim)])
+        if result.succeeded:
             self._lease = None
-        return done.succeeded
+            self._queue._idle_leases.append(lease)
+        elif self._lease is not None:
+            lease.kept.unwanted = True
+        return result.succeeded
 
-    async def _leave(self, is_done: bool) -> None:
-        """The end of a `with` block: nobody can call `done` again if that fails, so others get the item then."""
+    async def _exit(self, error_type: type[BaseException] | None) -> None:
         try:
-            if is_done:
+            if error_type is None:
                 await self._done()
+            elif issubclass(error_type, Exception) and self._lease is not None:
+                with suppress(Unavailable, OutcomeUnknown):  # the caller's exception matters more
+                    await self._give_back()
         finally:
-            if self._lease is not None:
-                await self._queue._end_leases([self._lease])
+            if self._lease is not None:  # nobody can settle the item after the block, so let other workers have it
+                await _revoke([self._lease])
 
 
 class Item(_Item):
-    """What `Queue.take` returns. As a context manager it is done at the end, or given back after an exception."""
+    """A claimed job. As a context manager it calls `done` on success and `give_back` after an exception.
+
+    Attributes:
+        value: The payload.
+        attempts: How often the item has been delivered, including this time.
+        token: A fencing token, which increases with each delivery.
+    """
 
     done = blocking(_Item._done)
     give_back = blocking(_Item._give_back)
@@ -70,7 +156,7 @@ class Item(_Item):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        finish(self._leave(kind is None))
+        finish(self._exit(kind))
 
 
 class AsyncItem(_Item):
@@ -83,149 +169,231 @@ class AsyncItem(_Item):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self._leave(kind is None)
+        await self._exit(kind)
 
 
-class _Queue:
-    """Items are at `NAME/items/TIME-RANDOM`. A worker that has one holds `NAME/claims/TIME-RANDOM` with a lease.
+class _Queue(Generic[ClientT, ItemT]):
+    """Each claim has its own lease, so that one with an unknown outcome can be revoked without affecting the others."""
 
-    Each item has a lease of its own, so that one of which nobody knows whether it was taken can be given back without
-    the others. When it is done, its lease serves for the next one: `_free` has those. A lease to which nothing refers
-    any more, for instance because an `Item` was dropped, is not renewed: others get what it holds."""
+    _client_type: type[Client] | type[AsyncClient]
+    _item_type: type[ItemT]
 
-    def __init__(self, client: Client | AsyncClient, name: Data, *, ttl: float = 10.0) -> None:
+    def __init__(
+        self,
+        client: ClientT,
+        name: Data,
+        *,
+        ttl: Duration = 10.0,
+        retry_delay: Duration | Callable[[int], Duration] = exponential_backoff,
+        max_attempts: int | None = None,
+    ) -> None:
+        check_client(self, client, self._client_type)
+        self._name = checked_key(name)
+        if len(self._name) > MAX_NAME_BYTES:
+            raise InvalidRequest(f"queue name has {len(self._name)} bytes; the limit is {MAX_NAME_BYTES}")
+        if max_attempts is not None and (type(max_attempts) is not int or max_attempts < 1):
+            raise InvalidRequest(f"max_attempts must be a positive integer or None, not {max_attempts!r}")
+        if callable(retry_delay):
+            self._retry_delay = retry_delay
+        else:
+            seconds = to_seconds(retry_delay, "retry_delay", maximum=MAX_TTL)
+            self._retry_delay = lambda _: seconds
+        self._ttl = checked_ttl(ttl, "queue")
+        self._max_attempts = max_attempts
+        self._given_client = client
         self._client = awaited(client)
-        self._prefix = checked_key(name) + b"/"
-        self._items = self._prefix + b"items/"
-        self._claims = self._prefix + b"claims/"
-        self._ttl = ttl
+        self._search = Search.of(client, self._name)
         self._leases: WeakSet[AsyncLease] = WeakSet()
-        self._free: list[AsyncLease] = []
+        self._idle_leases: list[AsyncLease] = []
         self._last_ns = 0
 
-    async def _put(self, value: Data) -> None:
-        """Add an item."""
-        self._last_ns = max(self._last_ns + 1, time.time_ns())
-        await self._client.set(b"%s%016x-%s" % (self._items, self._last_ns, secrets.token_hex(4).encode()), value)
+    async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> None:
+        """Add an item at the end of the queue.
+
+        Args:
+            value: The payload, up to 1 MiB.
+            delay: The time until workers can take it. A positive delay lasts at least one second.
+            fence: A lock, election or queue item that must still be held.
+
+        Raises:
+            InvalidRequest: `value` is too large, or `delay` is not a valid duration.
+            LockLost: `fence` is no longer held; nothing was added.
+            Unavailable: The request timed out; nothing was added.
+            OutcomeUnknown: The request timed out, and the item may have been added.
+        """
+        payload, seconds = checked_value(value), to_seconds(delay, "delay", maximum=MAX_TTL)
+        if seconds or fence is not None:
+            await self._schedule(payload, seconds, 0, partial(self._client.txn, [], fence=fence))
+        else:
+            await self._client.set(self._search.items + self._new_name(), payload)
 
     async def _size(self) -> int:
-        """How many items there are, with those that workers have."""
-        return (await self._client.range(self._items, keys_only=True, limit=1)).total
+        """Count the items.
 
-    async def _find(self, timeout: float | None) -> tuple[AsyncLease, bytes, int, bytes] | None:
-        """Claim the oldest item that no worker has. Returns what an `_Item` is made of; None if there was none within
-        `timeout` seconds (None: wait for ever)."""
-        deadline = inf if timeout is None else time.monotonic() + timeout
-        while True:
-            claims = await self._client.range(self._claims, keys_only=True)
-            claimed = {entry.key.removeprefix(self._claims) for entry in claims}
-            items = await self._client.range(self._items, keys_only=True, limit=len(claims) + LOOKED_AT)
-            free = [name for entry in items if (name := entry.key.removeprefix(self._items)) not in claimed]
-            for name in free:
-                found = await self._claim(name)
-                if found is not None:
-                    return found
-            if not free and not await self._wait(claims.revision, deadline):
-                return None
+        Returns:
+            The number of waiting, delayed and claimed items. Dead letters are not included.
 
-    async def _claim(self, name: bytes) -> tuple[AsyncLease, bytes, int, bytes] | None:
-        """Take this item, unless it is gone or another worker was quicker."""
-        item, claim = self._items + name, self._claims + name
+        Raises:
+            Unavailable: The request timed out.
+        """
+        return (await self._client.range(self._search.items, keys_only=True, limit=1)).total
+
+    async def _close(self) -> None:
+        """Release all items taken through this object, so that other workers get them immediately."""
+        leases = list(self._leases)
+        self._idle_leases.clear()
+        await _revoke(leases)
+
+    def _new_name(self, delay: float = 0.0) -> bytes:
+        """Names sort by due time, so that a scan reaches delayed items last."""
+        self._last_ns = max(self._last_ns + 1, time.time_ns())
+        return b"%016x-%s" % (self._last_ns + round(delay * 1e9), secrets.token_hex(4).encode())
+
+    def _is_exhausted(self, attempts: int) -> bool:
+        return self._max_attempts is not None and attempts >= self._max_attempts
+
+    async def _schedule(
+        self, value: bytes, delay: float, attempts: int, commit: Callable[[list[Operation]], Awaitable[T]]
+    ) -> T:
+        """Pass `commit` the operations that insert an item, and return its result."""
+        name = self._new_name(delay) + (b"+%d" % attempts if attempts else b"")
+        insert = put(self._search.items + name, value)
+        if delay:
+            with suppress(LeaseUnknown):  # the delay is already over
+                return await commit([insert, put(self._search.claims + name, b"delayed", ttl=max(delay, MIN_TTL))])
+        return await commit([insert])
+
+    async def _take(self, timeout: Duration | None) -> ItemT | None:
+        deadline = Deadline(timeout_seconds(timeout))
+        return await retrying(self._client, deadline, partial(self._next_item, deadline))
+
+    async def _next_item(self, deadline: Deadline) -> ItemT | None:
+        while (item := await self._search.take(self._claim, deadline)) is not None:
+            if not self._is_exhausted(item.attempts - 1) and item._entry.version <= MAX_DELIVERIES_IN_PLACE:
+                return item
+            item.attempts -= 1  # fail it on behalf of the worker that abandoned it
+            await item._exit(Exception)
+        return None
+
+    async def _claim(self, name: bytes) -> ItemT | None:
+        """Claim this item. Return None if it is gone or another worker was faster."""
+        item_key, claim_key = self._search.items + name, self._search.claims + name
         while True:
-            lease = await self._free_lease()
+            lease = await self._idle_lease()
             try:
-                done = await self._client.txn(
-                    [key(claim).version == 0, key(item).version > 0], then=[put(claim, b"", lease=lease), get(item)]
+                result = await self._client.txn(
+                    [key(claim_key).version == 0, key(item_key).version > 0],
+                    then=[put(claim_key, b"", lease=lease), _count_delivery(item_key)],
                 )
             except LeaseUnknown:
                 continue
-            except BaseException:  # perhaps the item was taken, or will be: it goes back with the lease
-                await self._end_leases([lease])
+            except BaseException:  # the claim may have been applied, or may still be
+                await _revoke([lease])
                 raise
-            if done.succeeded:
-                return lease, name, done.revision, done.results[1]
-            self._free.append(lease)
-            return None
+            if not result.succeeded:
+                self._idle_leases.append(lease)
+                return None
+            guard(lease, claim_key, result.revision)
+            return self._item_type(self, lease, claim_key, result.revision, result.results[1])
 
-    async def _free_lease(self) -> AsyncLease:
+    async def _idle_lease(self) -> AsyncLease:
         with suppress(IndexError):
             while True:
-                lease = self._free.pop()
+                lease = self._idle_leases.pop()
                 if not lease.lost:
                     return lease
         lease = await self._client.lease(self._ttl)
-        finalize(lease, setattr, lease.kept, "unwanted", True)
+        finalize(lease, setattr, lease.kept, "unwanted", True)  # a garbage-collected item returns to the queue
         self._leases.add(lease)
         return lease
 
-    async def _wait(self, since: int, deadline: float) -> bool:
-        """Wait for an item that was added or given back after this revision. Returns whether there was one in time."""
-        watch = await self._client.watch(self._prefix, prefix=True, since=since)
-        try:
-            while (left := deadline - time.monotonic()) > 0:
-                change = await watch.next(left)
-                if change is not None and (change.value is None) == change.key.startswith(self._claims):
-                    return True
-            return False
-        except Forgotten:
-            return True
-        finally:
-            await watch.close()
 
-    async def _end_leases(self, leases: Iterable[AsyncLease]) -> None:
-        """Give back the items that these leases hold: at once or, if the cluster does not answer, when they end."""
-        deadline = time.monotonic() + REVOKE_SECONDS
-        for lease in leases:
-            with suppress(ZraftError):
-                await lease.revoke(timeout=max(0.0, deadline - time.monotonic()))
-
-    async def _close(self) -> None:
-        """Give back whatever this worker has."""
-        leases = list(self._leases)
-        self._free.clear()
-        await self._end_leases(leases)
+def _count_delivery(item_key: bytes) -> Operation:
+    """Increment the key's version without changing its value. The result is the previous entry."""
+    return put(item_key, None, lease=None, previous=True)
 
 
-class Queue(_Queue):
-    """Jobs for any number of workers, each done by one of them.
+async def _revoke(leases: Iterable[AsyncLease]) -> None:
+    deadline = Deadline(REVOKE_SECONDS)
+    for lease in leases:
+        with suppress(ZraftError):  # it is no longer renewed, so it will expire
+            await lease.revoke(timeout=deadline.remaining)
 
-        queue = Queue(client, "mails")
+
+class Queue(_Queue[Client, Item]):
+    """A job queue for any number of producers and workers. Threads can share one object.
+
+        queue = Queue(client, "emails")
         queue.put("to alice")
 
-        while True:  # in each worker
-            with queue.take() as job:
-                send(job.value)
+        with queue.take() as job:
+            send(job.value)
 
-    If a worker dies, or cannot reach the cluster for `ttl` seconds, others get what it had. So a job can be begun
-    twice, and is confirmed once. The oldest comes first, by the clocks of the machines that added them.
+    A job can be started more than once, but is acknowledged only once.
+
+    Args:
+        client: The client to use.
+        name: The queue's name. Its keys are stored under `name/`.
+        ttl: How long a worker that has crashed or lost its connection keeps its items; at least one second.
+        retry_delay: The delay after a failed attempt, or a function that computes it from `item.attempts`.
+        max_attempts: Move an item to `dead_letters` after this many attempts. None retries indefinitely.
+
+    Raises:
+        TypeError: `client` is not a `Client`.
+        InvalidRequest: Another argument is invalid.
     """
+
+    _client_type = Client
+    _item_type = Item
 
     put = blocking(_Queue._put)
     size = blocking(_Queue._size)
     close = blocking(_Queue._close)
 
+    @cached_property
+    def dead_letters(self) -> Queue:
+        """The queue `name/dead`, which holds the items that reached `max_attempts`."""
+        return Queue(self._given_client, self._name + b"/dead", ttl=self._ttl)
+
     @overload
-    def take(self) -> Item: ...
+    def take(self, timeout: None = None) -> Item: ...
     @overload
-    def take(self, timeout: float) -> Item | None: ...
-    def take(self, timeout: float | None = None) -> Item | None:
-        """Take the oldest item that no worker has. None if there was none within `timeout` seconds."""
-        found = finish(self._find(timeout))
-        return None if found is None else Item(self, *found)
+    def take(self, timeout: Duration) -> Item | None: ...
+    def take(self, timeout: Duration | None = None) -> Item | None:
+        """Claim the next available item.
+
+        Args:
+            timeout: The longest time to wait for one. None waits indefinitely, through any outage.
+
+        Returns:
+            The item, or None on timeout.
+
+        Raises:
+            Unavailable, OutcomeUnknown: A request was still failing when `timeout` expired.
+            Closed: The client was closed.
+        """
+        return finish(self._take(timeout))
 
 
-class AsyncQueue(_Queue):
+class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
     """`Queue` for `AsyncClient`: ``async with await queue.take() as job``."""
+
+    _client_type = AsyncClient
+    _item_type = AsyncItem
 
     put = _Queue._put
     size = _Queue._size
     close = _Queue._close
 
+    @cached_property
+    def dead_letters(self) -> AsyncQueue:
+        """As `Queue.dead_letters`."""
+        return AsyncQueue(self._given_client, self._name + b"/dead", ttl=self._ttl)
+
     @overload
-    async def take(self) -> AsyncItem: ...
+    async def take(self, timeout: None = None) -> AsyncItem: ...
     @overload
-    async def take(self, timeout: float) -> AsyncItem | None: ...
-    async def take(self, timeout: float | None = None) -> AsyncItem | None:
-        """Take the oldest item that no worker has. None if there was none within `timeout` seconds."""
-        found = await self._find(timeout)
-        return None if found is None else AsyncItem(self, *found)
+    async def take(self, timeout: Duration) -> AsyncItem | None: ...
+    async def take(self, timeout: Duration | None = None) -> AsyncItem | None:
+        """As `Queue.take`."""
+        return await self._take(timeout)

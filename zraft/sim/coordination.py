@@ -21,6 +21,7 @@ TTL_S = 1.0
 WAIT_S = 1.0  # the longest that a program waits for the lock or for an item
 STEP_S = 0.2  # the most between two steps
 PAUSES = 0.3  # how often a program is paused while it has the lock or an item
+FAILURES = 0.2  # how often a program gives an item back
 LIFE_US = (1_000_000, 10_000_000)
 PAUSE_US = (100_000, 3_000_000)
 MOST_ITEMS = 10
@@ -83,7 +84,7 @@ class Coordination:
 
     async def _run(self, program: Program) -> None:
         lock = AsyncLock(program.client, "lock", ttl=TTL_S)
-        queue = AsyncQueue(program.client, "jobs", ttl=TTL_S)
+        queue = AsyncQueue(program.client, "jobs", ttl=TTL_S, retry_delay=TTL_S)
         while not program.is_killed:
             await asyncio.sleep(program.rng.random() * STEP_S)
             dice = 1.0 if self._is_calm else program.rng.random()
@@ -136,6 +137,10 @@ class Coordination:
             return
         self._note(program, f"has item {item.value.decode()}")
         await self._work(program)
+        if not self._is_calm and program.rng.random() < FAILURES:
+            self._note(program, f"gives back item {item.value.decode()}")
+            await item.give_back()
+            return
         self._confirming.add(item.value)
         if not await item.done():
             self._note(program, f"has lost item {item.value.decode()}")
@@ -152,7 +157,10 @@ class Coordination:
     def look(self) -> None:
         """Check what has changed in the store since the last look."""
         changes = self._shared.invariants.reference.changes
-        for revision, key, value, before in changes[self._checked :] if self._shared.options.programs else ():
+        unchecked = changes[self._checked :] if self._shared.options.programs else []
+        # A retry moves an item to another key within one revision.
+        written = {(revision, value) for revision, key, value, _ in unchecked if key.startswith(ITEMS)}
+        for revision, key, value, before in unchecked:
             if key == GUARDED and value is not None:
                 token = int(value)
                 if token < self._token:
@@ -165,7 +173,7 @@ class Coordination:
             elif key.startswith(ITEMS) and value is not None:
                 self.items.add(value)
                 self._added.add(value)
-            elif key.startswith(ITEMS) and before is not None:
+            elif key.startswith(ITEMS) and before is not None and (revision, before) not in written:
                 self.items.remove(before)
                 if before not in self._confirming:
                     what = f"revision {revision} removes item {before.decode()}, which nobody has confirmed"

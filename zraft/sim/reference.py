@@ -39,7 +39,7 @@ _OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
     Operator.LESS: lt,
     Operator.GREATER: gt,
 }
-_ATTRIBUTES: dict[int, str] = {Field.CREATE_REVISION: "created", Field.VERSION: "version"}
+_ATTRIBUTES: dict[int, str] = {Field.CREATE_REVISION: "created", Field.VERSION: "version", Field.LEASE: "lease"}
 
 
 class Reference:

@@ -47,7 +47,7 @@ def test_a_counter_names_the_key_that_holds_no_number(other):
     other.set("invoices", "many")
     counter = zraft.recipes.Counter(other, "invoices")
     for call in (counter.add, counter.value):
-        with pytest.raises(zraft.InvalidRequest, match="invoices: b'many' is no number to count from"):
+        with pytest.raises(zraft.InvalidRequest, match="counter 'invoices' holds b'many': set it to an integer"):
             call()
 
 
@@ -183,7 +183,7 @@ def test_an_item_goes_back_if_nobody_knows_whether_it_was_taken(node, client, ot
     first = queue.take()
     node.intercept = losing_answers(node)
     with pytest.raises(zraft.OutcomeUnknown):
-        queue.take()
+        queue.take(timeout=0)
     node.intercept = lambda item: None
     second = colleague.take(timeout=5.0)
     assert second is not None and second.value == b"2"

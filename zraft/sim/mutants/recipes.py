@@ -7,6 +7,7 @@ from typing import Any
 
 from zraft import txn
 from zraft.client.aio import AsyncClient
+from zraft.client.values import key_value
 from zraft.recipes import queue
 from zraft.recipes.line import Line
 from zraft.sim.mutants.mutant import instead_of, mutant
@@ -28,22 +29,22 @@ def _claims_what_is_taken(patch: Any) -> None:
 @mutant("confirms-what-is-lost", "one-worker-an-item", needs=("programs",))
 def _confirms_what_is_lost(patch: Any) -> None:
     """Confirms an item without a look whether the worker still has it."""
-    _without_comparison(patch, Field.CREATE_REVISION)
+    _without_comparison(patch, Field.CREATE_REVISION, Field.LEASE)
 
 
-def _without_comparison(patch: Any, field: Field) -> None:
-    """Leave out comparisons of this field of claims."""
+def _without_comparison(patch: Any, *fields: Field) -> None:
+    """Leave out comparisons of these fields of claims."""
     original = vars(AsyncClient)["txn"]
 
     def transact(self: AsyncClient, compare: Iterable[txn.Comparison], *operations: Any, **options: Any) -> Any:
-        kept = [each for each in compare if b"/claims/" not in each.keys.start or each.condition.field != field]
+        kept = [each for each in compare if b"/claims/" not in each.keys.start or each.condition.field not in fields]
         return original(self, kept, *operations, **options)
 
     patch(AsyncClient, "txn", transact)
 
 
 @mutant("item-goes-with-its-worker", "one-worker-an-item", needs=("programs",))
-@instead_of(queue, "get")
+@instead_of(queue, "_count_delivery")
 def _item_goes_with_its_worker(original: Any, key: bytes) -> txn.Operation:
     """Removes an item when a worker takes it, not when it is confirmed."""
-    return txn.delete(key, previous=True)._replace(convert=lambda result, revision: result[1][0][1])
+    return txn.delete(key, previous=True)._replace(convert=lambda result, revision: key_value(result[1][0]))

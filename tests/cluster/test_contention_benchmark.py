@@ -1,0 +1,14 @@
+"""The contention benchmark runs. Its figures are not judged here."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+SCRIPT = Path(__file__).parents[2] / "benchmarks" / "contention.py"
+
+
+def test_every_recipe_gets_a_row_for_each_mode():
+    command = [sys.executable, SCRIPT, "--contenders", "2", "3", "--operations", "6"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("| one |") == done.stdout.count("| separate |") == 10

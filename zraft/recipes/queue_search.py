@@ -1,0 +1,183 @@
+"""Finds an unclaimed queue item at a cost that does not grow with the number of workers on a client.
+
+The workers of one client share a search: they claim one at a time, and only one of the idle ones watches the queue.
+The search only proposes candidates. The transaction that claims an item decides who gets it.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import groupby, islice
+from typing import TypeVar
+from weakref import WeakValueDictionary
+
+from zraft.client.aio import AsyncClient
+from zraft.client.contention import Turn
+from zraft.client.sync import Client
+from zraft.client.txn import between
+from zraft.client.values import ChangeBatch
+from zraft.errors import Forgotten
+from zraft.recipes.both import awaited
+from zraft.recipes.waiting import Deadline
+from zraft.statemachine.codec import prefix_end
+
+T = TypeVar("T")
+
+PAGE_ITEMS = 16
+MAX_SPREAD = 512
+KEYS_PER_MISS = 128
+"""A failed claim costs about as much as scanning this many keys."""
+
+CHECK_SECONDS = 1.0
+"""How often the watching worker checks whether another worker has discarded the view."""
+
+STALL_SECONDS = 10.0
+MAX_VIEW_SECONDS = 60.0
+"""Bounds how long a cached view can hide an older item that has become available again."""
+
+
+@dataclass
+class _View:
+    """The result of a scan from the head of the queue, updated by a watch."""
+
+    number: int
+    expires_at: float
+    revision: int = 0
+    candidates: dict[bytes, None] = field(default_factory=dict)  # an ordered set of item names
+    skipped: int = 0  # claimed items that the scan had to read
+    misses: int = 0
+    is_complete: bool = False  # the scan reached the end of the queue
+
+
+class Search:
+    """The search of one client in one queue. `items` and `claims` are the prefixes of the queue's keys."""
+
+    _shared: WeakValueDictionary[tuple[int, bytes], Search] = WeakValueDictionary()
+
+    @classmethod
+    def of(cls, client: Client | AsyncClient, name: bytes) -> Search:
+        return cls._shared.setdefault((id(client), name), cls(client, name))
+
+    def __init__(self, client: Client | AsyncClient, name: bytes) -> None:
+        self.items = name + b"/items/"
+        self.claims = name + b"/claims/"
+        self._client = awaited(client)
+        self._turns = client._turns
+        self._now = client._turns.waiting.now
+        self._view: _View | None = None
+        self._scans = 0
+        self._spread = 1  # among how many of the oldest candidates to choose; grows while other clients win
+
+    async def take(self, claim: Callable[[bytes], Awaitable[T | None]], deadline: Deadline) -> T | None:
+        """Call `claim` with item names until it returns something. Return None if no item is available in time."""
+        scans_before = self._scans
+        is_poll = deadline.remaining < CHECK_SECONDS / 2  # too short to rely on the watch catching up
+        with Turn(self._turns, STALL_SECONDS) as watching:
+            while True:
+                with Turn(self._turns) as claiming:
+                    while True:
+                        await claiming.wait(("claim", self.items))
+                        view = self._usable_view(scans_before, is_poll) or await self._scan()
+                        if not view.candidates:
+                            break
+                        if (item := await self._try_candidate(view, claim)) is not None:
+                            return item
+                if deadline.expired:
+                    return None
+                if await watching.wait(("watch", self.items), self._now() + deadline.remaining):
+                    await self._watch(deadline)
+
+    def _usable_view(self, scans_before: int, is_poll: bool) -> _View | None:
+        view = self._view
+        if view is None or self._now() >= view.expires_at:
+            return None
+        predates_call = view.number <= scans_before
+        if predates_call and view.skipped < PAGE_ITEMS:
+            return None  # scanning is cheap, and gives the exact order
+        if view.candidates:
+            return view if view.misses * KEYS_PER_MISS <= view.skipped else None
+        return view if view.is_complete and not (predates_call and is_poll) else None
+
+    async def _scan(self) -> _View:
+        """Read from the head until there are enough candidates to amortize the cost of the claimed items."""
+        self._scans += 1
+        view = _View(self._scans, self._now() + MAX_VIEW_SECONDS)
+        start = b""
+        while not view.is_complete and len(view.candidates) <= view.skipped // 4:
+            page = await self._client.range(
+                between(self.items + start, prefix_end(self.items)),
+                keys_only=True,
+                limit=PAGE_ITEMS + self._spread + view.skipped,
+            )
+            view.revision = view.revision or page.revision
+            view.is_complete = not page.more
+            if page:
+                names = [entry.key.removeprefix(self.items) for entry in page]
+                start = names[-1] + b"\0"
+                span = between(self.claims + names[0], self.claims + start)
+                claims = await self._client.range(span, keys_only=True)
+                claimed = {entry.key.removeprefix(self.claims) for entry in claims}
+                view.candidates.update({name: None for name in names if name not in claimed})
+                view.skipped += len(claimed)
+        self._view = view
+        return view
+
+    async def _try_candidate(self, view: _View, claim: Callable[[bytes], Awaitable[T | None]]) -> T | None:
+        name = None
+        with suppress(IndexError, RuntimeError):  # the watching thread changed the candidates just now
+            name = random.choice(list(islice(view.candidates, self._spread)))
+        if name is None:
+            return None
+        try:
+            view.candidates.pop(name, None)
+            item = await claim(name)
+        except BaseException:
+            self._view = None  # the item may still be unclaimed, and no change would announce it again
+            raise
+        if item is None:
+            view.misses += 1
+            self._spread = min(4 * self._spread, MAX_SPREAD) if view.candidates else 1
+        else:
+            self._spread = max(1, self._spread // 2)
+        return item
+
+    async def _watch(self, deadline: Deadline) -> None:
+        """Follow changes until the view has a candidate or needs a new scan, or the deadline passes."""
+        view = self._view
+        if view is None or view.candidates or not view.is_complete:
+            return
+        keys = between(self.claims, prefix_end(self.items))
+        watch = await self._client.watch(keys, since=view.revision, keys_only=True)
+        # A watcher whose line was dissolved must rejoin it, or every idle worker would end up watching.
+        until = self._now() + min(deadline.remaining, STALL_SECONDS)
+        try:
+            while view is self._view and not view.candidates and (remaining := until - self._now()) > 0:
+                batch = await watch.next_batch(min(remaining, CHECK_SECONDS))
+                if batch is not None:
+                    self._apply(view, batch)
+        except Forgotten:
+            self._view = None
+        finally:
+            await watch.close()
+
+    def _apply(self, view: _View, batch: ChangeBatch) -> None:
+        available: dict[bytes, bool] = {}
+        unseen = [change for change in batch.changes if change.revision > view.revision]
+        for _, changes in groupby(unseen, key=lambda change: change.revision):
+            in_revision: dict[bytes, bool] = {}
+            for change in changes:
+                is_claim = change.key.startswith(self.claims)
+                if is_claim or change.key.startswith(self.items):
+                    name = change.key.removeprefix(self.claims if is_claim else self.items)
+                    # Adding an item or deleting a claim frees it, unless the same revision claims or deletes it.
+                    in_revision[name] = in_revision.get(name, True) and (change.value is None) == is_claim
+            available.update(in_revision)
+        for name in sorted(available):
+            if available[name]:
+                view.candidates[name] = None
+            else:
+                view.candidates.pop(name, None)
+        view.revision = max(view.revision, batch.revision)
