@@ -104,6 +104,14 @@ def test_a_put_wakes_a_worker_of_the_other_version(pair):
     assert first("(item := worker.result(15)).value, item.done()") == ["a", True]
 
 
+def test_an_old_worker_takes_neither_delayed_items_nor_dead_letters(old_and_new):
+    old, new = old_and_new
+    new("(queue := Queue(client, name, max_attempts=1)).put('later', delay=600), queue.put('fails')")
+    new("queue.take(15).__exit__(ValueError, ValueError(), None), queue.put('now')")
+    assert old("(item := (queue := Queue(client, name)).take(15)).value, item.done()") == ["now", True]
+    assert old("queue.take(0)") is None
+
+
 def test_parties_and_counters(pair):
     first, second = pair
     for number, program in enumerate(pair, 1):
