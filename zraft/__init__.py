@@ -29,15 +29,16 @@ from zraft.errors import (
 __version__ = "0.3.0.dev0"
 
 if TYPE_CHECKING:
-    from zraft.client.aio import AsyncClient, AsyncLease, AsyncWatch
+    from zraft.client.aio import AsyncClient, AsyncLease, AsyncTransaction, AsyncWatch
     from zraft.client.leases import LeaseState
     from zraft.client.requests import SavedSnapshot
-    from zraft.client.sync import Client, Lease, Watch
+    from zraft.client.sync import Client, Lease, Transaction, Watch
     from zraft.client.values import Change, ChangeBatch, Entries, KeyValue
 
 __all__ = [
     "AsyncClient",
     "AsyncLease",
+    "AsyncTransaction",
     "AsyncWatch",
     "Change",
     "ChangeBatch",
@@ -58,6 +59,7 @@ __all__ = [
     "RevisionForgotten",
     "RevisionUnknown",
     "SavedSnapshot",
+    "Transaction",
     "Unavailable",
     "Unsupported",
     "Watch",
@@ -68,6 +70,7 @@ __all__ = [
 _LAZY = {
     "AsyncClient": "zraft.client.aio",
     "AsyncLease": "zraft.client.aio",
+    "AsyncTransaction": "zraft.client.aio",
     "AsyncWatch": "zraft.client.aio",
     "Change": "zraft.client.values",
     "ChangeBatch": "zraft.client.values",
@@ -77,6 +80,7 @@ _LAZY = {
     "Lease": "zraft.client.sync",
     "LeaseState": "zraft.client.leases",
     "SavedSnapshot": "zraft.client.requests",
+    "Transaction": "zraft.client.sync",
     "Watch": "zraft.client.sync",
 }
 

@@ -1,8 +1,11 @@
-"""Queues and mirrors across a restart of the whole cluster."""
+"""Queues and mirrors on a real cluster, through an outage and with failing jobs."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
+from zraft import Closed
+from zraft.local.cluster import eventually
 from zraft.recipes import Mirror, Queue
 
 
@@ -24,3 +27,30 @@ def test_waits_retries_and_delays_survive_an_outage(make_cluster):
             items = {worker.result(60).value: worker.result() for worker in workers}
             assert items.keys() == {largest, b"delayed"} and items[largest].attempts >= 2
             assert reader.result(60)
+
+
+def test_threads_on_several_clients_acknowledge_each_job_once(cluster):
+    """Every job fails twice. The delayed items make the workers rely on their watches instead of scanning."""
+    acknowledged = []
+
+    def work(client):
+        queue = Queue(client, "busy", ttl=60, retry_delay=0)
+        while True:
+            item = queue.take()
+            if item.attempts < 3:
+                assert item.give_back()
+            elif item.done():
+                acknowledged.append((int(item.value), item.attempts))
+
+    with ThreadPoolExecutor(24) as pool, ExitStack() as stack:
+        clients = [stack.enter_context(cluster.client(timeout=30)) for _ in range(3)]
+        stack.callback(clients[0].delete_prefix, "busy/")
+        producer = Queue(clients[0], "busy")
+        for _ in range(20):
+            producer.put("not due", delay=600)
+        workers = [pool.submit(work, client) for client in clients * 8]
+        for number in range(60):
+            producer.put(str(number))
+        eventually("all jobs are acknowledged", lambda: len(acknowledged) >= 60, 50)
+    assert sorted(acknowledged) == [(number, 3) for number in range(60)]
+    assert {type(worker.exception()) for worker in workers} == {Closed}

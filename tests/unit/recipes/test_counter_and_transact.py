@@ -15,7 +15,7 @@ from zraft.wire import RequestKind
 
 
 def commands(node):
-    return sum(item[1] == RequestKind.COMMAND for item in node.items)
+    return sum(item[1] in (RequestKind.COMMAND, RequestKind.WRITE) for item in node.items)
 
 
 @pytest.mark.parametrize("amount", [2.0, 1.5, "1", None])
@@ -73,7 +73,7 @@ async def test_concurrent_adds_take_turns(node):
 
 
 async def test_transactions_take_turns_on_the_key_that_conflicts(node):
-    async def buy(t, buyer):
+    async def buy(t: zraft.AsyncTransaction, buyer):
         for key in (f"buyers/{buyer}", "sold"):
             t.set(key, str(int(await t.get(key) or 0) + 1))
 
@@ -84,8 +84,11 @@ async def test_transactions_take_turns_on_the_key_that_conflicts(node):
 
 
 def test_threads_take_turns(node, client):
+    def increment(t: zraft.Transaction):
+        t.set("n", str(int(t.get("n") or 0) + 1))
+
     def add(_):
-        client.transact(lambda t: t.set("n", str(int(t.get("n") or 0) + 1)), timeout=timedelta(minutes=1))
+        client.transact(increment, timeout=timedelta(minutes=1))
 
     with ThreadPoolExecutor(40) as pool:
         list(pool.map(add, range(200)))

@@ -186,7 +186,7 @@ async def test_workers_of_one_client_do_not_race_for_the_same_item(node, other, 
         node.intercept = lambda item: FakeNode.DROP if item[1] == RequestKind.WATCH else None
         items = await asyncio.gather(*(AsyncQueue(client, "jobs", ttl=3600).take(timeout) for _ in range(60)))
         assert sorted(int(item.value) for item in items) == list(range(60))
-        assert sum(item[1] == RequestKind.COMMAND for item in node.items) < 60 * 6
+        assert sum(item[1] in (RequestKind.COMMAND, RequestKind.WRITE) for item in node.items) < 60 * 6
 
 
 async def test_cancelling_the_watching_worker_hands_over_to_the_next(node):
