@@ -143,6 +143,13 @@ class IAm(NamedTuple):
     client: str  # its address for clients, "" if it does not know it
 
 
+class StallNotice(NamedTuple):
+    """consensus -> the consensus of each peer: these actors of the sender are stalled. Only for the peer's status; Raft
+    does not see it. Lost: repeated while the stall lasts."""
+
+    actors: str  # separated by spaces
+
+
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------
 
 
@@ -442,12 +449,37 @@ class KillRequest(NamedTuple):
     boundary: int  # after it has passed this many kill points (see ActorKilled); 0: now, between two messages
 
 
+class StallRequest(NamedTuple):
+    """frontend -> supervisor, if the config says `chaos: true`: block this actor's thread. Answer: Replies."""
+
+    token: int
+    actor: str
+    duration_ms: int
+
+
 class SetFaults(NamedTuple):
-    """frontend -> supervisor, if the config says `chaos: true`: replace the active faults. Answer: Replies. Lost: with
-    the frontend; the client asks again."""
+    """frontend -> supervisor -> the faulty disks and links, if the config says `chaos: true`: replace the active
+    faults. Answer: Replies. Lost: with the frontend; the client asks again."""
 
     token: int
     faults: dict[str, Any]  # of "links", "disk" or both, see faults.state
+    end_stalls: bool = False
+
+
+FaultRequest = KillRequest | StallRequest | SetFaults
+
+
+class LinkedPeers(NamedTuple):
+    """transport -> supervisor, if the config says `chaos: true`: the peers that a link fault may name."""
+
+    peers: tuple[str, ...]
+
+
+class Timestamps(NamedTuple):
+    """consensus, applier -> frontend, if the config says `profile: N`: see `bench.stages`. Lost: fewer samples."""
+
+    stamps: tuple[tuple[int, int, int], ...]  # (token, point, microseconds)
+    log_writes_us: tuple[int, ...]
 
 
 # --- consensus <-> transport, election_timer -------------------------------------------------------------------
@@ -554,6 +586,41 @@ class KillActor(NamedTuple):
     boundary: int
 
 
+class StallHost(NamedTuple):
+    """supervisor -> host: block the thread until this monotonic time. It replaces an earlier stall; 0 ends one."""
+
+    until_ms: int
+
+
+class Probe(NamedTuple):
+    """supervisor -> host: show that the event loop runs. Answer: ProbeReply. At most one is unanswered."""
+
+
+class ProbeReply(NamedTuple):
+    """host -> supervisor: the message counts of this thread, by receiving actor."""
+
+    sent: dict[str, int]
+    received: dict[str, int]
+
+
+class HostBusy(NamedTuple):
+    """host -> supervisor: an actor is making progress in a long batch, so the ProbeReply will be late."""
+
+
+class Stalled(NamedTuple):
+    """supervisor -> consensus, frontend, monitor: these actors make no progress. Repeated at each check while there are
+    any, then sent once without any."""
+
+    actors: tuple[str, ...]
+
+
+class Credit(NamedTuple):
+    """every actor's mailbox -> a sender's mailbox: messages of this total cost have been read (`bus.mailbox`). No actor
+    sees it, so a restart does not lose it."""
+
+    amount: int
+
+
 class StopHost(NamedTuple):
     """supervisor -> host: stop the actors, which release what they hold, and end the thread."""
 
@@ -587,7 +654,7 @@ class HandedOver(NamedTuple):
 
 PEER_MESSAGES = (
     RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
-    InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm,
+    InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice,
 )  # fmt: skip
 
 # Each answers one request. It counts only if it comes from a member, and goes to the data directory that asked.
@@ -601,5 +668,6 @@ BUS_MESSAGES = (
     TakeSnapshot, Propose, Read, ReadInTerm, Watch, TermRequest, ChangeMembers, Endpoints, TransferLeadership, Replies,
     StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,
     StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
-    HandOver, HandedOver, KnownKeys,
+    HandOver, HandedOver, KnownKeys, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
+    LinkedPeers, Timestamps,
 )  # fmt: skip

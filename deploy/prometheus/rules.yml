@@ -45,3 +45,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has hardly any open files left for further clients."
+      - alert: ZraftActorStalled
+        expr: zraft_actor_stalled > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.actor }} actor of {{ $labels.instance }} makes no progress."

@@ -194,3 +194,18 @@ tests:
       - eval_time: 2m
         alertname: ZraftOpenFiles
         exp_alerts: []
+  - name: an actor stalls and recovers
+    interval: 15s
+    input_series:
+      - series: 'zraft_actor_stalled{job="zraft", instance="n1", actor="applier"}'
+        values: '1x10 0x10'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ZraftActorStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1, actor: applier}
+            exp_annotations:
+              summary: "The applier actor of n1 makes no progress."
+      - eval_time: 4m
+        alertname: ZraftActorStalled
+        exp_alerts: []

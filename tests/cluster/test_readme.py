@@ -66,6 +66,16 @@ def test_the_tour(cluster):
     assert {"kill", "bin/zraft-cli", "bin/zraft-node"} <= set(seen)
 
 
+@pytest.mark.essential
+def test_the_quick_start(cluster):
+    first, *commands, last = re.findall(r"^    (bin/.*?) +#", README.split("\n## ")[0], re.MULTILINE)
+    assert (first, last) == ("bin/zraft-cluster", "bin/zraft-node configs/n3.yaml")
+    cluster.nodes["n3"].ended_on_purpose = True
+    assert [typed(cluster, command) for command in commands][-1] == "v\n"
+    cluster.restart_node("n3")
+    cluster.wait_converged()
+
+
 def test_single_faults(cluster):
     """The first commands of CHAOS.md."""
     commands = re.findall(r"^    (bin/.*)", section(CHAOS, "Single faults"), re.MULTILINE)

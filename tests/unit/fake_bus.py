@@ -92,7 +92,8 @@ class FakeContext(Incarnation):
         self.sent = []
         self.boundaries = 0
         self.kill_points_left = NO_KILL
-        self.stayed_awake = 0
+        self.full_mailboxes = set()
+        self.progress_reports = 0
         self._post = post
 
     def send(self, to, message):
@@ -110,8 +111,11 @@ class FakeContext(Incarnation):
         """Withdraw a kill."""
         self.kill_points_left = NO_KILL
 
-    def expect_requests(self):
-        self.stayed_awake += 1
+    def has_credit(self, to):
+        return to not in self.full_mailboxes
+
+    def report_progress(self):
+        self.progress_reports += 1
 
     def now_ms(self):
         return self.clock.now_ms

@@ -428,4 +428,4 @@ def test_the_shipped_files(number):
 def test_a_list_of_threads_from_before_an_actor_was_added_stays_valid(tmp_path):
     threads = [[actor for actor in ACTORS if actor not in NEWER_ACTORS]]
     config = load(tmp_path, base(threads=threads, http="127.0.0.1:7401"))
-    assert config.threads == (tuple(threads[0]), NEWER_ACTORS)
+    assert config.threads == (tuple(name for name in threads[0] if name != "log_writer"), ("log_writer",), NEWER_ACTORS)

@@ -19,8 +19,8 @@ from zraft.actors.log_writer import LogWriter
 from zraft.actors.monitor.actor import Monitor
 from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.actors.transport import Transport
-from zraft.bus.actor import ActorSpec
-from zraft.messages import KillRequest, SetFaults
+from zraft.bus.actor import ActorSpec, Context
+from zraft.messages import FaultRequest
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import SnapshotStore, WriteAheadLog
 
@@ -72,7 +72,7 @@ class Parts(NamedTuple):
     """The port for health checks and metrics; None: the node has none."""
     notify: Callable[[str], None] | None = None
     """Tells the service manager how the node is; None: there is none."""
-    parse_fault: Callable[[bytes], KillRequest | SetFaults] | None = None
+    parse_fault: Callable[[bytes], FaultRequest] | None = None
     """Reads a request to inject a fault; None: the node accepts none."""
     facts: Mapping[str, Any] = {}
     """What the node's status says besides what the actors know."""
@@ -83,6 +83,16 @@ class Parts(NamedTuple):
     """The keys of the node and of its clients; None: it has none."""
     zap: Any = None
     """The port at which ZeroMQ asks who may connect."""
+
+
+def _disk_step(context: Context) -> Boundary:
+    """Return the function to call between disk operations. A slow disk is not a stalled one."""
+
+    def step() -> None:
+        context.report_progress()
+        context.kill_point()
+
+    return step
 
 
 def actor_specs(parts: Parts) -> list[ActorSpec]:
@@ -96,8 +106,8 @@ def actor_specs(parts: Parts) -> list[ActorSpec]:
         return classes.frontend(context, node, names, parts.parse_fault, parts.facts, parts.keys is not None)
 
     specs = [
-        ActorSpec("log_writer", lambda c: LogWriter(c, lambda: parts.open_log(c.kill_point)), waits=True),
-        ActorSpec("snapshot_writer", lambda c: SnapshotWriter(c, lambda: parts.open_snapshots(c.kill_point))),
+        ActorSpec("log_writer", lambda c: LogWriter(c, lambda: parts.open_log(_disk_step(c)))),
+        ActorSpec("snapshot_writer", lambda c: SnapshotWriter(c, lambda: parts.open_snapshots(_disk_step(c)))),
         ActorSpec("applier", lambda c: classes.applier(c, parts.snapshot_policy, parts.history_bytes)),
         ActorSpec("election_timer", ElectionTimer),
         ActorSpec("transport", lambda c: classes.transport(c, node, parts.own), {"peers": parts.peers}),

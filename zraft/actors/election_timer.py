@@ -24,7 +24,8 @@ class ElectionTimer(Actor):
     def on_wakeup(self, now_ms: int) -> None:
         """Send one Tick, even if several were due."""
         self.wakeup_ms = now_ms + self.interval_ms
-        self.context.send("consensus", Tick(now_ms))
+        if self.context.has_credit("consensus"):
+            self.context.send("consensus", Tick(now_ms))
 
     def on_neighbour_restarted(self, name: str) -> None:
         """Stop the clock when consensus restarts. It sends Arm when it is ready."""

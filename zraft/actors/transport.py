@@ -101,6 +101,9 @@ class Transport(Actor):
         """Take frames from peers, or from anything else that has found the port."""
         if not self.identity.store_id:
             return  # the ids of this node are not known yet: to the others it is still down
+        if not self.context.has_credit("consensus"):
+            self.counts["peer_dropped_in"] += len(frames)  # as packet loss, which Raft tolerates
+            return
         for data in frames:
             try:
                 frame = unpack_peer_frame(data)

@@ -1,21 +1,19 @@
-"""Times some of the writes where they pass the actors of a node.
+"""Times a sample of the writes as they pass the actors of a node, if its configuration says `profile: N`.
 
-A node has a recorder only if its config says `profile: N`; `bench.profiled` has the actors that use it. Every Nth token
-of the frontend is sampled, so any actor that sees a token can tell. In addition, each node times all writes of its log.
-
-The actors run in several threads. So each time stamp is a single assignment in a dict, made by only one actor, and each
-histogram is filled by one actor. Writes that are interrupted by an actor's death are dropped when MAX_OPEN is reached.
+Every Nth token of the frontend is sampled, so any actor that sees a token can tell. Each actor records timestamps with
+its own `Stopwatch` and sends them to the frontend, where `Stages` combines them. `bench.profiled` has these actors.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from zraft.bench.histogram import Histogram
+from zraft.messages import Timestamps
 
-MAX_OPEN = 4096  # the most sampled writes under way
+MAX_OPEN = 4096
+"""The limit of writes with incomplete timestamps. A refused or interrupted write never gets all of them."""
 
 # The points that a write passes on the leader, in order (see docs/PERFORMANCE.md).
 ARRIVED, PROPOSED, TAKEN, SENT, DURABLE, COMMITTED, APPLYING, APPLIED, ANSWERED, REPLIED = range(10)
@@ -35,111 +33,61 @@ STAGES: dict[str, tuple[int, int]] = {
 """Stage -> the points between which it lies. log and network run at the same time; -1 is when both are done."""
 
 
-class Stages:
-    """Records the times of writes. `every`: N, to sample each Nth token. `now_us`: returns monotonic microseconds."""
+class Stopwatch:
+    """The timestamps of one actor. It samples tokens divisible by `every`. `now_us` returns monotonic microseconds."""
 
     def __init__(self, every: int, now_us: Callable[[], int]) -> None:
         self.every = every
         self.now_us = now_us
+        self.stamps: list[tuple[int, int, int]] = []
+        self.log_writes_us: list[int] = []
+
+    def mark(self, point: int, tokens: Iterable[int], at_us: int | None = None) -> list[int]:
+        """Record that these tokens have reached a point, by default now. Returns those that are sampled."""
+        sampled = [token for token in tokens if not token % self.every]
+        if sampled:
+            at_us = self.now_us() if at_us is None else at_us
+            self.stamps += [(token, point, at_us) for token in sampled]
+        return sampled
+
+    def take(self) -> Timestamps:
+        """Return what was recorded since the last call."""
+        taken = Timestamps(tuple(self.stamps), tuple(self.log_writes_us))
+        self.stamps.clear()
+        self.log_writes_us.clear()
+        return taken
+
+
+class Stages:
+    """Histograms of the stages of a write. They belong to the frontend, and outlive its restarts."""
+
+    def __init__(self) -> None:
         self._open: dict[int, dict[int, int]] = {}  # token -> point -> time
-        self._unsent: list[dict[int, int]] = []
-        # (log index, times) of writes that are not yet both committed and durable here
-        self._waiting: deque[tuple[int, dict[int, int]]] = deque()
-        self._ending: list[int] = []  # tokens of the answers that are about to be sent
         self._histograms = {name: Histogram() for name in STAGES}
-        self._writing: dict[int, int] = {}  # sequence of a write of the log -> when log_writer was sent it
         self._log_writes = Histogram()
 
-    # --- frontend
-
-    def arrived(self, at_us: int, proposals: Iterable[tuple[int, bytes]]) -> None:
-        """Note the (token, command) pairs from frames that the frontend began to read at `at_us`."""
-        if len(self._open) > MAX_OPEN:
-            self._open = {}
-        for token, _ in proposals:
-            if not token % self.every:
-                self._open[token] = {ARRIVED: at_us}
-
-    def answered(self, tokens: Iterable[int]) -> None:
-        """Note that the frontend has received the answers to these tokens."""
-        self._ending += self.mark(ANSWERED, tokens)
-
-    def replied(self) -> None:
-        """Note that the frontend has sent those answers to the clients."""
-        for token in self._ending:
-            stamps = self._open.pop(token, {})
-            stamps[REPLIED] = self.now_us()
-            if len(stamps) == REPLIED + 1:  # a refused write lacks some
-                self._count(stamps)
-        self._ending.clear()
+    def add(self, timestamps: Timestamps) -> None:
+        """Count the writes that are complete with these timestamps. After ARRIVED, their order does not matter."""
+        for token, point, at_us in timestamps.stamps:
+            if point == ARRIVED:
+                self._open[token] = {}
+            if (stamps := self._open.get(token)) is not None:
+                stamps[point] = at_us
+                if len(stamps) == REPLIED + 1:
+                    self._count(self._open.pop(token))
+        while len(self._open) > MAX_OPEN:
+            del self._open[next(iter(self._open))]
+        for took_us in timestamps.log_writes_us:
+            self._log_writes.record(took_us)
 
     def _count(self, stamps: dict[int, int]) -> None:
         stamps[-1] = max(stamps[DURABLE], stamps[COMMITTED])
         for name, (begin, end) in STAGES.items():
             self._histograms[name].record(max(0, stamps[end] - stamps[begin]))
 
-    # --- any actor
-
-    def mark(self, point: int, tokens: Iterable[int]) -> list[int]:
-        """Note that these tokens are at this point now. Return those that are sampled."""
-        sampled = [token for token in tokens if not token % self.every and token in self._open]
-        if sampled:
-            now_us = self.now_us()
-            for token in sampled:
-                stamps = self._open.get(token)
-                if stamps is not None:
-                    stamps[point] = now_us
-        return sampled
-
-    # --- consensus
-
-    def appended(self, first: int, tokens: Sequence[int]) -> None:
-        """Note that the leader has appended these writes to its log, from index `first` on."""
-        for token in self.mark(TAKEN, tokens):
-            stamps = self._open.get(token)
-            if stamps is not None:
-                self._unsent.append(stamps)
-                self._waiting.append((first + tokens.index(token), stamps))
-        while len(self._waiting) > MAX_OPEN:
-            self._waiting.popleft()
-
-    def progressed(self, durable_index: int, commit_index: int) -> None:
-        """Note how far the log is durable on this node, and how far it is committed."""
-        now_us = self.now_us()
-        for index, stamps in self._waiting:
-            if index <= durable_index:
-                stamps.setdefault(DURABLE, now_us)
-            if index <= commit_index:
-                stamps.setdefault(COMMITTED, now_us)
-        while self._waiting and self._waiting[0][0] <= min(durable_index, commit_index):
-            self._waiting.popleft()
-
-    def sent(self) -> None:
-        """Note that appended writes were sent to log_writer and transport."""
-        if self._unsent:
-            now_us = self.now_us()
-            for stamps in self._unsent:
-                stamps[SENT] = now_us
-            self._unsent.clear()
-
-    def writing(self, sequence: int) -> None:
-        """Note that log_writer was sent a write, on the leader or a follower."""
-        if len(self._writing) > MAX_OPEN:
-            self._writing.clear()
-        self._writing[sequence] = self.now_us()
-
-    def written(self, sequence: int) -> None:
-        """Note that all writes up to this one are durable."""
-        now_us = self.now_us()
-        for number in [number for number in self._writing if number <= sequence]:
-            self._log_writes.record(now_us - self._writing.pop(number))
-
-    # --- status
-
     def report(self) -> dict[str, Any]:
         """Return the histograms since the start, for the node's status."""
         return {
-            "every": self.every,
             "stages": {name: histogram.as_json() for name, histogram in self._histograms.items()},
             "log_writes": self._log_writes.as_json(),
         }

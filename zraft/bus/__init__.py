@@ -1,5 +1,6 @@
-"""The bus inside a node: actors that exchange messages, the threads that run them, a supervisor that restarts them.
+"""The message bus inside a node: actors, their inproc sockets, their threads, and the supervisor.
 
-Start with `actor`: what an actor is, and what it is given. `delivery` decides which messages reach it, `thread` runs
-some actors in one thread, `supervisor` restarts those that die. `ports` has the sockets that lead out of the node.
+Start with `actor`, the interface of an actor, and `thread`, the event loop. `mailbox` has the inproc sockets, `slot`
+the lifecycle of an actor, and `delivery` the rule for messages across restarts. `supervisor` restarts actors that die,
+and its `watchdog` detects those that stall. `ports` has the sockets that lead out of the node.
 """

@@ -34,11 +34,11 @@ class Context(Protocol):
     def kill_point(self) -> None:
         """A kill point: raises ActorKilled if a requested kill is due. Actors that do I/O call this around it."""
 
-    def expect_requests(self) -> None:
-        """Report that a client waits for an answer to a single request.
+    def has_credit(self, to: str) -> bool:
+        """Return whether the mailbox of `to` has room. `send` works regardless, so check this before taking on work."""
 
-        If this is called again within 2 ms, the actor's thread waits for the next messages by busy polling.
-        """
+    def report_progress(self) -> None:
+        """Call this between the steps of long work, so that the actor does not count as stalled. It is cheap."""
 
     def now_ms(self) -> int:
         """Return the monotonic time in milliseconds. Consensus uses the time of Ticks instead (see election_timer)."""
@@ -104,11 +104,9 @@ class ActorSpec(NamedTuple):
     """How an actor is made, and what it is given.
 
     `factory`: makes an incarnation of the actor from its `Context`. `ports`: name -> a socket that leads out of the
-    node; it outlives the incarnations. `waits`: the actor blocks on disk I/O. Only one actor of a thread may, and it
-    has no ports.
+    node; it outlives the incarnations.
     """
 
     name: str
     factory: Callable[[Any], Actor]
     ports: Mapping[str, Any] = {}
-    waits: bool = False

@@ -23,6 +23,9 @@ Envelope = tuple[str, int, int, Any]
 MAX_BATCH = 256
 """How many messages, or frames, an actor handles before it sends the messages that follow from them."""
 
+MAX_BACKLOG = 4096
+"""A sender has no credit while this many of its messages wait in one mailbox."""
+
 FATAL_ERRORS: tuple[type[Exception], ...] = (NodeMustStop, StorageError, OSError)
 """Errors that another incarnation would meet again, so the node stops."""
 

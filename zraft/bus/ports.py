@@ -14,9 +14,9 @@ from itertools import product
 from typing import Any, Protocol
 
 import zmq
-from zmq import zmq_poll
 
 from zraft.bus.admission import Admission
+from zraft.bus.poller import is_readable
 from zraft.keys.access import RefusalLog
 from zraft.keys.connection import connection_of, identity_of
 from zraft.net.dealer import LOOK_SECONDS, Dealer
@@ -107,7 +107,6 @@ class RouterPort:
             raise
         if self._admission is not None and is_ours is None:  # peers shall find each other at once
             self._admission.hold()
-        self._waiting = [(self._socket, int(zmq.POLLIN))]
         self.may_have_frames = True
 
     def _bind(self, endpoint: str) -> None:
@@ -143,13 +142,13 @@ class RouterPort:
             refused = self._admission.refused
             if self.surplus_connections and not refused:
                 self.surplus_connections.clear()
-        socket, waiting = self._socket, self._waiting
+        socket = self._socket
         size = 0
         self.may_have_frames = True
         for _ in range(limit):
             if size > MAX_FRAME_BYTES:
                 break
-            if not zmq_poll(waiting, 0):
+            if not is_readable(socket):
                 self.may_have_frames = False
                 break
             identity = socket.recv(zmq.NOBLOCK)

@@ -1,22 +1,22 @@
-"""Asks all actors of a node what they say of themselves: for `status`, health checks and metrics."""
+"""Collects the status of all actors of a node, for `status`, health checks and metrics."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from zraft.bus.actor import Context
-from zraft.messages import StatusReply, StatusRequest
+from zraft.messages import Stalled, StatusReply, StatusRequest
 
 DISK_OWNERS = frozenset({"log_writer", "snapshot_writer"})
 DISK_PATIENCE_MS = 300
-"""How long an answer waits for the actors that may be waiting for their disk. Then it has what they said last: with a
-slow disk their numbers would always be missing, just when they matter."""
+"""The timeout for actors that may be waiting for the disk. After it their previous status is used: with a slow disk
+their metrics would otherwise be missing just when they matter."""
 PATIENCE_MS = 2_000
-"""How long it waits for the others."""
+"""The timeout for the other actors."""
 
 Done = Callable[[dict[str, Any], set[str]], None]
-"""Is given all fields, and the names of the actors that did not answer in time."""
+"""Receives all fields, and the names of the actors that did not respond in time."""
 
 
 class _Query:
@@ -26,15 +26,18 @@ class _Query:
         self.began_ms = now_ms
         self.done = done
 
-    def due_ms(self) -> int:
-        """When to answer without those that are missing."""
-        return self.began_ms + (DISK_PATIENCE_MS if self.missing <= DISK_OWNERS else PATIENCE_MS)
+    def due_ms(self, stalled: Collection[str]) -> int:
+        """Return when to finish without the missing actors. Stalled ones are not waited for."""
+        awaited = self.missing.difference(stalled)
+        if not awaited:
+            return self.began_ms
+        return self.began_ms + (DISK_PATIENCE_MS if awaited <= DISK_OWNERS else PATIENCE_MS)
 
 
 class StatusGatherer:
-    """Of one actor, which hands on `StatusReply` messages, restarts of other actors, and wakeups.
+    """Part of an actor, which forwards `StatusReply` and `Stalled` messages, restarts and wakeups to it.
 
-    `sources`: the names of the other actors. `own`: the status of the actor itself.
+    `sources` names the other actors, and `own` returns the status of the actor itself.
     """
 
     def __init__(self, context: Context, sources: Sequence[str], own: Callable[[], dict[str, Any]]) -> None:
@@ -42,16 +45,18 @@ class StatusGatherer:
         self._sources = sources
         self._own = own
         self.queries: dict[int, _Query] = {}
-        self._last_of_disks: dict[str, dict[str, Any]] = {}  # what each of DISK_OWNERS said last
-        self._last_token = context.incarnation << 40  # an answer to an earlier incarnation finds no query
+        self.stalled: Collection[str] = ()
+        self._last_of_disks: dict[str, dict[str, Any]] = {}  # the previous status of each of DISK_OWNERS
+        self._last_token = context.incarnation << 40  # a response to an earlier incarnation matches no query
 
     def ask(self, done: Done) -> None:
-        """Ask every actor. `done` is called once, when all have answered or the time is over."""
+        """Query every actor. `done` is called once, when all have responded or the timeout has expired."""
         self._last_token += 1
         query = self.queries[self._last_token] = _Query(set(self._sources), self._context.now_ms(), done)
         query.fields |= self._own()
         for name in self._sources:
-            self._context.send(name, StatusRequest(self._last_token))
+            if name not in self.stalled and self._context.has_credit(name):
+                self._context.send(name, StatusRequest(self._last_token))
 
     def on_status_reply(self, sender: str, message: StatusReply) -> None:
         if sender in DISK_OWNERS:
@@ -63,23 +68,31 @@ class StatusGatherer:
             if not query.missing:
                 self._finish(message.token)
 
+    def on_stalled(self, sender: str, message: Stalled) -> None:
+        recovered = [name for name in self.stalled if name not in message.actors]
+        self.stalled = message.actors
+        for name in recovered:
+            self.on_neighbour_restarted(name)
+
     def on_neighbour_restarted(self, name: str) -> None:
-        """Ask an actor again that may have died with the question."""
+        """Repeat the requests that this actor has not answered."""
         for token, query in self.queries.items():
             if name in query.missing:
                 self._context.send(name, StatusRequest(token))
 
     def next_wakeup(self) -> int | None:
-        """When `on_wakeup` must be called next, in monotonic milliseconds."""
-        return min([query.due_ms() for query in self.queries.values()]) if self.queries else None
+        """Return when `on_wakeup` must be called next, in monotonic milliseconds."""
+        return min((query.due_ms(self.stalled) for query in self.queries.values()), default=None)
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Answer those whose time is over without the actors that are missing."""
-        for token in [token for token, query in self.queries.items() if query.due_ms() <= now_ms]:
+        """Finish the queries that have timed out."""
+        for token in [token for token, query in self.queries.items() if query.due_ms(self.stalled) <= now_ms]:
             self._finish(token)
 
     def _finish(self, token: int) -> None:
         query = self.queries.pop(token)
         for name in query.missing & self._last_of_disks.keys():
             query.fields |= self._last_of_disks[name]
+        if "consensus" in query.missing and "consensus" in self.stalled:
+            query.fields["role"] = "stalled"
         query.done(query.fields, query.missing)

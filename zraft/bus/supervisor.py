@@ -1,4 +1,4 @@
-"""Starts the actors in order, restarts those that die, and stops the node when it must.
+"""Starts the actors in order, restarts those that die, reports those that stall, and stops the node when it must.
 
 The supervisor is an actor itself, so that the simulator can run it. It lives as long as the node.
 """
@@ -7,22 +7,29 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Protocol
 
 from zraft.bus.actor import Actor, Context
+from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS, Watchdog
 from zraft.messages import (
     ActorDied,
     ActorRestarted,
     ActorStarted,
     HandedOver,
     HandOver,
+    HostBusy,
     HostDied,
     HostStopped,
     KillActor,
     KillRequest,
+    LinkedPeers,
+    ProbeReply,
     Replies,
     SetFaults,
+    Stalled,
+    StallHost,
+    StallRequest,
     StartActor,
     StopHost,
     StopRequest,
@@ -34,11 +41,18 @@ DEATHS_WINDOW_MS = 10_000  # within this time; one more stops the node
 HAND_OVER_MS = 1_000
 STOP_HOSTS_MS = 3_000
 
+STALL_LISTENERS = ("consensus", "frontend", "monitor")
+FAULT_MAILBOXES = {"transport/links": "links", "log_writer/disk": "disk", "snapshot_writer/disk": "disk"}
+"""The mailbox of each faulty device -> its kind of faults. An actor that waits for a slow disk could not read the end
+of that fault from its own mailbox."""
+
 log = logging.getLogger(__name__)
 
 
 class InjectedFaults(Protocol):
     """The faults that are injected around a node's actors: see `faults.state.Faults`."""
+
+    peers: Collection[str]
 
     def set(self, faults: Mapping[str, Any]) -> str:
         """Replace the active faults. Return the reason if they are refused, otherwise ""."""
@@ -50,8 +64,8 @@ class InjectedFaults(Protocol):
 class Supervisor(Actor):
     """Owns the incarnations of all actors, and the end of the node.
 
-    `start_order`: names of actors. `host_of`: actor -> its host. `queue_lengths`: returns actor -> number of waiting
-    messages. `start_thread`: runs the host of this name in a new thread. `faults`: None if the node accepts no faults.
+    `start_order`: names of actors. `host_of`: actor -> its host. `start_thread`: runs the host of this name in a new
+    thread. `faults`: None if the node accepts no faults. `stall_ms`: see `Watchdog`.
 
     `exit_status` is None while the node runs, then 0 (a clean stop) or 1; `exit_reason` says why.
     """
@@ -63,14 +77,16 @@ class Supervisor(Actor):
         context: Context,
         start_order: Sequence[str],
         host_of: Mapping[str, str],
-        queue_lengths: Callable[[], Mapping[str, int]],
         start_thread: Callable[[str], None],
         faults: InjectedFaults | None = None,
+        stall_ms: int = MIN_STALL_MS,
     ) -> None:
         super().__init__(context)
         self.start_order = list(start_order)
         self.host_of = dict(host_of)
-        self.queue_lengths = queue_lengths
+        # The supervisor's own host is probed for its message counts.
+        self.watchdog = Watchdog(context, {**host_of, self.name: "main"}, stall_ms)
+        self.injected_stalls: dict[str, tuple[str, int]] = {}  # host -> (actor, end time)
         self.start_thread = start_thread
         self.faults = faults
         self.incarnations: dict[str, int] = {}
@@ -85,6 +101,10 @@ class Supervisor(Actor):
             ActorStarted: self.on_started,
             ActorDied: self.on_died,
             KillRequest: self.on_kill_request,
+            StallRequest: self.on_stall_request,
+            LinkedPeers: self.on_linked_peers,
+            ProbeReply: self.watchdog.on_probe_reply,
+            HostBusy: self.watchdog.on_busy,
             SetFaults: self.on_set_faults,
             StopRequest: self.on_stop_request,
             HandedOver: self.on_handed_over,
@@ -95,6 +115,7 @@ class Supervisor(Actor):
     def on_start(self) -> None:
         """Start the first actor. Each actor that has started is followed by the next."""
         self.start(self.start_order[0], 1)
+        self.wakeup_ms = self.context.now_ms() + PROBE_INTERVAL_MS
 
     def start(self, name: str, incarnation: int) -> None:
         """Start an incarnation of an actor, and tell it the present incarnations of the others.
@@ -154,34 +175,74 @@ class Supervisor(Actor):
         """Start a new thread for the host. It takes over the sockets, and reports the host's actors as dead."""
         log.error("%s ended: %s", message.host, message.reason)
         if not self._stopping and not self.dies_too_often(message.host, message.reason):
+            self.watchdog.forget_probe(message.host)  # the old thread may have read it
             self.start_thread(message.host)
+
+    def check_progress(self) -> None:
+        """Announce stalled actors. They are not restarted: a thread cannot be killed, and might still write."""
+        before = self.watchdog.stalled
+        self.watchdog.check()
+        stalled = self.watchdog.stalled
+        if stalled or before:
+            for name in STALL_LISTENERS:
+                if name in self.incarnations and name not in stalled:
+                    self.tell(name, Stalled(stalled))
 
     def tell(self, name: str, message: Any) -> None:
         """Send a message to the present incarnation of an actor, which the supervisor always knows."""
         self.context.neighbours[name] = self.incarnations[name]
         self.context.send(name, message)
 
+    # --- injected faults; the frontend has checked that the configuration allows them
+
     def on_kill_request(self, sender: str, message: KillRequest) -> None:
-        """Kill an actor to inject a fault. The frontend has checked that the config allows it."""
-        if message.actor not in self.host_of:
-            known = ", ".join(self.start_order)
-            status, text = ReplyStatus.REFUSED, f"no actor {message.actor!r} on this node; there are: {known}"
-        else:
+        refusal = self.check_actor(message.actor)
+        if not refusal:
             log.warning("chaos: kill %s at boundary %d", message.actor, message.boundary)
-            status, text = ReplyStatus.OK, ""
             self.context.send(self.host_of[message.actor], KillActor(message.actor, message.boundary))
-        self.tell(sender, Replies(((message.token, status, text.encode()),)))
+        self.respond(sender, message.token, refusal)
+
+    def on_stall_request(self, sender: str, message: StallRequest) -> None:
+        refusal = self.check_actor(message.actor)
+        self.respond(sender, message.token, refusal)  # first, because the frontend itself may be stalled next
+        if not refusal:
+            log.warning("chaos: stall %s for %g s", message.actor, message.duration_ms / 1000)
+            host, until_ms = self.host_of[message.actor], self.context.now_ms() + message.duration_ms
+            self.injected_stalls[host] = (message.actor, until_ms)
+            self.context.send(host, StallHost(until_ms))
 
     def on_set_faults(self, sender: str, message: SetFaults) -> None:
         """Replace the active faults. They are kept here, because the supervisor never dies or waits for a disk."""
-        why_not = self.faults.set(message.faults) if self.faults is not None else "this node can have no faults"
-        if not why_not:
+        refusal = self.faults.set(message.faults) if self.faults is not None else "this node can have no faults"
+        if not refusal:
             log.warning("chaos: %s", ", ".join(f"{part} {rules or 'healed'}" for part, rules in message.faults.items()))
-        status = ReplyStatus.REFUSED if why_not else ReplyStatus.OK
-        self.tell(sender, Replies(((message.token, status, why_not.encode()),)))
+            for mailbox, part in FAULT_MAILBOXES.items():
+                if part in message.faults:
+                    self.context.send(mailbox, message)
+            while message.end_stalls and self.injected_stalls:
+                self.context.send(self.injected_stalls.popitem()[0], StallHost(0))
+        self.respond(sender, message.token, refusal)
 
-    def on_neighbour_restarted(self, name: str) -> None:
-        """Do nothing: the supervisor itself decides on restarts."""
+    def on_linked_peers(self, sender: str, message: LinkedPeers) -> None:
+        if self.faults is not None:
+            self.faults.peers = message.peers
+
+    def check_actor(self, name: str) -> str:
+        """Return an error text if this node has no such actor, otherwise ""."""
+        if name in self.host_of:
+            return ""
+        return f"no actor {name!r} on this node; there are: {', '.join(self.start_order)}"
+
+    def respond(self, to: str, token: int, refusal: str) -> None:
+        status = ReplyStatus.REFUSED if refusal else ReplyStatus.OK
+        self.tell(to, Replies(((token, status, refusal.encode()),)))
+
+    def active_faults(self) -> dict[str, Any]:
+        faults = dict(self.faults.in_force()) if self.faults is not None else {}
+        now_ms = self.context.now_ms()
+        if stalls := {actor: end_ms - now_ms for actor, end_ms in self.injected_stalls.values() if end_ms > now_ms}:
+            faults["stalls"] = stalls
+        return faults
 
     # --- stopping the node
 
@@ -205,8 +266,11 @@ class Supervisor(Actor):
             self.stop_hosts()
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Go on without the answer that did not come in time."""
-        if self._stopping == "hand over":
+        """Run the watchdog; or, while stopping, continue without the response that has timed out."""
+        if not self._stopping:
+            self.wakeup_ms = now_ms + PROBE_INTERVAL_MS
+            self.check_progress()
+        elif self._stopping == "hand over":
             self.stop_hosts()
         elif self._stopping == "stop hosts":
             log.warning("%s did not end in time", ", ".join(self.hosts_running))
@@ -237,11 +301,10 @@ class Supervisor(Actor):
         self.context.send("main", StopHost())
 
     def status(self) -> dict[str, Any]:
-        queues = self.queue_lengths()
         return {
-            "faults": self.faults.in_force() if self.faults is not None else {},
+            "faults": self.active_faults(),
             "actors": {
-                name: {"incarnation": self.incarnations.get(name, 0), "queue": queues.get(name, 0)}
+                name: {"incarnation": self.incarnations.get(name, 0), **self.watchdog.status_of(name)}
                 for name in self.start_order
             },
         }

@@ -93,6 +93,12 @@ class Injector:
             await self._kill_nodes(nodes, fault.for_s)
         elif fault.kind == "pauses":
             await self._pause(nodes, fault.for_s)
+        elif fault.kind == "stalls":
+            happened.what = f"stall {fault.parameters['actor']} of"
+            if await self._watches[nodes[0]].stall_actor(fault.parameters["actor"], fault.for_s):
+                await asyncio.sleep(fault.for_s)
+            else:
+                self.injected.remove(happened)
         elif fault.kind == "disk":
             await self._break_disks(fault, nodes)
         else:

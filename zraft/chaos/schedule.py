@@ -13,8 +13,8 @@ from itertools import cycle
 from random import Random
 from typing import Any
 
-KINDS = ("actors", "nodes", "pauses", "partitions", "delay", "drop", "disk")
-PROCESS_KINDS = ("nodes", "pauses", "disk")
+KINDS = ("actors", "nodes", "pauses", "partitions", "delay", "drop", "disk", "stalls")
+PROCESS_KINDS = ("nodes", "pauses", "disk", "stalls")
 LINK_KINDS = ("partitions", "delay", "drop")
 
 VARIANTS: dict[str, tuple[tuple[str, str, float, float], ...]] = {
@@ -28,6 +28,11 @@ VARIANTS: dict[str, tuple[tuple[str, str, float, float], ...]] = {
         ("pause", "leader", 0.5, 3.0),
         ("pause", "any", 0.5, 4.0),
         ("pause", "majority", 0.5, 1.5),
+    ),
+    "stalls": (
+        ("stall", "leader", 5.0, 6.0),  # long enough for the watchdog
+        ("stall", "leader", 0.2, 2.0),
+        ("stall", "any", 0.5, 6.0),
     ),
     "disk": (
         ("slow", "leader", 1.0, 3.0),
@@ -55,9 +60,11 @@ VARIANTS: dict[str, tuple[tuple[str, str, float, float], ...]] = {
 }
 """Kind -> variants: (what, to whom, least and most seconds that it lasts)."""
 
+STALLED_ACTORS = ("frontend", "transport", "consensus", "applier", "election_timer", "log_writer")
+
 CALM_SECONDS = (0.5, 2.0)
 """Between two faults of a sequence."""
-SECONDS_A_KIND = 6.0
+SECONDS_A_KIND = 6.5
 """Enough for the longest fault of any kind, and calm."""
 LEAST_KILLS = 3
 """How often each actor of each node must be killed in a run of a minute or more."""
@@ -140,6 +147,8 @@ def _turns(rng: Random, variants: Sequence[tuple[str, str, float, float]]) -> It
 
 
 def _parameters(rng: Random, what: str) -> dict[str, Any]:
+    if what == "stall":
+        return {"actor": rng.choice(STALLED_ACTORS)}
     if what == "slow":
         least = rng.randint(1, 20)
         return {"ms": [least, least + rng.randint(5, 60)]}

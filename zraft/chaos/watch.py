@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from zraft.client.aio import AsyncClient
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.faults.inject import stall_fault
 
 POLL_SECONDS = 0.2
 """Between two status requests."""
@@ -89,8 +90,15 @@ class NodeWatch:
     async def kill_actor(self, actor: str, boundary: int) -> bool:
         """Ask the node to kill an actor. Return False if the request surely did not arrive. The answer may be lost with
         the actor; `deaths` shows whether it died."""
+        return await self._try_inject({"op": "kill-actor", "actor": actor, "boundary": boundary})
+
+    async def stall_actor(self, actor: str, seconds: float) -> bool:
+        """Ask the node to stall an actor. Return False if it is down, or too old to know this fault."""
+        return await self._try_inject(stall_fault(actor, seconds))
+
+    async def _try_inject(self, fault: dict[str, Any]) -> bool:
         try:
-            await self._inject({"op": "kill-actor", "actor": actor, "boundary": boundary})
+            await self._inject(fault)
         except (Unavailable, InvalidRequest):
             return False
         except OutcomeUnknown:

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from zraft.cli import chaos_faults, chaos_processes, chaos_run  # noqa: F401  # these add their commands
-from zraft.cli.chaos_nodes import PROGRAM, cli, find, survey
-from zraft.cli.common import ExitStatus, Failure
+from zraft.cli.chaos_nodes import PROGRAM, cli, find, send_all, survey
+from zraft.cli.common import SECONDS, ExitStatus, Failure
 from zraft.cli.session import Session
 from zraft.config import ACTORS
 from zraft.errors import OutcomeUnknown
+from zraft.faults import inject
+from zraft.faults.state import MAX_STALL_MS
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -54,6 +56,27 @@ def kill_actor_command(session: Session, node: str, actor: str, mid_handler: boo
         after = _wait_for_return(client, node, actor, before, started + RETURN_SECONDS)
         took_ms = (time.monotonic() - started) * 1000
     click.echo(f"killed {actor} of {node}; it was back after {took_ms:.0f} ms (incarnation {before} -> {after})")
+
+
+@cli.command("stall-actor")
+@click.argument("node")
+@click.argument("actor", type=click.Choice(ACTORS), metavar="ACTOR")
+@click.option("--for", "seconds", type=SECONDS, required=True, metavar="S", help="Duration in seconds.")
+@click.pass_obj
+def stall_actor_command(session: Session, node: str, actor: str, seconds: float) -> None:
+    """Make one ACTOR of NODE hang for S seconds.
+
+    This blocks the actor's thread and returns at once. The actors are those of kill-actor. `heal` ends a stall early,
+    except that of the frontend, which cannot receive the request.
+
+    Example: zraft-chaos stall-actor n1 applier --for 30
+    """
+    if seconds * 1000 > MAX_STALL_MS:
+        raise click.BadParameter(f"a stall lasts at most {MAX_STALL_MS // 1000} s", param_hint="--for")
+    nodes = survey(session)
+    find(nodes, node)
+    send_all(nodes, {node: inject.stall_fault(actor, seconds)})
+    click.echo(f"stalled {actor} of {node} for {seconds:g} s")
 
 
 def _incarnation(report: Mapping[str, Any], actor: str) -> int:

@@ -212,8 +212,8 @@ def fail_fsync_command(session: Session, node: str) -> None:
 def heal_command(session: Session, node: str | None) -> None:
     """Take back all faults in force.
 
-    Those of links and disks, of NODE or of all nodes; who was killed stays dead. A link that both its ends cut works
-    when both are healed.
+    Ends link faults, disk faults and stalls on NODE or on all nodes. Killed nodes are not restarted. A link that is
+    cut at both ends works again when both are healed.
 
     Example: zraft-chaos heal
     """
@@ -236,8 +236,8 @@ def heal_command(session: Session, node: str | None) -> None:
 def faults_command(session: Session) -> None:
     """Show the faults in force.
 
-    Those of links and disks, for each node that has any. As JSON, an object: each node's faults by its name, null for
-    one that does not answer.
+    Lists link faults, disk faults and stalls. The JSON output maps each node's name to its faults, or to null if the
+    node does not respond.
 
     Example: zraft-chaos faults
     """
@@ -255,7 +255,8 @@ def faults_command(session: Session) -> None:
 
 def _rows(report: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return (where, what) of each fault of a node."""
-    rows = []
+    stalls = inject.in_force(report, "stalls")
+    rows = [(actor, f"stalled for another {left_ms / 1000:.1f} s") for actor, left_ms in stalls.items()]
     links = inject.in_force(report, "links")
     for peer, rules in sorted(links.items()):
         whom = ("other peers" if len(links) > 1 else "all peers") if peer == ANY_PEER else peer

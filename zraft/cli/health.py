@@ -61,8 +61,11 @@ def trouble_of(report: Report, members: Members) -> str:
     if is_former(report, members):
         return f"{report['endpoint']} is no member's address"
     if report.get("error"):
-        return f"{members.name_at(report['endpoint']) or report['endpoint']} {why_silent(report)}"
-    words = []
+        name = members.name_at(report["endpoint"]) or report["endpoint"]
+        stalled = members.best.get("stalled_peers", {}).get(name)
+        return f"{name} {_stall_text(stalled) if stalled else why_silent(report)}"
+    stalled = [name for name, actor in (report.get("actors") or {}).items() if actor.get("stalled")]
+    words = [_stall_text(stalled)] if stalled else []
     is_of_cluster = members.clients and report.get("cluster_id") == members.best.get("cluster_id")
     if report.get("disk_full"):
         words.append("has a full disk")
@@ -82,6 +85,10 @@ def trouble_of(report: Report, members: Members) -> str:
     if report.get("faults"):
         words.append("has faults that zraft-chaos injected")
     return f"{report['node']} {' and '.join(words)}" if words else ""
+
+
+def _stall_text(actors: Sequence[str]) -> str:
+    return f"has a stalled {', '.join(actors)}"
 
 
 def clusters_in(reports: Sequence[Report]) -> Mapping[str, list[str]]:

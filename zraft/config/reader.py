@@ -352,7 +352,12 @@ class _Reader:
         if missing:
             self._refuse(key, f"every actor needs a thread; missing: {', '.join(missing)}")
         newer = tuple(actor for actor in NEWER_ACTORS if actor not in seen)
-        return (*(tuple(group) for group in value), *([newer] if newer else []))
+        groups: list[tuple[str, ...]] = []
+        for group in (*value, newer):
+            groups.append(tuple(actor for actor in group if actor != "log_writer"))
+            if "log_writer" in group:  # each fsync would block the other actors
+                groups.append(("log_writer",))
+        return tuple(group for group in groups if group)
 
 
 def _collide(one: str, other: str) -> bool:

@@ -12,7 +12,12 @@ from typing import NamedTuple
 from zraft.net.addresses import EVERYWHERE, join_endpoint, parse_ip, split_endpoint
 
 DEFAULT_THREADS: tuple[tuple[str, ...], ...] = (
-    ("frontend", "transport", "consensus", "applier", "election_timer", "log_writer"),
+    ("frontend",),
+    ("transport",),
+    ("consensus",),
+    ("applier",),
+    ("election_timer",),
+    ("log_writer",),
     ("snapshot_writer",),
     ("json_gateway", "monitor"),
     ("authenticator",),

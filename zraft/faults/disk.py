@@ -41,12 +41,14 @@ class FaultyDisk(RealDisk):
 
     def _slow_down(self) -> None:
         """Wait for as long as the rule says, or until it is replaced."""
+        self._faults.refresh()
         rule = self._faults.disk
         least_ms, most_ms = rule.slow_ms
         left_ms = self._rng.uniform(least_ms, most_ms) if most_ms else 0
         while left_ms > 0 and self._faults.disk is rule:
             self._sleep(min(left_ms, LOOK_MS) / 1000)
             left_ms -= LOOK_MS
+            self._faults.refresh()
 
     def _fail_sync(self) -> None:
         if self._faults.disk.fail_sync:

@@ -106,8 +106,13 @@ def disk_fault(rule: Rule) -> dict[str, Any]:
     return {"op": "disk", **rule}
 
 
+def stall_fault(actor: str, seconds: float) -> dict[str, Any]:
+    """Return the request that blocks an actor's thread."""
+    return {"op": "stall-actor", "actor": actor, "ms": round(seconds * 1000)}
+
+
 def in_force(report: Mapping[str, Any], part: str) -> Mapping[str, Any]:
-    """Return the active faults of "links" or "disk" from a node's status."""
+    """Return the active faults of "links", "disk" or "stalls" from a node's status."""
     return (report.get("faults") or {}).get(part) or {}
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from zraft.actors.transport import Transport
 from zraft.bus.actor import Context
 from zraft.faults.state import Faults
+from zraft.messages import LinkedPeers
 from zraft.raft import Address
 from zraft.wire import WireError
 from zraft.wire.peers import unpack_peer_frame
@@ -41,6 +42,7 @@ class FaultyPeerPort:
         self._held_bytes = 0
         self._last_number = 0
         self._now_ms = now_ms
+        self.peers: tuple[str, ...] = ()
         self.watch = port.watch
         self.close = port.close
 
@@ -62,23 +64,26 @@ class FaultyPeerPort:
         return math.ceil(self._held[0][0]) if self._held else None
 
     def set_peers(self, addresses: dict[str, str]) -> None:
-        self._faults.peers = frozenset(addresses)
+        self.peers = tuple(addresses)
         self._port.set_peers(addresses)
 
     def drain(self, limit: int) -> list[bytes]:
         frames = self._port.drain(limit)
+        self._faults.refresh()
         if not self._faults.any_link:
             return frames
         return [frame for frame in frames if self._passes("in", _sender(frame), frame)]
 
     def send(self, peer: str, frame: bytes, bulky: bool = False) -> bool:
         """Send a frame. Return True also if a fault loses it on the way."""
+        self._faults.refresh()
         if self._faults.any_link and not self._passes("out", peer, frame, bulky):
             return True
         return self._port.send(peer, frame, bulky)
 
     def take_due(self) -> list[bytes]:
         """Send the outgoing frames that are due, and return the incoming ones."""
+        self._faults.refresh()
         frames = []
         now_ms = self._now_ms()
         while self._held and self._held[0][0] <= now_ms:
@@ -123,6 +128,10 @@ class FaultyTransport(Transport):
 
     def on_start(self) -> None:
         self.wakeup_ms = self.faulty_port.due_ms  # of frames that were delayed before a restart
+
+    def connect(self) -> None:
+        super().connect()
+        self.context.send("supervisor", LinkedPeers(self.faulty_port.peers))
 
     def on_wakeup(self, now_ms: int) -> None:
         frames = self.faulty_port.take_due()

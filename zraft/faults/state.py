@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import json
 import reprlib
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
+from zraft.bus.delivery import Envelope
 from zraft.errors import InvalidRequest
-from zraft.messages import KillRequest, SetFaults
+from zraft.messages import FaultRequest, KillRequest, SetFaults, StallRequest
 
 MAX_BOUNDARY = 1_000_000  # the most kill points that an actor may pass before an injected kill
 MAX_DELAY_MS = 60_000
+MAX_STALL_MS = 3_600_000
 ANY_PEER = "*"
 """Stands for every peer without a rule of its own."""
 DIRECTIONS = ("in", "out")
@@ -44,7 +46,7 @@ HEALTHY_LINK = LinkRule(0.0, (0, 0))
 HEALTHY_DISK = DiskRule((0, 0), False, False)
 
 
-def parse_fault(body: bytes) -> KillRequest | SetFaults:
+def parse_fault(body: bytes) -> FaultRequest:
     """Return the request that a client's JSON stands for, without fields that have no effect. Raises InvalidRequest,
     with one line that names the field and what was expected."""
     try:
@@ -56,14 +58,16 @@ def parse_fault(body: bytes) -> KillRequest | SetFaults:
     op = fault.get("op")
     if op == "kill-actor":
         return _kill(_only("a fault", fault, "op", "actor", "boundary"))
+    if op == "stall-actor":
+        return _stall(_only("a fault", fault, "op", "actor", "ms"))
     if op == "links":
         return SetFaults(NO_TOKEN, {"links": _links(_only("a fault", fault, "op", "rules").get("rules"))})
     if op == "disk":
         return SetFaults(NO_TOKEN, {"disk": _disk(_only("a fault", fault, "op", "slow_ms", "full", "fail_sync"))})
     if op == "heal":
         _only("a fault", fault, "op")
-        return SetFaults(NO_TOKEN, {"links": {}, "disk": {}})
-    raise InvalidRequest(f"op: expected kill-actor, links, disk or heal, got {_shown(op)}")
+        return SetFaults(NO_TOKEN, {"links": {}, "disk": {}}, end_stalls=True)
+    raise InvalidRequest(f"op: expected kill-actor, stall-actor, links, disk or heal, got {_shown(op)}")
 
 
 def _kill(fault: Mapping[str, Any]) -> KillRequest:
@@ -71,6 +75,13 @@ def _kill(fault: Mapping[str, Any]) -> KillRequest:
     if type(boundary) is not int or not 0 <= boundary <= MAX_BOUNDARY:
         raise InvalidRequest(f"boundary: expected a whole number of 0 to {MAX_BOUNDARY}, got {_shown(boundary)}")
     return KillRequest(NO_TOKEN, _name("actor", actor), boundary)
+
+
+def _stall(fault: Mapping[str, Any]) -> StallRequest:
+    duration_ms = fault.get("ms")
+    if type(duration_ms) is not int or not 0 <= duration_ms <= MAX_STALL_MS:
+        raise InvalidRequest(f"ms: expected an integer from 0 to {MAX_STALL_MS}, got {_shown(duration_ms)}")
+    return StallRequest(NO_TOKEN, _name("actor", fault.get("actor")), duration_ms)
 
 
 def _links(rules: object) -> dict[str, Any]:
@@ -157,14 +168,15 @@ def _shown(value: object) -> str:
 class Faults:
     """The active faults of this node. They outlive its actors, as a cut cable and a full disk would.
 
-    The supervisor's thread sets them, and those of transport and log_writer read them. A rule is only ever replaced as
-    a whole, so no lock is needed.
+    The supervisor has one instance, and each faulty device has its own. A device's `receive` returns the next SetFaults
+    that the supervisor has forwarded.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, receive: Callable[[], Envelope | None] = lambda: None) -> None:
+        self._receive = receive
         self.disk = HEALTHY_DISK
         self.peers: Collection[str] = ()
-        """The peers to which this node has links. The port of transport updates them."""
+        """The peers to which this node has links."""
         self.any_link = False
         self._links: dict[tuple[str, str], LinkRule] = {}
         self._shown: dict[str, Any] = {}
@@ -179,6 +191,17 @@ class Faults:
             if unknown:
                 known = ", ".join(sorted(self.peers)) or "none"
                 return f"rules: this node has no peer {_shown(unknown[0])}; its peers: {known}"
+        self._apply(faults)
+        return ""
+
+    def refresh(self) -> None:
+        """Apply the forwarded changes. A device calls this before each operation, so a confirmed fault is active."""
+        while (envelope := self._receive()) is not None:
+            self._apply(envelope[3].faults)
+
+    def _apply(self, faults: Mapping[str, Any]) -> None:
+        if "links" in faults:
+            rules = faults["links"]
             self._links = {
                 (peer, direction): _to_rule(rule.get(direction, {}))
                 for peer, rule in rules.items()
@@ -190,7 +213,6 @@ class Faults:
             slow_ms = tuple(rule.get("slow_ms", (0, 0)))
             self.disk = DiskRule(slow_ms, rule.get("full", False), rule.get("fail_sync", False))
         self._shown = {part: rules for part, rules in {**self._shown, **faults}.items() if rules}
-        return ""
 
     def in_force(self) -> dict[str, Any]:
         return self._shown

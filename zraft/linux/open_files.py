@@ -6,7 +6,7 @@ import resource
 from contextlib import suppress
 from typing import NamedTuple
 
-OWN_FILES = 96
+OWN_FILES = 144
 """For the node itself: its log, its snapshots, its actors' mailboxes, and its connections to some peers."""
 LEAST_PEERS = 18
 """Two for each other member of a cluster of nine, and two for one that joins."""

@@ -170,6 +170,11 @@ class Cluster:
         with suppress(OutcomeUnknown):  # the answer may have died with the actor
             self._own_client().inject_fault(self.nodes[name].endpoint, fault, timeout=FAULT_SECONDS)
 
+    def stall_actor(self, name: str, actor: str, seconds: float) -> None:
+        """Block the thread of one actor of a node for this long, and return at once. `heal` ends the stall early,
+        except that of the frontend, which cannot receive the request."""
+        self._inject(name, inject.stall_fault(actor, seconds))
+
     def partition(self, *groups: Iterable[str]) -> None:
         """Cut all links between nodes of different groups. Nodes in no group keep their links.
 
@@ -208,8 +213,8 @@ class Cluster:
         self._add_disk(name, {"fail_sync": True})
 
     def heal(self) -> None:
-        """Start or resume all nodes, and end all faults of links and disks. Does not wait until the cluster serves: use
-        `wait_for_leader` or `wait_converged`. Raises ZraftError if a node does not answer."""
+        """Start or resume all nodes, and end link faults, disk faults and stalls. To wait until the cluster serves,
+        use `wait_for_leader` or `wait_converged`. Raises ZraftError if a node does not answer."""
         self._edges = {}
         for node in self.nodes.values():
             if node.is_running:

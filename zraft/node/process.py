@@ -13,41 +13,37 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from random import SystemRandom
+from typing import Any, Generic, TypeVar
 
 import zmq
 
 from zraft import __version__
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.assembly import Classes, Parts, actor_specs
-from zraft.actors.transport import Transport
 from zraft.bus.actor import ActorSpec
-from zraft.bus.helper_thread import LoopLock
+from zraft.bus.mailbox import Outbox
 from zraft.bus.ports import CLIENT_BACKLOG, CLIENT_HWM, ClusterPort, PeerPort, RouterPort
 from zraft.bus.supervisor import Supervisor
 from zraft.bus.tcp_port import TcpPort
 from zraft.bus.thread import Host
+from zraft.bus.watchdog import MIN_STALL_MS
 from zraft.bus.zap_port import ZapPort
 from zraft.config import Config
 from zraft.errors import ZraftError
 from zraft.keys.node import NodeKeys, SocketKeys
-from zraft.linux.huge_pages import keep_heap_in_large_pages
 from zraft.linux.open_files import OWN_FILES, raise_limit, share_out
 from zraft.linux.service_manager import find_notifier
 from zraft.linux.time_slices import short_time_slices
-from zraft.messages import HostDied, KillRequest, SetFaults, StartActor, StopRequest
+from zraft.messages import HostDied, StartActor, StopRequest
 from zraft.net.addresses import EVERYWHERE, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
+from zraft.node.devices import Devices
 from zraft.node.logs import begin_log
 from zraft.offline import settle
 from zraft.raft import Address, Membership, Settings
-from zraft.storage import Disk, RealDisk, SnapshotStore, WriteAheadLog
+from zraft.storage import Disk, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
-from zraft.wire.bus import pack_bus
-
-if TYPE_CHECKING:
-    from zraft.faults.state import Faults
 
 JOIN_SECONDS = 1.0
 SLOW_START_SECONDS = 1.0
@@ -58,13 +54,15 @@ log = logging.getLogger(__name__)
 
 
 class Progress:
-    """Logs the progress of a slow start, about once a second."""
+    """Logs the progress of a slow start, about once a second. `step` tells the watchdog of it."""
 
-    def __init__(self, what: str) -> None:
+    def __init__(self, what: str, step: Callable[[], None]) -> None:
+        self._step = step
         self._what = what
         self._say_at = time.monotonic() + SLOW_START_SECONDS
 
     def __call__(self, done: int, total: int) -> None:
+        self._step()
         if time.monotonic() >= self._say_at:
             self._say_at += SLOW_START_SECONDS
             log.info("%s: %d of %d", self._what, done, total)
@@ -74,27 +72,27 @@ class Opener(Generic[Store]):
     """Opens the log or the snapshots for each incarnation of the actor that owns them, after closing them for the one
     before. `open_on`: does so on a disk."""
 
-    def __init__(self, open_on: Callable[[Disk], Store], disk: Disk) -> None:
+    def __init__(self, open_on: Callable[[Disk, Callable[[], None]], Store], disk: Disk) -> None:
         self._open_on = open_on
         self._disk = disk
         self._store: Store | None = None
 
-    def __call__(self, kill_point: Callable[[], None]) -> Store:
-        """`kill_point`: called before each operation that changes the disk. Raises StorageError."""
+    def __call__(self, step: Callable[[], None]) -> Store:
+        """`step`: called before each operation that changes the disk. Raises StorageError."""
         if self._store is not None:
             self._store.close()
-        self._store = self._open_on(KillPointDisk(self._disk, kill_point))
+        self._store = self._open_on(KillPointDisk(self._disk, step), step)
         return self._store
 
 
-def open_log(config: Config, disk: Disk) -> WriteAheadLog:
+def open_log(config: Config, disk: Disk, step: Callable[[], None]) -> WriteAheadLog:
     new_store_id = SystemRandom().randrange(1, 1 << 63)
-    progress = Progress("reads the log, segment")
+    progress = Progress("reads the log, segment", step)
     return WriteAheadLog.open(disk, str(config.data_dir), config.node, new_store_id=new_store_id, on_progress=progress)
 
 
-def open_snapshots(config: Config, disk: Disk) -> SnapshotStore:
-    return SnapshotStore.open(disk, str(config.data_dir), Progress("reads a snapshot, byte"))
+def open_snapshots(config: Config, disk: Disk, step: Callable[[], None]) -> SnapshotStore:
+    return SnapshotStore.open(disk, str(config.data_dir), Progress("reads a snapshot, byte", step))
 
 
 def classes_of(config: Config) -> Classes:
@@ -103,11 +101,13 @@ def classes_of(config: Config) -> Classes:
         return Classes()
     # Imported here, so that other nodes do not load this code.
     from zraft.bench.profiled import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
-    from zraft.bench.stages import Stages
+    from zraft.bench.stages import Stages, Stopwatch
 
-    stages = Stages(config.profile, lambda: time.monotonic_ns() // 1000)
+    stopwatch = partial(Stopwatch, config.profile, lambda: time.monotonic_ns() // 1000)
     return Classes(
-        partial(ProfiledFrontend, stages), partial(ProfiledConsensus, stages), partial(ProfiledApplier, stages)
+        partial(ProfiledFrontend, Stages(), stopwatch()),
+        partial(ProfiledConsensus, stopwatch()),
+        partial(ProfiledApplier, stopwatch()),
     )
 
 
@@ -121,31 +121,6 @@ def _read_keys(config: Config) -> NodeKeys | None:
     return keys
 
 
-class World:
-    """The peer port, the disk and the transport class of a node: with faults if the config says `chaos: true`."""
-
-    def __init__(self, config: Config, peer_port: PeerPort) -> None:
-        self.peer_port: Any = peer_port
-        self.disk: Disk = RealDisk()
-        self.transport: type[Transport] = Transport
-        self.faults: Faults | None = None
-        self.parse_fault: Callable[[bytes], KillRequest | SetFaults] | None = None
-        if config.chaos:
-            self._surround_with_faults()
-
-    def _surround_with_faults(self) -> None:
-        # Imported here: a node without faults does not even load their code.
-        from zraft.faults.disk import FaultyDisk
-        from zraft.faults.links import FaultyPeerPort, FaultyTransport
-        from zraft.faults.state import Faults, parse_fault
-
-        self.faults = Faults()
-        self.parse_fault = parse_fault
-        self.peer_port = FaultyPeerPort(self.peer_port, self.faults, Random(), lambda: time.monotonic_ns() // 1_000_000)
-        self.transport = FaultyTransport
-        self.disk = FaultyDisk(self.faults, Random())
-
-
 def short_name(actors: Sequence[str]) -> str:
     """Return the name that top, perf and zraft-bench show for the thread of these actors (15 characters on Linux)."""
     return (actors[0] if len(actors) == 1 else f"{actors[0]}+{len(actors) - 1}")[:15]
@@ -154,11 +129,6 @@ def short_name(actors: Sequence[str]) -> str:
 def _name_this_thread(name: str) -> None:
     with suppress(OSError):  # not on Linux
         Path(f"/proc/self/task/{threading.get_native_id()}/comm").write_text(name)
-
-
-def _tend_heap() -> None:
-    _name_this_thread("large pages")
-    keep_heap_in_large_pages()
 
 
 def _reachable(address: str) -> str:
@@ -190,10 +160,12 @@ class Node:
             if group
         ]
         self.threads: dict[str, threading.Thread] = {}
-        self.helpers: dict[str, threading.Thread] = {}
         self.actors = list(specs)
         spec = ActorSpec("supervisor", self._make_supervisor)
         self.main = Host(self.context, config.node, "main", [spec])
+        # A signal handler may interrupt the main host in the middle of a send, so it has its own socket.
+        self._signal_outbox = Outbox(self.context, config.node)
+        self._signal_outbox.connect("supervisor")
         self.supervisor: Supervisor | None = None
         self.stop_reason = ""
 
@@ -217,8 +189,8 @@ class Node:
         )
         peers = PeerPort(context, config.bind_peer, protection.peers, protection.connecting, most.peers)
         self.listens_on = {"clients": clients.endpoints, "peers": peers.endpoints}
-        world = World(config, peers)
-        self.faults = world.faults
+        devices = Devices(context, config, peers)
+        self.faults = devices.faults
         parts = Parts(
             node=config.node,
             own=own,
@@ -227,17 +199,17 @@ class Node:
             settings=Settings(config.election_timeout_ms, config.heartbeat_ms, config.snapshot_keep),
             snapshot_policy=SnapshotPolicy(config.snapshot_entries, config.snapshot_bytes, config.snapshot_keep),
             history_bytes=config.history_bytes,
-            open_log=Opener(partial(open_log, config), world.disk),
-            open_snapshots=Opener(partial(open_snapshots, config), world.disk),
-            peers=world.peer_port,
+            open_log=Opener(partial(open_log, config), devices.log_disk),
+            open_snapshots=Opener(partial(open_snapshots, config), devices.snapshot_disk),
+            peers=devices.peer_port,
             clients=clients,
             unix_us=lambda: time.time_ns() // 1000,
             notify=find_notifier(),
             keys=keys,
             zap=zap,
-            parse_fault=world.parse_fault,
+            parse_fault=devices.parse_fault,
             facts={"version": __version__, "pid": os.getpid(), "threads": config.threads},
-            classes=classes_of(config)._replace(transport=world.transport),
+            classes=classes_of(config)._replace(transport=devices.transport),
         )
         if config.json:
             json = TcpPort(config.json, "json", connections=most.tcp)
@@ -256,20 +228,9 @@ class Node:
 
     def _make_supervisor(self, context: Any) -> Supervisor:
         host_of = {name: host.name for host in self.hosts for name in host.slots}
-        self.supervisor = Supervisor(context, self.actors, host_of, self.queue_lengths, self.start_thread, self.faults)
+        stall_ms = max(MIN_STALL_MS, 10 * self.config.election_timeout_ms[1])
+        self.supervisor = Supervisor(context, self.actors, host_of, self.start_thread, self.faults, stall_ms)
         return self.supervisor
-
-    def queue_lengths(self) -> dict[str, int]:
-        """Return how many messages wait for each actor: those sent, less those received.
-
-        Other threads change the numbers meanwhile, so messages that are just being sent may be missing or counted.
-        """
-        lengths = {}
-        for host in self.hosts:
-            for name, slot in host.slots.items():
-                sent = sum(other.sent.get(name, 0) for other in (*self.hosts, self.main))
-                lengths[name] = max(0, sent - slot.received)
-        return lengths
 
     # --- threads
 
@@ -278,9 +239,6 @@ class Node:
         thread = threading.Thread(target=self._run_host, args=(host,), name=name, daemon=True)
         self.threads[name] = thread
         thread.start()
-        if host.loop_lock is not None and name not in self.helpers:
-            self.helpers[name] = threading.Thread(target=self._run_helper, args=(host.loop_lock,), daemon=True)
-            self.helpers[name].start()
 
     def _run_host(self, host: Host) -> None:
         _name_this_thread(short_name(list(host.slots)))
@@ -288,14 +246,7 @@ class Node:
             host.run()
         except BaseException as error:  # a bug in the host; its sockets are intact
             log.exception("thread %s", host.name)
-            with suppress(zmq.ZMQError):
-                host.flush()
-            died = HostDied(host.name, f"{type(error).__name__}: {error}")
-            host.push_at_once("supervisor", pack_bus(host.name, 1, 1, died))
-
-    def _run_helper(self, loop_lock: LoopLock) -> None:
-        _name_this_thread("helper")
-        loop_lock.run_helper()
+            host.tell_supervisor(HostDied(host.name, f"{type(error).__name__}: {error}"))
 
     # --- running and stopping
 
@@ -304,12 +255,9 @@ class Node:
         `stop_reason`)."""
         for host in self.hosts:
             self.start_thread(host.name)
-        self.main.push("main", ("main", 1, 1, StartActor("supervisor", 1, {})))
+        self.main.outbox.send("main", ("main", 1, 1, StartActor("supervisor", 1, {})))
         self.main.run()
-        for host in self.hosts:
-            if host.loop_lock is not None:
-                host.loop_lock.end()  # needed if the host's own thread has not come to its end
-        threads = [*self.threads.values(), *self.helpers.values()]
+        threads = self.threads.values()
         for thread in threads:
             thread.join(JOIN_SECONDS)
         if not any(thread.is_alive() for thread in threads):
@@ -323,8 +271,9 @@ class Node:
         return self.supervisor.exit_status
 
     def stop(self, reason: str) -> None:
-        """Ask the node to stop cleanly. Called in the main thread, which owns the sockets of the main host."""
-        self.main.push_at_once("supervisor", pack_bus("main", 1, 1, StopRequest(reason)))
+        """Ask the node to stop cleanly. Call this only in the main thread."""
+        if not self.main.stopped:
+            self._signal_outbox.send("supervisor", ("program", 1, 1, StopRequest(reason)))
 
 
 def run(config: Config, log_level: str = "info") -> int:
@@ -352,7 +301,6 @@ def run(config: Config, log_level: str = "info") -> int:
     def on_signal(number: int, frame: Any) -> None:
         node.stop(signal.Signals(number).name)
 
-    threading.Thread(target=_tend_heap, daemon=True).start()
     signal.signal(signal.SIGTERM, on_signal)
     signal.signal(signal.SIGINT, on_signal)
     places = [f"{what} at {' and '.join(endpoints)}" for what, endpoints in node.listens_on.items()]

@@ -70,6 +70,7 @@ class Raft(Node):
 
     election: Election | None = None  # None unless this node is a candidate or pre-candidate.
     leader: Leader | None = None  # None unless this node leads.
+    is_stalled = False  # See `on_stalled`.
 
     # --- time
 
@@ -119,6 +120,16 @@ class Raft(Node):
 
     # --- roles
 
+    def is_fit_to_lead(self) -> bool:
+        return self.applying.is_ready and not self.is_stalled and not self.disk_stalled()
+
+    def on_stalled(self, parts: Sequence[str]) -> None:
+        """These parts of the node make no progress, so leave leadership to another voter, if there is one. This does
+        not wait for a tick, because the clock may be one of the parts."""
+        self.is_stalled = bool(parts) and any(voter != self.id for voter in self.membership.voters)
+        if self.is_stalled and self.leader is not None:
+            self.give_up_leadership(f"stalled: {', '.join(parts)}")
+
     def campaign(self) -> None:
         """The election timeout has passed: ask whether an election could be won, before raising the term for it. A node
         that has no vote, or could not lead, does not ask (no-campaign-in-vain).
@@ -132,7 +143,7 @@ class Raft(Node):
                 Election(self, self.current_term + 1, is_pre_vote=True, is_transfer=False).request_votes()
             return
         may_vote = any(self.votes_in(membership) for membership in self.configs_in_doubt())
-        if not may_vote or self.removed_at or self.disk_stalled() or not self.applying.is_ready:
+        if not may_vote or self.removed_at or not self.is_fit_to_lead():
             return
         if not self.peers:
             self.become_candidate(transfer=False)
@@ -294,8 +305,8 @@ class Raft(Node):
         A node without a log has nothing to take over: a wiped disk would take it for a candidate of the first election
         (wiped-disk-does-not-vote). A node that has not been told the time would make the log's clock jump when it is
         (expiry-follows-the-log)."""
-        may_campaign = self.now_ms > 0 and self.is_voter and self.log.last_index > 0 and not self.disk_stalled()
-        if may_campaign and self.applying.is_ready and self.role in (Role.FOLLOWER, Role.PRE_CANDIDATE):
+        may_campaign = self.now_ms > 0 and self.is_voter and self.log.last_index > 0
+        if may_campaign and self.is_fit_to_lead() and self.role in (Role.FOLLOWER, Role.PRE_CANDIDATE):
             self.note(f"{sender} hands leadership over")
             self.become_candidate(transfer=True)
 

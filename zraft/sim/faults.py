@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from zraft.bus.watchdog import MIN_STALL_MS
 from zraft.sim.availability import raft_of
 from zraft.sim.link_faults import both_ways
 from zraft.sim.member_faults import MemberFaults
@@ -245,6 +246,8 @@ class Faults(MemberFaults):
             return ""
         actor = self._rng.choice(KILLABLE)
         pause_us = self._rng.randint(10_000, 1_500_000)
+        if self._rng.random() < 0.1:
+            pause_us += MIN_STALL_MS * 1000
         self._pause_slot(machine, actor, pause_us)
         if actor == "transport" and self._rng.random() < 0.7:
             self._pause_slot(machine, "election_timer", pause_us)

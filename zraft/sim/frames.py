@@ -5,13 +5,23 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any
 
-from zraft.messages import AppendEntries, AppendReply, Heartbeat, IAm, Removed, RequestVote, VoteReply, WhoAreYou
+from zraft.messages import (
+    AppendEntries,
+    AppendReply,
+    Heartbeat,
+    IAm,
+    Removed,
+    RequestVote,
+    StallNotice,
+    VoteReply,
+    WhoAreYou,
+)
 from zraft.sim.configurations import Configurations
 from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
 from zraft.wire.peers import peek_bodies, peek_peer
 
-_OF_NO_TERM = (Removed, WhoAreYou, IAm)
+_OF_NO_TERM = (Removed, WhoAreYou, IAm, StallNotice)
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
 

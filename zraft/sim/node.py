@@ -26,6 +26,8 @@ from zraft.messages import (
     HostDied,
     HostStopped,
     KillActor,
+    Probe,
+    ProbeReply,
     Read,
     ReadAt,
     ReadInTerm,
@@ -86,7 +88,7 @@ class Process:
         names = list(self.slots)
 
         def make_supervisor(context: Any) -> Actor:
-            return Supervisor(context, names, host_of, self.queue_lengths, self.start_thread)
+            return Supervisor(context, names, host_of, self.start_thread)
 
         self.slots["supervisor"] = Slot(machine.name, ActorSpec("supervisor", make_supervisor), None, False)
         self._start_actor(self.slots["supervisor"], StartActor("supervisor", 1, {}))
@@ -120,6 +122,8 @@ class Process:
             slot.latest = queue
             slot.waiting += 1
             self.wake(slot)
+        elif to == "main" and type(envelope[3]) is Probe:
+            self.deliver("supervisor", ("main", 1, 1, ProbeReply({}, {})))
         elif to == "main":
             self.scheduler.at(self.scheduler.now_us, self._on_ended, None)
         else:
@@ -138,9 +142,6 @@ class Process:
             slot.outbox.append(("supervisor", envelope))
         else:
             self.deliver("supervisor", envelope)
-
-    def queue_lengths(self) -> dict[str, int]:
-        return {name: slot.waiting for name, slot in self.slots.items()}
 
     # --- running
 
@@ -257,6 +258,8 @@ class Process:
             return
         if type(message) is StartActor:
             self._start_actor(slot, message)
+        elif type(message) is Probe:
+            self.tell_supervisor(slot, ProbeReply({slot.name: slot.waiting}, {}))
         elif type(message) is KillActor:
             self.kill(slot.name, message.boundary)
         elif type(message) is StopHost:
@@ -267,7 +270,7 @@ class Process:
 
     def _start_actor(self, slot: Slot, message: StartActor) -> None:
         now_ms = self.machine.now_ms
-        slot.context = SimContext(slot, message, self.seed, self.deliver, self.watch_reads, now_ms)
+        slot.context = SimContext(slot, self.slots, message, self.seed, self.deliver, self.watch_reads, now_ms)
         kill_at = self.machine.kill_at_start.pop(slot.name, None)
         if kill_at is not None:
             slot.context.kill(kill_at)

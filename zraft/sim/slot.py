@@ -8,7 +8,7 @@ from random import Random
 from typing import Any
 
 from zraft.bus.actor import Actor, ActorSpec
-from zraft.bus.delivery import Envelope, Incarnation
+from zraft.bus.delivery import MAX_BACKLOG, Envelope, Incarnation
 from zraft.messages import Read, ReadAt, ReadInTerm, StartActor
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
@@ -44,6 +44,7 @@ class SimContext(Incarnation):
     def __init__(
         self,
         slot: Slot,
+        slots: Mapping[str, Slot],
         start: StartActor,
         seed: str,
         deliver_to: Callable[[str, Envelope], None],
@@ -57,6 +58,7 @@ class SimContext(Incarnation):
         self._deliver_to = deliver_to
         self._watch_reads = watch_reads
         self._slot = slot
+        self._slots = slots
 
     def _push(self, to: str, envelope: Envelope) -> None:
         message = envelope[3]
@@ -69,8 +71,11 @@ class SimContext(Incarnation):
         else:
             outbox.append((to, envelope))
 
-    def expect_requests(self) -> None:
-        """Do nothing: there is no busy polling in virtual time."""
+    def has_credit(self, to: str) -> bool:
+        return len(self._slots[to].mailbox.get(self.name, ())) < MAX_BACKLOG
+
+    def report_progress(self) -> None:
+        """Do nothing: a handler takes no virtual time."""
 
 
 class Slot:
@@ -84,7 +89,7 @@ class Slot:
         watched: bool,
     ) -> None:
         self.machine = machine
-        self.name, self.factory, ports, _ = spec
+        self.name, self.factory, ports = spec
         self.label = f" {machine} {spec.name} "  # for the transcript
         self.watched = watched  # whether the invariants are checked after it has run
         self.ports = ports

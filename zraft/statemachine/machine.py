@@ -6,7 +6,7 @@ their answers and their `state_hash`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from zraft.errors import impossible
 from zraft.levels import LEVEL_2
@@ -66,6 +66,8 @@ class StateMachine:
         self.commands = 0
         """How many this machine has applied since it was made; those of a batch count one by one."""
         self._frozen: FrozenState | None = None
+        self.on_progress: Callable[[], None] = _ignore_progress
+        """Called between commands, because one entry with many transactions can take seconds."""
         self._expected: tuple[tuple[int, int, bytes], Effect] | None = None
 
     @classmethod
@@ -321,6 +323,7 @@ class StateMachine:
             return _ALREADY_ANSWERED
         if len(new_answers) >= most_new:
             return _TOO_MANY_UNANSWERED
+        self.on_progress()
         try:
             new_answers[number] = answer = self._execute(op, arguments, writes)
         except NoCapacity:
@@ -346,6 +349,10 @@ class StateMachine:
         except Exception as error:
             # It would be raised on every node, and again after every restart. So it becomes the command's answer.
             return encode_result(ResultCode.BAD_COMMAND, str(failed_command(error)))
+
+
+def _ignore_progress() -> None:
+    pass
 
 
 def _answer_sets(

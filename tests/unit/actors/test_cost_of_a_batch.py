@@ -14,7 +14,7 @@ from simulated import NEVER_MS, OPTIONS, Asker, Scene
 
 from zraft.client import requests
 from zraft.client.protocol import term_check
-from zraft.messages import AppendEntries, AppendReply, Applied, Arm, Heartbeat, Inbound, Outbound, Tick
+from zraft.messages import AppendEntries, AppendReply, Applied, Arm, Heartbeat, Inbound, Outbound, Probe, Tick
 from zraft.sim.availability import raft_of
 from zraft.sim.disk import SimDisk
 from zraft.sim.network import Network
@@ -95,7 +95,7 @@ def is_idle_talk(message: Any) -> bool:
         return not is_replication(tuple(body for *_, body in message.messages))
     if isinstance(message, Inbound):
         return not any(is_replication(bodies) for *_, bodies in message.frames)
-    return isinstance(message, Tick | Applied | Arm)
+    return isinstance(message, Tick | Applied | Arm | Probe)
 
 
 class Client:

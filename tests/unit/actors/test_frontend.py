@@ -106,15 +106,6 @@ def test_a_read_of_what_this_node_has_goes_to_the_applier_alone():
     assert (to, message.read_index, [query for _, query in message.reads]) == ("applier", 0, [b"query"])
 
 
-def test_the_host_stays_awake_for_a_client_that_waits_for_one_write(scene):
-    scene.ask((1, READ, b"r1"))
-    scene.ask((2, WRITE, b"w" * 4096))
-    scene.ask((3, WRITE, b"w1"), (4, WRITE, b"w2"))
-    assert not scene.context.stayed_awake, "many writes wait for each other rather than for that"
-    scene.ask((5, WRITE, b"w" * 4095))
-    assert scene.context.stayed_awake == 1
-
-
 def test_reads_in_a_term_and_questions_for_it_are_a_message_each(scene):
     sent = scene.frames(
         (A, pack_requests([(1, READ_IN_TERM, b"r1"), (2, READ, b"r2"), (3, TERM, b"")])),

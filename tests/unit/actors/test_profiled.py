@@ -9,7 +9,8 @@ from zraft.actors.assembly import Classes
 from zraft.bench import stages
 from zraft.bench.histogram import Histogram
 from zraft.bench.profiled import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
-from zraft.bench.stages import STAGES, Stages
+from zraft.bench.stages import STAGES, Stages, Stopwatch
+from zraft.messages import Timestamps
 from zraft.sim.cluster import Cluster
 
 EVERY = 3
@@ -20,12 +21,15 @@ IN_ORDER = ("frontend", "to consensus", "consensus", "to applier", "apply", "to 
 def recorders(monkeypatch):
     """By node. Their clock counts how often it was looked at: no two stamps are equal."""
     clock = itertools.count().__next__
-    made = {f"n{number}": Stages(EVERY, clock) for number in (1, 2, 3)}
+    made = {f"n{number}": Stages() for number in (1, 2, 3)}
 
     def profiled(made_by):
-        return lambda context, *arguments: made_by(made[context._slot.machine], context, *arguments)
+        return lambda context, *arguments: made_by(Stopwatch(EVERY, clock), context, *arguments)
 
-    classes = Classes(profiled(ProfiledFrontend), profiled(ProfiledConsensus), profiled(ProfiledApplier))
+    def frontend(context, *arguments):
+        return ProfiledFrontend(made[context._slot.machine], Stopwatch(EVERY, clock), context, *arguments)
+
+    classes = Classes(frontend, profiled(ProfiledConsensus), profiled(ProfiledApplier))
     monkeypatch.setattr(Cluster, "classes", classes)
     with tiny_pieces():
         yield made
@@ -67,32 +71,14 @@ def test_stages_add_up_to_what_the_node_took(recorders):
 
 
 def test_a_write_on_its_own_is_timed_exactly():
-    """What the points are, by a clock that is moved by hand."""
-    now = [0]
-    recorder = Stages(1, lambda: now[0])
-
-    def at(now_us):
-        now[0] = now_us
-
-    recorder.arrived(5, [(7, b"")])
-    at(10)
-    recorder.mark(stages.PROPOSED, [7])
-    at(30)
-    recorder.appended(100, [7])
-    at(35)
-    recorder.sent()
-    at(235)
-    recorder.progressed(99, 100)
-    at(335)
-    recorder.progressed(100, 100)
-    at(340)
-    recorder.mark(stages.APPLYING, [7])
-    at(350)
-    recorder.mark(stages.APPLIED, [7])
-    at(351)
-    recorder.answered([7])
-    at(353)
-    recorder.replied()
+    """The timestamps of consensus and the applier may reach the frontend after the response has left."""
+    recorder = Stages()
+    for points in (
+        {stages.ARRIVED: 5, stages.PROPOSED: 10, stages.ANSWERED: 351, stages.REPLIED: 353},
+        {stages.APPLYING: 340, stages.APPLIED: 350},
+        {stages.TAKEN: 30, stages.SENT: 35, stages.COMMITTED: 235, stages.DURABLE: 335},
+    ):
+        recorder.add(Timestamps(tuple((7, *stamp) for stamp in points.items()), ()))
     assert {name: histogram.total_us for name, histogram in times(recorder).items()} == {
         "frontend": 5, "to consensus": 20, "consensus": 5, "log": 300, "network": 200, "to applier": 5, "apply": 10,
         "to frontend": 1, "reply": 2, "node": 348,
@@ -111,14 +97,12 @@ def test_deaths_on_the_way_do_no_harm(recorders, monkeypatch, name):
     scene.serve(40)
     scene.finish()
     for recorder in recorders.values():
-        assert len(recorder._open) <= 2 * 4 + 8 and len(recorder._waiting) <= 4
+        assert len(recorder._open) <= 4
         assert all(histogram.max_us < 10**7 for histogram in times(recorder).values())
 
 
 def test_what_was_refused_is_not_counted():
-    recorder = Stages(1, lambda: 1)
-    recorder.arrived(0, [(1, b"")])
-    recorder.mark(stages.PROPOSED, [1])
-    recorder.answered([1])
-    recorder.replied()
-    assert not times(recorder)["node"].count and not recorder._open
+    recorder = Stages()
+    points = (stages.ARRIVED, stages.PROPOSED, stages.ANSWERED, stages.REPLIED)
+    recorder.add(Timestamps(tuple((1, point, 0) for point in points), ()))
+    assert not times(recorder)["node"].count

@@ -4,8 +4,9 @@ import threading
 
 import zmq
 
-from zraft.bus.thread import Host, mailbox_address
-from zraft.messages import HostDied, StopHost
+from zraft.bus.mailbox import mailbox_address
+from zraft.bus.thread import Host
+from zraft.messages import Credit, HostDied, StopHost
 from zraft.wire.bus import pack_bus, unpack_bus
 
 WAIT_MS = 10_000
@@ -35,7 +36,7 @@ class HostBench:
         try:
             self.host.run()
         except BaseException as error:
-            self.host.push_at_once("supervisor", pack_bus("h", 1, 1, HostDied("h", type(error).__name__)))
+            self.host.tell_supervisor(HostDied("h", type(error).__name__))
 
     def control(self, message):
         self.pushes["h"].send(pack_bus("supervisor", 1, 1, message))
@@ -48,7 +49,8 @@ class HostBench:
     def heard(self):
         """Return the next message to the test, which acts as another actor, with its sender and the incarnations."""
         assert self.pulls["test"].poll(WAIT_MS), "the test is sent nothing"
-        return unpack_bus(self.pulls["test"].recv())
+        envelope = unpack_bus(self.pulls["test"].recv())
+        return self.heard() if type(envelope[3]) is Credit else envelope
 
     def close(self):
         self.control(StopHost())

@@ -11,8 +11,11 @@ import zmq
 from host_bench import WAIT_MS, HostBench
 
 from zraft.bus.actor import Actor, ActorSpec
+from zraft.bus.delivery import MAX_BATCH
+from zraft.bus.mailbox import mailbox_address
 from zraft.bus.ports import RouterPort
-from zraft.bus.thread import MAX_BATCH, Host, mailbox_address
+from zraft.bus.slot import monotonic_ms
+from zraft.bus.thread import Host
 from zraft.errors import NodeMustStop
 from zraft.local.cluster import eventually
 from zraft.messages import (
@@ -20,11 +23,15 @@ from zraft.messages import (
     ActorRestarted,
     ActorStarted,
     Appended,
+    HostBusy,
     HostDied,
     HostStopped,
     KillActor,
+    Probe,
+    ProbeReply,
     Propose,
     Recover,
+    StallHost,
     StartActor,
     StatusReply,
     StatusRequest,
@@ -38,7 +45,7 @@ class Echo(Actor):
     something else."""
 
     name = "echo"
-    RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, HAND_OVER, ASK_BOTH, ASK_BACK = range(1001, 1009)
+    RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, HAND_OVER, LONG_WORK = range(1001, 1008)
 
     def __init__(self, context):
         super().__init__(context)
@@ -62,11 +69,10 @@ class Echo(Actor):
         if message.sequence == self.HAND_OVER:
             for _ in range(100):
                 self.context.send("other", Appended(self.WORK))
-        if message.sequence == self.ASK_BOTH:
-            for name in ("other", "third"):
-                self.context.send(name, Appended(self.ASK_BACK))
-        if message.sequence == self.ASK_BACK:
-            self.context.send("echo", Appended(1))
+        if message.sequence == self.LONG_WORK:
+            for _ in range(10):
+                time.sleep(0.005)
+                self.context.report_progress()
         self.batch.append(message.sequence)
 
     def on_wakeup(self, now_ms):
@@ -87,10 +93,6 @@ class Echo(Actor):
 
 class OtherEcho(Echo):
     name = "other"
-
-
-class ThirdEcho(Echo):
-    name = "third"
 
 
 class PipePort:
@@ -127,10 +129,10 @@ class Answering(Actor):
 
 
 class Bench(HostBench):
-    """The actors are `echo`, which has a port, `other` and `third`."""
+    """The actors are `echo`, which has a port, and `other`."""
 
     def __init__(self, context):
-        others = [ActorSpec("other", OtherEcho, {}), ActorSpec("third", ThirdEcho, {})]
+        others = [ActorSpec("other", OtherEcho, {})]
         super().__init__(context, [ActorSpec("echo", Echo, {"in": PipePort(context)}), *others])
         self.port = context.socket(zmq.PUSH)
         self.port.connect("inproc://port")
@@ -184,24 +186,6 @@ def test_what_is_handed_over_keeps_nobody_waiting(bench):
         worked += len(bench.answer())
 
 
-def test_who_sends_to_the_network_is_next(bench):
-    """Otherwise a follower's reply would wait until its applier has had its turn."""
-    bench.start_together("echo", "other", "third")
-    bench.say(Echo.ASK_BOTH)
-    heard = [(sender, message) for sender, _, _, message in (bench.heard() for _ in range(10))]
-    turns = [(sender, message.proposals[0][0]) for sender, message in heard if type(message) is Propose]
-    asked = [(name, Echo.ASK_BACK) for name in ("other", "third")]
-    assert turns == [("echo", Echo.ASK_BOTH), asked[0], ("echo", 1), asked[1], ("echo", 1)]
-
-
-def test_an_actor_alone_in_its_thread_sends_at_once(bench):
-    context = bench.zmq
-    alone = Host(context, "node", "thread", [ActorSpec("alone", Echo, {})])
-    alone.push("test", ("alone", 1, 1, Appended(7)))
-    assert bench.heard()[3] == Appended(7)
-    alone.close()
-
-
 def test_a_host_that_is_told_twice_stops_once(bench):
     bench.start()
     bench.control(KillActor("echo", 0))
@@ -213,7 +197,8 @@ def test_a_host_that_is_told_twice_stops_once(bench):
     assert not bench.pulls["supervisor"].poll(0)
 
 
-def test_messages_that_wait_are_one_batch_of_bounded_size(bench):
+def test_messages_that_wait_are_one_batch_of_bounded_size(bench, monkeypatch):
+    monkeypatch.setattr("zraft.bus.slot.MAX_BATCH_SECONDS", 60)
     for number in range(MAX_BATCH + 10):
         bench.say(number)
     bench.start()
@@ -389,5 +374,30 @@ def test_status_is_answered_and_the_queue_is_counted(bench):
     bench.start()
     bench.pushes["echo"].send(pack_bus("test", 1, 1, StatusRequest(6)))
     assert bench.heard()[3] == StatusReply(6, {})
-    assert bench.host.slots["echo"].received == 1
-    assert bench.host.sent["test"] == 2
+    bench.control(Probe())
+    assert bench.told() == ProbeReply({"test": 2, "supervisor": 1}, {"echo": 1, "other": 0})
+
+
+def test_a_long_batch_reports_progress(bench, monkeypatch):
+    monkeypatch.setattr("zraft.bus.thread.PROBE_INTERVAL_MS", 10)
+    bench.start()
+    bench.say(Echo.LONG_WORK)
+    assert bench.told() == HostBusy()
+
+
+def test_a_stalled_actor_is_not_replaced_before_its_stall_ends(bench):
+    bench.start()
+    bench.control(StallHost(monotonic_ms() + 600_000))
+    bench.control(KillActor("echo", 0))
+    bench.control(Probe())
+    assert not bench.pulls["supervisor"].poll(200)
+    bench.control(StallHost(0))
+    assert [type(bench.told()), type(bench.told())] == [ActorDied, ProbeReply]
+
+
+def test_a_stall_ends_by_itself(bench):
+    until_ms = monotonic_ms() + 100
+    bench.control(StallHost(until_ms))
+    bench.control(Probe())
+    assert type(bench.told()) is ProbeReply
+    assert monotonic_ms() >= until_ms

@@ -132,5 +132,5 @@ def test_a_node_that_may_open_too_few_files_says_so(tmp_path):
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert run.returncode == 1
     assert run.stderr.splitlines()[-1] == (
-        "zraft-node: it may open 64 files, and needs 96: raise the limit (ulimit -n, or LimitNOFILE of systemd)"
+        "zraft-node: it may open 64 files, and needs 144: raise the limit (ulimit -n, or LimitNOFILE of systemd)"
     )

@@ -35,7 +35,7 @@ class Scene:
         self.clock = Clock()
         self.context = FakeContext("supervisor", clock=self.clock)
         self.threads = []
-        self.supervisor = Supervisor(self.context, ORDER, HOSTS, lambda: {"disk": 7}, self.threads.append, faults)
+        self.supervisor = Supervisor(self.context, ORDER, HOSTS, self.threads.append, faults)
         self.supervisor.on_start()
 
     def say(self, sender, message):
@@ -301,7 +301,8 @@ class InjectedFaults:
 def test_faults_are_put_in_force_and_shown(caplog):
     scene = Scene(InjectedFaults()).bring_up()
     sent = scene.say("frontend", SetFaults(7, {"disk": {"full": True}}))
-    assert sent == [("frontend", Replies(((7, ReplyStatus.OK, b""),)))]
+    assert [to for to, _ in sent[:2]] == ["log_writer/disk", "snapshot_writer/disk"]
+    assert sent[2:] == [("frontend", Replies(((7, ReplyStatus.OK, b""),)))]
     assert "chaos: disk {'full': True}" in caplog.text
     [(_, reply)] = scene.say("frontend", StatusRequest(8))
     assert reply.fields["faults"] == {"disk": {"full": True}}
@@ -330,9 +331,9 @@ def test_status_tells_lives_and_queues():
         {
             "faults": {},
             "actors": {
-                "disk": {"incarnation": 2, "queue": 7},
-                "consensus": {"incarnation": 1, "queue": 0},
-                "frontend": {"incarnation": 0, "queue": 0},
+                "disk": {"incarnation": 2, "messages": 0, "queue": 0, "stalled": False},
+                "consensus": {"incarnation": 1, "messages": 0, "queue": 0, "stalled": False},
+                "frontend": {"incarnation": 0, "messages": 0, "queue": 0, "stalled": False},
             },
         },
     )

@@ -42,7 +42,7 @@ def test_each_op():
     )
     assert parsed({"op": "disk"}) == SetFaults(0, {"disk": {}})
     assert parsed({"op": "links", "rules": {}}) == SetFaults(0, {"links": {}})
-    assert parsed({"op": "heal"}) == SetFaults(0, {"links": {}, "disk": {}})
+    assert parsed({"op": "heal"}) == SetFaults(0, {"links": {}, "disk": {}}, end_stalls=True)
 
 
 def test_what_has_no_effect_is_left_out():
@@ -64,8 +64,8 @@ def test_a_name_without_a_rule_is_an_exception_from_the_rule_for_all():
     ("fault", "said"),
     [
         (7, "a fault is a JSON object, not 7"),
-        ({}, "op: expected kill-actor, links, disk or heal, got None"),
-        ({"op": "burn"}, "op: expected kill-actor, links, disk or heal, got 'burn'"),
+        ({}, "op: expected kill-actor, stall-actor, links, disk or heal, got None"),
+        ({"op": "burn"}, "op: expected kill-actor, stall-actor, links, disk or heal, got 'burn'"),
         ({"op": "heal", "node": "n1"}, "a fault: unknown field 'node'; expected op"),
         ({"op": "links"}, "rules: expected a JSON object, got None"),
         ({"op": "links", "rules": {"n2": CUT}}, "rules.n2: unknown field 'drop'; expected in, out"),

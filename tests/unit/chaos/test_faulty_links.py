@@ -30,6 +30,7 @@ class Scene:
         self.clock = Clock(1_000)
         self.inner = InnerPort()
         self.faults = Faults()
+        self.faults.peers = PEERS
         self.port = FaultyPeerPort(self.inner, self.faults, Random(1), lambda: self.clock.now_ms)
         self.new_life()
 
@@ -91,7 +92,7 @@ def scene():
 
 
 def test_without_faults_everything_passes_at_once(scene):
-    assert scene.inner.peers == PEERS and set(scene.faults.peers) == set(PEERS)
+    assert scene.inner.peers == PEERS and scene.port.peers == tuple(PEERS)
     assert scene.send(("n2", b"a"), ("n3", b"b")) == [("n2", b"a"), ("n3", b"b")]
     assert scene.receive(frame(b"c"), frame(b"d", "n3")) == [("n2", b"c"), ("n3", b"d")]
     assert scene.actor.wakeup_ms is None

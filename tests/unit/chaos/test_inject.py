@@ -53,7 +53,7 @@ def test_faults_are_taken_as_they_are_built():
     assert node_with(inject.one_way("n2")).in_force() == {"links": {"n2": {"out": {"drop": 1}}}}
     assert node_with(inject.delay(5, 7.5, ["out"])).link("n3", "out").delay_ms == (5, 7.5)
     assert node_with(inject.drop(0.25)).in_force() == {"links": {"*": {"in": {"drop": 0.25}, "out": {"drop": 0.25}}}}
-    assert parse_fault(json.dumps(inject.HEAL).encode()) == SetFaults(0, {"links": {}, "disk": {}})
+    assert parse_fault(json.dumps(inject.HEAL).encode()) == SetFaults(0, {"links": {}, "disk": {}}, end_stalls=True)
     assert parse_fault(json.dumps(inject.disk_fault({"full": True})).encode()) == SetFaults(0, {"disk": {"full": True}})
 
 

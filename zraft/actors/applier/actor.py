@@ -42,6 +42,8 @@ from zraft.wire.peers import unpack_rows
 
 ANNOUNCED_RUNS = MAX_APPLYING_RUNS // 2
 """After so many Apply messages consensus is told the progress: twice in each window of those that it sends ahead."""
+CREDIT_RETRY_MS = 10
+"""Responses to reads and watches can be large, so they wait while the frontend's mailbox is full."""
 
 _COMMAND = int(EntryKind.COMMAND)
 _CONFIG = int(EntryKind.CONFIG)
@@ -60,12 +62,12 @@ class Applier(Actor):
 
     def __init__(self, context: Context, policy: SnapshotPolicy, history_bytes: int | None = None) -> None:
         super().__init__(context)
-        self.machine = StateMachine(history_bytes)
+        self.use_machine(StateMachine(history_bytes))
         self.history_bytes = history_bytes
         self.term = 0  # of the last applied entry
         self.config = b""  # the data of the last applied CONFIG entry
         self.replies: list[tuple[int, int, bytes]] = []  # shared with `reads` and `taker`
-        self.reads = Reads(self.replies)
+        self.reads = Reads(context, self.replies)
         self.watches = Watches()
         self.loader = SnapshotLoader(context, history_bytes)
         self.taker = SnapshotTaker(context, policy, self.replies)
@@ -93,11 +95,15 @@ class Applier(Actor):
 
     # --- replacing the state
 
+    def use_machine(self, machine: StateMachine) -> None:
+        self.machine = machine
+        machine.on_progress = self.context.report_progress
+
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
         """Go on loading. With the last piece the loaded state takes the place of the present one."""
         loaded = self.loader.take(message)
         if loaded is not None:
-            self.machine = loaded.machine
+            self.use_machine(loaded.machine)
             self.term, self.config = loaded.header.term, loaded.header.config
             self.taker.on_loaded(loaded.machine, loaded.size, loaded.began_ms, loaded.free_bytes)
             text = "loaded the snapshot of the first %d entries: %d keys"
@@ -119,7 +125,7 @@ class Applier(Actor):
         else:
             self.taker.stop("the leader's snapshot replaces this node's state")
             self.loader.discard(self.machine)
-            self.machine = StateMachine(self.history_bytes)
+            self.use_machine(StateMachine(self.history_bytes))
             self.watches.begin_anew()
             self.loader.begin()
 
@@ -210,7 +216,7 @@ class Applier(Actor):
 
     def answer_watches(self) -> None:
         """Reply to watch requests for which there are changes, or that have waited for long."""
-        if self.loader.loading is None:
+        if self.loader.loading is None and self.context.has_credit("frontend"):
             self.replies += self.watches.answer(self.machine, self.context.now_ms())
             if ahead := self.watches.take_ahead():
                 self.context.send("consensus", Read(ahead))
@@ -252,8 +258,10 @@ class Applier(Actor):
             self.context.send("frontend", Replies(replies))
         if is_complete and (self.unannounced_runs >= ANNOUNCED_RUNS or self.is_lease_time_outdated):
             self.announce(0)
-        if self.expected is not None or self.reads.has_more or self.loader.discarded:
-            self.wakeup_ms = 0  # to go on after the actors that have messages
+        if not self.context.has_credit("frontend"):
+            self.wakeup_ms = self.context.now_ms() + CREDIT_RETRY_MS
+        elif self.expected is not None or self.reads.has_more or self.loader.discarded:
+            self.wakeup_ms = 0  # to go on after the messages that wait
         else:
             self.wakeup_ms = earliest(self.taker.next_ms, self.watches.next_ms if is_complete else None)
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 
+from zraft.bus.actor import Context
 from zraft.messages import ReadAt
 from zraft.statemachine.machine import StateMachine
 from zraft.wire import ReplyStatus
 
 MAX_ANSWER_BYTES = 4 * 1024 * 1024
-"""Of the answers in one batch. After that the other actors of this thread have their turn."""
+"""Of the answers in one batch. They are sent before more are computed."""
 
 _OK = int(ReplyStatus.OK)
 _IN_TERM = int(ReplyStatus.IN_TERM)
@@ -18,7 +19,8 @@ _IN_TERM = int(ReplyStatus.IN_TERM)
 class Reads:
     """`replies`: to which the answers are added, as in `messages.Replies`."""
 
-    def __init__(self, replies: list[tuple[int, int, bytes]]) -> None:
+    def __init__(self, context: Context, replies: list[tuple[int, int, bytes]]) -> None:
+        self.context = context
         self.replies = replies
         # (read index, token, query, condition, log time): see `messages.ReadAt`.
         self.waiting: deque[tuple[int, int, bytes, bytes, int]] = deque()
@@ -41,11 +43,12 @@ class Reads:
         waiting = self.waiting
         self.has_more = False
         while waiting and waiting[0][0] <= machine.last_applied:
-            if self.answer_bytes > MAX_ANSWER_BYTES:
+            if self.answer_bytes > MAX_ANSWER_BYTES or not self.context.has_credit("frontend"):
                 self.has_more = True
                 return
             _, token, query, condition, time_ms = waiting.popleft()
             result = machine.query(query, time_ms)
+            self.context.report_progress()
             self.answer_bytes += len(result)
             self.replies.append((token, _IN_TERM, condition + result) if condition else (token, _OK, result))
 

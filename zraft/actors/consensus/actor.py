@@ -20,6 +20,7 @@ from zraft.actors.consensus.pending_requests import Answers, HandOverRequest, Pr
 from zraft.actors.consensus.reachability import Reachability
 from zraft.actors.consensus.recovery import durable_from, log_from, unpack_batches
 from zraft.actors.consensus.round_trips import RoundTrips
+from zraft.actors.consensus.stalls import Stalls
 from zraft.actors.consensus.status import report_of
 from zraft.actors.consensus.term_reads import Conditions, state_term
 from zraft.bus.actor import Actor, Context
@@ -53,6 +54,8 @@ from zraft.messages import (
     SnapshotRead,
     SnapshotSaved,
     SnapshotWritten,
+    Stalled,
+    StallNotice,
     TermRequest,
     Tick,
     TransferLeadership,
@@ -112,6 +115,7 @@ class Consensus(Actor):
         self.advancing = (self.proposals, self.watchers, self.transfers, self.hand_over, self.changes)
         self.undecodable, self.reachability = 0, Reachability()
         self.round_trips = RoundTrips(context.now_ms)
+        self.stalls = Stalls(context)
         self.handlers |= {
             Recovered: self.on_recovered,
             Applied: lambda _, message: self.applier.on_applied(message, self.raft),
@@ -131,6 +135,7 @@ class Consensus(Actor):
             ChangeMembers: lambda _, message: self.changes.request(self.raft, message),
             NodeFound: self.on_node_found,
             TransferLeadership: lambda _, message: self.transfers.begin(self.raft, *message),
+            Stalled: lambda _, message: self.stalls.on_stalled(self.raft, message),
             Tick: self.on_tick,
             HandOver: lambda _, message: self.hand_over.begin(self.raft),
         }
@@ -213,6 +218,8 @@ class Consensus(Actor):
         if self.raft is None:
             return
         self.raft.levels |= message.levels
+        if self.raft.leader is None and not self.context.has_credit("log_writer"):
+            return  # as packet loss: any of them could add a write
         if self.raft.leader_id is None:
             self.reachability.hear(self.raft, message.frames)
         if self.round_trips.waiting:
@@ -224,6 +231,9 @@ class Consensus(Actor):
                 except WireError as error:
                     self.undecodable += 1
                     log.warning("dropped a message from %s: %s", peer, error)
+                    continue
+                if type(decoded) is StallNotice:
+                    self.stalls.on_notice(self.raft, peer, decoded)
                 else:
                     self.raft.step(peer, decoded, store_id, meant_for)
 
@@ -267,6 +277,9 @@ class Consensus(Actor):
         """Append the commands of clients, if this node leads."""
         tokens, commands = zip(*message.proposals, strict=True)
         raft = self.raft
+        if not self.context.has_credit("log_writer"):
+            self.answers.refuse(raft, tokens)
+            return
         try:
             now_ms = self.context.now_ms() if message.level > 1 else 0
             first = raft.propose(commands, message.level, now_ms) if raft is not None else None
@@ -333,14 +346,16 @@ class Consensus(Actor):
             log.info("%s", note)
         if output.write is not None:
             self.send_write(output.write)
-        if output.messages:
+        # Without credit, peer messages and snapshot chunks count as lost on the network, and Raft repeats them.
+        if output.messages and self.context.has_credit("transport"):
             self.context.send("transport", Outbound(self.packed(output.messages)))
         for wanted in output.log_reads:
             self.context.send("log_writer", ReadLog._make(wanted))
         for leader, piece in output.snapshot_pieces:
             _, index, term, offset, size, data = piece
             write = WriteSnapshot(leader, index, term, offset, data, offset + len(data) >= size)
-            self.context.send("snapshot_writer", write)
+            if self.context.has_credit("snapshot_writer"):
+                self.context.send("snapshot_writer", write)
         for piece_wanted in output.snapshot_reads:
             self.context.send("snapshot_writer", ReadSnapshot._make(piece_wanted))
         if output.compact:
@@ -380,6 +395,7 @@ class Consensus(Actor):
         own = {
             "peer_undecodable": self.undecodable,
             "leader_changes": self.reachability.leader_changes,
+            "stalled_peers": self.stalls.report(),
             "round_trips": self.round_trips.report(),
         }
         return report_of(self.raft, self.announcer.cluster_id, self.announcer.store_id, self.addresses.of) | own

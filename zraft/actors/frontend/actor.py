@@ -24,7 +24,7 @@ from zraft.levels import LEVEL_1, LEVEL_2
 from zraft.messages import (
     ChangeMembers,
     Endpoints,
-    KillRequest,
+    FaultRequest,
     KnownKeys,
     Propose,
     Read,
@@ -32,8 +32,8 @@ from zraft.messages import (
     ReadInTerm,
     ReadSnapshot,
     Replies,
-    SetFaults,
     SnapshotRead,
+    Stalled,
     StatusReply,
     TakeSnapshot,
     TermRequest,
@@ -57,7 +57,6 @@ if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
 MAX_COMMAND_BYTES = 2_200_000  # a cas with the longest key and the two largest values, and their envelope
 
 REPLY_FRAME_BYTES = 1024 * 1024
-ALONE_BYTES = 4096  # a single write up to this size means that its client waits for it before it sends the next
 
 SNAPSHOT_PIECE_BYTES = 256 * 1024
 MAX_INTEGER = (1 << 63) - 1  # in the JSON of a request
@@ -81,7 +80,7 @@ class Frontend(Actor):
         context: Context,
         node: str,
         actors: Sequence[str],
-        parse_fault: Callable[[bytes], KillRequest | SetFaults] | None,
+        parse_fault: Callable[[bytes], FaultRequest] | None,
         facts: dict[str, Any],
         has_keys: bool = False,
     ) -> None:
@@ -106,6 +105,7 @@ class Frontend(Actor):
             Replies: self.on_replies,
             Endpoints: self.on_endpoints,
             StatusReply: self.statuses.on_status_reply,
+            Stalled: self.on_stalled,
             SnapshotRead: self.on_snapshot_read,
             KnownKeys: self.on_known_keys,
         }
@@ -157,6 +157,8 @@ class Frontend(Actor):
             self.turn_away(connection, request_id, ReplyStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
         elif len(body) > MAX_COMMAND_BYTES:
             self.refuse(connection, request_id, f"too large: {len(body)} bytes (at most {MAX_COMMAND_BYTES})")
+        elif known.answered_by[0] in self.statuses.stalled:
+            self.turn_away(connection, request_id, ReplyStatus.BUSY, f"its {known.answered_by[0]} is stalled".encode())
         else:
             load = self.pending.loads[kind]
             if load.count >= load.most or load.size_bytes > load.most_bytes:
@@ -313,8 +315,6 @@ class Frontend(Actor):
         self.wakeup_ms = self.statuses.next_wakeup() if self.statuses.queries else None
         if self.gathered:
             for kind, requests in self.gathered.items():
-                if kind in (WRITE, COMMAND) and len(requests) == 1 and len(requests[0][1]) < ALONE_BYTES:
-                    self.context.expect_requests()
                 receiver, make_message = GATHERED[kind]
                 self.context.send(receiver, make_message(tuple(requests)))
             self.gathered.clear()
@@ -338,6 +338,17 @@ class Frontend(Actor):
     def on_neighbour_restarted(self, name: str) -> None:
         """Answer UNKNOWN to requests that this actor may have lost: clients ask again, which sessions make safe."""
         self.statuses.on_neighbour_restarted(name)
+        self.abandon_requests(name)
+
+    def on_stalled(self, sender: str, message: Stalled) -> None:
+        """Release the clients that wait for a stalled actor, so that they look for the next leader."""
+        for name in message.actors:
+            if name not in self.statuses.stalled:  # only once, or their retries would fill its mailbox
+                self.abandon_requests(name)
+        self.statuses.on_stalled(sender, message)
+
+    def abandon_requests(self, name: str) -> None:
+        """Answer UNKNOWN to all requests that depend on this actor."""
         for token, (_, _, kind, _, _) in list(self.pending.by_token.items()):
             if name in KINDS[kind].answered_by:
                 self.answer(token, ReplyStatus.UNKNOWN, b"")

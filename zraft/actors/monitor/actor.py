@@ -14,7 +14,7 @@ from zraft.actors.monitor.health import why_not_alive, why_not_ready
 from zraft.actors.monitor.metrics import expose
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
-from zraft.messages import StatusReply
+from zraft.messages import Stalled, StatusReply
 
 MAX_REQUEST_BYTES = 16 * 1024
 CATCH_UP_MS = 2_000
@@ -59,7 +59,7 @@ class Monitor(Actor):
         self.asked: set[int] = set()  # the connections whose request is complete
         self.readers: list[Reader] = []  # for whom the actors are to be asked
         self.ask_ms = 0
-        self.handlers[StatusReply] = self.statuses.on_status_reply
+        self.handlers |= {StatusReply: self.statuses.on_status_reply, Stalled: self.statuses.on_stalled}
 
     def on_start(self) -> None:
         """End the connections of the incarnation before, which nobody would answer."""

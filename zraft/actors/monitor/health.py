@@ -15,6 +15,8 @@ def why_not_alive(missing: set[str]) -> str:
 
 def why_not_ready(status: dict[str, Any], missing: set[str]) -> str:
     """Why this node cannot serve now; "": it can. It knows a leader only while that reaches a majority."""
+    if stalled := [name for name, actor in status.get("actors", {}).items() if actor.get("stalled")]:
+        return f"stalled: {', '.join(stalled)}"
     if stuck := why_not_alive(missing):
         return stuck
     role = status.get("role")

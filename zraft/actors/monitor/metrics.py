@@ -115,6 +115,10 @@ METRICS = (
            lambda status: [({"actor": name}, float(max(0, actor["incarnation"] - 1)))
                            for name, actor in status["actors"].items()]),
     Metric("zraft_actor_queue_messages", "gauge", "Messages that wait for each actor.", by("actor", "actors", "queue")),
+    Metric("zraft_actor_messages_total", "counter", "Messages that each actor has received over the bus.",
+           by("actor", "actors", "messages")),
+    Metric("zraft_actor_stalled", "gauge", "1 if the actor makes no progress, else 0.",
+           by("actor", "actors", "stalled")),
 )  # fmt: skip
 
 

@@ -1,0 +1,61 @@
+"""Actors that hang in real nodes. tests/unit/actors/test_stalls.py checks the timing, in virtual time."""
+
+import time
+
+import pytest
+from cluster import eventually
+from recorded_load import RecordedLoad
+
+from zraft.cli.health import troubles_in
+
+CLUSTER_SETTINGS = {}
+
+
+def troubles(cluster):
+    with cluster.client() as client:
+        return "\n".join(troubles_in(client.status()))
+
+
+@pytest.mark.parametrize(
+    "actor",
+    [pytest.param("applier", marks=pytest.mark.essential), "frontend", "transport", "log_writer", "election_timer",
+     "consensus"],
+)  # fmt: skip
+def test_a_stalled_leader_is_reported_and_replaced(cluster, actor):
+    with RecordedLoad(cluster.endpoints) as load:
+        leader = cluster.leader()
+        seconds = "12" if actor == "frontend" else "600"  # `heal` cannot reach a stalled frontend
+        cluster.run("zraft-chaos", "stall-actor", leader.name, actor, "--for", seconds)
+        eventually("health names the actor", lambda: f"{leader.name} has a stalled {actor}" in troubles(cluster))
+        assert f"{actor} is stalled" in leader.log()
+        load.wait_for(50)
+        assert cluster.leader() is not leader
+        cluster.heal()
+        eventually("the node is healthy", lambda: not troubles(cluster))
+    load.check(cluster)
+    assert cluster.statuses()[leader.name]["actors"][actor]["incarnation"] == 1
+
+
+def test_no_second_log_writer_starts_beside_a_stalled_one(make_cluster):
+    cluster = make_cluster(1)
+
+    def log_writer():
+        return cluster.statuses()["n1"]["actors"]["log_writer"]
+
+    cluster.stall_actor("n1", "log_writer", 600)
+    cluster.kill_actor("n1", "log_writer")
+    eventually("the stall is detected", lambda: log_writer()["stalled"])
+    assert log_writer()["incarnation"] == 1
+    assert log_writer()["queue"] > 0
+    assert "log_writer" in cluster.run("zraft-chaos", "faults").stdout
+    cluster.run("zraft-chaos", "heal")
+    eventually("the kill takes effect", lambda: log_writer()["incarnation"] == 2)
+
+
+def test_a_paused_process_is_not_stalled(make_cluster):
+    cluster = make_cluster(1)
+    cluster.pause("n1")
+    time.sleep(5)
+    cluster.resume("n1")
+    time.sleep(1)
+    assert "stalled" not in cluster.leader().log()

@@ -1,0 +1,51 @@
+"""Which actors count as stalled."""
+
+import pytest
+from fake_bus import FakeContext
+
+from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS, Watchdog
+from zraft.messages import HostBusy, Probe, ProbeReply
+
+CHECKS = MIN_STALL_MS // PROBE_INTERVAL_MS
+
+
+@pytest.fixture
+def bus():
+    return FakeContext("supervisor")
+
+
+@pytest.fixture
+def watchdog(bus):
+    watchdog = Watchdog(bus, {"applier": "silent", "consensus": "healthy"}, MIN_STALL_MS)
+    watchdog.check()
+    return watchdog
+
+
+def check(watchdog, times=1):
+    for _ in range(times):
+        watchdog.on_probe_reply("healthy", ProbeReply({"applier": 7}, {"consensus": 3}))
+        watchdog.check()
+    return watchdog.stalled
+
+
+def test_a_silent_host_is_stalled_until_it_responds(watchdog, bus, caplog):
+    assert check(watchdog, CHECKS - 1) == ()
+    assert check(watchdog) == check(watchdog, 100) == ("applier",)
+    assert bus.taken_for("silent") == [Probe()]
+    assert watchdog.status_of("applier") == {"messages": 0, "queue": 7, "stalled": True}
+    watchdog.on_probe_reply("silent", ProbeReply({"consensus": 3}, {"applier": 7}))
+    assert check(watchdog) == ()
+    assert watchdog.status_of("applier") == {"messages": 7, "queue": 0, "stalled": False}
+    assert [caplog.text.count(text) for text in ("applier is stalled", "applier has recovered")] == [1, 1]
+
+
+def test_a_busy_actor_that_makes_progress_is_not_stalled(watchdog):
+    for _ in range(5):
+        assert check(watchdog, CHECKS - 1) == ()
+        watchdog.on_busy("silent", HostBusy())
+
+
+def test_a_pause_of_the_process_is_not_a_stall(watchdog, bus):
+    bus.clock.now_ms += 100 * MIN_STALL_MS
+    watchdog.check()
+    assert watchdog.stalled == ()

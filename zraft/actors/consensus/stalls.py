@@ -1,0 +1,39 @@
+"""Stalled actors, on this node and on its peers."""
+
+from __future__ import annotations
+
+from zraft.bus.actor import Context
+from zraft.bus.watchdog import PROBE_INTERVAL_MS
+from zraft.messages import Stalled, StallNotice
+from zraft.raft import Raft
+
+NEEDED_TO_LEAD = ("frontend", "transport", "log_writer", "applier", "election_timer")
+NOTICE_LEVEL = 3
+"""Nodes that know a lower feature level would log each StallNotice as malformed."""
+NOTICE_EXPIRY_MS = 4 * PROBE_INTERVAL_MS
+
+
+class Stalls:
+    """A node with a stalled frontend cannot report its own status, so its peers report the stall for it."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._notices: dict[str, tuple[list[str], int]] = {}  # peer -> (its stalled actors, expiry time)
+
+    def on_stalled(self, raft: Raft | None, message: Stalled) -> None:
+        if raft is None:
+            return
+        raft.on_stalled([name for name in message.actors if name in NEEDED_TO_LEAD])
+        for peer in raft.peers:
+            if raft.level_of(peer) >= NOTICE_LEVEL:
+                raft.output.messages.append((peer, StallNotice(" ".join(message.actors))))
+
+    def on_notice(self, raft: Raft, peer: str, notice: StallNotice) -> None:
+        if peer in raft.peers:
+            actors = [name for name in notice.actors.split() if name.isidentifier()]  # they reach terminals
+            self._notices[peer] = (actors, self._context.now_ms() + NOTICE_EXPIRY_MS)
+
+    def report(self) -> dict[str, list[str]]:
+        """Return the stalled actors of each peer that has any."""
+        now_ms = self._context.now_ms()
+        return {peer: actors for peer, (actors, expiry_ms) in self._notices.items() if actors and now_ms < expiry_ms}

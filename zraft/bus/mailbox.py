@@ -1,0 +1,114 @@
+"""The only path between actors: msgpack frames from a PUSH socket to the PULL socket at `inproc://NODE/ACTOR`.
+
+The sockets have no high-water mark, so a send never blocks, which could deadlock two actors, and never drops. Credits
+bound the mailboxes instead. Each message uses some of the sender's credit, and the receiver returns it after reading.
+An actor whose traffic has no other bound checks `Context.has_credit` before it takes on more work.
+
+Sockets and credits outlive actor restarts: inproc peers do not reconnect after the bound side has closed, and messages
+on a new PUSH socket could overtake those on an old one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+import zmq
+
+from zraft.bus.delivery import MAX_BACKLOG, Envelope
+from zraft.bus.poller import is_readable
+from zraft.messages import Credit
+from zraft.wire.bus import pack_bus, unpack_bus
+
+CREDIT_BYTES = 64 * 1024 * 1024
+"""The credit of one thread at one mailbox."""
+MESSAGE_COST_BYTES = CREDIT_BYTES // MAX_BACKLOG
+"""Charged on top of a message's size, so that one number limits both bytes and messages."""
+RETURN_BYTES = CREDIT_BYTES // 16
+"""Credit is returned in amounts of this size, because each return wakes the sender's thread."""
+
+_NOBLOCK = int(zmq.NOBLOCK)
+
+
+def mailbox_address(node: str, name: str) -> str:
+    """Return the address of the mailbox of an actor or a host."""
+    return f"inproc://{node}/{name}"
+
+
+class Outbox:
+    """The sending sockets of one thread. `sent` counts messages by destination."""
+
+    def __init__(self, context: zmq.Context[Any], node: str) -> None:
+        self.context = context
+        self.node = node
+        self.sent: defaultdict[str, int] = defaultdict(int)
+        self._used_credit: defaultdict[str, int] = defaultdict(int)
+        self._sockets: dict[str, zmq.Socket[bytes]] = {}
+
+    def send(self, to: str, envelope: Envelope) -> None:
+        frame = pack_bus(*envelope)
+        self.connect(to).send(frame, _NOBLOCK)
+        self.sent[to] += 1
+        self._used_credit[to] += len(frame) + MESSAGE_COST_BYTES
+
+    def has_credit(self, to: str) -> bool:
+        return self._used_credit[to] < CREDIT_BYTES
+
+    def return_credit(self, mailbox: str, to: str, amount: int) -> None:
+        self.connect(to).send(pack_bus(mailbox, 0, 0, Credit(amount)), _NOBLOCK)
+
+    def on_credit(self, mailbox: str, credit: Credit) -> None:
+        self._used_credit[mailbox] -= credit.amount
+
+    def connect(self, to: str) -> zmq.Socket[bytes]:
+        """Return the socket for a destination, which is opened on first use."""
+        socket = self._sockets.get(to)
+        if socket is None:
+            socket = self._sockets[to] = self.context.socket(zmq.PUSH)
+            socket.setsockopt(zmq.SNDHWM, 0)
+            socket.setsockopt(zmq.LINGER, 0)
+            socket.connect(mailbox_address(self.node, to))
+        return socket
+
+    def close(self) -> None:
+        for socket in self._sockets.values():
+            socket.close()
+
+
+class Mailbox:
+    """One receiving socket. It keeps the order of each sender's messages, but not the order between senders.
+
+    `outbox` belongs to the thread that reads this mailbox. `received` counts the messages read.
+    """
+
+    def __init__(self, name: str, outbox: Outbox) -> None:
+        self.name = name
+        self.received = 0
+        self.socket: zmq.Socket[bytes] = outbox.context.socket(zmq.PULL)
+        self.socket.setsockopt(zmq.RCVHWM, 0)
+        self.socket.setsockopt(zmq.LINGER, 0)
+        self.socket.bind(mailbox_address(outbox.node, name))
+        self._outbox = outbox
+        self._owed_credit: defaultdict[str, int] = defaultdict(int)
+
+    def receive(self) -> Envelope | None:
+        """Return the next message, or None if the mailbox is empty."""
+        while is_readable(self.socket):
+            frame = self.socket.recv(_NOBLOCK)
+            sender, _, _, message = envelope = unpack_bus(frame)
+            if type(message) is Credit:
+                self._outbox.on_credit(sender, message)
+                continue
+            self.received += 1
+            self._owed_credit[sender] += len(frame) + MESSAGE_COST_BYTES
+            if self._owed_credit[sender] >= RETURN_BYTES:
+                self._outbox.return_credit(self.name, sender, self._owed_credit.pop(sender))
+            return envelope
+        return None
+
+    def wait(self, seconds: float) -> None:
+        """Block until a message arrives or the time is up."""
+        self.socket.poll(max(1, round(seconds * 1000)))
+
+    def close(self) -> None:
+        self.socket.close()

@@ -1,0 +1,51 @@
+"""The disks and the peer port of a node. With `chaos: true` they are wrapped so that faults can be injected."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+import zmq
+
+from zraft.actors.transport import Transport
+from zraft.bus.mailbox import Mailbox, Outbox
+from zraft.bus.ports import PeerPort
+from zraft.bus.slot import monotonic_ms
+from zraft.bus.supervisor import FAULT_MAILBOXES
+from zraft.config import Config
+from zraft.messages import FaultRequest
+from zraft.storage import Disk, RealDisk
+
+if TYPE_CHECKING:
+    from zraft.faults.state import Faults
+
+
+class Devices:
+    """Each attribute is handed to one actor. `faults` is the supervisor's."""
+
+    def __init__(self, context: zmq.Context[Any], config: Config, peer_port: PeerPort) -> None:
+        self.peer_port: Any = peer_port
+        self.log_disk: Disk = RealDisk()
+        self.snapshot_disk: Disk = RealDisk()
+        self.transport: type[Transport] = Transport
+        self.faults: Faults | None = None
+        self.parse_fault: Callable[[bytes], FaultRequest] | None = None
+        if config.chaos:
+            self._enable_faults(context, config.node)
+
+    def _enable_faults(self, context: zmq.Context[Any], node: str) -> None:
+        # Imported here, so that other nodes do not even load this code.
+        from zraft.faults.disk import FaultyDisk
+        from zraft.faults.links import FaultyPeerPort, FaultyTransport
+        from zraft.faults.state import Faults, parse_fault
+
+        links, log_disk, snapshot_disk = (
+            Faults(Mailbox(name, Outbox(context, node)).receive) for name in FAULT_MAILBOXES
+        )
+        self.faults = Faults()
+        self.parse_fault = parse_fault
+        self.peer_port = FaultyPeerPort(self.peer_port, links, Random(), monotonic_ms)
+        self.transport = FaultyTransport
+        self.log_disk = FaultyDisk(log_disk, Random())
+        self.snapshot_disk = FaultyDisk(snapshot_disk, Random())
