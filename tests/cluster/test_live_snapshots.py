@@ -13,7 +13,7 @@ from probe import fill
 from recorded_load import RecordedLoad
 
 from zraft import Client, Forgotten, LockLost
-from zraft.recipes import Lock
+from zraft.recipes import Lock, Mirror
 from zraft.statemachine.history import MAX_WEIGHT, SAVED_WEIGHT
 
 OFTEN = {"entries": 200, "keep": 50}
@@ -217,6 +217,8 @@ def test_a_second_restore_of_one_backup_is_another_history(make_cluster, tmp_pat
                 old.set("guarded", "x", fence=in_backup)
         first = Lock(old, "lock", ttl=600)
         first.acquire()
+        old.set("key/lost", "x")
+        mirror = Mirror(old, "key/")
         first_token, first_fence = first.token, first.held
         wipe_and_restore(cluster, file)
         with cluster.client(timeout=20.0) as new, Lock(new, "lock") as second:
@@ -227,6 +229,8 @@ def test_a_second_restore_of_one_backup_is_another_history(make_cluster, tmp_pat
                 client.set(key, "x")
             assert [entry.key for entry in new.range("key/")] == keys
             assert first.lost
+            with mirror:
+                eventually("the mirror reloads", lambda: sorted(mirror) == keys)
 
 
 def leads(cluster, node):
