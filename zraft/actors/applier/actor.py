@@ -69,6 +69,7 @@ class Applier(Actor):
         self.replies: list[tuple[int, int, bytes]] = []  # shared with `reads` and `taker`
         self.reads = Reads(context, self.replies)
         self.watches = Watches()
+        self.watches_deferred = False  # for lack of credit, so `watches.next_ms` ignores the latest changes
         self.loader = SnapshotLoader(context, history_bytes)
         self.taker = SnapshotTaker(context, policy, self.replies)
         self.expected: Expect | None = None  # until it has been worked out
@@ -216,7 +217,8 @@ class Applier(Actor):
 
     def answer_watches(self) -> None:
         """Reply to watch requests for which there are changes, or that have waited for long."""
-        if self.loader.loading is None and self.context.has_credit("frontend"):
+        self.watches_deferred = not self.context.has_credit("frontend")
+        if self.loader.loading is None and not self.watches_deferred:
             self.replies += self.watches.answer(self.machine, self.context.now_ms())
             if ahead := self.watches.take_ahead():
                 self.context.send("consensus", Read(ahead))
@@ -248,6 +250,8 @@ class Applier(Actor):
         """Begin a snapshot if one is due, and send everything that this batch has led to."""
         machine, is_complete = self.machine, self.loader.loading is None
         self.reads.answer_bytes = 0
+        if self.watches_deferred:
+            self.answer_watches()
         if is_complete and self.config and self.taker.is_due(machine):
             has_begun = self.taker.begin(machine, SnapshotHeader(machine.last_applied, self.term, self.config))
             if has_begun:

@@ -13,7 +13,7 @@ from zraft.statemachine.snapshot import Restoring, SnapshotError
 from zraft.storage.snapshots.format import SnapshotHeader
 
 DISCARD_KEYS = 500
-"""Of a replaced state, freed at a time. To free a large one at once would stop all actors of this thread."""
+"""Of a replaced state, freed at a time. To free a large one at once would hold the GIL and block all actors."""
 
 
 class Loaded(NamedTuple):

@@ -22,7 +22,7 @@ PASSED_BYTES = SAVED_WEIGHT * 3 // 4
 """A watcher is told the present revision after this many bytes of changes that it did not ask for. The next leader may
 remember only the changes that a snapshot holds, and the watcher must not fall behind those."""
 
-# Limits of one call of `answer`; after it the other actors of this thread have their turn.
+# Limits of one call of `answer`; the applier reads its mailbox between two calls.
 MAX_REQUESTS = 256
 MAX_CHANGES = 2 * MAX_LOOKED_AT
 MAX_ANSWER_BYTES = 1024 * 1024
