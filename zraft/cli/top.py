@@ -58,8 +58,10 @@ def picture(nodes: Sequence[Status], before: Mapping[str, Status], seconds: floa
     newest = max(alive, key=lambda node: (node.get("term") or 0, node.get("commit_index") or 0), default={})
     commit_index = newest.get("commit_index") or 0
     leader = newest.get("leader")
-    title = f"zraft: {f'{leader} leads' if leader else 'no leader'}, term {newest.get('term', '-')}, "
-    title += f"{newest.get('keys', 0):,} keys, revision {newest.get('revision', 0):,}"
+    title = f"zraft: {f'{leader} leads' if leader else 'no leader'}, term {newest.get('term', '-')}"
+    if stores := [node for node in alive if "revision" in node]:  # a stalled applier reports nothing
+        store = max(stores, key=lambda node: node["revision"])
+        title += f", {store['keys']:,} keys, revision {store['revision']:,}"
     rows = [COLUMNS]
     for node in alive:
         last = before.get(node["endpoint"], {})
@@ -74,7 +76,7 @@ def picture(nodes: Sequence[Status], before: Mapping[str, Status], seconds: floa
                 quantile(writes, 0.99),
                 quantile(syncs, 0.99),
                 str(node.get("client_pending", "-")),
-                f"{max(0, commit_index - (node.get('last_applied') or 0)):,}",
+                f"{max(0, commit_index - node['last_applied']):,}" if "last_applied" in node else "-",
                 str(sum(max(0, actor["incarnation"] - 1) for actor in node.get("actors", {}).values())),
             )
         )

@@ -64,7 +64,8 @@ class Members:
     async def status(self) -> StatusResponse:
         """What is known of the cluster, without a header."""
         reports = await self._store.ask(self._store.client.status, all_members=True)
-        known = [report for report in reports if not report.get("error")]
+        # The fields of a stalled or recovering actor are missing.
+        known = [{"last_applied": 0, **report} for report in reports if report.get("term") is not None]
         if not known:
             raise no_answer()
         # The leader or, without one, the node that is furthest.

@@ -57,3 +57,13 @@ def test_quantiles_are_bounds():
     assert (quantile(times.counts, 0.5), quantile(times.counts, 0.99)) == ("<1", "50")
     times.add(99_999, 1000)
     assert quantile(times.counts, 0.99) == ">10000"
+
+
+def test_a_stalled_applier_is_not_shown_as_an_empty_store():
+    stalled = node("n2", THERE, 0, 0, role="follower")
+    for field in ("last_applied", "keys", "revision"):
+        del stalled[field]
+    title, _, _, row, *_ = picture([stalled, node("n1", HERE, 0, 0)], {}, 1.0)
+    assert title.endswith("1,234 keys, revision 40")
+    assert row.split()[-2] == "-"
+    assert picture([stalled], {}, 1.0)[0] == "zraft: n1 leads, term 3"

@@ -9,6 +9,7 @@ import pytest
 from memory_client import MemoryClient, api_of
 
 from zraft.errors import Unavailable
+from zraft.etcd.members import Members
 from zraft.etcd.rpc_pb2 import StatusRequest
 
 
@@ -87,3 +88,14 @@ def test_what_is_no_base64_is_refused_at_any_depth(gateway):
 def test_what_protobuf_does_not_expect_is_refused(gateway, path, body):
     response, answer = ask(gateway, f"/v3/kv/{path}", body)
     assert (response.status, answer["code"]) == (400, 3)
+
+
+def test_status_tolerates_nodes_with_stalled_actors():
+    no_consensus = {"role": "stalled", "last_applied": 3}
+    no_applier = {"role": "follower", "leader": "n1", "term": 2, "commit_index": 9}
+    leader = {**no_applier, "role": "leader", "last_applied": 8}
+    store = AsyncMock()
+    for reports, applied in (([no_consensus, no_applier, leader], 8), ([no_consensus, no_applier], 0)):
+        store.ask.return_value = reports
+        status = asyncio.run(Members(store, 0, {}).status())
+        assert (status.raftTerm, status.raftIndex, status.raftAppliedIndex) == (2, 9, applied)
