@@ -28,6 +28,10 @@ from zraft.messages import (
     StopHost,
 )
 
+BATCHES_BEFORE_STALL = 16
+"""A frontend must confirm an injected stall before it hangs. Under load a batch may hold a single message, and a
+mailbox reads its senders in turn, so this exceeds the number of senders."""
+
 
 class Host:
     """Runs its actors in the thread that calls `run`. No other thread may touch it until that thread has ended.
@@ -90,7 +94,8 @@ class Host:
     def _stall(self, until_ms: int) -> None:
         """Block this thread, as a hanging handler would. Only another StallHost has an effect meanwhile."""
         for slot in self.slots.values():
-            slot.read_mailbox()  # a frontend must confirm the fault first
+            for _ in range(BATCHES_BEFORE_STALL):
+                slot.read_mailbox()
         deferred = []
         while (seconds := until_ms / 1000 - time.monotonic()) > 0:
             envelope = self._control.receive()

@@ -11,8 +11,8 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from zraft.errors import OutcomeUnknown, Unavailable
-from zraft.faults.state import ANY_PEER, DIRECTIONS
+from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.faults.state import ANY_PEER, DIRECTIONS, MAX_STALL_MS
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -107,7 +107,9 @@ def disk_fault(rule: Rule) -> dict[str, Any]:
 
 
 def stall_fault(actor: str, seconds: float) -> dict[str, Any]:
-    """Return the request that blocks an actor's thread."""
+    """Return the request that blocks an actor's thread. Raises InvalidRequest."""
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds * 1000 <= MAX_STALL_MS:
+        raise InvalidRequest(f"seconds: expected a number from 0 to {MAX_STALL_MS // 1000}, got {seconds!r}")
     return {"op": "stall-actor", "actor": actor, "ms": round(seconds * 1000)}
 
 

@@ -401,3 +401,15 @@ def test_a_stall_ends_by_itself(bench):
     bench.control(Probe())
     assert type(bench.told()) is ProbeReply
     assert monotonic_ms() >= until_ms
+
+
+def test_a_busy_actor_reads_the_confirmation_of_its_stall_first(bench, monkeypatch):
+    monkeypatch.setattr("zraft.bus.slot.MAX_BATCH_SECONDS", 0)
+    for number in (Echo.LONG_WORK, Echo.LONG_WORK, Echo.LONG_WORK, 1):
+        bench.say(number)
+    bench.start()
+    bench.control(StallHost(monotonic_ms() + 600_000))
+    try:
+        assert [bench.answer() for _ in range(4)][-1] == [1]
+    finally:
+        bench.control(StallHost(0))

@@ -182,3 +182,9 @@ def test_a_node_that_takes_a_fault_and_is_gone_is_not_said_to_have_none():
     client = SilentClient(Unavailable("gone; it was surely not applied"))
     with pytest.raises(Unavailable, match="surely not applied"):
         inject.send(client, "tcp://127.0.0.1:1", inject.HEAL, timeout_seconds=0.01)
+
+
+@pytest.mark.parametrize("seconds", [-1, 3601, float("inf"), float("nan"), "1", None, True])
+def test_an_invalid_stall_duration_is_refused_in_the_unit_of_the_caller(seconds):
+    with pytest.raises(InvalidRequest, match="seconds: expected a number from 0 to 3600, got"):
+        inject.stall_fault("applier", seconds)
