@@ -7,6 +7,7 @@ from cluster import eventually
 from recorded_load import RecordedLoad
 
 from zraft.cli.health import troubles_in
+from zraft.testing import Cluster
 
 CLUSTER_SETTINGS = {}
 
@@ -59,3 +60,12 @@ def test_a_paused_process_is_not_stalled(make_cluster):
     cluster.resume("n1")
     time.sleep(1)
     assert "stalled" not in cluster.leader().log()
+
+
+def test_new_clients_are_served_while_the_authenticator_of_the_leader_is_stalled():
+    with Cluster(with_keys=True) as cluster:
+        cluster.start()
+        cluster.stall_actor(cluster.wait_for_leader(), "authenticator", 600)
+        with cluster.client(20) as client:
+            client.set("k", "v")
+            assert client.get("k") == b"v"

@@ -187,6 +187,7 @@ class Supervisor(Actor):
             for name in STALL_LISTENERS:
                 if name in self.incarnations and name not in stalled:
                     self.tell(name, Stalled(stalled))
+            self.watchdog.log_changes(before)  # last, because a blocked stderr may be the cause of the stall
 
     def tell(self, name: str, message: Any) -> None:
         """Send a message to the present incarnation of an actor, which the supervisor always knows."""

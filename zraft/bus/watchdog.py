@@ -45,8 +45,10 @@ class Watchdog:
             else:
                 self._silent_ms[host] = 0
                 self._context.send(host, Probe())
-        before = self.stalled
         self.stalled = tuple(name for name, host in self._host_of.items() if self._silent_ms[host] >= self._stall_ms)
+
+    def log_changes(self, before: tuple[str, ...]) -> None:
+        """Log the difference between `stalled` and its earlier value."""
         for name in self._host_of:
             if name in self.stalled and name not in before:
                 text = "%s is stalled: no progress for %g s; restart the node if it does not recover"

@@ -14,8 +14,10 @@ from zraft.messages import (
     HostStopped,
     KillActor,
     KillRequest,
+    ProbeReply,
     Replies,
     SetFaults,
+    Stalled,
     StartActor,
     StatusReply,
     StatusRequest,
@@ -337,3 +339,14 @@ def test_status_tells_lives_and_queues():
             },
         },
     )
+
+
+def test_a_stall_is_announced_before_it_is_logged(scene, monkeypatch):
+    """An actor that hangs in a write to stderr holds the lock of the log handler."""
+    announced = []
+    monkeypatch.setattr("zraft.bus.watchdog.log.warning", lambda *_: announced.extend(scene.context.sent))
+    while not scene.supervisor.watchdog.stalled:
+        for host in ("main", "thread 2"):
+            scene.say(host, ProbeReply({}, {}))
+        scene.wake()
+    assert ("consensus", Stalled(("disk",))) in announced

@@ -24,7 +24,9 @@ def watchdog(bus):
 def check(watchdog, times=1):
     for _ in range(times):
         watchdog.on_probe_reply("healthy", ProbeReply({"applier": 7}, {"consensus": 3}))
+        before = watchdog.stalled
         watchdog.check()
+        watchdog.log_changes(before)
     return watchdog.stalled
 
 
