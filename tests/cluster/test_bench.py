@@ -60,7 +60,7 @@ def test_a_cluster_that_runs_already(cluster):
     if cpu.can_measure():
         nodes = found["cpu_s_per_1000_ops"]["nodes"]
         assert set(nodes) == {"n1", "n2", "n3"} and found["leader"] in nodes
-        assert all({"snapshot_writer", "helper"} <= set(threads) for threads in nodes.values())
+        assert all({"snapshot_writer", "log_writer"} <= set(threads) for threads in nodes.values())
         assert all(any("consensus" in thread for thread in threads) for threads in nodes.values())
         assert len(found["cpu_s_per_1000_ops"]["clients"]) == 2
     keys = cluster.client().range("bench/")

@@ -32,6 +32,7 @@ from zraft.bus.zap_port import ZapPort
 from zraft.config import Config
 from zraft.errors import ZraftError
 from zraft.keys.node import NodeKeys, SocketKeys
+from zraft.linux.allocator import release_large_blocks
 from zraft.linux.open_files import OWN_FILES, raise_limit, share_out
 from zraft.linux.service_manager import find_notifier
 from zraft.linux.time_slices import short_time_slices
@@ -284,6 +285,7 @@ def run(config: Config, log_level: str = "info") -> int:
     """
     begin_log(config.node, log_level, config.log == "json")
     sys.setswitchinterval(0.001)  # seconds; no thread should wait long for Python's lock
+    release_large_blocks()
     try:
         settle(config.data_dir)
         if os.path.exists(config.data_dir / "meta"):  # its addresses were right before: do not give up
