@@ -12,6 +12,11 @@ def single_id(request_id):
     return wire_id
 
 
+def count_commands(items):
+    """The number of transactions and lease commands in these requests, including those in batches."""
+    return sum(split_request_id(wire_id)[1] for wire_id, kind, _ in items if kind == RequestKind.COMMAND)
+
+
 def singles(items):
     """The requests as if each write had been sent alone: a client takes the answers to them, too."""
     for wire_id, kind, body in items:

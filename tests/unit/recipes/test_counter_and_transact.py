@@ -5,17 +5,13 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
+from batches import count_commands
 
 import zraft
 from zraft import recipes
 from zraft.client.contention import Turn, Turns
 from zraft.client.waiting import TASKS
 from zraft.recipes import AsyncCounter, Counter
-from zraft.wire import RequestKind
-
-
-def commands(node):
-    return sum(item[1] in (RequestKind.COMMAND, RequestKind.WRITE) for item in node.items)
 
 
 @pytest.mark.parametrize("amount", [2.0, 1.5, "1", None])
@@ -69,7 +65,7 @@ async def test_concurrent_adds_take_turns(node):
     async with zraft.AsyncClient([node.endpoint], timeout=60) as client:
         totals = await asyncio.gather(*(AsyncCounter(client, "n").add() for _ in range(100)))
     assert sorted(totals) == list(range(1, 101))
-    assert commands(node) < 600
+    assert count_commands(node.items) < 1500
 
 
 async def test_transactions_take_turns_on_the_key_that_conflicts(node):
@@ -80,7 +76,7 @@ async def test_transactions_take_turns_on_the_key_that_conflicts(node):
     async with zraft.AsyncClient([node.endpoint], timeout=timedelta(minutes=1)) as client:
         await asyncio.gather(*(client.transact(lambda t, buyer=buyer: buy(t, buyer)) for buyer in range(100)))
         assert await client.get("sold") == b"100"
-    assert commands(node) < 500
+    assert count_commands(node.items) < 1500
 
 
 def test_threads_take_turns(node, client):
@@ -93,7 +89,7 @@ def test_threads_take_turns(node, client):
     with ThreadPoolExecutor(40) as pool:
         list(pool.map(add, range(200)))
     assert client.get("n") == b"200"
-    assert commands(node) < 600 and not client._turns.lines
+    assert count_commands(node.items) < 1000 and not client._turns.lines
 
 
 async def test_a_turn_that_is_never_given_up_does_not_block_others():

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
+from batches import count_commands
 from eventually import eventually
 from fake_node import FakeNode
 
@@ -186,7 +187,7 @@ async def test_workers_of_one_client_do_not_race_for_the_same_item(node, other, 
         node.intercept = lambda item: FakeNode.DROP if item[1] == RequestKind.WATCH else None
         items = await asyncio.gather(*(AsyncQueue(client, "jobs", ttl=3600).take(timeout) for _ in range(60)))
         assert sorted(int(item.value) for item in items) == list(range(60))
-        assert sum(item[1] in (RequestKind.COMMAND, RequestKind.WRITE) for item in node.items) < 60 * 6
+        assert count_commands(node.items) < 60 * 6
 
 
 async def test_cancelling_the_watching_worker_hands_over_to_the_next(node):
