@@ -13,6 +13,7 @@ from probe import fill
 from recorded_load import RecordedLoad
 
 from zraft import Client, Forgotten, LockLost
+from zraft.client import txn, writes
 from zraft.recipes import Lock, Mirror
 from zraft.statemachine.history import MAX_WEIGHT, SAVED_WEIGHT
 
@@ -202,6 +203,27 @@ def test_backup_wipe_restore(make_cluster, tmp_path):
             next(old_watch)
     cluster.wait_converged()
     assert len({report["cluster_id"] for report in cluster.statuses().values()}) == 1
+
+
+def test_writes_that_discover_a_restore_get_correct_results(make_cluster, tmp_path):
+    cluster = make_cluster(1)
+    file = tmp_path / "backup"
+    with cluster.client(timeout=20.0) as holder, cluster.client(timeout=20.0) as writer:
+        lock = Lock(holder, "lock", ttl=600)
+        lock.acquire()
+        created = writer.set("k", "v")
+        cluster.run("zraft-cli", "backup", str(file))
+
+        def restore_after_the_grant():
+            steps = writes.commit("set", txn.txn(then=[txn.put("expiring", "v", ttl=600)]), None)
+            step = steps.send((yield next(steps)))
+            wipe_and_restore(cluster, file)
+            with pytest.raises(LockLost):
+                holder.set("guarded", "x", ttl=600, fence=lock)
+            assert writer.txn([txn.key("k").create_revision == created]).succeeded
+            assert (yield step) is None, "the lease is not in the backup, so the write is to be retried"
+
+        writer._run(restore_after_the_grant(), 120.0)
 
 
 def test_a_second_restore_of_one_backup_is_another_history(make_cluster, tmp_path):

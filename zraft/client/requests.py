@@ -56,6 +56,8 @@ class Request(NamedTuple):
     values of the result for commands and queries, the one body of the reply for the others.
     `repeatable`: may be sent again while an earlier copy may still take effect.
     `tells_revision`: the answer has a revision since which the caller may watch. `origin`: of a WATCH.
+    `fences`: the positions of a transaction's comparisons that must fail if another cluster replaces this one.
+    `accepted_code`: a result code besides OK that is passed to `convert` instead of being raised.
     """
 
     name: str
@@ -67,6 +69,8 @@ class Request(NamedTuple):
     repeatable: bool = True
     tells_revision: bool = False
     origin: Origin | None = None
+    fences: tuple[int, ...] = ()
+    accepted_code: int = 0
 
 
 WRITE = int(RequestKind.WRITE)
@@ -166,7 +170,8 @@ CLOSE_SESSION = Request("close session", WRITE, _nothing, op=int(Op.CLOSE_SESSIO
 def set_key(key: Data, value: Data) -> Request:
     """Set `key`; answered by the new revision. Raises `InvalidRequest` where key or value is too large."""
     # By tuple's own __new__: what is written in masses is mostly this.
-    return _new(Request, ("set", WRITE, _first, b"", _SET, (checked_key(key), checked_value(value)), True, False, None))
+    arguments = checked_key(key), checked_value(value)
+    return _new(Request, ("set", WRITE, _first, b"", _SET, arguments, True, False, None, (), 0))
 
 
 def delete_key(key: Data) -> Request:

@@ -39,6 +39,15 @@ class Comparison:
         return f"{self.keys!r}.{Field(field).name.lower()} {sign[Operator(operator)]} {operand!r}"
 
 
+class Held(Comparison):
+    """A comparison that is a fence: in a pending transaction it fails if another cluster replaces this one."""
+
+    __slots__ = ()
+
+    def __init__(self, comparison: Comparison) -> None:
+        super().__init__(comparison.keys, comparison.condition)
+
+
 class Attribute(Generic[T]):
     """An attribute of keys, to be compared by ``==``, ``!=``, ``<`` or ``>``, or to sort by."""
 
@@ -147,10 +156,12 @@ entry = Keys(b"", None)
 class Operation(NamedTuple):
     """One step of a transaction, made by `put`, `delete`, `get`, `range` or `txn`.
 
-    `convert`: makes the caller's result of the node's and the revision of the transaction."""
+    `convert`: makes the caller's result of the node's and the revision of the transaction. `fences`: as in
+    `Request`."""
 
     fields: operations.Put | operations.Delete | operations.Read | operations.Transaction
     convert: Callable[[Sequence[Any], int], Any]
+    fences: tuple[int, ...] = ()
 
 
 class TxnResult(NamedTuple):
@@ -273,7 +284,8 @@ def txn(
         return TxnResult(holds, [step.convert(each, revision) for step, each in steps], revision)
 
     done, not_done = [tuple([operation.fields for operation in branch]) for branch in reversed(branches)]
-    return Operation(operations.Transaction(comparisons, done, not_done), convert)  # type: ignore[arg-type]
+    fences = tuple([at for at, each in enumerate(all_compared) if isinstance(each, Held)])
+    return Operation(operations.Transaction(comparisons, done, not_done), convert, fences)  # type: ignore[arg-type]
 
 
 def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
@@ -289,4 +301,5 @@ def transaction(operation: Operation, name: str = "txn") -> Request:
     """The request that does what `txn` made; answered by its `TxnResult`. Raises `InvalidRequest`."""
     assert isinstance(operation.fields, operations.Transaction)
     arguments = fields_of_transaction(operation.fields)
-    return command(name, Op.TRANSACTION, arguments, lambda result: operation.convert(result[2:], result[1]))
+    request = command(name, Op.TRANSACTION, arguments, lambda result: operation.convert(result[2:], result[1]))
+    return request._replace(fences=operation.fences) if operation.fences else request

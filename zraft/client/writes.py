@@ -7,16 +7,16 @@ because it cannot check in the same step that no key is attached.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from zraft.client import leases, txn
-from zraft.client.requests import Request, command
-from zraft.client.txn import Comparison, Operation, Ttl, TxnResult
+from zraft.client.requests import Request, command, refusal
+from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, ZraftError
-from zraft.statemachine.codec import Op
+from zraft.statemachine.codec import Op, ResultCode
 from zraft.statemachine.operations import Put, Transaction
 
 T = TypeVar("T")
@@ -44,32 +44,51 @@ def commit(name: str, transaction: Operation, fence: Fence | None) -> Steps[TxnR
 def commit_each(name: str, transactions: Sequence[Operation], fence: Fence | None) -> Steps[Sequence[TxnResult | None]]:
     """Execute independent transactions concurrently. The result of one that the fence rejected is None."""
     if fence is None:
-        return (yield from _execute(name, transactions))
+        return (yield from _execute(name, transactions, lambda each: each))
     held = getattr(fence, "held", None)
     if not isinstance(held, Comparison):
         raise TypeError(f"{name}: fence must be a lock, an election or a queue item, not {type(fence).__name__}")
-    results = yield from _execute(name, [txn.txn([held], [each]) for each in transactions])
+
+    def still_held(fenced: Operation) -> Operation:
+        # The lock may have been lost during the grant, and a restored cluster can still have its key.
+        if fence.held.condition == held.condition:
+            return fenced
+        return txn.txn([held.keys.create_revision < 0])
+
+    results = yield from _execute(name, [txn.txn([Held(held)], [each]) for each in transactions], still_held)
     return [result.results[0] if result.succeeded else None for result in results]
 
 
-def _execute(name: str, transactions: Sequence[Operation]) -> Steps[list[TxnResult]]:
-    """Grant a lease for each TTL of each transaction, execute them, and revoke the leases that got no key."""
-    lease_ids = [dict.fromkeys(_ttls(each.fields), 0) for each in transactions]
-
-    def requests() -> list[Request]:
-        return [
-            txn.transaction(each._replace(fields=_with_leases(each.fields, ids)) if ids else each, name)
-            for each, ids in zip(transactions, lease_ids, strict=True)
-        ]
-
-    validated = requests()  # before any lease is granted
-    if not any(lease_ids):
+def _execute(
+    name: str, transactions: Sequence[Operation], after_grant: Callable[[Operation], Operation]
+) -> Steps[list[TxnResult]]:
+    """Execute transactions, and retry each that had no effect because the lease for one of its TTLs expired first."""
+    no_leases = [dict.fromkeys(_ttls(each.fields), 0) for each in transactions]
+    validated = [_request(name, each, ids) for each, ids in zip(transactions, no_leases, strict=True)]
+    if not any(no_leases):
         return (yield from _send(validated))
-    granted = yield from _grant(name, [ttl for ids in lease_ids for ttl in ids])
+    results: dict[int, TxnResult] = {}
+    while pending := {at: each for at, each in enumerate(transactions) if at not in results}:
+        outcomes = yield from _attempt(name, list(pending.values()), after_grant)
+        results |= {at: result for at, result in zip(pending, outcomes, strict=True) if result is not None}
+    return [results[at] for at in range(len(transactions))]
+
+
+def _attempt(
+    name: str, transactions: Sequence[Operation], after_grant: Callable[[Operation], Operation]
+) -> Steps[list[TxnResult | None]]:
+    """Grant a lease for each TTL of each transaction, execute them, and revoke the leases that got no key. The result
+    of a transaction that arrived after such a lease had expired is None."""
+    ttls = [dict.fromkeys(_ttls(each.fields)) for each in transactions]
+    granted = yield from _grant(name, [ttl for its_ttls in ttls for ttl in its_ttls])
     unassigned = iter(granted)
-    lease_ids = [{ttl: next(unassigned) for ttl in ids} for ids in lease_ids]
+    lease_ids = [{ttl: next(unassigned) for ttl in its_ttls} for its_ttls in ttls]
     try:
-        results = yield from _send(requests())
+        requests = [_request(name, after_grant(each), ids) for each, ids in zip(transactions, lease_ids, strict=True)]
+        results = yield from _send(requests)
+        for result in results:
+            if isinstance(result, ZraftError):
+                raise result
     except InvalidRequest:
         if len(transactions) == 1:  # of several, others may have been applied
             yield from _revoke(granted)
@@ -77,10 +96,26 @@ def _execute(name: str, transactions: Sequence[Operation]) -> Steps[list[TxnResu
     used = {
         ids[ttl]
         for each, ids, result in zip(transactions, lease_ids, results, strict=True)
+        if result is not None
         for ttl in _ttls(each.fields, result)
     }
     yield from _revoke([lease for lease in granted if lease not in used])
     return results
+
+
+def _request(name: str, transaction: Operation, lease_ids: Mapping[Ttl, int]) -> Request:
+    """Return the request with these leases for its TTLs. Its response is None if one of them has expired, and the
+    error if a lease of the caller has. Raising would hide the outcomes of the concurrent requests."""
+    if not lease_ids:
+        return txn.transaction(transaction, name)
+    request = txn.transaction(transaction._replace(fields=_with_leases(transaction.fields, lease_ids)), name)
+
+    def convert(result: tuple[Any, ...]) -> Any:
+        if result[0] == ResultCode.OK:
+            return request.convert(result)
+        return None if result[1] in lease_ids.values() else refusal(request, result[0], result[1])
+
+    return request._replace(convert=convert, accepted_code=ResultCode.LEASE_UNKNOWN)
 
 
 def _ttls(fields: object, result: TxnResult | None = None) -> Iterator[Ttl]:

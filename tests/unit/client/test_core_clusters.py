@@ -1,11 +1,12 @@
 """A client outlives its cluster: what it kept of that is not taken for another one's, and two at once are an error."""
 
 from math import inf
+from types import SimpleNamespace
 
 import pytest
 from scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, Script, ok
 
-from zraft.client import requests, txn
+from zraft.client import requests, txn, writes
 from zraft.client.protocol.carry_over import REJECTION_SECONDS
 from zraft.client.protocol.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS
@@ -197,16 +198,24 @@ def test_a_write_is_not_retried_if_its_rejection_never_arrives(script):
 
 
 def test_the_fence_of_a_pending_write_does_not_hold_in_another_cluster():
-    compare = [txn.key("lock/1").create_revision == 5, txn.key("absent").create_revision == 0]
-    request = txn.transaction(txn.txn(compare, [txn.put("k", "v")]))
+    fence = SimpleNamespace(held=txn.key("lock/1").create_revision == 5)
+    request = next(writes.commit("set", txn.txn(then=[txn.put("k", "v")]), fence))
     script = Clusters()
     for expected in (5, MAX_SIGNED):
         script.submit(request)
         script.reply(script.next_taken(), body=ok(1000))
         copy = script.next_copy()
-        assert [comparison[-1] for comparison in copy.command[4][0]] == [expected, 0]
+        assert [comparison[-1] for comparison in copy.command[4][0]] == [expected]
         script.reply(copy, body=ok(1, False, []))
         script.found_anew()
+
+
+def test_other_comparisons_of_a_pending_transaction_are_unchanged_in_another_cluster(script):
+    script.found_anew()
+    script.submit(txn.transaction(txn.txn([txn.key("k").create_revision == 5], [txn.put("k", "v")])))
+    script.reply(script.next_taken(), body=ok(1001))
+    copy = script.next_copy()
+    assert (copy.cluster, [comparison[-1] for comparison in copy.command[4][0]]) == (NEXT, [5])
 
 
 def test_a_change_of_members_is_not_made_in_another_cluster_if_it_may_have_been_made(script):

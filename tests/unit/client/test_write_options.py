@@ -7,18 +7,19 @@ import pytest
 
 from zraft import Client
 from zraft.client.requests import READ, refusal
-from zraft.errors import InvalidRequest, KeyUnknown, LockLost, OutcomeUnknown
+from zraft.errors import InvalidRequest, KeyUnknown, LeaseUnknown, LockLost, OutcomeUnknown
 from zraft.statemachine.codec import Op, decode_result, encode_command
 from zraft.statemachine.machine import StateMachine
 from zraft.txn import key, put, txn
 
 
 class DirectClient(Client):
-    """Applies requests to its own state machine. The responses to commands in `lost` never arrive."""
+    """Applies requests to its own state machine. The responses to commands in `lost` never arrive.
+    `after_grant`: functions that run once each, in order, when a lease has been granted."""
 
     def __init__(self, level):
         super().__init__(["tcp://127.0.0.1:1"])
-        self.machine, self.lost = StateMachine(), ()
+        self.machine, self.lost, self.after_grant = StateMachine(), (), []
         self.machine.skip(1, 0, level)
         self.session = decode_result(self.machine.apply(2, 0, encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
 
@@ -36,8 +37,10 @@ class DirectClient(Client):
             result = decode_result(self.machine.apply(index, 0, command))
         if step.op in self.lost:
             raise OutcomeUnknown(step.name)
-        if result[0]:
+        if result[0] not in (0, step.accepted_code):
             raise refusal(step, *result[:2]) or InvalidRequest(f"{step.name}: {result[1]}")
+        if step.op == Op.GRANT and self.after_grant:
+            self.after_grant.pop(0)()
         return step.convert(result)
 
 
@@ -99,6 +102,49 @@ def test_a_fenced_write_requires_the_lock(client, name):
     assert client.get("a") == b"old"
     WRITES[name](client, fence=current)
     assert client.get("a") != b"old"
+
+
+@pytest.mark.parametrize("name", PUTS)
+def test_a_lock_that_is_lost_during_the_grant_fences_the_write(client, name):
+    """After a restore only the client knows of the loss: the lock's key is in the backup."""
+    fence = fence_of(client)
+    client.after_grant = [lambda: setattr(fence, "held", key("lock").create_revision < 0)]
+    with pytest.raises(LockLost):
+        PUTS[name](client, ttl=5, fence=fence)
+    assert (client.get("a"), client.leases()) == (b"old", [])
+
+
+def test_a_later_acquisition_does_not_validate_an_earlier_write(client):
+    fence = fence_of(client)
+
+    def acquire_again():
+        client.delete("lock")
+        fence.held = fence_of(client).held
+
+    client.after_grant = [acquire_again]
+    with pytest.raises(LockLost):
+        client.set("a", "new", ttl=5, fence=fence)
+
+
+@pytest.mark.parametrize("name", PUTS)
+def test_a_write_survives_a_delay_that_is_longer_than_its_ttl(client, name):
+    client.after_grant = [lambda: client.advance(6)] * 2
+    PUTS[name](client, ttl=5)
+    assert client.get("a") == b"new"
+    client.advance(5)
+    assert client.get("a") is None
+
+
+def test_set_many_retries_only_the_keys_whose_lease_expired(client):
+    client.after_grant = [lambda: client.advance(6)]
+    client.set_many({"k1": "", "k2": ""}, ttl=5)
+    assert [entry.version for entry in client.range("k")] == [1, 1]
+
+
+def test_an_unknown_lease_of_the_caller_is_not_retried(client):
+    with pytest.raises(LeaseUnknown, match=r"^txn: lease 7 "):
+        client.txn([], [put("a", "", ttl=5), put("b", "", lease=7)])
+    assert client.leases() == []
 
 
 def test_a_failed_comparison_is_not_a_lost_lock(client):

@@ -12,7 +12,6 @@ from zraft.client.protocol.calls import Calls
 from zraft.client.protocol.link import Call
 from zraft.client.protocol.outbox import Outbox
 from zraft.client.requests import CLOSE_SESSION, Request
-from zraft.statemachine.codec import Op
 from zraft.statemachine.limits import MAX_SIGNED
 from zraft.statemachine.operations import Field, Operator
 from zraft.wire import cluster_text
@@ -68,12 +67,9 @@ def _in_flight(call: Call) -> int:
 def with_void_fences(request: Request) -> Request:
     """Return the request with fencing tokens that match no key. The client has lost its locks with the old cluster, but
     a restored backup keeps their keys until their TTL ends."""
-    if request.op != Op.TRANSACTION:
+    if not request.fences:
         return request
     comparisons, *branches = request.arguments
-    fence = (Field.CREATE_REVISION, Operator.EQUAL)
-    void = tuple(
-        (start, end, field, operator, MAX_SIGNED if operand and (field, operator) == fence else operand)
-        for start, end, field, operator, operand in comparisons
-    )
+    never = (int(Field.CREATE_REVISION), int(Operator.EQUAL), MAX_SIGNED)
+    void = tuple((*each[:2], *never) if at in request.fences else each for at, each in enumerate(comparisons))
     return request._replace(arguments=(void, *branches))

@@ -292,7 +292,7 @@ class ClientCore:
                 result = decode_result(body)
                 if kind != READ_HERE and self._route.settled(link):
                     self._on_leader_found(link, now)
-                if result[0] != _OK_CODE:
+                if result[0] != _OK_CODE and result[0] != call.request.accepted_code:
                     self._on_result(call, link.endpoint, result, current, now)
                     return
                 value = call.request.convert(result)
