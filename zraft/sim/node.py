@@ -71,6 +71,7 @@ class Process:
         self.alive = True
         self.paused_until_us = 0
         self.broken_hosts: set[str] = set()
+        self._deferred_control: list[tuple[Slot, Any]] = []  # for hosts that are busy or paused
         self._shared = shared
         self._observer = observer
         self._reads = ReadWatch(machine.name)
@@ -251,7 +252,8 @@ class Process:
             return
         resume_us = max(slot.busy_until_us, slot.paused_until_us, self.paused_until_us)
         if resume_us > self.scheduler.now_us:
-            self.scheduler.at(resume_us, self._on_control, control)
+            self._deferred_control.append(control)
+            self.scheduler.at(resume_us, self._retry_control, None)
             return
         if slot.name in self.broken_hosts:
             self.scheduler.at(self.scheduler.now_us + CONTROL_US, self._on_control, control)
@@ -267,6 +269,11 @@ class Process:
                 slot.actor.on_stop()
             slot.actor = slot.context = None
             self.tell_supervisor(slot, HostStopped(f"host of {slot.name}"))
+
+    def _retry_control(self, _argument: None) -> None:
+        deferred, self._deferred_control = self._deferred_control, []
+        for control in deferred:
+            self._on_control(control)
 
     def _start_actor(self, slot: Slot, message: StartActor) -> None:
         now_ms = self.machine.now_ms
@@ -333,6 +340,7 @@ class Process:
             if slot.name not in self.broken_hosts:
                 slot.paused_until_us = 0
             self.wake(slot)
+        self._retry_control(None)  # an unanswered probe would count as a stall
 
     def stop(self, reason: str) -> None:
         """Ask for a clean stop, as a signal does."""
