@@ -4,18 +4,22 @@ import os
 import socket
 import sys
 import time
+from unittest.mock import Mock
 
 import pytest
+from eventually import eventually
 
 from zraft.bus.admission import _DROP_ALL, _SO_ATTACH_FILTER
+from zraft.linux import connections as module
 from zraft.linux.connections import Connections
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells")
 
 
 @pytest.fixture
-def ends():
+def ends(monkeypatch):
     """Both ends of a connection, and who looks after it."""
+    monkeypatch.setattr(module, "_table", module._Table())
     with socket.create_server(("127.0.0.1", 0)) as server:
         client = socket.create_connection(server.getsockname())
         accepted, _ = server.accept()
@@ -51,7 +55,7 @@ def test_sockets_of_other_libraries_go_on_blocking(ends):
     client, other, connections = ends
     socket.setdefaulttimeout(5)
     try:
-        connections.find()
+        assert not connections.are_swallowed()
     finally:
         socket.setdefaulttimeout(None)
     assert os.get_blocking(client.fileno()) and os.get_blocking(other.fileno())
@@ -72,3 +76,27 @@ def test_a_connection_that_nobody_reads_is_slow_and_no_more(ends):
         while True:
             client.send(bytes(1 << 20))
     stays(connections)
+
+
+def test_clients_share_one_scan_and_one_inspection(ends, monkeypatch):
+    host, port = ends[0].getpeername()
+    opened = Mock(wraps=module._socket.socket)
+    monkeypatch.setattr(module._socket, "socket", opened)
+    monkeypatch.setattr(module, "monotonic", lambda: 0.0)
+    for _ in range(400):
+        connections = Connections(host, str(port))
+        connections.find()
+        assert not connections.are_swallowed()
+    assert 0 < opened.call_count < 2 * len(os.listdir("/proc/self/fd"))
+
+
+def test_a_connection_made_right_after_a_scan_is_found_by_the_next(ends):
+    assert not ends[2].are_swallowed()
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
+        connections = Connections("127.0.0.1", str(server.getsockname()[1]))
+        connections.find()
+        with server.accept()[0] as other:
+            other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+            client.sendall(b"vanishes")
+            eventually(connections.are_swallowed)
+    assert not ends[2].are_swallowed()
