@@ -11,6 +11,7 @@ The key layout is shared with the workers of 0.2.0, which take any item that has
 from __future__ import annotations
 
 import logging
+import os
 import re
 import secrets
 import time
@@ -58,6 +59,7 @@ class _Item:
         self._lease: AsyncLease | None = lease
         self._claim = claim
         self._entry = entry
+        self._pid = os.getpid()
         earlier = re.search(rb"\+(\d+)\Z", entry.key)
         self.attempts = entry.version + (int(earlier[1]) if earlier else 0)
         self.token = token
@@ -99,12 +101,14 @@ class _Item:
             Unavailable, OutcomeUnknown: The request timed out. It is safe to call this again.
         """
         queue = self._queue
-        seconds = to_seconds(queue._retry_delay(self.attempts) if delay is None else delay, "delay", maximum=MAX_TTL)
+        seconds = None if delay is None else to_seconds(delay, "delay", maximum=MAX_TTL)
         if queue._is_exhausted(self.attempts):
             dead_key = queue._name + b"/dead/items/" + queue._new_name()
             if moved := await self._move([put(dead_key, self._entry.value)]):
                 log.warning("moved a queue item to %r after %d attempts", dead_key, self.attempts)
             return moved
+        if seconds is None:
+            seconds = queue._delay_after(self.attempts)
         if self.attempts == 1 and not seconds:
             return await self._release([])
         return await queue._schedule(self._entry.value, seconds, self.attempts, self._move)
@@ -129,6 +133,8 @@ class _Item:
         return result.succeeded
 
     async def _exit(self, error_type: type[BaseException] | None) -> None:
+        if error_type is not None and self._pid != os.getpid():
+            return  # a forked child is unwinding, while its parent still works on the item
         try:
             if error_type is None:
                 await self._done()
@@ -251,6 +257,13 @@ class _Queue(Generic[ClientT, ItemT]):
 
     def _is_exhausted(self, attempts: int) -> bool:
         return self._max_attempts is not None and attempts >= self._max_attempts
+
+    def _delay_after(self, attempts: int) -> float:
+        try:
+            return to_seconds(self._retry_delay(attempts), "retry_delay", maximum=MAX_TTL)
+        except Exception:  # raising would leave the item at the head of the queue, where it fails every `take`
+            log.exception("queue %r: retry_delay failed for attempt %d; using the default", self._name, attempts)
+            return exponential_backoff(attempts)
 
     async def _schedule(
         self, value: bytes, delay: float, attempts: int, commit: Callable[[list[Operation]], Awaitable[T]]

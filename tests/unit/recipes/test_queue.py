@@ -1,7 +1,9 @@
 """Retries, delays, dead letters, fencing, outages and contention in queues."""
 
 import asyncio
+import os
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
@@ -201,3 +203,32 @@ async def test_cancelling_the_watching_worker_hands_over_to_the_next(node):
             async with await asyncio.wait_for(second, 8):
                 raise KeyError
         assert await queue.dead_letters.size() == 1
+
+
+def test_the_last_attempt_needs_no_retry_delay(client, caplog):
+    queue = filled(client, "x", max_attempts=2, retry_delay=lambda attempts: [0][attempts - 1])
+    assert [fail(queue), fail(queue)] == [(b"x", 1), (b"x", 2)]
+    assert drain(queue.dead_letters) == "x" and "retry_delay" not in caplog.text
+
+
+@pytest.mark.parametrize("retry_delay", [lambda attempts: [0][attempts], lambda _: None, lambda _: 2**64])
+def test_a_broken_retry_delay_does_not_block_the_queue(client, retry_delay, caplog):
+    queue = filled(client, "xab", retry_delay=retry_delay)
+    assert [fail(queue), fail(queue)] == [(b"x", 1), (b"x", 2)]
+    assert drain(queue) == "ab" and queue.size() == 1
+    assert "retry_delay failed" in caplog.text
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.parametrize("error", [SystemExit, KeyError])
+def test_a_forked_child_that_unwinds_leaves_the_item_with_its_parent(client, error):
+    queue = filled(client, "x")
+    item = queue.take()
+    if (child := os.fork()) == 0:
+        try:
+            with closing(queue), item:
+                raise error
+        finally:
+            os._exit(0)
+    os.waitpid(child, 0)
+    assert item.done()
