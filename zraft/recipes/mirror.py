@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from itertools import groupby
@@ -19,6 +20,7 @@ from zraft.client.values import Change
 from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Forgotten, InvalidRequest, Unavailable, ZraftError
 from zraft.recipes.both import awaited, blocking, caller, check_client
+from zraft.recipes.mirror_load import load, request_progress
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger(__name__)
@@ -29,9 +31,6 @@ SILENCE_SECONDS = 12.0
 
 PROGRESS_SECONDS = 0.02
 """How long `wait_for` waits before it requests progress: a write outside the prefix does not wake the watch."""
-
-LOAD_ATTEMPTS = 3
-"""The pages of a range mix revisions if the first is compacted meanwhile. Nodes of 0.1.0 always mix them under load."""
 
 OnChange = Callable[[list[Change]], object]
 
@@ -139,8 +138,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                 if caller() is self._follower:
                     raise InvalidRequest("wait_for: the mirror cannot advance until on_change returns")
                 if not await signal.wait(min(pause, deadline.remaining)) and (watch := self._watch) is not None:
-                    request: Callable[[], object] = watch.request_progress
-                    await _resolve(request())
+                    await request_progress(watch)
                     pause = min(2 * pause, RETRY_SECONDS)
             return True
         finally:
@@ -148,19 +146,14 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
 
     async def _load(self) -> None:
         """Read all keys, apply the difference as one revision, and watch from there."""
-        for _ in range(LOAD_ATTEMPTS):
-            entries = await self._client.range(self._prefix)
-            if all(entry.mod_revision <= entries.revision for entry in entries):
-                break
-        self._watch = await self._client.watch(self._prefix, prefix=True, since=entries.revision)
-        changes = [
-            Change(entry.key, entry.value, entry.mod_revision, entry.create_revision, entry.version, entry.lease)
-            for entry in entries
-            if self._values.get(entry.key) != entry.value
-        ]
-        deleted = self._values.keys() - {entry.key for entry in entries}
-        changes += [Change(key, None, entries.revision, 0, 0) for key in sorted(deleted)]
-        await self._apply(changes, entries.revision)
+        latest, watch = await load(self._client, self._prefix)
+        self._watch = watch
+        if self._closed:
+            await watch.close()
+            raise Closed(f"{self._title} is closed")
+        changes = [change for key, change in latest.items() if self._values.get(key) != change.value]
+        changes += [Change(key, None, watch.revision, 0, 0) for key in sorted(self._values.keys() - latest.keys())]
+        await self._apply(changes, watch.revision)
         self._loaded = True
 
     async def _apply(self, changes: list[Change], revision: int) -> None:
@@ -179,10 +172,13 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
             log.info("%s is being updated again", self._title)
         self._wake()
         if changes and self._loaded and self._on_change is not None:
-            try:
-                await _resolve(self._on_change(changes))
-            except Exception:
-                log.exception("%s: on_change failed", self._title)
+            await self._notify(self._on_change, changes)
+
+    async def _notify(self, on_change: OnChange, changes: list[Change]) -> None:
+        try:
+            on_change(changes)
+        except (Exception, SystemExit):  # `sys.exit` would end only this thread, and silently
+            log.exception("%s: on_change failed", self._title)
 
     def _wake(self) -> None:
         for signal, revision in self._waiters.copy().items():
@@ -218,15 +214,11 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
 
     async def _close(self) -> None:
         self._closed = True
+        _open_mirrors.pop(id(self), None)
         self._error = Closed(f"{self._title} is closed")
         self._wake()
         if self._watch is not None:
             await self._watch.close()
-
-
-async def _resolve(result: object) -> None:
-    if inspect.iscoroutine(result):
-        await result
 
 
 class Mirror(_Mirror):
@@ -255,8 +247,8 @@ class Mirror(_Mirror):
             raise TypeError("an async on_change requires an AsyncMirror")
         super().__init__(client, prefix, on_change)
         finish(self._load())
-        self._start()
         _open_mirrors[id(self)] = self
+        self._start()
 
     wait_for = blocking(_Mirror._wait_for)
 
@@ -271,7 +263,6 @@ class Mirror(_Mirror):
 
     def close(self) -> None:
         """Stop updating. The last values remain readable."""
-        _open_mirrors.pop(id(self), None)
         finish(self._close())
         if self._thread is not threading.current_thread():
             self._thread.join()
@@ -295,6 +286,14 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
+def _is_being_cancelled() -> bool:
+    """False if a `CancelledError` comes from another task that this one awaited. Python 3.10 cannot tell."""
+    if sys.version_info >= (3, 11):
+        task = asyncio.current_task()
+        return task is not None and task.cancelling() > 0
+    return True
+
+
 class AsyncMirror(_Mirror):
     """`Mirror` for `AsyncClient`: ``async with AsyncMirror(client, "config/") as config``.
 
@@ -309,6 +308,15 @@ class AsyncMirror(_Mirror):
 
     wait_for = _Mirror._wait_for
 
+    async def _notify(self, on_change: OnChange, changes: list[Change]) -> None:
+        try:
+            if inspect.iscoroutine(result := on_change(changes)):
+                await result
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, asyncio.CancelledError) and _is_being_cancelled():
+                raise
+            log.exception("%s: on_change failed", self._title)
+
     async def start(self) -> AsyncMirror:
         """Load the keys and start updating them, unless the mirror is already running.
 
@@ -317,6 +325,7 @@ class AsyncMirror(_Mirror):
 
         Raises:
             Unavailable: The initial load timed out.
+            Closed: The mirror was closed during the load.
         """
         async with self._starting:
             if self._task is None or self._task.done():
@@ -326,9 +335,10 @@ class AsyncMirror(_Mirror):
         return self
 
     async def close(self) -> None:
-        """Stop updating. The last values remain readable."""
+        """Stop updating, and cancel `on_change` if it is running. The last values remain readable."""
         await self._close()
         if self._task is not None and self._task is not asyncio.current_task():
+            self._task.cancel()
             await asyncio.wait([self._task])
 
     async def __aenter__(self) -> AsyncMirror:

@@ -1,14 +1,21 @@
 """Mirrors apply whole revisions, and are never silently empty or stale."""
 
+import asyncio
+import gc
 import sys
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import repeat
+from unittest.mock import AsyncMock
 
 import pytest
 from eventually import eventually
 from fake_node import FakeNode
 
 import zraft
+from zraft.client import pages
 from zraft.recipes import AsyncMirror, Mirror, mirror
 from zraft.txn import delete, put
 from zraft.wire import ReplyStatus, RequestKind
@@ -113,3 +120,93 @@ async def test_an_async_mirror_raises_until_started_and_can_be_entered_again(nod
                 assert await config.wait_for(await client.set("c/a", value), 10)
                 assert config["c/a"] == value and config.error is None
     assert seen == [b"1", b"2"]
+
+
+def compact(client):
+    """Discard the history. That takes two writes, because a watch can still replay the oldest retained revision."""
+    client.set("elsewhere", "")
+    client.forget(client.set("elsewhere", ""))
+
+
+@pytest.fixture
+def between_pages(monkeypatch):
+    """Read one key per page, and call the next of the given functions before each second page."""
+
+    def install(actions, *, old_node=False):
+        actions, page = iter(actions), pages._old_page if old_node else pages._page
+
+        def interrupted(read, revision, max_bytes, found, stale):
+            if found == 1 and revision:
+                next(actions, lambda: None)()
+            return page(read, revision, max_bytes, found, stale)
+
+        monkeypatch.setattr(pages, "PAGE_ENTRIES", 1)
+        monkeypatch.setattr(pages, "_page", interrupted)
+
+    return install
+
+
+@pytest.mark.parametrize("old_node", [False, True])
+@pytest.mark.parametrize("deletes", [False, True])
+def test_a_load_never_mixes_revisions(client, other, between_pages, monkeypatch, old_node, deletes):
+    def write(value):
+        other.txn([], [delete(key) if deletes else put(key, str(value)) for key in ("c/a", "c/b")])
+        if not old_node:
+            compact(other)
+
+    client.set_many({"c/a": "", "c/b": ""})
+    between_pages((partial(write, value) for value in range(4)), old_node=old_node)
+    monkeypatch.setattr(Mirror, "_apply_next", AsyncMock(side_effect=zraft.Closed("keep the result of the load")))
+    with Mirror(client, "c/") as config:
+        assert config.get("c/a") == config.get("c/b") == other.get("c/a", revision=config.revision)
+
+
+def test_a_load_that_is_always_compacted_times_out(node, other, between_pages):
+    other.set_many({"c/a": "", "c/b": ""})
+    between_pages(repeat(partial(compact, other)))
+    with zraft.Client([node.endpoint], timeout=0.5) as client, pytest.raises(zraft.Unavailable):
+        Mirror(client, "c/")
+
+
+def test_closing_the_client_frees_its_mirrors(client):
+    config = weakref.ref(Mirror(client, "c/"))
+    client.close()
+    eventually(lambda: (gc.collect(), config())[1] is None)
+
+
+async def test_a_mirror_closed_during_its_load_is_not_silently_empty(node, other):
+    other.set("c/a", "1")
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        config = AsyncMirror(client, "c/")
+        started, _ = await asyncio.gather(config.start(), config.close(), return_exceptions=True)
+        assert isinstance(started, zraft.Closed)
+        with pytest.raises(zraft.InvalidRequest, match="not started"):
+            config.get("c/a")
+
+
+async def test_close_cancels_a_blocked_callback(node):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        config = await AsyncMirror(client, "c/", on_change=lambda _: asyncio.Event().wait()).start()
+        assert await config.wait_for(await client.set("c/a", ""), 10)
+        await asyncio.wait_for(config.close(), 5)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="requires Task.cancelling")
+async def test_a_callback_that_awaits_a_cancelled_task_does_not_stop_the_mirror(node, caplog):
+    async def restart_worker(changes):
+        worker = asyncio.create_task(asyncio.Event().wait())
+        worker.cancel()
+        await worker
+
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        async with AsyncMirror(client, "c/", on_change=restart_worker) as config:
+            for value in "12":
+                assert await config.wait_for(await client.set("c/a", value), 10)
+        assert "on_change failed" in caplog.text
+
+
+def test_a_callback_that_exits_does_not_stop_the_mirror(client, caplog):
+    with Mirror(client, "c/", on_change=sys.exit) as config:
+        for value in "12":
+            assert config.wait_for(client.set("c/a", value), 10)
+    assert "on_change failed" in caplog.text
