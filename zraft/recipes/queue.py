@@ -26,7 +26,7 @@ from zraft.client.durations import Duration, timeout_seconds, to_seconds
 from zraft.client.leases import REVOKE_SECONDS, checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
-from zraft.client.txn import Comparison, Operation, delete, key, put, txn
+from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
@@ -69,7 +69,7 @@ class _Item:
     def held(self) -> Comparison:
         """A comparison for transactions that is true while this worker holds the item. `fence=item` uses it."""
         # Revisions can repeat in a cluster that has replaced this one, so a lost claim must never match again.
-        return key(self._claim).create_revision == (-1 if self._lease is None or self.lost else self.token)
+        return Held(key(self._claim).create_revision == (-1 if self._lease is None or self.lost else self.token))
 
     @property
     def lost(self) -> bool:

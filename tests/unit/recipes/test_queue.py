@@ -14,6 +14,7 @@ from fake_node import FakeNode
 import zraft
 from zraft.recipes import AsyncQueue, Counter, Queue
 from zraft.recipes.queue import exponential_backoff
+from zraft.txn import txn
 from zraft.wire import RequestKind
 
 
@@ -232,3 +233,7 @@ def test_a_forked_child_that_unwinds_leaves_the_item_with_its_parent(client, err
             os._exit(0)
     os.waitpid(child, 0)
     assert item.done()
+
+
+def test_held_is_marked_as_a_fence_so_that_a_restore_voids_it(client):
+    assert txn([filled(client, "x").take().held]).fences == (0,)
