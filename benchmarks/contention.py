@@ -25,7 +25,7 @@ from zraft.testing import Cluster
 
 NAME = "contended"
 TTL = 60.0
-CLIENTS_PER_PROCESS = 20  # a client checks all connections of its process, which would dominate with hundreds
+CLIENTS_PER_PROCESS = 20  # stays within the usual limit of 1,024 file descriptors
 BARRIER_SECONDS = 120
 Operation = Callable[[], Awaitable[object]]
 
