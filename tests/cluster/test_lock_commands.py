@@ -145,6 +145,21 @@ def test_the_command_of_a_watch_gets_a_large_value_and_may_leave_a_process_behin
     assert process.communicate(timeout=20)[0].split() == ["500000", "survived"]
 
 
+def test_a_watch_reuses_its_watchdog_and_replaces_a_dead_one(cluster):
+    process = watch_with(cluster, b"", "pgrep -P $PPID -f 'watchdog[.]py'; echo $ZRAFT_WATCH_KEY", "-n", "3")
+    first, key = int(process.stdout.readline()), process.stdout.readline().strip()
+    with cluster.client() as client:
+        client.set(key, "")
+        second = int(process.stdout.readline())
+        process.stdout.readline()
+        if second == first:
+            os.kill(first, signal.SIGKILL)
+            eventually("it dies", lambda: b"Z" in subprocess.check_output(["ps", "-o", "stat=", "-p", str(first)]))
+        client.set(key, "")
+    third = int(process.communicate(timeout=20)[0].split()[0])
+    assert first == second != third
+
+
 def test_a_signal_is_the_commands(cluster, tmp_path):
     marker = tmp_path / "began"
     script = f"trap 'exit 9' TERM; touch {marker}; while :; do sleep 0.05; done"

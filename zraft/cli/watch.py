@@ -6,6 +6,8 @@ import itertools
 import os
 import signal
 import sys
+from collections.abc import Iterable
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import click
@@ -13,7 +15,7 @@ import click
 from zraft.cli import output
 from zraft.cli.child.process import running
 from zraft.cli.child.signals import TERMINATING, cleanup_on_signals
-from zraft.cli.child.watchdog import GRACE_SECONDS, now
+from zraft.cli.child.watchdog import GRACE_SECONDS, Watchdog, now
 from zraft.cli.common import WholeNumber
 from zraft.cli.session import RunningCommand, Session, given
 
@@ -57,16 +59,28 @@ def watch_command(
         changes = client.watch(os.fsencode(key), prefix=prefix, since=since, **given(previous=previous or None))
         if sys.stderr.isatty():
             click.echo(f"watches since revision {since}; Ctrl-C ends it", err=True)
+        if command:
+            _run_for_each(command, itertools.islice(changes, count))
+            return
         for change in itertools.islice(changes, count):
-            if command:
-                _run(command, change)
-            elif session.as_json:
+            if session.as_json:
                 output.print_json(output.json_change(change, previous))
             else:
                 output.print_change(change, previous)
 
 
-def _run(command: tuple[str, ...], change: Change) -> None:
+def _run_for_each(command: tuple[str, ...], changes: Iterable[Change]) -> None:
+    with ExitStack() as stack:
+        # One watchdog serves all runs, because it takes longer to start than most commands do.
+        watchdog = stack.enter_context(Watchdog())
+        for change in changes:
+            if watchdog.poll() is not None:
+                stack.close()
+                watchdog = stack.enter_context(Watchdog())
+            _run(watchdog, command, change)
+
+
+def _run(watchdog: Watchdog, command: tuple[str, ...], change: Change) -> None:
     """Run the command for one change. A failure is reported, and the watch continues. Raises OSError if the command
     cannot be started."""
     variables = {
@@ -74,7 +88,7 @@ def _run(command: tuple[str, ...], change: Change) -> None:
         "ZRAFT_WATCH_REVISION": str(change.revision),
         "ZRAFT_WATCH_EVENT": "deleted" if change.value is None else "set",
     }
-    with running(command, variables, stdin=change.value or b"", shares_terminal=True) as child:
+    with running(watchdog, command, variables, stdin=change.value or b"", shares_terminal=True) as child:
         while child.status is None and child.forwarded.isdisjoint(TERMINATING):
             child.poll()
         if child.forwarded.isdisjoint(TERMINATING):

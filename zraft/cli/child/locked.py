@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from zraft.cli.child.process import running
-from zraft.cli.child.watchdog import EXPIRED, GRACE_SECONDS, now
+from zraft.cli.child.watchdog import EXPIRED, GRACE_SECONDS, Watchdog, now
 from zraft.cli.common import ExitStatus, Failure
 
 if TYPE_CHECKING:
@@ -19,15 +19,15 @@ def run_locked(lock: Line, name: str, ttl: float, command: Sequence[str]) -> int
     """Return the command's exit status, once its process group has ended. Raises Failure if the lock was lost."""
     deadlines = _deadlines(lock, ttl)
     variables = {"ZRAFT_LOCK_TOKEN": str(lock.token), "ZRAFT_FENCE": f"{lock.token}:{os.fsdecode(lock.key)}"}
-    with running(command, variables, deadlines) as child:
-        while not child.finished and not lock.lost and child.watchdog.poll() is None:
+    with Watchdog() as watchdog, running(watchdog, command, variables, deadlines) as child:
+        while not child.finished and not lock.lost and watchdog.poll() is None:
             renewed = _deadlines(lock, ttl)
             if renewed[0] > deadlines[0]:
                 deadlines = renewed
-                child.watchdog.guard(child.group, *deadlines)
+                watchdog.guard(child.group, *deadlines)
             child.poll()
         status, reason = child.status, lock.lost_reason
-    if child.watchdog.returncode == EXPIRED:
+    if watchdog.returncode == EXPIRED:
         reason = "its lease was not renewed in time (the cluster was unavailable, or zraft-cli was stopped)"
     elif status is not None:
         return status if status >= 0 else 128 - status

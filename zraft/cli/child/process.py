@@ -21,6 +21,7 @@ LINGER_SECONDS = 1.0
 
 @contextmanager
 def running(
+    watchdog: Watchdog,
     command: Sequence[str],
     variables: Mapping[str, str],
     deadlines: tuple[float, float] = (inf, inf),
@@ -33,11 +34,7 @@ def running(
     `shares_terminal`: zraft-cli stays in the foreground, to get Ctrl-C itself, until the command uses the terminal.
     """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if our parent ignores it, exit statuses would be discarded
-    with (
-        signal_pipe([*FORWARDED, signal.SIGCHLD]) as signals,
-        closing(JobControl(shares_terminal)) as job,
-        Watchdog() as watchdog,
-    ):
+    with signal_pipe([*FORWARDED, signal.SIGCHLD]) as signals, closing(JobControl(shares_terminal)) as job:
 
         def before_exec() -> None:
             # Done by the child, so that the command never runs unguarded, whenever zraft-cli is killed.
@@ -105,9 +102,9 @@ class Child:
         self._reap()
 
     def detach(self) -> None:
-        """Let the command's background processes keep running."""
+        """Let the command's background processes keep running. The watchdog can then guard another command."""
         self._detached = True
-        self.watchdog.kill()
+        self.watchdog.disarm()
 
     def terminate(self) -> None:
         """End the process group. The watchdog does it, so that it is completed even if zraft-cli dies meanwhile."""

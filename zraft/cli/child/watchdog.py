@@ -21,9 +21,8 @@ GRACE_SECONDS = 5.0
 EXPIRED = 4
 """The watchdog's exit status if the deadline passed."""
 
-_MESSAGE = struct.Struct(
-    "qdd"
-)  # process group, time of SIGTERM, time of SIGKILL; small enough to be written atomically
+_MESSAGE = struct.Struct("qdd")
+"""The process group, and the times of SIGTERM and SIGKILL. It is small enough to be written atomically."""
 # The same in all processes, and unlike `time.monotonic` it runs while the machine is suspended, as leases do.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -59,6 +58,10 @@ class Watchdog(subprocess.Popen[bytes]):
         assert self.stdin is not None
         with suppress(BrokenPipeError):  # `poll` reports its exit
             self.stdin.write(_MESSAGE.pack(group, terminate_at, kill_at))
+
+    def disarm(self) -> None:
+        """Forget the group."""
+        self.guard(0, inf, inf)
 
     def trigger(self) -> None:
         """Have the group terminated now. The watchdog exits when that is done."""
