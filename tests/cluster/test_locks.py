@@ -1,5 +1,7 @@
 """Locks and parties with threads and a real cluster."""
 
+import _thread
+import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -59,6 +61,20 @@ def test_a_block_can_end_in_another_thread(client, pool):
     lock = Lock(client, "handed-over").__enter__()
     pool.submit(lock.__exit__, None, None, None).result()
     assert pool.submit(lock.acquire, blocking=False).result()
+    lock.release()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_sees_the_lock_of_a_foreign_thread_as_lost(client):
+    lock = Lock(client, "foreign")
+    _thread.start_new_thread(lock.acquire, ())  # `threading` does not know it, as with threads of uWSGI or Qt
+    eventually("the thread has the lock", lambda: lock.token)
+    if (child := os.fork()) == 0:
+        try:
+            os._exit(0 if lock.lost else 1)
+        finally:
+            os._exit(2)
+    assert os.waitpid(child, 0)[1] == 0
     lock.release()
 
 

@@ -152,6 +152,7 @@ class KeptLease:
         on_lost: Called once, when `loss` is set.
         slept: See `clock.slept`.
         unwanted: Stops the renewals, so that the lease expires. Any thread may set this.
+        cleanup: For an unwanted lease, a request to send if the cluster can be reached before the lease expires.
     """
 
     def __init__(
@@ -171,6 +172,7 @@ class KeptLease:
         self.renewal: Call | None = None
         self.unwanted = False
         self.guard: Guard | None = None
+        self.cleanup: Request | None = None
         self.loss: Loss | None = None
 
     @property
@@ -246,8 +248,11 @@ class KeptLeases:
         """When `tick` has something to do."""
 
     def add(self, lease: KeptLease) -> None:
-        """Start to renew a lease. Add it again after giving it a new guard."""
+        """Start to renew a lease. Add it again after giving it a new guard, or a cleanup request."""
         if lease.loss is not None:
+            return
+        if lease.cleanup is not None:
+            self._submit(lease.cleanup, lease.valid_until, lambda _response, _error: None)
             return
         self._leases[lease] = None
         # A tick visits every lease, so an extra one that drops the unwanted runs only when their number has doubled.

@@ -14,13 +14,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from zraft.client import txn
 from zraft.client.aio import AsyncClient, AsyncLease
-from zraft.client.leases import Loss
+from zraft.client.leases import REVOKE_SECONDS, Loss, revoke
+from zraft.client.operations import OPERATIONS
+from zraft.client.requests import Request
 from zraft.errors import Forgotten, LeaseUnknown, ZraftError
-from zraft.recipes.both import guard
+from zraft.recipes.both import clean_up, guard
 from zraft.recipes.contenders import Position, read_position
 from zraft.recipes.waiting import Deadline, retrying
 
@@ -56,6 +58,12 @@ class _Place:
     @property
     def exists(self) -> txn.Comparison:
         return txn.key(self.key).create_revision == self.created
+
+    def removal(self) -> Request:
+        """A request that deletes the key and, if possible, is fenced in case it reaches a restored cluster."""
+        if not self.created:
+            return revoke(self.lease.id)
+        return cast(Request, next(OPERATIONS.txn([self.exists], [txn.delete(self.key)])))
 
 
 class Acquisition:
@@ -102,6 +110,8 @@ class Acquisition:
     async def _acquire(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> bool:
         """Wait for the turn, and line up again whenever the place is lost. Returns whether the turn came in time."""
         while not await retrying(self._client, deadline, partial(self._attempt, deadline, on_lost)):
+            if self._is_released:  # by another thread, which may not have seen the latest lease
+                await self._release(REVOKE_SECONDS)
             if deadline.expired or self._is_released:
                 return False
         return True
@@ -184,8 +194,12 @@ class Acquisition:
 
     async def _release(self, timeout: float | None = None) -> None:
         self._abandon()
-        with suppress(ZraftError):  # the lease expires by itself
-            await self._withdraw(timeout)
+        try:
+            with suppress(ZraftError):
+                await self._withdraw(timeout)
+        finally:
+            if (place := self._place) is not None:  # an outage or a cancellation must not block others for a whole TTL
+                clean_up(place.lease, place.removal())
 
     async def _withdraw(self, timeout: float | None) -> None:
         place = self._place

@@ -10,14 +10,17 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from zraft.client.aio import AsyncClient, AsyncLease
 from zraft.client.leases import Guard
+from zraft.client.requests import Request
 from zraft.client.sync import Client, Lease, Watch
 from zraft.client.waiting import TASKS, THREADS, Waiting
 from zraft.client.waiting import finish as finish
+from zraft.errors import ZraftError
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -60,8 +63,19 @@ def guard(lease: AsyncLease, key: bytes, create_revision: int) -> None:
     """Treat `lease` as lost as soon as its `key` is deleted. The client watches the key in the background.
 
     A lease guards one key at a time. To delete that key and keep the lease, first set `lease.kept.guard = None`."""
+    lease.kept.guard = Guard(key, create_revision)
+    _update(lease)
+
+
+def clean_up(lease: AsyncLease, request: Request) -> None:
+    """Retry `request` in the background until the abandoned `lease` expires or the client is closed."""
+    lease.kept.cleanup = request
+    with suppress(ZraftError, RuntimeError):  # the client or its event loop is closed
+        _update(lease)
+
+
+def _update(lease: AsyncLease) -> None:
     kept, client = lease.kept, cast("Client | AsyncClient", lease._client)
-    kept.guard = Guard(key, create_revision)
     if isinstance(client, AsyncClient):
         client._running(asyncio.get_running_loop()).keep(kept)
     else:

@@ -16,7 +16,8 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from weakref import ref
 
-from zraft.recipes.acquisition import POLL_SECONDS, Acquisition
+from zraft.client.aio import AsyncClient
+from zraft.recipes.acquisition import POLL_SECONDS, UNLIMITED, Acquisition
 from zraft.recipes.both import caller, waiting_for
 from zraft.recipes.waiting import Deadline
 
@@ -36,7 +37,12 @@ class Claim:
 
     @property
     def owner_has_ended(self) -> bool:
-        return self.owner.done() if isinstance(self.owner, asyncio.Future) else not self.thread.is_alive()
+        if isinstance(self.owner, asyncio.Future):
+            return self.owner.done()
+        try:
+            return not self.thread.is_alive()
+        except (AssertionError, RuntimeError):  # how `threading` reports the end of a thread that it did not start
+            return True
 
     @property
     def is_in_context(self) -> bool:
@@ -61,6 +67,16 @@ class Claims:
     def holding(self) -> list[Claim]:
         return [claim for claim in self.admitted() if claim.acquisition.token]
 
+    def related_to(self, new: Claim) -> list[Claim]:
+        """Return the held claims that may belong to the caller who made `new`."""
+        if self._capacity > 1 and isinstance(new.acquisition._client, AsyncClient):
+            return self._held_in_context()  # avoids a scan: thousands of tasks may hold one reader
+        return self.holding()
+
+    def _held_in_context(self) -> list[Claim]:
+        claims = (each() for each in reversed(_in_context.get()))
+        return [claim for claim in claims if claim is not None and claim.acquisition.token and claim in self._queue]
+
     async def admit(self, claim: Claim, deadline: Deadline) -> bool:
         """Queue `claim` and wait for a slot. Returns whether it got one in time; `remove` it in either case."""
         self._queue.append(claim)
@@ -78,23 +94,33 @@ class Claims:
             self._queue.remove(claim)
         except ValueError:
             return False
-        for other in self.admitted():
+        for other in self.admitted() if self._capacity < UNLIMITED else ():
             if not other.acquisition.key and other.pid == os.getpid():
                 other.admitted.set()
         return True
 
     def of_caller(self) -> list[Claim]:
         """Return the claims that the caller may mean: its own or else, for a helper, all of them, lost ones first."""
-        me, holding = caller(), self.holding()
+        me, inherited = caller(), self._held_in_context()
+        if inherited and inherited[0].owner is me:
+            return inherited[:1]
+        holding = self.holding()
         own = [claim for claim in holding if claim.owner is me]
         if own or me in self._in_block:  # if its claim was released for it, it must not use the next holder's
             return own[:1]
-        for inherited in reversed(_in_context.get()):
-            if (claim := inherited()) is not None and claim in holding:
-                return [claim]
+        if inherited:
+            return inherited[:1]
         if len(holding) == 1 and holding[0].owner_has_ended:
             holding[0].add_to_context()  # see `_is_left_to_caller`
         return sorted(holding, key=self._preference)
+
+    def to_release(self) -> list[Claim]:
+        """Return `of_caller`, with the claims last that a `with` block is going to release."""
+        return sorted(self.of_caller(), key=lambda claim: claim.owner in self._in_block)
+
+    @property
+    def caller_is_in_block(self) -> bool:
+        return caller() in self._in_block
 
     def _preference(self, claim: Claim) -> tuple[bool, ...]:
         return not claim.acquisition.lost, claim.owner in self._in_block, not claim.owner_has_ended
@@ -103,7 +129,7 @@ class Claims:
         """Return the claims that nobody will release: those of a parent process, and lost ones that `new` renews."""
         if any(claim.pid != new.pid for claim in self._queue[:1]):
             return [claim for claim in self._queue if claim.pid != new.pid]
-        own = (claim for claim in self.holding() if claim.owner is new.owner or self._is_left_to_caller(claim))
+        own = (claim for claim in self.related_to(new) if claim.owner is new.owner or self._is_left_to_caller(claim))
         return [claim for claim in own if claim.acquisition.lost]
 
     def _is_left_to_caller(self, claim: Claim) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
@@ -69,6 +70,8 @@ class _Election(Line):
     def _check_function(self, function: object) -> None:
         if not callable(function):
             raise TypeError(f"{self._title}: run requires a function, not {type(function).__name__}")
+        if self._client_type is not AsyncClient and inspect.iscoroutinefunction(function):
+            raise TypeError(f"{self._title}: an async function would run only after resigning: use AsyncElection")
 
 
 class Election(_Election):

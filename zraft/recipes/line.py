@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds
-from zraft.client.leases import REVOKE_SECONDS, checked_ttl
+from zraft.client.leases import REVOKE_SECONDS, Loss, checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison
@@ -111,7 +111,9 @@ class Line:
     @property
     def lost_reason(self) -> str | None:
         """Why `lost` is true, such as "its lease could not be renewed in time"; otherwise None."""
-        return next((claim.acquisition.lost_reason for claim in self._claims.of_caller()), None)
+        # A block that polls `lost` must also stop if another thread, such as that of `on_lost`, has released for it.
+        without_claim = Loss.RELEASED.value if self._claims.caller_is_in_block else None
+        return next((claim.acquisition.lost_reason for claim in self._claims.of_caller()), without_claim)
 
     @property
     def valid_until(self) -> float:
@@ -162,7 +164,7 @@ class Line:
     def _check_reentry(self, new: Claim) -> None:
         is_reentry = self._is_exclusive and (self._name, new.pid, new.owner) in self._callers
         blocks_thread = self._client_type is Client  # then no other task of this thread could release meanwhile
-        for claim in self._claims.holding():
+        for claim in self._claims.related_to(new):
             is_reentry |= claim.thread is new.thread if blocks_thread else claim.owner is new.owner
         if is_reentry:
             who = "thread" if blocks_thread else "task"
@@ -174,12 +176,12 @@ class Line:
     async def _leave(self) -> None:
         """End the caller's turn or, from a thread or task that has none, the holder's.
 
-        This succeeds after a loss, and during an outage, in which case the key expires with its lease.
+        This succeeds after a loss, and during an outage, in which case the key is deleted in the background.
 
         Raises:
             InvalidRequest: There is nothing to release.
         """
-        for claim in self._claims.of_caller():
+        for claim in self._claims.to_release():
             if await self._end(claim):
                 return
         # Shutdown code may release while another thread is still waiting for its turn.

@@ -31,6 +31,7 @@ _rejoining: set[asyncio.Task[None]] = set()  # an event loop keeps only weak ref
 class _Party(Line):
     _is_exclusive = False
     _limit = UNLIMITED
+    _has_left = False
     _interrupted: Acquisition | None = None  # the membership, if it was ever lost
 
     async def _join(self, data: Data = b"", *, timeout: Duration | None = None) -> None:
@@ -50,8 +51,21 @@ class _Party(Line):
             if not (claim.acquisition.lost or claim.acquisition is self._interrupted):
                 raise InvalidRequest(f"{self._title}: this object has already joined; use one object per member")
             await self._end(claim)
-        if not await self._enter(value, timeout):
+        self._has_left = False
+        if not await self._enter(value, timeout) and not self._has_left:
             raise Unavailable(f"{self._title}: could not join within the timeout")
+
+    async def _leave(self) -> None:
+        """End the membership. A `join` that is still waiting for the cluster returns without joining.
+
+        Raises:
+            InvalidRequest: This object has not joined.
+        """
+        self._has_left = True
+        for claim in self._claims.admitted():
+            if await self._end(claim):
+                return
+        raise InvalidRequest(f"{self._title}: there is nothing to release")
 
     async def _members(self) -> list[KeyValue]:
         """List the members.

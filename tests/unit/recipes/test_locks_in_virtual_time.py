@@ -10,6 +10,7 @@ import pytest
 
 from zraft import InvalidRequest, LockLost, ZraftError
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
+from zraft.recipes.claims import Claim
 from zraft.sim.cluster import Cluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.options import Options
@@ -163,6 +164,34 @@ async def test_a_block_whose_lock_was_released_for_it_leaves_the_next_holder_alo
     assert len(await world.client.range("a/")) == 1
 
 
+@simulated
+async def test_a_helper_does_not_release_the_lost_permit_of_a_block_instead_of_its_own(world):
+    semaphore = AsyncSemaphore(world.client, "a", 2)
+
+    async def lose():
+        async with semaphore:
+            await break_lock(world.client, semaphore)
+            await asyncio.sleep(2)
+            assert semaphore.lost
+
+    loser = await started(lose())
+    await asyncio.Task(semaphore.acquire())
+    await semaphore.release()
+    assert await world.client.range("a/") == []
+    await loser
+
+
+@simulated
+async def test_a_block_still_sees_its_loss_after_a_helper_has_released_for_it(world):
+    lock = AsyncLock(world.client, "a")
+    with pytest.raises(InvalidRequest, match="nothing to release"):
+        async with lock:
+            await break_lock(world.client, lock)
+            await asyncio.Task(lock.release())
+            seen = lock.lost
+    assert seen and not lock.lost
+
+
 @pytest.mark.parametrize("kind", KINDS)
 @simulated
 async def test_reentry_raises_and_keeps_the_lock(world, kind):
@@ -284,6 +313,32 @@ async def test_only_waits_with_a_timeout_fail_when_they_start_during_an_outage(w
     assert leader.value == b"me" and is_leader and len(await party.members()) == 1
 
 
+@pytest.mark.parametrize("how", ["release", "cancelled release", "cancelled wait", "timeout"])
+@simulated
+async def test_a_key_given_up_during_an_outage_is_deleted_afterwards(world, how):
+    holder, waiter = (AsyncLock(world.client, "a", ttl=600) for _ in range(2))
+    await holder.acquire()
+    task = None if "release" in how else await started(waiter.acquire(2))
+    with world.outage():
+        task = task or await started(holder.release())
+        if "cancelled" in how:
+            task.cancel()
+        await asyncio.sleep(10)
+        assert task.done()
+    await asyncio.sleep(4)
+    assert [entry.key for entry in await world.client.range("a/")] == ([] if "release" in how else [holder.key])
+
+
+@simulated
+async def test_leaving_a_party_ends_a_join_that_waits_for_the_cluster(world):
+    party = AsyncParty(world.client, "a", ttl=600)
+    with world.outage():
+        joining = await started(party.join())
+        await party.leave()
+    await joining
+    assert await party.members() == [] and await world.client.leases() == []
+
+
 @simulated
 async def test_members_rejoin_after_every_loss_unless_they_have_left(world):
     stays, leaves = (AsyncParty(world.client, "a", ttl=2) for _ in range(2))
@@ -362,3 +417,23 @@ async def test_traffic_per_turn_does_not_grow_with_waiters_or_other_keys(world, 
     few = await bytes_per_turn(20)
     await world.client.set_many({f"a/{number}": "data" for number in range(100)})
     assert await bytes_per_turn(200) < 1.5 * few
+
+
+@simulated
+async def test_work_per_reader_does_not_grow_with_the_tasks_that_share_the_object(world, monkeypatch):
+    reader, visits = KINDS["reader"](world.client), []
+    monkeypatch.setattr(
+        Claim, "__getattribute__", lambda claim, name: visits.append(name) or object.__getattribute__(claim, name)
+    )
+
+    async def read():
+        async with reader:
+            await asyncio.sleep(1)
+            assert not reader.lost
+
+    async def visits_per_reader(count):
+        visits.clear()
+        await asyncio.gather(*(asyncio.Task(read()) for _ in range(count)))
+        return len(visits) / count
+
+    assert await visits_per_reader(100) < 1.5 * await visits_per_reader(5)
