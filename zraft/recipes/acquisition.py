@@ -57,7 +57,7 @@ class _Place:
 
     @property
     def exists(self) -> txn.Comparison:
-        return txn.key(self.key).create_revision == self.created
+        return txn.Held(txn.key(self.key).create_revision == self.created)
 
     def removal(self) -> Request:
         """A request that deletes the key and, if possible, is fenced in case it reaches a restored cluster."""
@@ -105,7 +105,7 @@ class Acquisition:
         if self._lease is not None and self._lease.kept.loss is not None:
             # Never true. The key may still exist: overwritten, or in a cluster that was restored from a backup.
             return txn.key(self.key).create_revision < 0
-        return txn.key(self.key).create_revision == self.token
+        return txn.Held(txn.key(self.key).create_revision == self.token)
 
     async def _acquire(self, deadline: Deadline, on_lost: Callable[[], object] | None) -> bool:
         """Wait for the turn, and line up again whenever the place is lost. Returns whether the turn came in time."""

@@ -3,7 +3,7 @@
 import pytest
 from eventually import eventually
 
-from zraft import LockLost
+from zraft import LockLost, txn
 from zraft.recipes import Election, Lock, Semaphore
 from zraft.statemachine.codec import Query, ResultCode, decode_query, encode_result
 from zraft.wire import ReplyStatus, RequestKind
@@ -26,6 +26,14 @@ def test_a_fence_fails_in_a_restored_cluster_that_still_has_the_key(store, clien
         assert client.get(lock.key) is not None
         with pytest.raises(LockLost):
             client.set("data", "stale", fence=lock)
+
+
+def test_a_pending_transaction_is_fenced_in_a_restored_cluster(node, store, client):
+    node.intercept = lambda item: node.DROP if item[1] == RequestKind.WATCH else None  # so the write finds out first
+    with Lock(client, "a", ttl=600) as lock:
+        node.wait_for(RequestKind.WATCH, 1)
+        store.cluster_id += 1
+        assert not client.txn([lock.held], [txn.put("data", "stale")]).succeeded
 
 
 @pytest.mark.parametrize("can_filter", [True, False])
