@@ -4,21 +4,21 @@ aba-ack: {seed: 2772, seconds: 60, invariant: durable is on disk}
 ack-before-durable: {seed: 0, seconds: 10, invariant: durable before said}
 adds-anybody: {seed: 388, seconds: 10, invariant: who was removed stays out}
 adopts-any-snapshot: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
-answers-forgotten: {seed: 10, seconds: 10, invariant: applied once}
-any-partner: {seed: 1321, seconds: 60, invariant: a read sees what was committed}
+answers-forgotten: {seed: 434, seconds: 10, invariant: applied once}
+any-partner: {seed: 1073, seconds: 60, invariant: a read sees what was committed}
 any-round-acks: {seed: 331, seconds: 10, invariant: a read sees what was committed}
 apply-undurable: {seed: 60, seconds: 10, invariant: applied <= committed and durable}
 believes-any-condition: {seed: 52, seconds: 10, invariant: a read sees what was committed}
 candidacy-before-durable: {seed: 19, seconds: 10, invariant: durable before said}
-change-before-noop: {seed: 670, seconds: 10, invariant: no change before the leader's own first entry}
+change-before-noop: {seed: 2930, seconds: 10, invariant: no change before the leader's own first entry}
 claims-what-is-taken: {seed: 2499, seconds: 10, invariant: an item of the queue has one worker at a time}
-commit-old-term: {seed: 61, seconds: 10, invariant: commits by its own term}
+commit-old-term: {seed: 2116, seconds: 10, invariant: commits by its own term}
 commit-past-append: {seed: 0, seconds: 10, invariant: no node ends by itself}
 compacts-to-the-newest: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
 compacts-unsaved: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
 comparison-sees-own-writes: {seed: 0, seconds: 10, invariant: the sum of all accounts stays the same}
-confirms-what-is-lost: {seed: 1159, seconds: 10, invariant: one worker confirms an item of the queue}
-cuts-damage: {seed: 221, seconds: 10, invariant: what was durable is found}
+confirms-what-is-lost: {seed: 3, seconds: 10, invariant: one worker confirms an item of the queue}
+cuts-damage: {seed: 646, seconds: 10, invariant: what was durable is found}
 double-counted-votes: {seed: 15, seconds: 10, invariant: elected by a majority}
 epoch-from-the-backup: {seed: 0, seconds: 10, invariant: a new history has new numbers}
 expiry-by-use: {seed: 0, seconds: 10, invariant: equal state}
@@ -30,19 +30,19 @@ index-outlives-state: {seed: 8, seconds: 10, invariant: no actor dies of an erro
 item-goes-with-its-worker: {seed: 1159, seconds: 10, invariant: no item of the queue is lost}
 join-running-round: {seed: 0, seconds: 10, invariant: a read sees what was committed}
 joiner-votes: {seed: 23, seconds: 10, invariant: a wiped node takes no part}
-joint-by-new-voters: {seed: 2472, seconds: 10, invariant: elected by a majority}
+joint-by-new-voters: {seed: 774, seconds: 10, invariant: elected by a majority}
 joint-by-old-voters: {seed: 1619, seconds: 10, invariant: committed is on a quorum}
 keeps-conflicting-log: {seed: 9, seconds: 10, invariant: the latest configuration in the log is in force}
-last-answer-only: {seed: 10, seconds: 10, invariant: applied once}
+last-answer-only: {seed: 434, seconds: 10, invariant: applied once}
 leader-counts-unsynced: {seed: 10, seconds: 10, invariant: committed is on a quorum}
 leads-on-stalled-disk: {seed: 661, seconds: 10, invariant: a leader's disk works}
 learners-counted: {seed: 39, seconds: 10, invariant: liveness}
 lease-from-the-last-tick: {seed: 2819, seconds: 10, invariant: a lease lasts as long as was promised}
-lease-waits-for-a-write: {seed: 431, seconds: 10, invariant: liveness}
+lease-waits-for-a-write: {seed: 944, seconds: 10, invariant: liveness}
 members-outlive-truncation: {seed: 20, seconds: 10, invariant: the latest configuration in the log is in force}
 members-when-committed: {seed: 15, seconds: 10, invariant: the latest configuration in the log is in force}
 minority-commits: {seed: 0, seconds: 10, invariant: committed is on a quorum}
-no-check-quorum: {seed: 114, seconds: 10, invariant: a leader reaches a quorum}
+no-check-quorum: {seed: 15, seconds: 10, invariant: a leader reaches a quorum}
 no-fence: {seed: 20, seconds: 10, invariant: begins with what is on disk}
 no-pre-vote: {seed: 64, seconds: 10, invariant: a leader that reaches a quorum stays}
 no-restore: {seed: 3, seconds: 10, invariant: no actor dies of an error}
@@ -50,15 +50,15 @@ no-stickiness: {seed: 5, seconds: 10, invariant: a leader that reaches a quorum 
 part-missing: {seed: 20, seconds: 10, invariant: no actor dies of an error}
 promotes-at-once: {seed: 3, seconds: 10, invariant: a new voter is close}
 range-keeps-a-key: {seed: 0, seconds: 10, invariant: the sum of all accounts stays the same}
-read-before-noop: {seed: 60, seconds: 10, invariant: a read sees what was committed}
+read-before-noop: {seed: 20, seconds: 10, invariant: a read sees what was committed}
 read-without-round: {seed: 0, seconds: 10, invariant: a read sees what was committed}
 removed-campaigns: {seed: 15, seconds: 10, invariant: who has no vote raises no term}
 removed-leader-counts-itself: {seed: 52, seconds: 10, invariant: committed is on a quorum}
-removed-leader-leads-on: {seed: 2, seconds: 10, invariant: who was removed leads no more}
+removed-leader-leads-on: {seed: 2439, seconds: 10, invariant: who was removed leads no more}
 renewal-without-effect: {seed: 431, seconds: 10, invariant: applied once}
 restore-repeats-store-ids: {seed: 3, seconds: 10, invariant: a new history has new numbers}
 saved-before-durable: {seed: 70, seconds: 10, invariant: no node ends by itself}
-session-of-a-former-cluster: {seed: 1747, seconds: 10, invariant: linearizable}
+session-of-a-former-cluster: {seed: 675, seconds: 10, invariant: linearizable}
 silent-learner: {seed: 15, seconds: 10, invariant: liveness}
 skips-a-command: {seed: 0, seconds: 10, invariant: applied once}
 snapshot-without-members: {seed: 15, seconds: 10, invariant: the latest configuration in the log is in force}
@@ -66,13 +66,13 @@ splits-a-transaction: {seed: 61, seconds: 10, invariant: a watch tells every cha
 statement-from-before: {seed: 24, seconds: 10, invariant: a read sees what was committed}
 stores-ignored: {seed: 140, seconds: 10, invariant: a wiped node takes no part}
 sync-retried: {seed: 128, seconds: 10, invariant: no node ends by itself}
-truncate-always: {seed: 10, seconds: 10, invariant: applied <= committed and durable}
+truncate-always: {seed: 10, seconds: 10, invariant: no node ends by itself}
 trusts-snapshots: {seed: 514, seconds: 10, invariant: no node ends by itself}
 two-changes-at-once: {seed: 15, seconds: 10, invariant: one change at a time}
 unsynced-snapshot: {seed: 434, seconds: 10, invariant: what was durable is found}
 vote-before-durable: {seed: 434, seconds: 10, invariant: durable before said}
 watch-answers-too-far: {seed: 7, seconds: 10, invariant: a watch tells every change once}
-watch-forgets-what-a-snapshot-brought: {seed: 1539, seconds: 10, invariant: equal snapshots}
+watch-forgets-what-a-snapshot-brought: {seed: 15, seconds: 10, invariant: equal snapshots}
 watch-repeats: {seed: 10, seconds: 10, invariant: a watch tells every change once}
 watch-sleeps: {seed: 1, seconds: 10, invariant: a watch tells every change once}
 wiped-takes-part: {seed: 40, seconds: 10, invariant: a wiped node takes no part}
