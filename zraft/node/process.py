@@ -48,6 +48,8 @@ from zraft.storage.kill_points import KillPointDisk
 
 JOIN_SECONDS = 1.0
 SLOW_START_SECONDS = 1.0
+SWITCH_INTERVAL_SECONDS = 0.0001
+"""Every socket call releases the GIL, and while the applier computes, getting it back takes this long."""
 
 Store = TypeVar("Store", bound=WriteAheadLog | SnapshotStore)
 
@@ -284,7 +286,7 @@ def run(config: Config, log_level: str = "info") -> int:
     log.
     """
     begin_log(config.node, log_level, config.log == "json")
-    sys.setswitchinterval(0.001)  # seconds; no thread should wait long for Python's lock
+    sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     release_large_blocks()
     try:
         settle(config.data_dir)
