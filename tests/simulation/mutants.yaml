@@ -6,7 +6,7 @@ adds-anybody: {seed: 388, seconds: 10, invariant: who was removed stays out}
 adopts-any-snapshot: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
 answers-forgotten: {seed: 434, seconds: 10, invariant: applied once}
 any-partner: {seed: 1073, seconds: 60, invariant: a read sees what was committed}
-any-round-acks: {seed: 331, seconds: 10, invariant: a read sees what was committed}
+any-round-acks: {seed: 1286, seconds: 10, invariant: a read sees what was committed}
 apply-undurable: {seed: 60, seconds: 10, invariant: applied <= committed and durable}
 believes-any-condition: {seed: 52, seconds: 10, invariant: a read sees what was committed}
 candidacy-before-durable: {seed: 19, seconds: 10, invariant: durable before said}
@@ -43,7 +43,7 @@ members-outlive-truncation: {seed: 20, seconds: 10, invariant: the latest config
 members-when-committed: {seed: 15, seconds: 10, invariant: the latest configuration in the log is in force}
 minority-commits: {seed: 0, seconds: 10, invariant: committed is on a quorum}
 no-check-quorum: {seed: 15, seconds: 10, invariant: a leader reaches a quorum}
-no-fence: {seed: 20, seconds: 10, invariant: begins with what is on disk}
+no-fence: {seed: 159, seconds: 10, invariant: begins with what is on disk}
 no-pre-vote: {seed: 64, seconds: 10, invariant: a leader that reaches a quorum stays}
 no-restore: {seed: 3, seconds: 10, invariant: no actor dies of an error}
 no-stickiness: {seed: 5, seconds: 10, invariant: a leader that reaches a quorum stays}
