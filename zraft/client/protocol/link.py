@@ -90,7 +90,8 @@ class Call:
 
     def is_overdue(self, now: float) -> bool:
         """Whether the latest copy was sent so long ago that another should follow."""
-        is_free = self.request.repeatable and not self.pinned
+        # A pinned call is retried when its frontend restarts. That goes unnoticed if the node had never responded.
+        is_free = self.request.repeatable and (not self.pinned or self.sent_life is None)
         wait = REPEAT_AFTER_SECONDS + self.size_bytes // REPEATED_BYTES_A_SECOND
         return is_free and now - self.sent_at >= wait * self.patience
 
