@@ -16,7 +16,7 @@ import zmq
 from echo import echoes_per_s
 
 from zraft.bench import cpu
-from zraft.bench.histogram import Histogram
+from zraft.profiling.histogram import Histogram
 
 QUIET_CORES = 0.25
 QUIET_PATIENCE_S = 6.0

@@ -23,7 +23,7 @@ class InvalidRequest(ZraftError):
     """The request itself is wrong: too large, malformed, refused by the node. It was not applied; a retry is no use."""
 
 
-class Forgotten(ZraftError):
+class Compacted(ZraftError):
     """A watch asked for changes that no node has to remember any more: read the keys, and watch from there.
 
     `since`: the earliest revision after which all changes are remembered now. `cluster`: the one that took the place of
@@ -37,11 +37,11 @@ class Forgotten(ZraftError):
         self.since = since
         self.cluster = cluster
 
-    def __reduce__(self) -> tuple[type[Forgotten], tuple[int, str]]:
+    def __reduce__(self) -> tuple[type[Compacted], tuple[int, str]]:
         return type(self), (self.since, self.cluster)
 
 
-class RevisionForgotten(Forgotten):
+class RevisionCompacted(Compacted):
     """The keys cannot be read any more as they were at that revision. `since`: the oldest revision that can be read."""
 
     def __init__(self, since: int) -> None:
@@ -49,11 +49,11 @@ class RevisionForgotten(Forgotten):
         self.since = since
         self.cluster = ""
 
-    def __reduce__(self) -> tuple[type[RevisionForgotten], tuple[int]]:  # type: ignore[override]
+    def __reduce__(self) -> tuple[type[RevisionCompacted], tuple[int]]:  # type: ignore[override]
         return type(self), (self.since,)
 
 
-class RevisionUnknown(Forgotten, InvalidRequest):
+class FutureRevision(Compacted, InvalidRequest):
     """The store has not reached that revision, or this is another store than the one that had. `since`: the newest."""
 
     def __init__(self, since: int) -> None:
@@ -61,11 +61,11 @@ class RevisionUnknown(Forgotten, InvalidRequest):
         self.since = since
         self.cluster = ""
 
-    def __reduce__(self) -> tuple[type[RevisionUnknown], tuple[int]]:  # type: ignore[override]
+    def __reduce__(self) -> tuple[type[FutureRevision], tuple[int]]:  # type: ignore[override]
         return type(self), (self.since,)
 
 
-class KeyUnknown(InvalidRequest):
+class KeyNotFound(InvalidRequest):
     """A put should leave the value or the lease of a key as it is, but the key is absent."""
 
 
@@ -73,12 +73,16 @@ class LockLost(ZraftError):
     """The lock that a write depended on is somebody else's by now, or nobody's. Nothing was written."""
 
 
-class LeaseUnknown(InvalidRequest):
+class LeaseNotFound(InvalidRequest):
     """There is no such lease: it has expired, was revoked or never existed."""
 
 
 class LeaseExists(InvalidRequest):
     """A lease with the id of the new one exists already."""
+
+
+class PermissionDenied(InvalidRequest):
+    """The client's credentials do not permit the request. It was not applied."""
 
 
 class Unsupported(InvalidRequest):
@@ -108,3 +112,11 @@ def impossible(what: str, **numbers: object) -> ImpossibleState:
 
 class NodeMustStop(ZraftError):
     """Going on could give a wrong answer. The node stops with this reason; an operator repairs it."""
+
+
+# Aliases: the names in 0.1.0 and 0.2.0.
+Forgotten = Compacted
+RevisionForgotten = RevisionCompacted
+KeyUnknown = KeyNotFound
+LeaseUnknown = LeaseNotFound
+RevisionUnknown = FutureRevision

@@ -8,9 +8,9 @@ from workload import VALUE_BYTES, Cell, Loaded
 
 import zraft
 from peers import Peer
-from zraft.bench.histogram import Histogram
 from zraft.bench.load import Outcome
 from zraft.bench.run import LEAD_SECONDS, Clients, Workload
+from zraft.profiling.histogram import Histogram
 from zraft.testing import Cluster
 
 

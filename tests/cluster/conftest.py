@@ -1,7 +1,8 @@
 """Fixtures for the tests with real processes."""
 
 import pytest
-from cluster import Cluster
+
+from tests.cluster.cluster import Cluster
 
 _clusters = []
 

@@ -10,8 +10,8 @@ import msgpack
 import pytest
 import yaml
 import zmq
-from cluster import HOST, READ, WRITE, Cluster, eventually, run_node
 
+from tests.cluster.cluster import HOST, READ, WRITE, Cluster, eventually, run_node
 from zraft import Client
 from zraft.wire.peers import PEER_VERSION
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from zraft import AsyncClient, LeaseUnknown, LockLost, OutcomeUnknown, Unavailable, ZraftError
+from zraft import AsyncClient, LeaseNotFound, LockLost, OutcomeUnknown, Unavailable, ZraftError
 from zraft.chaos.injector import Injector
 from zraft.chaos.schedule import KINDS, make_schedule
 from zraft.chaos.target import OwnNodes
@@ -110,7 +110,7 @@ class Notes:
         """Do it again and again, with a new client after each failure."""
         while not self.over:
             async with AsyncClient(endpoints, timeout=3) as client:
-                with suppress(Unavailable, OutcomeUnknown, LeaseUnknown):
+                with suppress(Unavailable, OutcomeUnknown, LeaseNotFound):
                     while not self.over:
                         await work(client)
 

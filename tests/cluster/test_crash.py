@@ -7,10 +7,10 @@ import time
 from pathlib import Path
 
 import pytest
-from cluster import ACTORS, HOST, eventually
-from probe import fill
-from recorded_load import RecordedLoad
 
+from tests.cluster.cluster import ACTORS, HOST, eventually
+from tests.cluster.probe import fill
+from tests.cluster.recorded_load import RecordedLoad
 from zraft import AsyncClient, Client
 
 

@@ -8,8 +8,9 @@ import statistics
 import time
 
 import pytest
-from cluster import ACTORS, eventually
-from probe import Prober, fill
+
+from tests.cluster.cluster import ACTORS, eventually
+from tests.cluster.probe import Prober, fill
 
 pytestmark = pytest.mark.long
 

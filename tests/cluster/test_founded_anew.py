@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from zraft import Forgotten, OutcomeUnknown, Unavailable
+from zraft import Compacted, OutcomeUnknown, Unavailable
 
 NOTICE_SECONDS = 20.0
 """How long a watch may take to notice it, on a busy machine."""
@@ -51,7 +51,7 @@ class Watcher(threading.Thread):
             for change in self.watch:
                 self.told.append(change.key)
                 self.is_told.set()
-        except Forgotten:
+        except Compacted:
             self.is_forgotten.set()
         except Unavailable:
             return  # the test is over

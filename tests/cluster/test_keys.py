@@ -13,9 +13,9 @@ import msgpack
 import pytest
 import zmq
 
-from zraft.keys import folder as keys
-from zraft.keys.files import read_client_key, read_cluster_key
-from zraft.keys.roles import Role
+from zraft.auth import directory as keys
+from zraft.auth.files import read_client_key, read_cluster_key
+from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
 from zraft.net.curve import ClientSecurity, new_pair
 from zraft.statemachine.codec import Query, encode_query

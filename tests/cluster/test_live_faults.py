@@ -9,9 +9,9 @@ import time
 
 import msgpack
 import pytest
-from cluster import CHAOS, OK, READ, NoAnswer, eventually
-from recorded_load import RecordedLoad
 
+from tests.cluster.cluster import CHAOS, OK, READ, NoAnswer, eventually
+from tests.cluster.recorded_load import RecordedLoad
 from zraft import Client
 
 REFUSED = 5

@@ -13,10 +13,10 @@ from functools import partial
 
 import pytest
 import yaml
-from cluster import READ, WRITE, eventually
-from probe import Prober, fill
-from recorded_load import RecordedLoad
 
+from tests.cluster.cluster import READ, WRITE, eventually
+from tests.cluster.probe import Prober, fill
+from tests.cluster.recorded_load import RecordedLoad
 from zraft import Client, InvalidRequest
 from zraft.wire import ReplyStatus
 

@@ -8,11 +8,11 @@ import time
 from pathlib import Path
 
 import pytest
-from cluster import eventually, run_node
-from probe import fill
-from recorded_load import RecordedLoad
 
-from zraft import Client, Forgotten, LockLost
+from tests.cluster.cluster import eventually, run_node
+from tests.cluster.probe import fill
+from tests.cluster.recorded_load import RecordedLoad
+from zraft import Client, Compacted, LockLost
 from zraft.client import txn, writes
 from zraft.recipes import Lock, Mirror
 from zraft.statemachine.history import MAX_WEIGHT, SAVED_WEIGHT
@@ -199,7 +199,7 @@ def test_backup_wipe_restore(make_cluster, tmp_path):
         assert contents(cluster.endpoints) == before
         assert cluster.run("zraft-cli", "range", "").stdout == printed
         assert restored_us < client.set("filler/1", "again") < time.time_ns() // 1000
-        with pytest.raises(Forgotten):
+        with pytest.raises(Compacted):
             next(old_watch)
     cluster.wait_converged()
     assert len({report["cluster_id"] for report in cluster.statuses().values()}) == 1

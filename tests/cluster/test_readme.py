@@ -10,8 +10,8 @@ from pathlib import Path
 
 import click
 import pytest
-from cluster import HOST
 
+from tests.cluster.cluster import HOST
 from zraft.cli import bench, chaos, main
 
 CLUSTER_SETTINGS = {}  # a cluster without data: the pages show the revisions of the first writes

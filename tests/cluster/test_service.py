@@ -6,9 +6,9 @@ import time
 from pathlib import Path
 
 import pytest
-from cluster import STATUS, eventually
-from recorded_load import RecordedLoad
 
+from tests.cluster.cluster import STATUS, eventually
+from tests.cluster.recorded_load import RecordedLoad
 from zraft import Client, Unavailable
 from zraft.linux.time_slices import SLICE_NS
 

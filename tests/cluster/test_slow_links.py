@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from slow_network import SlowNetwork, why_not
 
+from tests.cluster.slow_network import SlowNetwork, why_not
 from zraft import Client
 from zraft.local.cluster import eventually
 from zraft.testing import Node

@@ -3,10 +3,10 @@
 import time
 
 import pytest
-from cluster import eventually
-from recorded_load import RecordedLoad
 
-from zraft.cli.health import troubles_in
+from tests.cluster.cluster import eventually
+from tests.cluster.recorded_load import RecordedLoad
+from zraft.cli.client_commands.health import troubles_in
 from zraft.testing import Cluster
 
 CLUSTER_SETTINGS = {}

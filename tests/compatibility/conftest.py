@@ -17,7 +17,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from released import PRESENT_CODE, RELEASES, Cluster, unpack_released_code
+
+from tests.compatibility.released import PRESENT_CODE, RELEASES, Cluster, unpack_released_code
 
 
 @pytest.fixture(scope="session")

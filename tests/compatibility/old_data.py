@@ -21,8 +21,8 @@ from typing import Any
 
 import msgpack
 import zmq
-from released import Cluster, run_python, unpack_released_code
 
+from tests.compatibility.released import Cluster, run_python, unpack_released_code
 from zraft import Client
 from zraft.local.cluster import eventually
 

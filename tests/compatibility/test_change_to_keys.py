@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 import yaml
-from released import PRESENT_CODE, Cluster
 
+from tests.compatibility.released import PRESENT_CODE, Cluster
 from zraft import Client
+from zraft.auth import directory as keys
 from zraft.errors import ZraftError
-from zraft.keys import folder as keys
 
 THREADS = [
     ["frontend", "transport", "consensus", "applier", "election_timer", "log_writer"],

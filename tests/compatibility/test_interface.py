@@ -10,10 +10,11 @@ import json
 from functools import cache
 from typing import Any
 
-import interface
 import pytest
-from interface import DATA
-from released import RELEASES
+
+from tests.compatibility import interface
+from tests.compatibility.interface import DATA
+from tests.compatibility.released import RELEASES
 
 pytestmark = pytest.mark.essential
 

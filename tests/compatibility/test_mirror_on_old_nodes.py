@@ -1,7 +1,6 @@
 """A mirror loads a consistent state from released nodes, although those of 0.1.0 cannot read past revisions."""
 
-from released import Cluster
-
+from tests.compatibility.released import Cluster
 from zraft.client import pages
 from zraft.recipes import Mirror
 

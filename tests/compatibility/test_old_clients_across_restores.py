@@ -6,7 +6,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from released import PRESENT_CODE, Cluster, ask, run_python, start_python
+
+from tests.compatibility.released import PRESENT_CODE, Cluster, ask, run_python, start_python
 
 WRITER = """
 import sys, zraft

@@ -14,8 +14,9 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
-from interface import PROGRAMS
-from released import PRESENT_CODE, Cluster
+
+from tests.compatibility.interface import PROGRAMS
+from tests.compatibility.released import PRESENT_CODE, Cluster
 
 DONE, NO, USAGE, NO_ANSWER = range(4)
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import shutil
 
 import pytest
-from released import PRESENT_CODE, Cluster, interpreter, run_python
+
+from tests.compatibility.released import PRESENT_CODE, Cluster, interpreter, run_python
 
 pytestmark = pytest.mark.essential
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from released import PRESENT_CODE, Cluster, run_python
+
+from tests.compatibility.released import PRESENT_CODE, Cluster, run_python
 
 
 @pytest.mark.essential

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-import old_data
 import pytest
-from released import PRESENT_CODE, Cluster, run_python
 
+from tests.compatibility import old_data
+from tests.compatibility.released import PRESENT_CODE, Cluster, run_python
 from zraft import Client, Forgotten
 
 pytestmark = pytest.mark.essential

@@ -6,9 +6,10 @@ import json
 import socket
 from pathlib import Path
 
-import old_program
 import pytest
-from released import PRESENT_CODE, Cluster, run_python
+
+from tests.compatibility import old_program
+from tests.compatibility.released import PRESENT_CODE, Cluster, run_python
 
 PROGRAM = str(Path(old_program.__file__).resolve())
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import msgpack
 import pytest
-from old_data import ask
 
+from tests.compatibility.old_data import ask
 from zraft.testing import Cluster, Node, NotInTime
 
 EVERY_KEY = """

@@ -1,8 +1,8 @@
 """Workers of 0.2.0 handle the delayed, retried and dead items of current clients, on nodes of either version."""
 
 import pytest
-from released import PRESENT_CODE, Cluster, interpreter
 
+from tests.compatibility.released import PRESENT_CODE, Cluster, interpreter
 from zraft.recipes import Queue
 
 

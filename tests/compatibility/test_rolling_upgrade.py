@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-import old_data
 import pytest
-from released import PRESENT_CODE, Cluster, Node, ask, interpreter, start_python
 
+from tests.compatibility import old_data
+from tests.compatibility.released import PRESENT_CODE, Cluster, Node, ask, interpreter, start_python
 from zraft import InvalidRequest
 from zraft.local.cluster import eventually
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from released import PRESENT_CODE, Cluster, interpreter
 
+from tests.compatibility.released import PRESENT_CODE, Cluster, interpreter
 from zraft.local.cluster import eventually
 
 pytestmark = pytest.mark.essential

@@ -16,8 +16,8 @@ import difflib
 import sys
 from pathlib import Path
 
-from etcd_cases import GROUPS
-from etcd_probe import Probe
+from tests.interop.etcd_cases import GROUPS
+from tests.interop.etcd_probe import Probe
 
 
 def read_transcript(text: str) -> dict[str, list[str]]:

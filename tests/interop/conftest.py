@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from gateways import Gateways
 
+from tests.interop.gateways import Gateways
 from zraft.testing import Cluster
 
 

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from etcd_probe import Probe
+from tests.interop.etcd_probe import Probe
 
 RANGE, PUT, DELETE, TXN = "/v3/kv/range", "/v3/kv/put", "/v3/kv/deleterange", "/v3/kv/txn"
 GRANT, REVOKE, KEEPALIVE, TTL = "/v3/lease/grant", "/v3/lease/revoke", "/v3/lease/keepalive", "/v3/lease/timetolive"

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from gateways import Gateways
 
+from tests.interop.gateways import Gateways
 from zraft.local.cluster import eventually
 from zraft.recipes import Lock
 

@@ -2,12 +2,11 @@
 
 import time
 
-from etcd_cases import GRANT, KEEPALIVE, PUT, RANGE, key, put
-from etcd_probe import Probe, Stream, encode
-from gateways import Gateways
-
-from zraft.keys import folder
-from zraft.keys.roles import Role
+from tests.interop.etcd_cases import GRANT, KEEPALIVE, PUT, RANGE, key, put
+from tests.interop.etcd_probe import Probe, Stream, encode
+from tests.interop.gateways import Gateways
+from zraft.auth import directory as folder
+from zraft.auth.roles import Role
 from zraft.testing import Cluster
 
 

@@ -1,6 +1,6 @@
 """Finds a seed for each mutant, and writes it to `mutants.yaml`.
 
-.venv/bin/python tests/simulation/find_mutants.py [MUTANT...]
+.venv/bin/python -m tests.simulation.find_mutants [MUTANT...]
 """
 
 import multiprocessing
@@ -22,7 +22,7 @@ from zraft.sim.runner import Plan, run
 FILE = Path(__file__).parent / "mutants.yaml"
 HEADING = """\
 # For each mutant of zraft/sim/: a seed that finds it, with so many virtual seconds of faults, and the invariant that is
-# violated. `.venv/bin/python tests/simulation/find_mutants.py` writes this file anew.
+# violated. `.venv/bin/python -m tests.simulation.find_mutants` writes this file anew.
 """
 SEEDS = 3_000
 SECONDS = 10

@@ -1,5 +1,5 @@
 # For each mutant of zraft/sim/: a seed that finds it, with so many virtual seconds of faults, and the invariant that is
-# violated. `.venv/bin/python tests/simulation/find_mutants.py` writes this file anew.
+# violated. `.venv/bin/python -m tests.simulation.find_mutants` writes this file anew.
 aba-ack: {seed: 2772, seconds: 60, invariant: durable is on disk}
 ack-before-durable: {seed: 0, seconds: 10, invariant: durable before said}
 adds-anybody: {seed: 388, seconds: 10, invariant: who was removed stays out}

@@ -68,10 +68,17 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from unittest.mock import patch
 
-from cluster_harness import Node, Packet
-from scenario_cluster import Scene
-from scenario_words import KINDS, said_entries, said_members, said_packet, said_progress, said_status, said_write
-
+from tests.simulation.scenario_cluster import Scene
+from tests.simulation.scenario_words import (
+    KINDS,
+    said_entries,
+    said_members,
+    said_packet,
+    said_progress,
+    said_status,
+    said_write,
+)
+from tests.unit.raft.cluster_harness import Node, Packet
 from zraft.errors import ImpossibleState
 from zraft.messages import Entry
 from zraft.raft import Raft

@@ -8,10 +8,9 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
-from cluster_harness import Cluster, ModelDisk, Node, Packet
-from model_disk import LogRead
-from scenario_words import HEARTBEATS, is_told, said_entries, said_message, said_packet, said_write
-
+from tests.simulation.scenario_words import HEARTBEATS, is_told, said_entries, said_message, said_packet, said_write
+from tests.unit.raft.cluster_harness import Cluster, ModelDisk, Node, Packet
+from tests.unit.raft.model_disk import LogRead
 from zraft.raft import Output, Raft, Settings, Write
 
 TIMEOUT_MS = 300  # the election timeout of nodes for which the script sets none

@@ -3,9 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from cluster_harness import Node, Packet
-from model_disk import CompactLog, LogRead, ModelDisk
-
+from tests.unit.raft.cluster_harness import Node, Packet
+from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk
 from zraft.actors.consensus.status import role_of
 from zraft.messages import (
     AppendEntries,

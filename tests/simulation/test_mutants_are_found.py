@@ -4,9 +4,9 @@ import time
 import warnings
 
 import pytest
-from find_mutants import noted, search, try_seed
-from test_simulated_seeds import SHORT_MS, SHORT_SEEDS
 
+from tests.simulation.find_mutants import noted, search, try_seed
+from tests.simulation.test_simulated_seeds import SHORT_MS, SHORT_SEEDS
 from zraft.sim.mutants import MUTANTS, planted
 from zraft.sim.runner import Plan, run
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import scenario
-from scenario import Script, ScriptError, run_scenario
 
+from tests.simulation import scenario
+from tests.simulation.scenario import Script, ScriptError, run_scenario
 from zraft.raft import follower, identity, replication, snapshots
 from zraft.raft.leader import Leader
 from zraft.raft.log import RaftLog

@@ -25,7 +25,7 @@ from zraft.raft import Address, Membership, Settings
 from zraft.storage import SnapshotStore, WriteAheadLog
 
 if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
-    from zraft.keys.node import NodeKeys
+    from zraft.auth.node import NodeKeys
 
 Boundary = Callable[[], None]
 

@@ -9,14 +9,14 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
+from zraft.auth.access import RefusalLog
+from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.bus.actor import Actor, Context
-from zraft.keys.access import RefusalLog
-from zraft.keys.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.messages import KnownKeys
 
 if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
+    from zraft.auth.node import NodeKeys
     from zraft.bus.zap_port import KeyQuestion, ZapPort
-    from zraft.keys.node import NodeKeys
 
 LOOK_MS = 500
 """Between two looks at the file `clients`. A change counts after two."""

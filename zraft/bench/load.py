@@ -20,12 +20,12 @@ from random import Random
 from struct import Struct
 from typing import Any, NamedTuple
 
-from zraft.bench.histogram import Histogram
 from zraft.client import requests
 from zraft.client.protocol.core import ClientCore
 from zraft.client.requests import Request
 from zraft.client.watch import WatchPosition
 from zraft.errors import ZraftError
+from zraft.profiling.histogram import Histogram
 
 KEY_PREFIX = b"bench/"
 ANSWER_SECONDS = 5.0

@@ -10,11 +10,11 @@ from html import escape
 from pathlib import Path
 
 from zraft.bench import report
-from zraft.bench.histogram import QUANTILES
 from zraft.bench.run import Measured
 from zraft.chaos import charts
 from zraft.chaos.page import legend, page, section, tiles
 from zraft.errors import ZraftError
+from zraft.profiling.histogram import QUANTILES
 
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 BROWSER_SECONDS = 60

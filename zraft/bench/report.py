@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from zraft.bench import cpu
-from zraft.bench.histogram import QUANTILES, Histogram
 from zraft.bench.run import DISTURBED, LEADER, Measured, Workload
 from zraft.chaos.statistics import Second
+from zraft.profiling.histogram import QUANTILES, Histogram
 
 
 def shown_us(duration_us: float) -> str:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from zraft.bench.histogram import Histogram
 from zraft.bench.report import align_right, shown_us
 from zraft.bench.run import Measured
+from zraft.profiling.histogram import Histogram
 
 PARALLEL = ("log", "network")
 WHERE = {

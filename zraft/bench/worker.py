@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from zraft.bench.load import ANSWER_SECONDS, FILL_IN_FLIGHT, Load, Outcome, Plan
-from zraft.client.key import find_key
+from zraft.client.credentials import find_key
 from zraft.client.polling import ExactPolling
 from zraft.client.protocol.core import ClientCore
 from zraft.client.requests import Request

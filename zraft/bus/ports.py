@@ -15,10 +15,10 @@ from typing import Any, Protocol
 
 import zmq
 
+from zraft.auth.access import RefusalLog
+from zraft.auth.connection import connection_of, identity_of
 from zraft.bus.admission import Admission
 from zraft.bus.poller import is_readable
-from zraft.keys.access import RefusalLog
-from zraft.keys.connection import connection_of, identity_of
 from zraft.net.dealer import LOOK_SECONDS, Dealer
 from zraft.net.listening import PortInUse, bind_address
 from zraft.net.options import Security, set_options
@@ -66,7 +66,7 @@ def _source_of(part: zmq.Frame) -> int:
 
 
 class RouterPort:
-    """A bound ROUTER. `drain` returns (routing id, frame); with `security`, `zraft.keys.connection` says what replaces
+    """A bound ROUTER. `drain` returns (routing id, frame); with `security`, `zraft.auth.connection` says what replaces
     the routing id.
 
     `hwm`: the most frames of one connection that wait to be sent. `backlog`: the most that wait to be read; 0: no

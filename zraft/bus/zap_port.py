@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 import zmq
 from zmq.utils import z85
 
+from zraft.auth.connection import user_id
 from zraft.bus.ports import Listen
-from zraft.keys.connection import user_id
 from zraft.net.curve import KEY_BYTES
 
 _ADDRESS = "inproc://zeromq.zap.01"

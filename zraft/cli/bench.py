@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from zraft.cli.chaos_processes import is_this_machine
-from zraft.cli.common import ExitStatus, Failure, Group, Number, WholeNumber, terminable, version_option
-from zraft.cli.files import check_writable
-from zraft.cli.health import Report, present_members
-from zraft.cli.output import print_json
-from zraft.cli.session import CLUSTER, JSON, SESSION_SETTINGS, ClusterCommand, Session, session_options, use_key
+from zraft.cli.chaos_commands.processes import is_this_machine
+from zraft.cli.client_commands.health import Report, present_members
+from zraft.cli.shared.files import check_writable
+from zraft.cli.shared.output import print_json
+from zraft.cli.shared.program import ExitStatus, Failure, Group, Number, WholeNumber, terminable, version_option
+from zraft.cli.shared.session import CLUSTER, JSON, SESSION_SETTINGS, ClusterCommand, Session, session_options, use_key
 from zraft.statemachine.limits import MAX_VALUE_BYTES
 
 if TYPE_CHECKING:

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from zraft.cli.common import (
+from zraft.cli.shared.output import align, shown
+from zraft.cli.shared.program import (
     CHECKOUT,
     SETTINGS,
     Command,
@@ -24,8 +25,7 @@ from zraft.cli.common import (
     typed,
     version_option,
 )
-from zraft.cli.output import align, shown
-from zraft.cli.session import use_key
+from zraft.cli.shared.session import use_key
 from zraft.config import Config, load_config
 from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.process import GatewayProcess, NodeProcess, Signals, stop_all
@@ -333,7 +333,7 @@ class Screen:
 
 def _config_of(status: Mapping[str, Any]) -> Path | None:
     """Return the configuration file of a running node; None if it cannot be found."""
-    from zraft.cli.chaos_processes import process_of
+    from zraft.cli.chaos_commands.processes import process_of
 
     try:
         return process_of(status).config.resolve()

@@ -14,8 +14,8 @@ from urllib.parse import SplitResult, urlsplit
 
 import click
 
-from zraft.cli.common import Command, ExitStatus, Failure, Parsed, version_option
-from zraft.cli.session import CLUSTER, SESSION_SETTINGS, Session, session_options
+from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
+from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, Session, session_options
 from zraft.config import load_config
 from zraft.linux.open_files import raise_limit
 

@@ -9,38 +9,38 @@ from typing import Any
 
 import click
 
-from zraft.cli.common import version_option
-from zraft.cli.session import SESSION_SETTINGS, SessionGroup, session_options
+from zraft.cli.shared.program import version_option
+from zraft.cli.shared.session import SESSION_SETTINGS, SessionGroup, session_options
 
 PROGRAM = "zraft-cli"
 
 COMMANDS = {
     "backup": "backup:backup_command",
-    "cas": "keys:cas_command",
+    "cas": "key_values:cas_command",
     "compact": "backup:compact_command",
-    "delete": "keys:delete_command",
+    "delete": "key_values:delete_command",
     "elect": "locks:elect_command",
     "export": "bulk:export_command",
-    "finalize-upgrade": "nodes:finalize_upgrade_command",
-    "get": "keys:get_command",
+    "finalize-upgrade": "status:finalize_upgrade_command",
+    "get": "key_values:get_command",
     "health": "health:health_command",
     "import": "bulk:import_command",
     "inspect": "bulk:inspect_command",
-    "keys": "access:keys_group",
-    "leader": "nodes:leader_group",
+    "keys": "auth:keys_group",
+    "leader": "status:leader_group",
     "lease": "leases:lease_group",
     "lock": "locks:lock_command",
     "locks": "locks:locks_command",
     "members": "members:members_group",
-    "range": "keys:range_command",
+    "range": "key_values:range_command",
     "restore": "restore:restore_command",
-    "set": "keys:set_command",
-    "status": "nodes:status_command",
+    "set": "key_values:set_command",
+    "status": "status:status_command",
     "top": "top:top_command",
     "txn": "txn:txn_command",
     "watch": "watch:watch_command",
 }
-"""Where each command is, below `zraft.cli`."""
+"""Where each command is, below `zraft.cli.client_commands`."""
 
 _COMPLETION_LINES = {
     "bash": 'eval "$(_ZRAFT_CLI_COMPLETE=bash_source zraft-cli)"',
@@ -68,7 +68,7 @@ class LazyCommands(UserDict[str, Any]):
         found = self.data[name]
         if isinstance(found, str):
             module, attribute = found.split(":")
-            self.data[name] = found = getattr(import_module(f"zraft.cli.{module}"), attribute)
+            self.data[name] = found = getattr(import_module(f"zraft.cli.client_commands.{module}"), attribute)
         return found
 
 

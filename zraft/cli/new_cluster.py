@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from zraft.cli.common import ExitStatus, Failure
+from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.config import Config
 
 if TYPE_CHECKING:

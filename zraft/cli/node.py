@@ -8,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from zraft.cli.common import SETTINGS, Command, version_option
 from zraft.cli.new_cluster import confirm_new_cluster
+from zraft.cli.shared.program import SETTINGS, Command, version_option
 from zraft.config import load_config
 
 PROGRAM = "zraft-node"

@@ -11,7 +11,7 @@ from functools import partial
 
 import click
 
-from zraft.cli.common import SETTINGS, Command, ExitStatus, Failure, Number, version_option
+from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, Number, version_option
 from zraft.sim.mutants import MUTANTS
 from zraft.sim.naive import run_naive
 from zraft.sim.options import FAULTS

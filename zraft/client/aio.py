@@ -16,10 +16,10 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.clock import slept
 from zraft.client.contention import Turns
+from zraft.client.credentials import find_key
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.event_loop import Answer, EventLoopRunner
-from zraft.client.key import find_key
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.protocol.core import ClientCore
@@ -31,7 +31,7 @@ from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import TASKS
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, InvalidRequest, Unsupported, ZraftError
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 
 # How long the nodes may take to say how far a watch is, where that is asked for.
 PROGRESS_SECONDS = 5.0
@@ -250,7 +250,7 @@ class AsyncLease(HeldLease):
         self._client = client
 
     async def revoke(self, *, timeout: Duration | None = None) -> None:
-        """End it, and delete its keys. Raises `LeaseUnknown` if it has ended already."""
+        """End it, and delete its keys. Raises `LeaseNotFound` if it has ended already."""
         self._check_process()
         self.kept.unwanted = True
         await self._client.revoke_lease(self.id, timeout=timeout)

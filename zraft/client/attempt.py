@@ -15,7 +15,7 @@ from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.txn import Comparison, Keys, Operation
 from zraft.client.values import KeyValue
 from zraft.client.writes import Fence, commit
-from zraft.errors import RevisionForgotten, Unavailable
+from zraft.errors import RevisionCompacted, Unavailable
 
 T = TypeVar("T")
 Bounds = tuple[bytes, bytes | None]
@@ -118,7 +118,7 @@ async def until_committed(
                 await backoff.after_conflict(started)
                 if conflicts:
                     await turn.wait(min(conflicts, key=lambda bounds: bounds[0]), deadline)
-            except RevisionForgotten:  # the snapshot was compacted while the function ran
+            except RevisionCompacted:  # the snapshot was compacted while the function ran
                 if now() >= deadline:
                     raise
             except Unavailable as error:

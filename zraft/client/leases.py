@@ -15,8 +15,8 @@ from zraft.client.values import Change, ChangeBatch
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.statemachine.codec import Op, Query
 from zraft.statemachine.limits import MAX_ANSWER_BYTES, MAX_TTL_MS, MIN_TTL_MS
-from zraft.statemachine.operations import Read
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
+from zraft.statemachine.txn_schema import Read
 
 RENEWALS = 3
 """How often a lease is renewed per TTL."""

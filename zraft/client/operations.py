@@ -23,7 +23,7 @@ from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult
 from zraft.client.values import Entries, KeyValue
 from zraft.client.writes import Fence as Fence
 from zraft.client.writes import commit, commit_each
-from zraft.errors import InvalidRequest, LeaseUnknown, LockLost, Unavailable, Unsupported
+from zraft.errors import InvalidRequest, LeaseNotFound, LockLost, Unavailable, Unsupported
 from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 
 
@@ -81,7 +81,7 @@ class Operations:
     ) -> Steps[bytes | None]:
         """Return the value of `key`, None if it is absent. Linearizable: it sees all writes that were answered.
 
-        `revision`: read the key as it was at this revision of the store. Raises `RevisionForgotten` if that is too long
+        `revision`: read the key as it was at this revision of the store. Raises `RevisionCompacted` if that is too long
         ago. `stale`: take the answer of any node, which may not know the latest writes; so it comes without a leader,
         too.
         """
@@ -250,20 +250,20 @@ class Operations:
 
     def renew_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> Steps[LeaseState]:
         """Renew a lease. Whoever relies on it has it for its `ttl` from when this was *called*, not answered. Raises
-        `LeaseUnknown` if it has ended."""
+        `LeaseNotFound` if it has ended."""
         number = lease_id(lease)
         ttl, revision = yield leases.renew(number)
         if not ttl:
-            raise LeaseUnknown(f"renew lease: lease {number} has expired, was revoked or never existed")
+            raise LeaseNotFound(f"renew lease: lease {number} has expired, was revoked or never existed")
         return LeaseState(number, ttl, ttl, revision)
 
     def revoke_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> Steps[int]:
-        """End a lease, and delete its keys in one revision, which is returned. Raises `LeaseUnknown`."""
+        """End a lease, and delete its keys in one revision, which is returned. Raises `LeaseNotFound`."""
         revision: int = yield leases.revoke(lease_id(lease))
         return revision
 
     def show_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> Steps[LeaseState]:
-        """Return for how long a lease is left, and its keys. Raises `LeaseUnknown`."""
+        """Return for how long a lease is left, and its keys. Raises `LeaseNotFound`."""
         state: LeaseState = yield leases.show(lease_id(lease))
         return state
 

@@ -8,10 +8,10 @@ from typing import Any
 
 from zraft.client.requests import READ, READ_HERE, Request, query
 from zraft.client.values import Entries, KeyValue, key_value
-from zraft.errors import RevisionForgotten, RevisionUnknown, Unsupported
+from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
 from zraft.statemachine.codec import Query
 from zraft.statemachine.limits import MAX_ANSWER_BYTES
-from zraft.statemachine.operations import Read
+from zraft.statemachine.txn_schema import Read
 
 PAGE_ENTRIES = 4096
 PAGE_BYTES = 1024 * 1024
@@ -26,7 +26,7 @@ def read_pages(
     `Entries`, and returns all in the end. `stale`: see `Operations.get`. Raises `InvalidRequest`.
 
     All pages show the keys as they were at the first one. If the nodes have forgotten that revision by then, and the
-    caller did not ask for it, the rest is as of a later one; `strict`: that raises `RevisionForgotten`, too. Nodes that
+    caller did not ask for it, the rest is as of a later one; `strict`: that raises `RevisionCompacted`, too. Nodes that
     do not know READ are asked for a RANGE.
     """
     is_plain = read == Read(read.start, read.end) and not revision and not stale
@@ -38,12 +38,12 @@ def read_pages(
         asked_at = clock()
         try:
             page = yield ask(read, at, size, len(found), stale)
-        except RevisionForgotten:
+        except RevisionCompacted:
             if revision or strict or not at:
                 raise
             at = 0
             continue
-        except RevisionUnknown:  # a stale read goes on at another node, which is behind: begin anew there
+        except FutureRevision:  # a stale read goes on at another node, which is behind: begin anew there
             if revision or not at:
                 raise
             return (yield from read_pages(whole, 0, stale, clock))

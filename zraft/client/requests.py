@@ -17,22 +17,22 @@ from zraft.client.values import ChangeBatch, key_value
 from zraft.client.values import KeyValue as KeyValue
 from zraft.errors import (
     Closed,
-    Forgotten,
+    Compacted,
+    FutureRevision,
     InvalidRequest,
-    KeyUnknown,
+    KeyNotFound,
     LeaseExists,
-    LeaseUnknown,
+    LeaseNotFound,
     OutcomeUnknown,
-    RevisionForgotten,
-    RevisionUnknown,
+    RevisionCompacted,
     Unavailable,
     ZraftError,
 )
 from zraft.net.addresses import EVERYWHERE, split_endpoint
 from zraft.statemachine.codec import CodecError, Op, Query, ResultCode, encode_command, encode_query
-from zraft.statemachine.commands import check_arguments
+from zraft.statemachine.command_schema import check_arguments
 from zraft.statemachine.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_piece
 
 Data = bytes | str
@@ -94,13 +94,13 @@ def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
     """What to tell the caller where a node answers that the request had no effect, for this reason; None: `code` is no
     such reason."""
     if code == ResultCode.FORGOTTEN:
-        return Forgotten(value) if request.kind == WATCH else RevisionForgotten(value)
+        return Compacted(value) if request.kind == WATCH else RevisionCompacted(value)
     if code == ResultCode.FUTURE:
-        return RevisionUnknown(value)
+        return FutureRevision(value)
     if code == ResultCode.KEY_UNKNOWN:
-        return KeyUnknown(f"{request.name}: key {value!r} is absent, so its value or lease cannot stay as it is")
+        return KeyNotFound(f"{request.name}: key {value!r} is absent, so its value or lease cannot stay as it is")
     if code == ResultCode.LEASE_UNKNOWN:
-        return LeaseUnknown(f"{request.name}: lease {value} has expired, was revoked or never existed")
+        return LeaseNotFound(f"{request.name}: lease {value} has expired, was revoked or never existed")
     if code == ResultCode.LEASE_EXISTS:
         return LeaseExists(f"{request.name}: lease {value} exists already: choose another id, or none")
     return None

@@ -16,9 +16,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.clock import slept
 from zraft.client.contention import Turns
+from zraft.client.credentials import find_key
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.key import find_key
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.requests import Change, Data, Request
@@ -29,7 +29,7 @@ from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import THREADS, finish
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, Unavailable, Unsupported, ZraftError
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -278,7 +278,7 @@ class Lease(HeldLease):
         self._client = client
 
     def revoke(self, *, timeout: Duration | None = None) -> None:
-        """End it, and delete its keys. Raises `LeaseUnknown` if it has ended already."""
+        """End it, and delete its keys. Raises `LeaseNotFound` if it has ended already."""
         self._check_process()
         self.kept.unwanted = True
         self._client.revoke_lease(self.id, timeout=timeout)
@@ -298,7 +298,7 @@ class Watch:
             print(change.key, change.value)  # value None: the key was deleted
 
     It goes on through lost connections, elections and restarts; while there is no cluster it waits for one. To end it,
-    let go of it, or `close` it from any thread. For one thread at a time. Raises `Forgotten` if it is asked for changes
+    let go of it, or `close` it from any thread. For one thread at a time. Raises `Compacted` if it is asked for changes
     that are too old, and `Closed` once the client is closed.
     """
 

@@ -11,10 +11,10 @@ from zraft.client.leases import LeaseId, checked_ttl, lease_id
 from zraft.client.requests import Data, KeyValue, Request, checked_bound, checked_key, checked_value, command
 from zraft.client.values import Entries, key_value
 from zraft.errors import InvalidRequest
-from zraft.statemachine import operations
+from zraft.statemachine import txn_schema as operations
 from zraft.statemachine.codec import Op, prefix_end
 from zraft.statemachine.limits import MAX_INTEGER, MIN_SIGNED
-from zraft.statemachine.operations import Field, Operator, fields_of_transaction
+from zraft.statemachine.txn_schema import Field, Operator, fields_of_transaction
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from zraft.client.requests import READ, Data, Origin, Request, watch
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import Unsupported
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 
 
 class WatchPosition:

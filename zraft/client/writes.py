@@ -17,7 +17,7 @@ from zraft.client.requests import Request, command, refusal
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, ZraftError
 from zraft.statemachine.codec import Op, ResultCode
-from zraft.statemachine.operations import Put, Transaction
+from zraft.statemachine.txn_schema import Put, Transaction
 
 T = TypeVar("T")
 Steps = Generator[Request | list[Request], Any, T]

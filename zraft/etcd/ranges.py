@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from zraft import AsyncClient, Entries, KeyValue
-from zraft.errors import RevisionForgotten
+from zraft.errors import RevisionCompacted
 from zraft.etcd.errors import no_key, outpaced
 from zraft.etcd.rpc_pb2 import KeyValue as EtcdKeyValue
 from zraft.etcd.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader
@@ -86,7 +86,7 @@ async def read(client: AsyncClient, reading: Reading, revision: int) -> Entries:
         at = revision or found.revision
         try:
             whole = await client.range(keys, limit=limit, **options, revision=at, timeout=LARGE_RANGE_S)
-        except RevisionForgotten:
+        except RevisionCompacted:
             if revision:
                 raise
         else:

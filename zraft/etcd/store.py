@@ -11,14 +11,14 @@ from typing import ParamSpec, TypeVar
 from zraft import AsyncClient
 from zraft.errors import (
     Closed,
-    Forgotten,
+    Compacted,
+    FutureRevision,
     InvalidRequest,
-    KeyUnknown,
+    KeyNotFound,
     LeaseExists,
-    LeaseUnknown,
+    LeaseNotFound,
     OutcomeUnknown,
-    RevisionForgotten,
-    RevisionUnknown,
+    RevisionCompacted,
     Unavailable,
     ZraftError,
 )
@@ -55,15 +55,15 @@ def translated(error: ZraftError) -> EtcdError:
         return error
     if isinstance(error, (Unavailable, OutcomeUnknown)):
         return errors.no_answer()
-    if isinstance(error, RevisionUnknown):
+    if isinstance(error, FutureRevision):
         return errors.future_revision()
-    if isinstance(error, RevisionForgotten):
+    if isinstance(error, RevisionCompacted):
         return errors.Compacted(error.since)
-    if isinstance(error, Forgotten):
+    if isinstance(error, Compacted):
         return errors.Compacted(error.since + 1)
-    if isinstance(error, KeyUnknown):
+    if isinstance(error, KeyNotFound):
         return errors.key_not_found()
-    if isinstance(error, LeaseUnknown):
+    if isinstance(error, LeaseNotFound):
         return errors.LeaseNotFound()
     if isinstance(error, LeaseExists):
         return errors.lease_exists()

@@ -10,13 +10,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
+from zraft.auth.directory import ADMIN, create, key_path
 from zraft.client.survey import who_knows_best
 from zraft.client.sync import Client
 from zraft.errors import InvalidRequest, OutcomeUnknown, ZraftError
 from zraft.faults import inject
 from zraft.faults import topology as links
 from zraft.faults.topology import Edges
-from zraft.keys.folder import ADMIN, create, key_path
 from zraft.local.node import Node
 from zraft.local.ports import HOST, PortReservation
 

@@ -62,7 +62,7 @@ def write_configs(directory: Path, first_port: int = FIRST_PORT, with_keys: bool
     try:
         directory.mkdir(parents=True, exist_ok=True)
         if with_keys:
-            from zraft.keys.folder import create  # imported here, because it needs pyzmq, which is slow to import
+            from zraft.auth.directory import create  # imported here, because it needs pyzmq, which is slow to import
 
             create(directory / KEYS_FOLDER)
         for node, path in zip(NODES, paths, strict=True):

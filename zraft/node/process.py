@@ -21,6 +21,7 @@ import zmq
 from zraft import __version__
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.assembly import Classes, Parts, actor_specs
+from zraft.auth.node import NodeKeys, SocketKeys
 from zraft.bus.actor import ActorSpec
 from zraft.bus.mailbox import Outbox
 from zraft.bus.ports import CLIENT_BACKLOG, CLIENT_HWM, ClusterPort, PeerPort, RouterPort
@@ -31,7 +32,6 @@ from zraft.bus.watchdog import MIN_STALL_MS
 from zraft.bus.zap_port import ZapPort
 from zraft.config import Config
 from zraft.errors import ZraftError
-from zraft.keys.node import NodeKeys, SocketKeys
 from zraft.linux.allocator import release_large_blocks
 from zraft.linux.open_files import OWN_FILES, raise_limit, share_out
 from zraft.linux.service_manager import find_notifier
@@ -103,8 +103,8 @@ def classes_of(config: Config) -> Classes:
     if not config.profile:
         return Classes()
     # Imported here, so that other nodes do not load this code.
-    from zraft.bench.profiled import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
-    from zraft.bench.stages import Stages, Stopwatch
+    from zraft.profiling.actors import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
+    from zraft.profiling.stages import Stages, Stopwatch
 
     stopwatch = partial(Stopwatch, config.profile, lambda: time.monotonic_ns() // 1000)
     return Classes(

@@ -27,9 +27,9 @@ from zraft.offline.data_directory import (
 from zraft.raft import Address, Membership
 from zraft.statemachine.codec import Query, decode_result, encode_query, prefix_end
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.operations import Read
 from zraft.statemachine.record import FullEntry
-from zraft.statemachine.snapshot import SnapshotError
+from zraft.statemachine.snapshot_decoder import SnapshotError
+from zraft.statemachine.txn_schema import Read
 from zraft.storage import CorruptSnapshot, SnapshotParser, UnsupportedVersion
 
 TERM_SPREAD = 1_000_000_000

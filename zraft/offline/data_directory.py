@@ -12,7 +12,7 @@ from zraft.errors import StorageError
 from zraft.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot import Restoring
+from zraft.statemachine.snapshot_decoder import Restoring
 from zraft.storage import (
     CorruptSnapshot,
     HardState,

@@ -27,7 +27,7 @@ from zraft.offline.data_directory import (
 from zraft.raft import Address, Membership
 from zraft.raft.founding import choose_epoch
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot import SnapshotError
+from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage import CorruptSnapshot, RealDisk, SnapshotHeader, SnapshotStore, WriteAheadLog
 from zraft.storage.log.opening import take_lock
 from zraft.wire import WireError

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from zraft.messages import AppendReply, Entry, EntryKind, HeartbeatReply, InstallSnapshotReply, TimeoutNow
 from zraft.raft import replication, snapshots
-from zraft.raft.fast_quorum import FastQuorum
 from zraft.raft.membership import Membership
 from zraft.raft.node import Node
+from zraft.raft.preferred_quorum import PreferredQuorum
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.read_index import ReadIndex
 
@@ -48,7 +48,7 @@ class Leader:
         for peer in membership.members:
             if peer != self.node.id:
                 self.progress[peer] = known.get(peer) or Progress(self.log.last_index, self.node.now_ms)
-        self.fast_quorum = FastQuorum(self.node.settings.heartbeat_ms, self.log.last_index)
+        self.preferred_quorum = PreferredQuorum(self.node.settings.heartbeat_ms, self.log.last_index)
 
     @property
     def knows_commit_index(self) -> bool:
@@ -76,9 +76,9 @@ class Leader:
 
     def replicate(self) -> None:
         """Send each follower what it lacks, batched ones only what the fast quorum has had for a while."""
-        last_index, batched = self.log.last_index, self.fast_quorum.batched
+        last_index, batched = self.log.last_index, self.preferred_quorum.batched
         for peer, progress in self.progress.items():
-            wanted_index = self.fast_quorum.batched_index if peer in batched else last_index
+            wanted_index = self.preferred_quorum.batched_index if peer in batched else last_index
             is_behind = progress.next_index <= wanted_index or progress.state is not ProgressState.REPLICATE
             if is_behind and not self.is_outdated(peer):
                 replication.send_missing(self.node, peer, progress)
@@ -116,13 +116,13 @@ class Leader:
         progress.last_contact_ms = node.now_ms
         if isinstance(reply, AppendReply):
             replication.on_append_reply(node, peer, progress, reply)
-            self.fast_quorum.on_answer(peer, progress.match_index)
+            self.preferred_quorum.on_answer(peer, progress.match_index)
             if self.transferee:
                 self.maybe_send_timeout_now()
         elif isinstance(reply, HeartbeatReply):
             if progress.is_overdue(node.now_ms, node.settings.heartbeat_ms):
                 replication.ask_what_arrived(node, peer, progress)
-            self.fast_quorum.on_answer(peer, progress.match_index, reply.round)
+            self.preferred_quorum.on_answer(peer, progress.match_index, reply.round)
             self.read_index.on_acknowledged(peer, reply.round)
             self.finish_read_round()
         elif progress.state is ProgressState.SNAPSHOT and reply.last_included_index == progress.snapshot_index:
@@ -136,7 +136,7 @@ class Leader:
         if not reads.waiting or reads.confirming or not self.knows_commit_index:
             return
         reads.begin_round(node.id, node.commit_index)
-        for peer in self.fast_quorum.asked_for_reads(self.progress, node.now_ms):
+        for peer in self.preferred_quorum.asked_for_reads(self.progress, node.now_ms):
             replication.send_heartbeat(node, peer, self.progress[peer], reads.round)
         self.finish_read_round()
 
@@ -158,12 +158,12 @@ class Leader:
         if node.now_ms >= self.heartbeat_due_ms:
             self.heartbeat_due_ms = node.now_ms + node.settings.heartbeat_ms
             round_number = self.read_index.begin_heartbeat()
-            self.fast_quorum.on_heartbeat(node.id, node.membership, round_number, self.log.last_index)
+            self.preferred_quorum.on_heartbeat(node.id, node.membership, round_number, self.log.last_index)
             self.send_heartbeats()
             self.maybe_send_timeout_now()
             # Followers may have caught up since the log was kept for them, or may be away for long.
             snapshots.compact(node, self.progress.values(), node.settings.long_away_ms)
-        elif self.read_index.confirming and self.fast_quorum.is_late(node.now_ms):
+        elif self.read_index.confirming and self.preferred_quorum.is_late(node.now_ms):
             self.send_heartbeats()
         # Leases expire by the timestamps of entries, and the next leader continues from the last one.
         lease_ends_ms = node.applying.lease_ends_ms
@@ -172,11 +172,11 @@ class Leader:
             if self.log_now_ms >= lease_ends_ms:
                 node.applying.lease_ends_ms = 0
             self.append(EntryKind.NOOP, [b""])
-        self.fast_quorum.batched_index = self.log.last_index
+        self.preferred_quorum.batched_index = self.log.last_index
 
     def send_heartbeats(self) -> None:
         """Show everybody that this node leads. If reads are being confirmed, this is their round."""
-        self.fast_quorum.is_asked_alone = False
+        self.preferred_quorum.is_asked_alone = False
         for peer, progress in self.progress.items():
             replication.send_heartbeat(self.node, peer, progress, self.read_index.round)
 

@@ -80,7 +80,7 @@ class Raft(Node):
         before its timeout can pass; others have to meet their deadline."""
         heartbeat_ms = self.settings.heartbeat_ms
         if self.leader is not None:
-            return self.leader.fast_quorum.tick_ms(self.now_ms)
+            return self.leader.preferred_quorum.tick_ms(self.now_ms)
         heard_ms = None if self.leader_id is None else self.last_leader_contact_ms
         is_heard = heard_ms is not None and self.now_ms - heard_ms < 3 * heartbeat_ms // 2
         return heartbeat_ms if is_heard else max(1, heartbeat_ms // 2)

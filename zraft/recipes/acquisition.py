@@ -21,7 +21,7 @@ from zraft.client.aio import AsyncClient, AsyncLease
 from zraft.client.leases import REVOKE_SECONDS, Loss, revoke
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import Request
-from zraft.errors import Forgotten, LeaseUnknown, ZraftError
+from zraft.errors import Compacted, LeaseNotFound, ZraftError
 from zraft.recipes.both import clean_up, guard
 from zraft.recipes.contenders import Position, read_position
 from zraft.recipes.waiting import Deadline, retrying
@@ -140,7 +140,7 @@ class Acquisition:
         create_and_count = [txn.put(place.key, self._value, lease=place.lease), txn.range(terms.name + b"/", limit=0)]
         try:
             created = await client.txn([], create_and_count, timeout=deadline.request_timeout)
-        except LeaseUnknown:
+        except LeaseNotFound:
             return False
         place.created = created.revision
         guard(place.lease, place.key, place.created)
@@ -181,7 +181,7 @@ class Acquisition:
                 if await watch.next(min(POLL_SECONDS, deadline.remaining)) is not None or recheck.expired:
                     return True
             return False
-        except Forgotten:
+        except Compacted:
             return True
         finally:
             await watch.close()
@@ -207,7 +207,7 @@ class Acquisition:
             return
         loss = place.lease.kept.loss
         if loss is None or not place.created:
-            with suppress(LeaseUnknown):
+            with suppress(LeaseNotFound):
                 await place.lease.revoke(timeout=timeout)
         elif loss is Loss.TIMED_OUT:
             # The cluster may have been restored during the outage, and given this lease id to another client.

@@ -13,7 +13,7 @@ from zraft.client.durations import Duration
 from zraft.client.requests import Data
 from zraft.client.thread import FOREVER_SECONDS
 from zraft.client.values import KeyValue
-from zraft.errors import Forgotten, InvalidRequest
+from zraft.errors import Compacted, InvalidRequest
 from zraft.recipes.both import blocking
 from zraft.recipes.contenders import read_contenders
 from zraft.recipes.line import Line
@@ -161,7 +161,7 @@ class _Leaders:
         keys = txn.key(found[0].key) if found else txn.prefix(self._name + b"/")
         watch = await self._client.watch(keys, since=found.revision)
         try:
-            with suppress(Forgotten):
+            with suppress(Compacted):
                 while change := await watch.next(FOREVER_SECONDS):
                     if found or name_of(change.key, change.lease) == self._name:
                         break

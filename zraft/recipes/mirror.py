@@ -18,7 +18,7 @@ from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.values import Change
 from zraft.client.waiting import Signal, finish
-from zraft.errors import Closed, Forgotten, InvalidRequest, Unavailable, ZraftError
+from zraft.errors import Closed, Compacted, InvalidRequest, Unavailable, ZraftError
 from zraft.recipes.both import awaited, blocking, caller, check_client
 from zraft.recipes.mirror_load import load, request_progress
 from zraft.recipes.waiting import Deadline
@@ -194,7 +194,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                     await (self._load() if self._watch is None else self._apply_next(self._watch))
                 except Closed:
                     return
-                except Forgotten:
+                except Compacted:
                     self._watch = None
                 except ZraftError as error:
                     if type(error) is not type(self._error):

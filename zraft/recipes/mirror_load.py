@@ -2,7 +2,7 @@
 
 The pages of a range mix revisions if the first one is compacted meanwhile, and nodes of 0.1.0 cannot read past
 revisions at all. The result does not show this, because a deletion leaves no trace. Replaying every change made while
-the pages were read corrects it in either case, or fails with `Forgotten`.
+the pages were read corrects it in either case, or fails with `Compacted`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from zraft.client.aio import AsyncClient, AsyncWatch
 from zraft.client.values import Change
-from zraft.errors import Forgotten, Unavailable
+from zraft.errors import Compacted, Unavailable
 from zraft.recipes.waiting import Deadline
 
 POLL_SECONDS = 0.1
@@ -28,7 +28,7 @@ async def load(client: AsyncClient, prefix: bytes) -> tuple[dict[bytes, Change],
     while True:
         try:
             return await _read_and_replay(client, prefix)
-        except Forgotten as error:
+        except Compacted as error:
             if deadline.expired:
                 raise Unavailable("mirror: compaction interrupted every load; use a narrower prefix") from error
 

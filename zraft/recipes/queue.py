@@ -30,7 +30,7 @@ from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
-from zraft.errors import InvalidRequest, LeaseUnknown, OutcomeUnknown, Unavailable, ZraftError
+from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, Unavailable, ZraftError
 from zraft.recipes.both import awaited, blocking, check_client, guard
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
@@ -272,7 +272,7 @@ class _Queue(Generic[ClientT, ItemT]):
         name = self._new_name(delay) + (b"+%d" % attempts if attempts else b"")
         insert = put(self._search.items + name, value)
         if delay:
-            with suppress(LeaseUnknown):  # the delay is already over
+            with suppress(LeaseNotFound):  # the delay is already over
                 return await commit([insert, put(self._search.claims + name, b"delayed", ttl=max(delay, MIN_TTL))])
         return await commit([insert])
 
@@ -298,7 +298,7 @@ class _Queue(Generic[ClientT, ItemT]):
                     [key(claim_key).version == 0, key(item_key).version > 0],
                     then=[put(claim_key, b"", lease=lease), _count_delivery(item_key)],
                 )
-            except LeaseUnknown:
+            except LeaseNotFound:
                 continue
             except BaseException:  # the claim may have been applied, or may still be
                 await _revoke([lease])

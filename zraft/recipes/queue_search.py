@@ -19,7 +19,7 @@ from zraft.client.contention import Turn
 from zraft.client.sync import Client
 from zraft.client.txn import between
 from zraft.client.values import ChangeBatch
-from zraft.errors import Forgotten
+from zraft.errors import Compacted
 from zraft.recipes.both import awaited
 from zraft.recipes.waiting import Deadline
 from zraft.statemachine.codec import prefix_end
@@ -158,7 +158,7 @@ class Search:
                 batch = await watch.next_batch(min(remaining, CHECK_SECONDS))
                 if batch is not None:
                     self._apply(view, batch)
-        except Forgotten:
+        except Compacted:
             self._view = None
         finally:
             await watch.close()

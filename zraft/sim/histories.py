@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from zraft.client import leases, requests, txn
 from zraft.client.watch import WatchPosition
-from zraft.errors import Forgotten
+from zraft.errors import Compacted
 from zraft.messages import VACANT
 from zraft.offline import State
 from zraft.sim.availability import raft_of
@@ -185,7 +185,7 @@ class Histories:
             if holds != (self._tokens.get(key) == token):
                 raise Violation("a history holds its own writes", f"the fence {key!r}, {token} holds: {holds}")
         if position:
-            with suppress(Forgotten):
+            with suppress(Compacted):
                 site.call(newcomer, WatchPosition(b"", True, position).question())
                 raise Violation(NEW_NUMBERS, f"a watch resumes at revision {position} of the previous history")
         site.network.heal()

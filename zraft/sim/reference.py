@@ -15,7 +15,7 @@ from zraft.messages import Entry, EntryKind
 from zraft.raft.membership import epoch_of, level_of
 from zraft.statemachine.codec import CodecError, Op, decode_command
 from zraft.statemachine.limits import MAX_BATCH_COMMANDS
-from zraft.statemachine.operations import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
+from zraft.statemachine.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
 
 Changed = dict[bytes, tuple[bytes, int] | None]
 """Key -> (its new value, the lease that it belongs to; 0: none); None: it is deleted."""

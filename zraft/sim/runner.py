@@ -15,7 +15,8 @@ from zraft.checker.history import Operation
 from zraft.checker.linearizability import Verdict, check, explain
 from zraft.client.protocol import term_check
 from zraft.errors import ZraftError
-from zraft.raft import fast_quorum, progress
+from zraft.raft import preferred_quorum as preferred_quorum
+from zraft.raft import progress
 from zraft.sim.cluster import Cluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
@@ -168,7 +169,7 @@ def small_sizes(piece_bytes: int, large_bytes: int = 0) -> AbstractContextManage
     window = 4 * piece_bytes
     sizes: tuple[tuple[Any, str, int], ...] = (
         (progress, "SNAPSHOT_PIECE_BYTES", piece_bytes), (progress, "SNAPSHOT_WINDOW_BYTES", window),
-        (term_check, "WORTHWHILE_READS", 2), (fast_quorum, "SERIES_ENTRIES", 0),
+        (term_check, "WORTHWHILE_READS", 2), (preferred_quorum, "SERIES_ENTRIES", 0),
         (state_transfer, "PIECE_BYTES", piece_bytes), (state_transfer, "WINDOW_BYTES", window),
     )  # fmt: skip
     if large_bytes:

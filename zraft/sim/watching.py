@@ -8,10 +8,10 @@ from typing import Any
 
 from zraft.client.protocol.core import ClientCore
 from zraft.client.watch import WatchPosition
-from zraft.errors import Forgotten
+from zraft.errors import Compacted
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 
 INVARIANT = "a watch tells every change once"
 
@@ -42,7 +42,7 @@ class SimWatch:
 
     def _on_news(self, news: Any, error: Exception | None) -> None:
         if self._is_outdated:
-            if not isinstance(error, Forgotten):
+            if not isinstance(error, Compacted):
                 raise Violation(INVARIANT, f"{self._name} goes on in another cluster after {self.told} changes")
             self._begin()
             return

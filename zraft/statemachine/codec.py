@@ -26,8 +26,8 @@ import msgpack
 
 from zraft.enums import direct_members
 from zraft.levels import HIGHEST_LEVEL, LEVEL_2
-from zraft.statemachine.commands import BATCHED, check_arguments
-from zraft.statemachine.commands import Op as Op
+from zraft.statemachine.command_schema import BATCHED, check_arguments
+from zraft.statemachine.command_schema import Op as Op
 from zraft.statemachine.limits import (
     MAX_BATCH_COMMANDS,
     MAX_INTEGER,
@@ -38,8 +38,8 @@ from zraft.statemachine.limits import (
 )
 from zraft.statemachine.limits import Arguments as Arguments
 from zraft.statemachine.limits import CodecError as CodecError
-from zraft.statemachine.queries import Query as Query
-from zraft.statemachine.queries import parse_query
+from zraft.statemachine.query_schema import Query as Query
+from zraft.statemachine.query_schema import parse_query
 
 # Limits of a piece of a snapshot. With this many rows it takes about half a millisecond to make one.
 MAX_CHUNK_ROWS = 256
@@ -199,7 +199,7 @@ def check_envelope(session: Any, number: Any, acknowledged: Any, op: Any) -> Non
 
 
 def encode_query(query: int, *arguments: Any) -> bytes:
-    """One query, with the arguments that `zraft.statemachine.queries` lists. Raises `CodecError`."""
+    """One query, with the arguments that `zraft.statemachine.query_schema` lists. Raises `CodecError`."""
     query = int(query)
     parse_query(query, arguments)
     packed: bytes = Packer().pack((query, *arguments))

@@ -10,8 +10,8 @@ from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
 
 from zraft.statemachine.limits import MAX_ANSWER_BYTES
-from zraft.statemachine.operations import Field
 from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
+from zraft.statemachine.txn_schema import Field
 
 MAX_LISTED = 4096
 

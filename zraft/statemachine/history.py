@@ -16,9 +16,9 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from zraft.statemachine.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 from zraft.statemachine.record import FullEntry, create_revision_and_version_of, full_entry_of, lease_of, value_of
-from zraft.statemachine.writes import Step
+from zraft.statemachine.write_set import Step
 
 HISTORY_BYTES = 32 * 1024 * 1024
 """How much memory the history may take, unless the node's config says otherwise."""

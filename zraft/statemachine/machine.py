@@ -21,16 +21,16 @@ from zraft.statemachine.codec import (
     encode_revision,
     encode_revisions,
 )
-from zraft.statemachine.commands import Op, check_arguments
-from zraft.statemachine.effects import EFFECTS, NoCapacity
-from zraft.statemachine.frozen import FrozenState, hash_state, hashed_numbers
+from zraft.statemachine.command_handlers import EFFECTS, NoCapacity
+from zraft.statemachine.command_schema import Op, check_arguments
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.limits import MAX_KEPT_BYTES, Arguments, check_set, failed_command
-from zraft.statemachine.queries import Details
-from zraft.statemachine.reading import answer_query, encode_changes
+from zraft.statemachine.query_handlers import answer_query, encode_changes
+from zraft.statemachine.query_schema import Details
 from zraft.statemachine.sessions import Answers, Session, Sessions
+from zraft.statemachine.snapshot_encoder import FrozenState, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
-from zraft.statemachine.writes import WriteSet
+from zraft.statemachine.write_set import WriteSet
 
 # Looking an enum's member up costs more than the comparison, and these are compared for every entry.
 _OPEN_SESSION, _CLOSE_SESSION = int(Op.OPEN_SESSION), int(Op.CLOSE_SESSION)

@@ -19,10 +19,10 @@ from zraft.levels import LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import MAX_CHUNK_ROWS, Entry
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, runs_of
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
 from zraft.statemachine.view import View
-from zraft.statemachine.writes import WriteSet, look_up
+from zraft.statemachine.write_set import WriteSet, look_up
 
 _SUM_MASK = (1 << 64) - 1
 

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.limits import TooMuch
-from zraft.statemachine.operations import Comparison, Field, Operator, Read
 from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
+from zraft.statemachine.txn_schema import Comparison, Field, Operator, Read
 
 # What an entry takes in an answer besides its key and its value: its numbers and the headers of msgpack.
 ENTRY_OVERHEAD_BYTES = 60

@@ -1,7 +1,6 @@
 """Consensus of one node whose neighbours are played by the test."""
 
-from fake_bus import Clock, FakeContext
-
+from tests.unit.fake_bus import Clock, FakeContext
 from zraft.actors.consensus.actor import Consensus
 from zraft.messages import (
     Append,

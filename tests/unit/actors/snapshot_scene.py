@@ -3,16 +3,15 @@ order."""
 
 from functools import cache
 
-from fake_bus import Clock, FakeContext, run_batch
-from memory_disk import MemoryDisk
-
+from tests.unit.fake_bus import Clock, FakeContext, run_batch
+from tests.unit.memory_disk import MemoryDisk
 from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.messages import Apply, Entry, EntryKind, Recover
 from zraft.statemachine.codec import Op, encode_command
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot import Restoring
+from zraft.statemachine.snapshot_decoder import Restoring
 from zraft.storage import SnapshotStore
 from zraft.storage.snapshots.format import SnapshotParser
 from zraft.wire import ReplyStatus

@@ -1,8 +1,8 @@
 """applier: entries in order and no gaps, answers for tokens, reads that wait for their index, Recover."""
 
 import pytest
-from fake_bus import FakeContext, run_batch
 
+from tests.unit.fake_bus import FakeContext, run_batch
 from zraft.actors.applier.actor import ANNOUNCED_RUNS, Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.errors import ImpossibleState

@@ -4,9 +4,9 @@ import json
 from functools import cache
 
 import pytest
-from fake_bus import run_batch
-from snapshot_scene import OK, VALUE, Scene, command, entries, files_of, machine_after, restored
 
+from tests.unit.actors.snapshot_scene import OK, VALUE, Scene, command, entries, files_of, machine_after, restored
+from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import reads, snapshot_loader, snapshot_policy
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.state_transfer import PIECE_BYTES

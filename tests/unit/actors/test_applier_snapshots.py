@@ -4,9 +4,9 @@ import json
 from random import Random
 
 import pytest
-from fake_bus import run_batch
-from snapshot_scene import OK, REFUSED, Scene, command, entries, machine_after, restored
 
+from tests.unit.actors.snapshot_scene import OK, REFUSED, Scene, command, entries, machine_after, restored
+from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import snapshot_policy, snapshot_taker
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.snapshot_taker import MAX_REQUESTS

@@ -1,14 +1,14 @@
 """authenticator: answers ZeroMQ, and tells the frontend whenever one of them has begun or the file has changed."""
 
 import pytest
-from fake_bus import FakeContext, FakePort
 
+from tests.unit.fake_bus import FakeContext, FakePort
 from zraft.actors.authenticator import LOOK_MS, Authenticator
+from zraft.auth import directory as keys
+from zraft.auth.files import read_client_key
+from zraft.auth.node import NodeKeys
+from zraft.auth.roles import Role
 from zraft.bus.zap_port import KeyQuestion
-from zraft.keys import folder as keys
-from zraft.keys.files import read_client_key
-from zraft.keys.node import NodeKeys
-from zraft.keys.roles import Role
 from zraft.messages import KnownKeys
 
 

@@ -1,16 +1,16 @@
 """Actors send nothing unbounded to a mailbox without credit, and report progress during long batches."""
 
 import pytest
-from consensus_scene import BUSY, Scene, propose, stored
-from fake_bus import FakeContext, run_batch
 
+from tests.unit.actors.consensus_scene import BUSY, Scene, propose, stored
+from tests.unit.fake_bus import FakeContext, run_batch
 from zraft.actors.applier.actor import CREDIT_RETRY_MS, Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.assembly import Parts, actor_specs
-from zraft.bench.profiled import SEND_INTERVAL_MS, ProfiledApplier
-from zraft.bench.stages import Stopwatch
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.messages import AppendEntries, Apply, Entry, EntryKind, InstallSnapshot, ReadAt, SnapshotRead, Watch
+from zraft.profiling.actors import SEND_INTERVAL_MS, ProfiledApplier
+from zraft.profiling.stages import Stopwatch
 from zraft.statemachine.codec import Op, Query, encode_command, encode_query, pack_batch
 from zraft.wire.peers import pack_entries
 

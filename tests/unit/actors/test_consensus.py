@@ -3,8 +3,18 @@
 from itertools import permutations
 
 import pytest
-from consensus_scene import FRESH, NO_SNAPSHOT, NOT_LEADER, UNKNOWN, Scene, members, propose, standing, stored
 
+from tests.unit.actors.consensus_scene import (
+    FRESH,
+    NO_SNAPSHOT,
+    NOT_LEADER,
+    UNKNOWN,
+    Scene,
+    members,
+    propose,
+    standing,
+    stored,
+)
 from zraft.messages import (
     Appended,
     AppendEntries,

@@ -1,8 +1,8 @@
 """consensus and its clients: tokens find their entries, reads wait for a majority, leadership is handed on."""
 
 import pytest
-from consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, propose, stored
 
+from tests.unit.actors.consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, propose, stored
 from zraft.messages import (
     Appended,
     AppendEntries,

@@ -4,8 +4,8 @@ import json
 import re
 
 import pytest
-from consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, members, stored
 
+from tests.unit.actors.consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, members, stored
 from zraft.actors.consensus.admission import ADMISSION_MS
 from zraft.messages import (
     AppendEntries,

@@ -2,8 +2,8 @@
 with each neighbour."""
 
 import pytest
-from consensus_scene import NO_SNAPSHOT, Scene, members, progress, propose, standing, stored
 
+from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, members, progress, propose, standing, stored
 from zraft.errors import NodeMustStop
 from zraft.messages import (
     Append,

@@ -10,8 +10,8 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from simulated import NEVER_MS, OPTIONS, Asker, Scene
 
+from tests.unit.actors.simulated import NEVER_MS, OPTIONS, Asker, Scene
 from zraft.client import requests
 from zraft.client.protocol import term_check
 from zraft.messages import AppendEntries, AppendReply, Applied, Arm, Heartbeat, Inbound, Outbound, Probe, Tick
@@ -46,7 +46,7 @@ class Costs:
                 self.counts["frames between nodes"] += 1
             raft = raft_of(network.machines[sender])
             for message in map(peek_peer, bodies):
-                if type(message) is Heartbeat and message.round != raft.leader.fast_quorum.heartbeat_round:
+                if type(message) is Heartbeat and message.round != raft.leader.preferred_quorum.heartbeat_round:
                     self.counts["heartbeats for reads"] += 1
             return send_peer(network, sender, receiver, frame, bulky)
 

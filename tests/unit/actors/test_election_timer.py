@@ -1,7 +1,6 @@
 """election_timer: Ticks at the requested interval, only one after a stall, and none until consensus has sent Arm."""
 
-from fake_bus import Clock, FakeContext
-
+from tests.unit.fake_bus import Clock, FakeContext
 from zraft.actors.election_timer import ElectionTimer
 from zraft.messages import Arm, Tick
 

@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from fake_bus import FakeContext, FakePort, run_batch
 
+from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend import pending as module
 from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, REPLY_FRAME_BYTES, Frontend
 from zraft.bus.status_gatherer import DISK_PATIENCE_MS, PATIENCE_MS

@@ -1,11 +1,11 @@
 """frontend on a node with keys: roles hold for each request, and what waits is withdrawn with the key."""
 
 import pytest
-from fake_bus import FakeContext, FakePort, run_batch
 
+from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
-from zraft.keys.connection import connection_of
-from zraft.keys.roles import Role
+from zraft.auth.connection import connection_of
+from zraft.auth.roles import Role
 from zraft.messages import KnownKeys, Propose, Read, Replies, StatusReply, Watch
 from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 

@@ -1,8 +1,8 @@
 """frontend and snapshots: COMPACT takes one, SNAPSHOT reads some bytes of one; junk and new incarnations of others."""
 
 import pytest
-from test_frontend import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
 
+from tests.unit.actors.test_frontend import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
 from zraft.actors.frontend.actor import SNAPSHOT_PIECE_BYTES
 from zraft.actors.frontend.pending import MAX_PENDING_BYTES
 from zraft.messages import ReadSnapshot, Replies, SnapshotRead, TakeSnapshot

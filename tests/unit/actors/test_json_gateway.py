@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from fake_bus import Clock, FakeContext, FakePort, FakeTcpPort
 
+from tests.unit.fake_bus import Clock, FakeContext, FakePort, FakeTcpPort
 from zraft.actors import json_gateway as module
 from zraft.actors.json_gateway import RETRY_MS, TIMEOUT_SECONDS, JsonGateway
 from zraft.client.protocol.discovery import ASK_EVERY_SECONDS

@@ -9,8 +9,18 @@ Snapshots are taken every few entries and travel in tiny pieces, so that every k
 from random import Random
 
 import pytest
-from simulated import ACTORS, NEVER_MS, OPTIONS, Asker, Scene, actor, incarnations, process_of, tiny_pieces
 
+from tests.unit.actors.simulated import (
+    ACTORS,
+    NEVER_MS,
+    OPTIONS,
+    Asker,
+    Scene,
+    actor,
+    incarnations,
+    process_of,
+    tiny_pieces,
+)
 from zraft.actors import transport
 from zraft.client import requests
 from zraft.sim.network import Network

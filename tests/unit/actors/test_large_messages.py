@@ -4,8 +4,8 @@ from functools import partial
 from random import Random
 
 import pytest
-from fake_bus import FakeContext, FakePort, run_batch
 
+from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.transport import Transport
 from zraft.messages import AppendEntries, Entry, Heartbeat, Identity, Inbound, Outbound
 from zraft.raft import Address

@@ -4,9 +4,9 @@ import errno
 from functools import partial
 
 import pytest
-from fake_bus import Clock, FakeContext, killed_at_each_point, run_batch
-from memory_disk import MemoryDisk
 
+from tests.unit.fake_bus import Clock, FakeContext, killed_at_each_point, run_batch
+from tests.unit.memory_disk import MemoryDisk
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS, TAIL_ENTRIES, LogWriter
 from zraft.bus.delivery import FATAL_ERRORS

@@ -1,9 +1,9 @@
 """log_writer and snapshots: a reset of the log after a snapshot, and the removal of segments, one at a time."""
 
 import pytest
-from fake_bus import killed_at_each_point
-from test_log_writer import BROKEN, FULL, Scene, append, written
 
+from tests.unit.actors.test_log_writer import BROKEN, FULL, Scene, append, written
+from tests.unit.fake_bus import killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS
 from zraft.errors import StorageError

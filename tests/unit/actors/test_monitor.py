@@ -7,8 +7,8 @@ from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 
 import pytest
-from fake_bus import FakeContext, FakeTcpPort, run_batch
 
+from tests.unit.fake_bus import FakeContext, FakeTcpPort, run_batch
 from zraft.actors.monitor import metrics
 from zraft.actors.monitor.actor import ANNOUNCE_MS, ASK_AGAIN_MS, CATCH_UP_MS, MAX_REQUEST_BYTES, Monitor
 from zraft.actors.monitor.metrics import expose

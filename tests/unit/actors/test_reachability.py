@@ -4,8 +4,8 @@ import logging
 import re
 
 import pytest
-from consensus_scene import Scene, stored
 
+from tests.unit.actors.consensus_scene import Scene, stored
 from zraft.actors.consensus.reachability import AGAIN_MS
 from zraft.messages import Heartbeat, HeartbeatReply, VoteReply
 from zraft.raft import Role

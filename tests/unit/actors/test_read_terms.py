@@ -1,7 +1,6 @@
 """What consensus says to clients that read in the leader's term."""
 
-from consensus_scene import NOT_LEADER, OK, Scene, members
-
+from tests.unit.actors.consensus_scene import NOT_LEADER, OK, Scene, members
 from zraft.messages import AppendReply, Heartbeat, ReadAt, ReadInTerm, TermRequest
 from zraft.raft import Membership
 from zraft.wire import Condition, Statement, pack_condition, pack_statement, unpack_statement

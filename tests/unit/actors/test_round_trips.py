@@ -1,7 +1,6 @@
 """The leader measures how long each member takes to answer a heartbeat."""
 
-from consensus_scene import Scene
-
+from tests.unit.actors.consensus_scene import Scene
 from zraft.messages import Heartbeat, HeartbeatReply, Read
 from zraft.raft import Settings
 

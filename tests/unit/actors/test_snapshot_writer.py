@@ -5,9 +5,9 @@ import struct
 import zlib
 
 import pytest
-from fake_bus import FakeContext, killed_at_each_point, run_batch
-from memory_disk import MemoryDisk
 
+from tests.unit.fake_bus import FakeContext, killed_at_each_point, run_batch
+from tests.unit.memory_disk import MemoryDisk
 from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.bus.delivery import FATAL_ERRORS
 from zraft.errors import StorageError

@@ -1,8 +1,8 @@
 """Actors that hang, in virtual time."""
 
 import pytest
-from simulated import ACTORS, OPTIONS, Scene, process_of
 
+from tests.unit.actors.simulated import ACTORS, OPTIONS, Scene, process_of
 from zraft.sim.availability import raft_of
 
 pytestmark = pytest.mark.slow

@@ -5,8 +5,8 @@ import re
 
 import msgpack
 import pytest
-from fake_bus import FakeContext, FakePort, run_batch
 
+from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.transport import MAX_TEMPORARY_LINKS, Transport
 from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import (

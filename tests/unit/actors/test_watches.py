@@ -1,12 +1,12 @@
 """Watches at a node: from the frontend to the leader's applier, which answers when there is something to tell."""
 
 import pytest
-from consensus_scene import Scene as ConsensusScene
-from fake_bus import run_batch
-from snapshot_scene import VALUE, Scene, entries
-from test_frontend import WATCH, WRITE, A
-from test_frontend import Scene as FrontendScene
 
+from tests.unit.actors.consensus_scene import Scene as ConsensusScene
+from tests.unit.actors.snapshot_scene import VALUE, Scene, entries
+from tests.unit.actors.test_frontend import WATCH, WRITE, A
+from tests.unit.actors.test_frontend import Scene as FrontendScene
+from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import watches
 from zraft.actors.frontend import pending
 from zraft.messages import Apply, Entry, EntryKind, Read, ReadAt, Replies, RequestVote, RestoreSnapshot, Watch

@@ -4,9 +4,9 @@ import struct
 import time
 
 import zmq
-from eventually import eventually
-from host_bench import take_frames
 
+from tests.unit.bus.host_bench import take_frames
+from tests.unit.eventually import eventually
 from zraft.bus import admission
 from zraft.bus.ports import RouterPort
 

@@ -1,8 +1,8 @@
 """ClusterPort over real sockets: links to client endpoints that are opened, dropped and opened again."""
 
 import zmq
-from eventually import eventually
 
+from tests.unit.eventually import eventually
 from zraft.bus.ports import ClusterPort
 
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 
 import pytest
 import zmq
-from eventually import eventually
-from host_bench import take_frames
 
+from tests.unit.bus.host_bench import take_frames
+from tests.unit.eventually import eventually
 from zraft.bus.ports import PeerPort
 from zraft.linux.open_files import OWN_FILES, share_out
 from zraft.wire.clients import pack_requests

@@ -1,8 +1,8 @@
 """The supervisor's policy: the order of starts, restarts, limits, and the end of the node."""
 
 import pytest
-from fake_bus import Clock, FakeContext
 
+from tests.unit.fake_bus import Clock, FakeContext
 from zraft.bus.supervisor import DEATHS_WINDOW_MS, HAND_OVER_MS, MAX_DEATHS, STOP_HOSTS_MS, Supervisor
 from zraft.messages import (
     ActorDied,

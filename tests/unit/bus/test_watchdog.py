@@ -1,8 +1,8 @@
 """Which actors count as stalled."""
 
 import pytest
-from fake_bus import FakeContext
 
+from tests.unit.fake_bus import FakeContext
 from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS, Watchdog
 from zraft.messages import HostBusy, Probe, ProbeReply
 

@@ -4,7 +4,8 @@ import signal
 from types import SimpleNamespace
 
 import pytest
-from fake_client import FakeClient, report
+
+from tests.unit.cli.fake_client import FakeClient, report
 
 
 @pytest.fixture

@@ -5,11 +5,11 @@ import select
 import socket
 
 import pytest
-from programs import run_bench as run
 
+from tests.unit.cli.programs import run_bench as run
 from zraft.bench.load import Outcome
 from zraft.bench.run import Measured, Workload
-from zraft.cli.files import check_writable
+from zraft.cli.shared.files import check_writable
 
 
 @pytest.mark.parametrize(

@@ -3,9 +3,9 @@
 import re
 
 import pytest
-from fake_client import FakeClient, silent
-from programs import run_chaos as run
 
+from tests.unit.cli.fake_client import FakeClient, silent
+from tests.unit.cli.programs import run_chaos as run
 from zraft.errors import OutcomeUnknown
 
 

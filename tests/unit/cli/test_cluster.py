@@ -10,11 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from fake_client import member, report
-from programs import run_cluster as run
 
+from tests.unit.cli.fake_client import member, report
+from tests.unit.cli.programs import run_cluster as run
 from zraft.cli.cluster import Row, Screen
-from zraft.cli.common import how_to_run
+from zraft.cli.shared.program import how_to_run
 from zraft.config import load_config
 from zraft.errors import ConfigError
 from zraft.local import process as processes

@@ -7,13 +7,13 @@ import sys
 
 import click
 import pytest
-from fake_client import report, silent
-from programs import outcome
-from programs import run as run_program
-from programs import run_cli as run
 
+from tests.unit.cli.fake_client import report, silent
+from tests.unit.cli.programs import outcome
+from tests.unit.cli.programs import run as run_program
+from tests.unit.cli.programs import run_cli as run
 from zraft.cli import bench, chaos, main
-from zraft.errors import InvalidRequest, OutcomeUnknown, RevisionForgotten, Unavailable
+from zraft.errors import InvalidRequest, OutcomeUnknown, RevisionCompacted, Unavailable
 
 LOOPBACK = ("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7103")
 
@@ -303,7 +303,7 @@ def test_nothing_that_is_slow_to_import_before_it_is_needed():
     code = "import sys, zraft.cli.main, zraft.cli.cluster, zraft.cli.chaos, zraft.cli.node; print('zmq' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=30)
     assert done.stdout == "False\n"
-    code = "import sys, zraft.cli.keys; print('yaml' in sys.modules)"
+    code = "import sys, zraft.cli.client_commands.key_values; print('yaml' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=30) == "False\n"
 
 
@@ -334,7 +334,7 @@ def test_status_says_when_an_upgrade_can_be_finalized(client, level, available, 
 
 
 def test_an_export_that_is_overtaken_by_compaction_suggests_a_backup(client):
-    client.error = RevisionForgotten(9)
+    client.error = RevisionCompacted(9)
     result = run("export")
     assert result.exit_code == 1 and "incomplete" in result.stderr and "export --backup" in result.stderr
     assert "ask for revision 9" in run("export", "--revision", "3").stderr

@@ -4,8 +4,8 @@ import sys
 from types import ModuleType
 
 import pytest
-from programs import run_node as run
 
+from tests.unit.cli.programs import run_node as run
 from zraft import __version__
 from zraft.errors import StorageError
 

@@ -1,10 +1,10 @@
 """A client and the node that it talks to."""
 
 import pytest
-from fake_node import FakeNode, Store
-from scripted_cluster import Script
 
 import zraft
+from tests.unit.client.fake_node import FakeNode, Store
+from tests.unit.client.scripted_cluster import Script
 
 
 @pytest.fixture

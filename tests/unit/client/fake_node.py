@@ -5,8 +5,8 @@ import threading
 import time
 
 import zmq
-from batches import singles
 
+from tests.unit.client.batches import singles
 from zraft.statemachine.codec import Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.statemachine.machine import StateMachine
 from zraft.wire import ReplyStatus, RequestKind, Statement, cluster_text, pack_replies, pack_statement, unpack_requests

@@ -4,8 +4,7 @@ import json
 import random
 from typing import NamedTuple
 
-from batches import singles
-
+from tests.unit.client.batches import singles
 from zraft.client import requests
 from zraft.client.protocol.core import ClientCore
 from zraft.statemachine.codec import Op, ResultCode, decode_command, encode_result

@@ -8,9 +8,9 @@ import weakref
 from contextlib import suppress
 
 import pytest
-from fake_node import FakeNode
 
 import zraft
+from tests.unit.client.fake_node import FakeNode
 from zraft.wire import RequestKind
 
 

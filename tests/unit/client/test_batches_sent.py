@@ -1,9 +1,9 @@
 """Writes that wait together go as one request: how they are grouped, and what an answer to it means for each."""
 
 import pytest
-from batches import single_id
-from scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, Script, ok
 
+from tests.unit.client.batches import single_id
+from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, Script, ok
 from zraft.client import requests
 from zraft.client.protocol.outbox import MAX_BATCH_BYTES, split_request_id
 from zraft.errors import InvalidRequest, OutcomeUnknown

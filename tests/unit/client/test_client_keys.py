@@ -3,12 +3,12 @@
 import pickle
 
 import pytest
-from scripted_cluster import A, B, C, Script
 
+from tests.unit.client.scripted_cluster import A, B, C, Script
 from zraft import AsyncClient, Client
-from zraft.client.key import KeyFile, find_key
+from zraft.auth import directory as keys
+from zraft.client.credentials import KeyFile, find_key
 from zraft.errors import ConfigError, InvalidRequest, OutcomeUnknown, Unavailable
-from zraft.keys import folder as keys
 from zraft.wire import ReplyStatus
 
 WHY = b"this needs the role write; web has the role read"

@@ -5,9 +5,9 @@ import threading
 from types import SimpleNamespace
 
 import pytest
-from scripted_cluster import CLUSTER, A, Script, ok
 
 import zraft
+from tests.unit.client.scripted_cluster import CLUSTER, A, Script, ok
 from zraft.client.leases import KeptLease, KeptLeases
 from zraft.statemachine.codec import Op, ResultCode, encode_result
 from zraft.txn import get, key, put
@@ -151,7 +151,7 @@ def test_keys_go_with_their_lease(client):
         assert (lease.ttl, lease.lost) == (10.0, False)
     assert lease.lost
     assert client.range("web/") == [(b"web/2", b"stays")]
-    with pytest.raises(zraft.LeaseUnknown):
+    with pytest.raises(zraft.LeaseNotFound):
         lease.revoke()
 
 
@@ -181,7 +181,7 @@ def test_leases_one_by_one(client, store):
     client.set("a", "1", lease=77)
     assert client.revoke_lease(77) == 3
     for gone in (client.renew_lease, client.revoke_lease, client.show_lease):
-        with pytest.raises(zraft.LeaseUnknown, match="lease 77 has expired, was revoked or never existed"):
+        with pytest.raises(zraft.LeaseNotFound, match="lease 77 has expired, was revoked or never existed"):
             gone(77)
 
 
@@ -226,7 +226,7 @@ def test_a_command_that_the_nodes_refuse_has_no_effect():
     outcome = script.submit(zraft.client.leases.revoke(7))
     (copy,) = script.sent()
     script.reply(copy, body=encode_result(ResultCode.LEASE_UNKNOWN, 7))
-    assert type(outcome.error) is zraft.LeaseUnknown
+    assert type(outcome.error) is zraft.LeaseNotFound
 
 
 @pytest.mark.parametrize("ttl", [0.5, -1, float("nan"), float("inf")])

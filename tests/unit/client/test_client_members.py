@@ -7,10 +7,10 @@ import time
 from functools import partial
 
 import pytest
-from eventually import eventually
-from fake_node import FakeNode, Store
 
 import zraft
+from tests.unit.client.fake_node import FakeNode, Store
+from tests.unit.eventually import eventually
 from zraft.client.sockets import Sockets
 from zraft.client.survey import who_knows_best
 from zraft.wire import ReplyStatus, RequestKind

@@ -108,7 +108,7 @@ def test_a_client_without_a_key_loads_no_code_for_keys():
     code = "import sys, zraft; zraft.Client('tcp://127.0.0.1:1', key='').close(); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()
     assert "zraft.client.sync" in loaded
-    assert not {"zraft.keys.files", "zraft.net.curve", "hashlib"} & set(loaded)
+    assert not {"zraft.auth.files", "zraft.net.curve", "hashlib"} & set(loaded)
 
 
 def test_the_package_offers_what_it_lists():

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from fake_node import Store
 
 import zraft
+from tests.unit.client.fake_node import Store
 from zraft import txn
 from zraft.client.txn import transaction
 from zraft.statemachine.codec import Op
@@ -131,9 +131,9 @@ def test_what_no_node_would_take_is_not_sent(operations, why, node, client):
 
 
 def test_a_value_that_cannot_stay(client):
-    with pytest.raises(zraft.KeyUnknown, match="key b'a' is absent"):
+    with pytest.raises(zraft.KeyNotFound, match="key b'a' is absent"):
         client.txn([], [put("b", "1"), put("a", None)])
-    with pytest.raises(zraft.LeaseUnknown, match="lease 7 has expired, was revoked or never existed"):
+    with pytest.raises(zraft.LeaseNotFound, match="lease 7 has expired, was revoked or never existed"):
         client.txn([], [put("b", "1", lease=7)])
     assert client.get("b") is None
 

@@ -4,9 +4,9 @@ import asyncio
 import pickle
 
 import pytest
-from fake_node import FakeNode, Store
 
 import zraft
+from tests.unit.client.fake_node import FakeNode, Store
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
 from zraft.txn import between, delete, put
@@ -88,11 +88,11 @@ def test_a_watch_of_nothing_tells_how_far_it_is(node, client):
 
 
 def test_a_revision_that_does_not_come(client):
-    """As it is with a cluster that was restored from a backup. Released clients raise `Forgotten` there."""
+    """As it is with a cluster that was restored from a backup. Released clients raise `Compacted` there."""
     watch = client.watch("a", since=99)
-    with pytest.raises(zraft.Forgotten, match="no such revision yet: the newest is 1") as caught:
+    with pytest.raises(zraft.Compacted, match="no such revision yet: the newest is 1") as caught:
         watch.next(10.0)
-    assert type(caught.value) is zraft.RevisionUnknown
+    assert type(caught.value) is zraft.FutureRevision
     assert caught.value.since == 1
 
 

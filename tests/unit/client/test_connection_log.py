@@ -4,8 +4,8 @@ import logging
 from math import inf
 
 import pytest
-from scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 
+from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
 
 

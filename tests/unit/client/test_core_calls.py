@@ -1,8 +1,8 @@
 """Sessions, numbering, coalescing, windows: the core with a cluster that does as it should."""
 
 import pytest
-from scripted_cluster import A, Script, ok
 
+from tests.unit.client.scripted_cluster import A, Script, ok
 from zraft.client import requests
 from zraft.client.protocol.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYTES
 from zraft.client.protocol.route import MAX_PROBES

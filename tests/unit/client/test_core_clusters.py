@@ -4,14 +4,14 @@ from math import inf
 from types import SimpleNamespace
 
 import pytest
-from scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, Script, ok
 
+from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests, txn, writes
 from zraft.client.protocol.carry_over import REJECTION_SECONDS
 from zraft.client.protocol.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS
 from zraft.client.watch import WatchPosition
-from zraft.errors import Forgotten, OutcomeUnknown, Unavailable
+from zraft.errors import Compacted, OutcomeUnknown, Unavailable
 from zraft.statemachine.codec import Op
 from zraft.statemachine.limits import MAX_SIGNED
 from zraft.wire import ReplyStatus, RequestKind, cluster_text
@@ -259,9 +259,9 @@ def test_a_watch_does_not_go_on_in_another_cluster_unaware(script):
     answered.take(outcome.value)
     script.found_anew()
     script.notice()
-    assert isinstance(pending.error, Forgotten) and cluster_text(NEXT) in str(pending.error)
+    assert isinstance(pending.error, Compacted) and cluster_text(NEXT) in str(pending.error)
     late = script.submit(answered.question(), inf)
-    assert isinstance(late.error, Forgotten), "it was idle while the clusters changed"
+    assert isinstance(late.error, Compacted), "it was idle while the clusters changed"
 
 
 def test_a_revision_of_an_earlier_cluster_is_not_taken_for_one_of_this():
@@ -273,7 +273,7 @@ def test_a_revision_of_an_earlier_cluster_is_not_taken_for_one_of_this():
             script.notice()
         _, outcome = script.begin_watching(5)
         script.notice()
-        assert isinstance(outcome.error, Forgotten)
+        assert isinstance(outcome.error, Compacted)
 
 
 def test_after_that_a_watch_begins_in_the_new_one():

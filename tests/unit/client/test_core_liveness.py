@@ -10,8 +10,8 @@ import random
 from typing import NamedTuple
 
 import pytest
-from scripted_cluster import Outcome
 
+from tests.unit.client.scripted_cluster import Outcome
 from zraft.client import requests
 from zraft.client.protocol import term_check
 from zraft.client.protocol.core import ClientCore

@@ -4,8 +4,8 @@ import json
 from functools import partial
 
 import pytest
-from scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 
+from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.client.protocol.discovery import ANSWER_SECONDS, ASK_AGAIN_SECONDS, ASK_EVERY_SECONDS, ASK_IN_SEARCH_SECONDS
 from zraft.client.protocol.link import PING_AFTER_SECONDS, REFUSED_GRACE_SECONDS, SILENT_AFTER_PING_SECONDS

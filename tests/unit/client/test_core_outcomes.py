@@ -1,8 +1,8 @@
 """What a call may say when it fails, and exactly-once (exactly-once)."""
 
 import pytest
-from scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 
+from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.statemachine.codec import Op, ResultCode, encode_result

@@ -8,8 +8,8 @@ another cluster, without data, takes the place of the first.
 import random
 
 import pytest
-from scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, B, C, Script
 
+from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, B, C, Script
 from zraft.client import requests
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.statemachine.codec import Op, decode_command, encode_command

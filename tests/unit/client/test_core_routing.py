@@ -1,8 +1,8 @@
 """Finding the leader and keeping to it: redirects, waiting, links that are down or silent, lives that end."""
 
 import pytest
-from scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 
+from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.client.protocol.link import (
     PING_AFTER_SECONDS,

@@ -3,12 +3,12 @@
 from math import inf
 
 import pytest
-from scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 
+from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.client.protocol.link import PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS, WATCH_SECONDS
 from zraft.client.values import Change, ChangeBatch
-from zraft.errors import Forgotten, Unavailable
+from zraft.errors import Compacted, Unavailable
 from zraft.statemachine.codec import Query, ResultCode, decode_query, encode_result
 from zraft.wire import ReplyStatus, RequestKind
 
@@ -149,7 +149,7 @@ def test_watches_do_not_delay_the_failover_of_others():
 def test_what_is_forgotten_is_an_error_that_says_from_where_on_it_is_not(script):
     outcome = begin(script)
     script.reply(script.next_copy(), body=encode_result(ResultCode.FORGOTTEN, 50))
-    assert isinstance(outcome.error, Forgotten) and outcome.error.since == 50
+    assert isinstance(outcome.error, Compacted) and outcome.error.since == 50
     assert "up to revision 50 are forgotten" in str(outcome.error)
 
 

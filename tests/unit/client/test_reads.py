@@ -1,15 +1,15 @@
 """Reads with all their options, against the real state machine; and how ranges are read page by page."""
 
 import pytest
-from fake_node import Store
 
 import zraft
+from tests.unit.client.fake_node import Store
 from zraft.client.attempt import Attempt
 from zraft.client.pages import read_pages
 from zraft.client.values import Entries, KeyValue
-from zraft.errors import RevisionForgotten, RevisionUnknown
+from zraft.errors import FutureRevision, RevisionCompacted
 from zraft.statemachine.codec import decode_query
-from zraft.statemachine.operations import Read
+from zraft.statemachine.txn_schema import Read
 from zraft.txn import between, entry, key
 from zraft.wire import ReplyStatus, RequestKind
 
@@ -49,14 +49,14 @@ def test_earlier_revisions(client):
     assert client.get("d", revision=4) is None
     assert keys(client.range("", revision=3)) == "ab"
     assert client.get_entry("d", revision=5) == (b"d", b"0")
-    with pytest.raises(zraft.RevisionUnknown, match="no such revision yet: the newest is 6"):
+    with pytest.raises(zraft.FutureRevision, match="no such revision yet: the newest is 6"):
         client.get("d", revision=7)
     assert client.forget(5) == 6
     assert client.get("d", revision=5) == b"0"
-    with pytest.raises(zraft.RevisionForgotten, match="revisions before 5 are forgotten: ask for revision 5") as caught:
+    with pytest.raises(zraft.RevisionCompacted, match="revisions before 5 are forgotten: ask for revision 5") as caught:
         client.get("d", revision=4)
     assert caught.value.since == 5
-    with pytest.raises(zraft.Forgotten):
+    with pytest.raises(zraft.Compacted):
         client.forget(5)
 
 
@@ -140,12 +140,12 @@ def test_pages_of_a_forgotten_revision():
     plan = read_pages(Read(b"a", None))
     next(plan)
     assert asked(plan.send(page("a", True)))[0] == 9
-    assert asked(plan.throw(RevisionForgotten(11)))[0] == 0
+    assert asked(plan.throw(RevisionCompacted(11)))[0] == 0
     assert asked(plan.send(page("b", True, revision=12)))[0] == 12
     plan = read_pages(Read(b"a", None), revision=9)
     next(plan)
-    with pytest.raises(RevisionForgotten):
-        plan.throw(RevisionForgotten(11))
+    with pytest.raises(RevisionCompacted):
+        plan.throw(RevisionCompacted(11))
 
 
 def test_a_transaction_reads_no_later_page_of_another_revision():
@@ -153,22 +153,22 @@ def test_a_transaction_reads_no_later_page_of_another_revision():
     plan = Attempt()._range("a")
     next(plan)
     assert asked(plan.send(page("a", True)))[0] == 9
-    with pytest.raises(RevisionForgotten):
-        plan.throw(RevisionForgotten(11))
+    with pytest.raises(RevisionCompacted):
+        plan.throw(RevisionCompacted(11))
 
 
 def test_a_stale_read_that_goes_on_at_a_node_which_is_behind_begins_anew():
     plan = read_pages(Read(b"a", None), stale=True)
     next(plan)
     assert asked(plan.send(page("a", True)))[0] == 9
-    assert asked(plan.throw(RevisionUnknown(7))) == (0, Read(b"a", None, limit=4096))
+    assert asked(plan.throw(FutureRevision(7))) == (0, Read(b"a", None, limit=4096))
     with pytest.raises(StopIteration) as end:
         plan.send(page("ab", False, revision=7))
     assert (keys(end.value.value), end.value.value.revision) == ("ab", 7)
     plan = read_pages(Read(b"a", None), revision=9, stale=True)
     next(plan)
-    with pytest.raises(RevisionUnknown):
-        plan.throw(RevisionUnknown(7))
+    with pytest.raises(FutureRevision):
+        plan.throw(FutureRevision(7))
 
 
 def test_pages_get_smaller_on_a_slow_connection_and_larger_again():

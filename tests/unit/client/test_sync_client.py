@@ -8,9 +8,9 @@ import weakref
 from functools import partial
 
 import pytest
-from fake_node import FakeNode, Store
 
 import zraft
+from tests.unit.client.fake_node import FakeNode, Store
 from zraft.client.protocol.core import ClientCore
 from zraft.wire import ReplyStatus, RequestKind, pack_piece
 

@@ -1,9 +1,9 @@
 """Reads in the leader's term: the client asks another voter while it asks the leader, and believes only what fits."""
 
 import pytest
-from scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, ok
-from scripted_cluster import Script as ScriptedCluster
 
+from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, ok
+from tests.unit.client.scripted_cluster import Script as ScriptedCluster
 from zraft.client.protocol import term_check
 from zraft.client.protocol.term_check import PASS_OVER_SECONDS, STATEMENT_SECONDS, WORTHWHILE_READS
 from zraft.errors import Unavailable

@@ -5,9 +5,9 @@ import threading
 import time
 
 import pytest
-from fake_node import FakeNode
 
 import zraft
+from tests.unit.client.fake_node import FakeNode
 from zraft.txn import key
 from zraft.wire import RequestKind
 
@@ -99,19 +99,19 @@ def test_who_is_never_quick_enough_is_told_in_the_end(client):
 
 def test_who_reads_what_is_forgotten_is_told_in_the_end(node, client):
     def read(t):
-        raise zraft.RevisionForgotten(7)
+        raise zraft.RevisionCompacted(7)
 
     async def read_in_loop(t):
         await asyncio.sleep(0)
-        raise zraft.RevisionForgotten(7)
+        raise zraft.RevisionCompacted(7)
 
     async def main():
         async with zraft.AsyncClient([node.endpoint]) as client:
             await client.transact(read_in_loop, timeout=0.1)
 
-    with pytest.raises(zraft.RevisionForgotten):
+    with pytest.raises(zraft.RevisionCompacted):
         client.transact(read, timeout=0.1)
-    with pytest.raises(zraft.RevisionForgotten):
+    with pytest.raises(zraft.RevisionCompacted):
         asyncio.run(main())
 
 

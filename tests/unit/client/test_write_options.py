@@ -7,7 +7,7 @@ import pytest
 
 from zraft import Client
 from zraft.client.requests import READ, refusal
-from zraft.errors import InvalidRequest, KeyUnknown, LeaseUnknown, LockLost, OutcomeUnknown
+from zraft.errors import InvalidRequest, KeyNotFound, LeaseNotFound, LockLost, OutcomeUnknown
 from zraft.statemachine.codec import Op, decode_result, encode_command
 from zraft.statemachine.machine import StateMachine
 from zraft.txn import key, put, txn
@@ -142,7 +142,7 @@ def test_set_many_retries_only_the_keys_whose_lease_expired(client):
 
 
 def test_an_unknown_lease_of_the_caller_is_not_retried(client):
-    with pytest.raises(LeaseUnknown, match=r"^txn: lease 7 "):
+    with pytest.raises(LeaseNotFound, match=r"^txn: lease 7 "):
         client.txn([], [put("a", "", ttl=5), put("b", "", lease=7)])
     assert client.leases() == []
 
@@ -158,7 +158,7 @@ def test_puts_that_are_not_executed_leave_no_lease(client):
     assert not client.cas("a", None, "new", ttl=60)
     with pytest.raises(LockLost):
         client.set_many({"a": "", "b": ""}, ttl=60, fence=SimpleNamespace(held=key("lock").version == 1))
-    with pytest.raises(KeyUnknown):
+    with pytest.raises(KeyNotFound):
         client.txn([], [put("absent", None, ttl=60)])
     client.txn([key("a").version == 0], [put("b", "", ttl=60), put("c", "", ttl=7)], [put("d", "", ttl=7)])
     assert [(lease.id, lease.ttl) for lease in client.leases()] == [(client.get_entry("d").lease, 7)]

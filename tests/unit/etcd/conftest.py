@@ -1,20 +1,15 @@
 """A gateway whose cluster is a state machine in this process."""
 
 import asyncio
-import sys
 from contextlib import contextmanager
-from pathlib import Path
 from threading import Thread
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "interop"))  # the questions, with a real etcd's answers
-
 for package in ("aiohttp", "grpclib", "google.protobuf"):
     pytest.importorskip(package)
 
-from memory_client import MemoryClient  # noqa: E402
-
+from tests.unit.etcd.memory_client import MemoryClient  # noqa: E402
 from zraft.etcd.gateway import Gateway  # noqa: E402
 
 

@@ -3,8 +3,7 @@
 import asyncio
 import random
 
-from memory_client import MemoryClient, api_of
-
+from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.etcd.errors import EtcdError
 
 NUMBERS = (0, 0, 0, 1, 2, 3, 5, -1, 2**63 - 1, -(2**63), 2**32)

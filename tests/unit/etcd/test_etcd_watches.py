@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 from grpclib import GRPCError, Status
-from memory_client import MemoryClient, api_of
 
+from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.client.values import ChangeBatch
 from zraft.etcd import watches
 from zraft.etcd.rpc import Rpc

@@ -3,11 +3,11 @@
 import asyncio
 
 import pytest
-from memory_client import MemoryClient
 
+from tests.unit.etcd.memory_client import MemoryClient
 from zraft.client import pages
 from zraft.client.requests import READ
-from zraft.errors import RevisionForgotten
+from zraft.errors import RevisionCompacted
 from zraft.etcd import ranges
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.ranges import read, reading_of
@@ -85,7 +85,7 @@ def test_where_each_revision_is_forgotten_too_soon_the_client_is_told():
 
 
 def test_a_forgotten_revision_that_was_asked_for_is_an_error():
-    with pytest.raises(RevisionForgotten):
+    with pytest.raises(RevisionCompacted):
         ask(True, revision=True)
 
 

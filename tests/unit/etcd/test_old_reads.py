@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from memory_client import MemoryClient, api_of
 
+from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.rpc_pb2 import TxnRequest
 

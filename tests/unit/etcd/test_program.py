@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from click.testing import CliRunner
-from memory_client import MemoryClient
 
+from tests.unit.etcd.memory_client import MemoryClient
 from zraft.cli.etcd import cli
 from zraft.etcd import gateway
 from zraft.etcd.store import Store, number_of

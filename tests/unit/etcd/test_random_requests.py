@@ -6,8 +6,8 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
-from etcd_probe import Probe, Stream, encode
 
+from tests.interop.etcd_probe import Probe, Stream, encode
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 

@@ -2,10 +2,11 @@
 
 from pathlib import Path
 
-import etcd_cases
 import pytest
-from ask_etcd import differences, read_transcript
-from etcd_probe import Probe
+
+from tests.interop import etcd_cases
+from tests.interop.ask_etcd import differences, read_transcript
+from tests.interop.etcd_probe import Probe
 
 ANSWERS = read_transcript((Path(etcd_cases.__file__).parent / "etcd-3.5.30-answers.txt").read_text())
 

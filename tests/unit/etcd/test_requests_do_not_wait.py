@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 import pytest
-from memory_client import MemoryClient, api_of
-from test_web import ask
 
+from tests.unit.etcd.memory_client import MemoryClient, api_of
+from tests.unit.etcd.test_web import ask
 from zraft.errors import Unavailable
 from zraft.etcd import api, errors, web
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest

@@ -6,8 +6,8 @@ import json
 from unittest.mock import AsyncMock
 
 import pytest
-from memory_client import MemoryClient, api_of
 
+from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.errors import Unavailable
 from zraft.etcd.members import Members
 from zraft.etcd.rpc_pb2 import StatusRequest

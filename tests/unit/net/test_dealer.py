@@ -11,8 +11,8 @@ from contextlib import suppress
 
 import pytest
 import zmq
-from eventually import eventually
 
+from tests.unit.eventually import eventually
 from zraft.linux.connections import Connections
 from zraft.net import dealer as module
 from zraft.net import lookup

@@ -4,8 +4,8 @@ import time
 
 import pytest
 import zmq
-from eventually import eventually
 
+from tests.unit.eventually import eventually
 from zraft.bus import ports
 from zraft.bus.ports import PeerPort, RouterPort
 from zraft.bus.zap_port import ZapPort

@@ -4,8 +4,8 @@ import os
 from functools import partial
 
 import pytest
-from old_cluster import LAST_INDEX, encoded, state_at
 
+from tests.unit.offline.old_cluster import LAST_INDEX, encoded, state_at
 from zraft.storage import WriteAheadLog
 
 

@@ -6,7 +6,8 @@ from pathlib import Path
 from zlib import crc32
 
 import pytest
-from old_cluster import (
+
+from tests.unit.offline.old_cluster import (
     CONFIG,
     LAST_INDEX,
     MEMBERS,
@@ -22,7 +23,6 @@ from old_cluster import (
     state_at,
     words,
 )
-
 from zraft import offline
 from zraft.errors import ConfigError
 from zraft.messages import VACANT

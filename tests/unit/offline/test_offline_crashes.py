@@ -6,8 +6,8 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from old_cluster import Found, force, in_new_cluster, make_node, names, restore, words
 
+from tests.unit.offline.old_cluster import Found, force, in_new_cluster, make_node, names, restore, words
 from zraft import offline
 from zraft.errors import StorageError
 from zraft.offline import MARK_NAME, data_directory, new_cluster

@@ -9,9 +9,8 @@ from collections import deque
 from random import Random
 from typing import Any, NamedTuple
 
-from cluster_invariants import Invariants
-from model_disk import CompactLog, LogRead, ModelDisk, ReadPiece, SaveSnapshot, Snapshot, StorePiece
-
+from tests.unit.raft.cluster_invariants import Invariants
+from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk, ReadPiece, SaveSnapshot, Snapshot, StorePiece
 from zraft.errors import NodeMustStop
 from zraft.messages import TO_WHO_ASKED, Entry, EntryKind
 from zraft.raft import Address, Durable, Membership, Raft, Role, Settings, Write

@@ -1,5 +1,6 @@
 import pytest
-from cluster_harness import led
+
+from tests.unit.raft.cluster_harness import led
 
 
 @pytest.fixture

@@ -2,8 +2,7 @@
 
 import json
 
-from cluster_harness import Cluster
-
+from tests.unit.raft.cluster_harness import Cluster
 from zraft.messages import EntryKind
 from zraft.raft import Membership
 from zraft.raft.change import ChangeRefused, parse_change

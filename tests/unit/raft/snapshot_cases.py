@@ -1,8 +1,7 @@
 """Clusters in which somebody needs a snapshot."""
 
-from cluster_harness import MOST, Cluster
-from model_disk import Snapshot
-
+from tests.unit.raft.cluster_harness import MOST, Cluster
+from tests.unit.raft.model_disk import Snapshot
 from zraft.messages import Entry, EntryKind
 
 

@@ -1,8 +1,8 @@
 """Dissertation, section 6.2: a leader that reaches no majority steps down; pauses do not count."""
 
 import pytest
-from cluster_harness import MOST, SETTINGS
 
+from tests.unit.raft.cluster_harness import MOST, SETTINGS
 from zraft.raft import Role
 
 

@@ -1,7 +1,6 @@
 """Dissertation, section 3.10: leadership transfer."""
 
-from cluster_harness import SETTINGS, Packet, led
-
+from tests.unit.raft.cluster_harness import SETTINGS, Packet, led
 from zraft.messages import RequestVote, TimeoutNow
 from zraft.raft import Role
 

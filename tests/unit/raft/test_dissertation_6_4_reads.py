@@ -1,7 +1,6 @@
 """Dissertation, section 6.4: read-only queries without the log (ReadIndex)."""
 
-from cluster_harness import SETTINGS, Packet, led
-
+from tests.unit.raft.cluster_harness import SETTINGS, Packet, led
 from zraft.messages import Heartbeat, HeartbeatReply
 from zraft.raft import Role
 from zraft.raft.read_index import ReadIndex

@@ -1,7 +1,6 @@
 """Dissertation, section 9.6: pre-vote, and 4.2.3: voters that hear from a leader help nobody to depose it."""
 
-from cluster_harness import LEAST, MOST, Packet
-
+from tests.unit.raft.cluster_harness import LEAST, MOST, Packet
 from zraft.messages import RequestVote, VoteReply
 from zraft.raft import Role
 

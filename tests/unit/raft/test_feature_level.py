@@ -2,9 +2,9 @@
 member says that it knows them. Until then nodes of the older version can come back."""
 
 import pytest
-from cluster_harness import SETTINGS, Cluster
-from membership_scenes import add, ask, carry_out, config_entries, led, members, remove, until
 
+from tests.unit.raft.cluster_harness import SETTINGS, Cluster
+from tests.unit.raft.membership_scenes import add, ask, carry_out, config_entries, led, members, remove, until
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
 from zraft.raft.change import ChangeRefused
 

@@ -3,9 +3,9 @@
 from copy import deepcopy
 
 import pytest
-from cluster_harness import Packet
-from membership_scenes import STORES, add, ask, carry_out, led, remove, until
 
+from tests.unit.raft.cluster_harness import Packet
+from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, led, remove, until
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, Heartbeat
 from zraft.raft.membership import Membership

@@ -1,9 +1,9 @@
 """Changes of the members that go wrong elsewhere: two nodes of one name, and changes that would stop the cluster."""
 
 import pytest
-from cluster_harness import Packet
-from membership_scenes import STORES, add, ask, carry_out, change_to, led, members, remove, until
 
+from tests.unit.raft.cluster_harness import Packet
+from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, change_to, led, members, remove, until
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, HeartbeatReply, Removed, RequestVote, VoteReply
 from zraft.raft import Membership, Role

@@ -1,8 +1,8 @@
 """Paper, section 5.2: leader election."""
 
 import pytest
-from cluster_harness import LEAST, MOST, SETTINGS, Cluster, Packet
 
+from tests.unit.raft.cluster_harness import LEAST, MOST, SETTINGS, Cluster, Packet
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, RequestVote, VoteReply
 from zraft.raft import Role
 

@@ -1,7 +1,6 @@
 """Paper, section 5.3: log replication. The figures are in tests/simulation/scenarios."""
 
-from cluster_harness import Cluster, Packet, led, log_of_terms
-
+from tests.unit.raft.cluster_harness import Cluster, Packet, led, log_of_terms
 from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, Heartbeat
 from zraft.raft import Role
 

@@ -1,9 +1,9 @@
 """Paper, section 7: how much of the log a snapshot lets go of, and a node that begins with one."""
 
 import pytest
-from cluster_harness import SETTINGS, Cluster, led
-from snapshot_cases import follower, grow, left_behind
 
+from tests.unit.raft.cluster_harness import SETTINGS, Cluster, led
+from tests.unit.raft.snapshot_cases import follower, grow, left_behind
 from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries
 

@@ -1,10 +1,10 @@
 """Paper, section 7: log compaction; figure 13: InstallSnapshot."""
 
 import pytest
-from cluster_harness import SETTINGS, Cluster, Packet
-from model_disk import StorePiece
-from snapshot_cases import follower, grow, left_behind, saved_snapshot, settled
 
+from tests.unit.raft.cluster_harness import SETTINGS, Cluster, Packet
+from tests.unit.raft.model_disk import StorePiece
+from tests.unit.raft.snapshot_cases import follower, grow, left_behind, saved_snapshot, settled
 from zraft.messages import (
     AppendEntries,
     AppendReply,

@@ -4,9 +4,21 @@ majorities-of-voters, learner-before-voter."""
 import json
 
 import pytest
-from cluster_harness import SETTINGS, Packet
-from membership_scenes import STORES, add, ask, at, carry_out, change_to, done, led, members, remove, until
 
+from tests.unit.raft.cluster_harness import SETTINGS, Packet
+from tests.unit.raft.membership_scenes import (
+    STORES,
+    add,
+    ask,
+    at,
+    carry_out,
+    change_to,
+    done,
+    led,
+    members,
+    remove,
+    until,
+)
 from zraft.messages import AppendReply, HeartbeatReply, TimeoutNow
 from zraft.raft import Address, Membership, Role
 from zraft.raft.change import ChangeRefused, parse_change

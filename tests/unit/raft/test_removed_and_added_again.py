@@ -4,9 +4,9 @@ Rules: snapshot-names-members, new-disk-is-a-new-node, no-campaign-in-vain, wipe
 learners-answer-candidates."""
 
 import pytest
-from cluster_harness import Node, Packet
-from membership_scenes import STORES, add, ask, carry_out, led, members, remove, until
 
+from tests.unit.raft.cluster_harness import Node, Packet
+from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, led, members, remove, until
 from zraft.actors.consensus.status import role_of
 from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries, AppendReply, Heartbeat, Removed, RequestVote, VoteReply

@@ -1,8 +1,8 @@
 """One test or more for each rule of docs/SAFETY.md that the core can break, by name."""
 
 import pytest
-from cluster_harness import MOST, SETTINGS, Cluster, ModelDisk, Packet, led
 
+from tests.unit.raft.cluster_harness import MOST, SETTINGS, Cluster, ModelDisk, Packet, led
 from zraft.messages import (
     AppendEntries,
     AppendReply,

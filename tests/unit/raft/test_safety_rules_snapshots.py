@@ -1,10 +1,10 @@
 """Rules of docs/SAFETY.md about snapshots. The transfer itself is in test_paper_7_snapshots."""
 
 import pytest
-from cluster_harness import MOST, Packet, led
-from model_disk import Snapshot
-from test_safety_rules import command, to
 
+from tests.unit.raft.cluster_harness import MOST, Packet, led
+from tests.unit.raft.model_disk import Snapshot
+from tests.unit.raft.test_safety_rules import command, to
 from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, InstallSnapshot
 from zraft.raft import Address, Role
 

@@ -1,15 +1,9 @@
 """Two clients of a fake node, which runs the real state machine on a clock that the test controls."""
 
-import sys
-from pathlib import Path
-
 import pytest
 
 import zraft
-
-sys.path.append(str(Path(__file__).parents[1] / "client"))
-
-from fake_node import FakeNode, Store
+from tests.unit.client.fake_node import FakeNode, Store
 
 
 @pytest.fixture

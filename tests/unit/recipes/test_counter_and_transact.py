@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
-from batches import count_commands
 
 import zraft
+from tests.unit.client.batches import count_commands
 from zraft import recipes
 from zraft.client.contention import Turn, Turns
 from zraft.client.waiting import TASKS

@@ -11,10 +11,10 @@ from itertools import repeat
 from unittest.mock import AsyncMock
 
 import pytest
-from eventually import eventually
-from fake_node import FakeNode
 
 import zraft
+from tests.unit.client.fake_node import FakeNode
+from tests.unit.eventually import eventually
 from zraft.client import pages
 from zraft.recipes import AsyncMirror, Mirror, mirror
 from zraft.txn import delete, put

@@ -7,11 +7,11 @@ from contextlib import closing
 from datetime import timedelta
 
 import pytest
-from batches import count_commands
-from eventually import eventually
-from fake_node import FakeNode
 
 import zraft
+from tests.unit.client.batches import count_commands
+from tests.unit.client.fake_node import FakeNode
+from tests.unit.eventually import eventually
 from zraft.recipes import AsyncQueue, Counter, Queue
 from zraft.recipes.queue import exponential_backoff
 from zraft.txn import txn

@@ -1,7 +1,7 @@
 """Random commands and queries of feature level 2, over few keys, so that they meet."""
 
 from zraft.statemachine.codec import CodecError, Op, Query
-from zraft.statemachine.operations import parse_transaction
+from zraft.statemachine.txn_schema import parse_transaction
 
 KEYS = [b"a", b"b", b"b\0", b"c", b"d"]
 VALUES = [b"", b"x", b"y"]

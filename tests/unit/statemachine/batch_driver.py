@@ -1,7 +1,6 @@
 """Feeds batches to a state machine, and to another one the same commands one by one."""
 
-from statemachine_driver import Driver
-
+from tests.unit.statemachine.statemachine_driver import Driver
 from zraft.statemachine.codec import (
     MAX_KEY_BYTES,
     MAX_VALUE_BYTES,

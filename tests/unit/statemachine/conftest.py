@@ -1,5 +1,6 @@
 import pytest
-from statemachine_driver import Driver, User
+
+from tests.unit.statemachine.statemachine_driver import Driver, User
 
 
 @pytest.fixture

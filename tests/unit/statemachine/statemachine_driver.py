@@ -2,8 +2,8 @@
 
 from zraft.statemachine.codec import Op, Query, decode_result, encode_command, encode_query
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.operations import Transaction, fields_of_transaction
-from zraft.statemachine.snapshot import Restoring
+from zraft.statemachine.snapshot_decoder import Restoring
+from zraft.statemachine.txn_schema import Transaction, fields_of_transaction
 
 
 def drain(frozen, max_bytes=64 * 1024):

@@ -2,11 +2,11 @@
 
 import msgpack
 import pytest
-from batch_driver import Pair, send
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from statemachine_driver import Driver
 
+from tests.unit.statemachine.batch_driver import Pair, send
+from tests.unit.statemachine.statemachine_driver import Driver
 from zraft.statemachine.codec import (
     MAX_BATCH_COMMANDS,
     CodecError,

@@ -5,12 +5,12 @@ from itertools import groupby
 
 import msgpack
 import pytest
-from batch_driver import Pair, any_command, send
-from statemachine_driver import Driver, drain, restored
 
+from tests.unit.statemachine.batch_driver import Pair, any_command, send
+from tests.unit.statemachine.statemachine_driver import Driver, drain, restored
 from zraft.statemachine.codec import MAX_BATCH_COMMANDS, Op
-from zraft.statemachine.frozen import HISTORY, KEYS
 from zraft.statemachine.history import History
+from zraft.statemachine.snapshot_encoder import HISTORY, KEYS
 
 
 def filled():

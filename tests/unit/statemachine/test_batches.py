@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from batch_driver import KEYS_OF_LOG, VALUES, Pair, any_command, send
 
+from tests.unit.statemachine.batch_driver import KEYS_OF_LOG, VALUES, Pair, any_command, send
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, ResultCode, columns_of_sets
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS, Session

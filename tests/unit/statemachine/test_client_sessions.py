@@ -2,8 +2,8 @@
 the log."""
 
 import pytest
-from statemachine_driver import Driver
 
+from tests.unit.statemachine.statemachine_driver import Driver
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import Op, ResultCode
 from zraft.statemachine.sessions import MAX_UNANSWERED, SESSION_TIMEOUT_MS, Sessions

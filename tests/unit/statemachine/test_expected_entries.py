@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from statemachine_driver import Driver, drain, restored
 
+from tests.unit.statemachine.statemachine_driver import Driver, drain, restored
 from zraft.statemachine.codec import encode_command, pack_batch
-from zraft.statemachine.commands import Op
+from zraft.statemachine.command_schema import Op
 from zraft.statemachine.limits import SESSION_TIMEOUT_MS
 from zraft.statemachine.machine import StateMachine
 

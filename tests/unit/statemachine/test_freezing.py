@@ -4,8 +4,8 @@ import tracemalloc
 from hashlib import blake2b
 
 import pytest
-from statemachine_driver import Driver, drain
 
+from tests.unit.statemachine.statemachine_driver import Driver, drain
 from zraft.errors import ImpossibleState
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import (
@@ -17,10 +17,10 @@ from zraft.statemachine.codec import (
     decode_chunk,
     pack_batch,
 )
-from zraft.statemachine.frozen import END, HEAD, HISTORY, KEYS, SESSIONS
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import make_record
 from zraft.statemachine.sessions import MAX_UNANSWERED, SESSION_TIMEOUT_MS
+from zraft.statemachine.snapshot_encoder import END, HEAD, HISTORY, KEYS, SESSIONS
 from zraft.statemachine.store import FrozenKeys
 
 

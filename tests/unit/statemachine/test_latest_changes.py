@@ -1,13 +1,13 @@
 """The latest changes: what is remembered, what is told, and what of it a snapshot carries on."""
 
 import pytest
-from statemachine_driver import Driver, User, pieces_of, restored
 
+from tests.unit.statemachine.statemachine_driver import Driver, User, pieces_of, restored
 from zraft.statemachine import history
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_chunk, decode_result, encode_chunk, encode_query
-from zraft.statemachine.frozen import END, HEAD, HISTORY
 from zraft.statemachine.history import ChangeBatch
-from zraft.statemachine.snapshot import Restoring, SnapshotError
+from zraft.statemachine.snapshot_decoder import Restoring, SnapshotError
+from zraft.statemachine.snapshot_encoder import END, HEAD, HISTORY
 
 
 def told(machine, since=0, start=b"", end=None):

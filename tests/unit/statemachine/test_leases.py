@@ -1,10 +1,9 @@
 """Leases: keys that go when nobody renews them. `test_naive_model` has all the combinations."""
 
-from statemachine_driver import one, pieces_of, restored
-
-from zraft.statemachine import writes
+from tests.unit.statemachine.statemachine_driver import one, pieces_of, restored
+from zraft.statemachine import write_set as writes
 from zraft.statemachine.codec import Op, Query, ResultCode, pack_batch
-from zraft.statemachine.operations import Delete, Put
+from zraft.statemachine.txn_schema import Delete, Put
 
 
 def test_a_lease_ends_with_the_first_entry_of_its_time_and_takes_its_keys_along(user):

@@ -1,16 +1,16 @@
 """Snapshots of feature level 2: how far back they can be read, and what no machine can have made."""
 
 import pytest
-from statemachine_driver import User, pieces_of, restored
 
+from tests.unit.statemachine.statemachine_driver import User, pieces_of, restored
 from zraft.statemachine import history
 from zraft.statemachine.codec import MAX_CHUNK_BYTES, Op, Query, ResultCode, decode_chunk, encode_chunk
-from zraft.statemachine.frozen import HEAD, HISTORY, KEYS, LEASES
 from zraft.statemachine.limits import MAX_VALUE_BYTES
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.operations import Delete, Put
 from zraft.statemachine.record import make_record
-from zraft.statemachine.snapshot import SnapshotError
+from zraft.statemachine.snapshot_decoder import SnapshotError
+from zraft.statemachine.snapshot_encoder import HEAD, HISTORY, KEYS, LEASES
+from zraft.statemachine.txn_schema import Delete, Put
 
 
 @pytest.fixture

@@ -2,10 +2,10 @@
 
 import msgpack
 import pytest
-from statemachine_driver import User, one, pieces_of, restored
 
+from tests.unit.statemachine.statemachine_driver import User, one, pieces_of, restored
 from zraft.statemachine.codec import Op, Query, ResultCode
-from zraft.statemachine.operations import Delete, Put
+from zraft.statemachine.txn_schema import Delete, Put
 
 
 @pytest.fixture

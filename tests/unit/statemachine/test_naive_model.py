@@ -4,13 +4,13 @@ passes, snapshots in between, and any queries."""
 from random import Random
 from unittest import mock
 
-from any_commands import Draw
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
-from naive_model import Model
-from statemachine_driver import Driver, pieces_of, restored
 
+from tests.unit.statemachine.any_commands import Draw
+from tests.unit.statemachine.naive_model import Model
+from tests.unit.statemachine.statemachine_driver import Driver, pieces_of, restored
 from zraft.statemachine import history
 from zraft.statemachine.codec import Query, ResultCode, decode_result, encode_query, pack_batch
 

@@ -8,9 +8,9 @@ from hashlib import blake2b
 from random import Random
 
 import msgpack
-from any_commands import Draw
 
-from zraft.statemachine.writes import Together
+from tests.unit.statemachine.any_commands import Draw
+from zraft.statemachine.write_set import Together
 
 SET, DELETE, CAS, BATCH = 3, 4, 5, 6
 KEY, VALUE = b"k" * 4096, b"v" * (1 << 20)

@@ -6,8 +6,8 @@ import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from statemachine_driver import Driver, pieces_of, restored
 
+from tests.unit.statemachine.statemachine_driver import Driver, pieces_of, restored
 from zraft.errors import ZraftError
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import (
@@ -20,10 +20,10 @@ from zraft.statemachine.codec import (
     ResultCode,
     encode_chunk,
 )
-from zraft.statemachine.frozen import END, HEAD, KEYS, SESSIONS
 from zraft.statemachine.record import FIELDS_BYTES, make_record
 from zraft.statemachine.sessions import MAX_SESSIONS, MAX_UNANSWERED, SESSION_TIMEOUT_MS
-from zraft.statemachine.snapshot import Restoring, SnapshotError
+from zraft.statemachine.snapshot_decoder import Restoring, SnapshotError
+from zraft.statemachine.snapshot_encoder import END, HEAD, KEYS, SESSIONS
 
 MOST = 2**64 - 1
 

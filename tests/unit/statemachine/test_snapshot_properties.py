@@ -3,16 +3,16 @@
 from random import Random
 from unittest import mock
 
-from any_commands import Draw
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
-from statemachine_driver import Driver, pieces_of
 
+from tests.unit.statemachine.any_commands import Draw
+from tests.unit.statemachine.statemachine_driver import Driver, pieces_of
 from zraft.statemachine import history, sessions, store
 from zraft.statemachine.codec import Op, encode_command, pack_batch
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS
-from zraft.statemachine.snapshot import Restoring
+from zraft.statemachine.snapshot_decoder import Restoring
 
 keys = st.binary(max_size=2) | st.sampled_from([b"a", b"b", b"c", b"d", b"e"])
 values = st.sampled_from([b"", b"x", b"a longer value"])

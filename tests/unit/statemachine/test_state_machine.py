@@ -9,16 +9,17 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from statemachine_driver import Driver, drain, pieces_of
 
+from tests.unit.statemachine.statemachine_driver import Driver, drain, pieces_of
 from zraft.errors import ImpossibleState
-from zraft.statemachine import codec, reading
+from zraft.statemachine import codec
 from zraft.statemachine import machine as machine_module
-from zraft.statemachine import writes as writes_module
+from zraft.statemachine import query_handlers as reading
+from zraft.statemachine import write_set as writes_module
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
 from zraft.statemachine.sessions import FrozenSessions, Session, Sessions
 from zraft.statemachine.store import FrozenKeys
-from zraft.statemachine.writes import Together, WriteSet
+from zraft.statemachine.write_set import Together, WriteSet
 
 
 @pytest.mark.parametrize("index", [-1, 0, 1, 3])
@@ -210,7 +211,7 @@ def test_the_hash_is_the_same_in_every_process_and_version(driver):
     # A fixed number: nodes of one cluster may run different Python versions, and compare hashes all the same.
     varied_log(driver)
     assert driver.machine.state_hash == "ba88fca0b43045be"
-    script = "import test_state_machine as t; d = t.Driver(); t.varied_log(d); print(d.machine.state_hash)"
+    script = "import tests.unit.statemachine.test_state_machine as t; d = t.Driver(); t.varied_log(d); print(d.machine.state_hash)"
     for seed in ("1", "2"):
         paths = os.pathsep.join(path for path in sys.path if path)
         environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": paths}

@@ -1,11 +1,11 @@
 """Transactions, as their users see them. `test_naive_model` has all the combinations."""
 
 import pytest
-from statemachine_driver import one
 
+from tests.unit.statemachine.statemachine_driver import one
 from zraft.statemachine.codec import CodecError, Op, Query, ResultCode, decode_result, pack_batch
 from zraft.statemachine.limits import MAX_CHANGED_KEYS, MAX_VALUE_BYTES
-from zraft.statemachine.operations import (
+from zraft.statemachine.txn_schema import (
     Comparison,
     Delete,
     Field,

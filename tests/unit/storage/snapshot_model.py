@@ -2,8 +2,7 @@
 
 from typing import NamedTuple
 
-from memory_disk import Image
-
+from tests.unit.memory_disk import Image
 from zraft.storage import SnapshotEncoder, SnapshotHeader, SnapshotInfo, SnapshotStore
 
 DIRECTORY = "/data"

@@ -4,9 +4,19 @@ import errno
 import os
 
 import pytest
-from memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
-from snapshot_model import STEPS, Script, bytes_of, info_of, open_store, path_of, put, read_all, run_steps
 
+from tests.unit.memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
+from tests.unit.storage.snapshot_model import (
+    STEPS,
+    Script,
+    bytes_of,
+    info_of,
+    open_store,
+    path_of,
+    put,
+    read_all,
+    run_steps,
+)
 from zraft.errors import ImpossibleState
 from zraft.storage import DiskFull, SyncFailed
 from zraft.storage.snapshots import store as snapshots

@@ -8,9 +8,9 @@ from zlib import crc32
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from memory_disk import MemoryDisk
-from snapshot_model import DIRECTORY, bytes_of, info_of, open_store, path_of, put, read_all
 
+from tests.unit.memory_disk import MemoryDisk
+from tests.unit.storage.snapshot_model import DIRECTORY, bytes_of, info_of, open_store, path_of, put, read_all
 from zraft.errors import ImpossibleState, StorageError
 from zraft.storage import (
     CorruptSnapshot,

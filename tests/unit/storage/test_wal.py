@@ -5,9 +5,9 @@ import subprocess
 import sys
 
 import pytest
-from memory_disk import MemoryDisk
-from wal_model import Script, open_log, payload
 
+from tests.unit.memory_disk import MemoryDisk
+from tests.unit.storage.wal_model import Script, open_log, payload
 from zraft.errors import ImpossibleState, ZraftError
 from zraft.storage import (
     MAX_PAYLOAD_BYTES,

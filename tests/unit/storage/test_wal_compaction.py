@@ -6,11 +6,11 @@ import os
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from memory_disk import CRASH_MODES, MemoryDisk
-from snapshot_model import open_store, put
-from test_wal_corruption import damaged
-from wal_model import Contents, Script, contents_of, open_log, payload
 
+from tests.unit.memory_disk import CRASH_MODES, MemoryDisk
+from tests.unit.storage.snapshot_model import open_store, put
+from tests.unit.storage.test_wal_corruption import damaged
+from tests.unit.storage.wal_model import Contents, Script, contents_of, open_log, payload
 from zraft.errors import ImpossibleState
 from zraft.storage import Batch, CorruptLog, HardState, UnsupportedVersion
 from zraft.storage.log import format as layout

@@ -6,9 +6,9 @@ import struct
 from types import SimpleNamespace
 
 import pytest
-from memory_disk import MemoryDisk
-from wal_model import SEGMENT_BYTES, Script, contents_of, open_log, payload
 
+from tests.unit.memory_disk import MemoryDisk
+from tests.unit.storage.wal_model import SEGMENT_BYTES, Script, contents_of, open_log, payload
 from zraft.storage import Batch, CorruptLog, HardState, UnsupportedVersion, WriteAheadLog
 from zraft.storage.log import format as layout
 

@@ -1,9 +1,9 @@
 """A crash after every disk operation: everything that `append` has returned for is there, and nothing old reappears."""
 
 import pytest
-from memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
-from wal_model import STEPS, STORE_ID, Contents, Script, contents_of, open_log, run_steps
 
+from tests.unit.memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
+from tests.unit.storage.wal_model import STEPS, STORE_ID, Contents, Script, contents_of, open_log, run_steps
 from zraft.storage import Batch, HardState, SyncFailed
 
 pytestmark = pytest.mark.slow

@@ -5,9 +5,9 @@ import errno
 import os
 
 import pytest
-from memory_disk import MemoryDisk, each_failure
-from wal_model import STEPS, Script, contents_of, open_log, payload
 
+from tests.unit.memory_disk import MemoryDisk, each_failure
+from tests.unit.storage.wal_model import STEPS, Script, contents_of, open_log, payload
 from zraft.errors import StorageError
 from zraft.storage import Batch, DiskFull, HardState, SyncFailed
 

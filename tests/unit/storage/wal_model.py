@@ -3,8 +3,8 @@
 from typing import NamedTuple
 
 import pytest
-from memory_disk import Image
 
+from tests.unit.memory_disk import Image
 from zraft.errors import ImpossibleState
 from zraft.storage import Batch, HardState, WriteAheadLog
 

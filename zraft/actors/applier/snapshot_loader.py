@@ -9,7 +9,7 @@ from zraft.bus.actor import Context
 from zraft.errors import NodeMustStop, impossible
 from zraft.messages import SnapshotRead
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot import Restoring, SnapshotError
+from zraft.statemachine.snapshot_decoder import Restoring, SnapshotError
 from zraft.storage.snapshots.format import SnapshotHeader
 
 DISCARD_KEYS = 500

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from zraft.messages import ReadSnapshot, WriteSnapshot
-from zraft.statemachine.snapshot import FrozenState, Restoring
+from zraft.statemachine.snapshot_decoder import FrozenState, Restoring
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 
 PIECE_BYTES = 128 * 1024

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from zraft.statemachine.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.statemachine.history import MAX_LOOKED_AT, SAVED_WEIGHT
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.queries import Details
+from zraft.statemachine.query_schema import Details
 from zraft.wire import WATCH_MS, ReplyStatus
 
 PASSED_BYTES = SAVED_WEIGHT * 3 // 4

@@ -29,8 +29,8 @@ class RoundTrips:
         leader = raft.leader
         if leader is None:
             self.waiting = set()
-        elif leader.fast_quorum.heartbeat_round != self.round:
-            self.round, self.sent_ms = leader.fast_quorum.heartbeat_round, self.now_ms()
+        elif leader.preferred_quorum.heartbeat_round != self.round:
+            self.round, self.sent_ms = leader.preferred_quorum.heartbeat_round, self.now_ms()
             self.answer = pack_peer(HeartbeatReply(raft.current_term, self.round), cache)
             self.waiting = set() if leader.read_index.confirming else set(leader.progress)
 

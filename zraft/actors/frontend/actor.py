@@ -16,10 +16,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zraft.actors.frontend.pending import PendingRequests
+from zraft.auth.access import Access
 from zraft.bus.actor import Actor, Context
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
-from zraft.keys.access import Access
 from zraft.levels import LEVEL_1, LEVEL_2
 from zraft.messages import (
     ChangeMembers,

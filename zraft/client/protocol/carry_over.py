@@ -13,7 +13,7 @@ from zraft.client.protocol.link import Call
 from zraft.client.protocol.outbox import Outbox
 from zraft.client.requests import CLOSE_SESSION, Request
 from zraft.statemachine.limits import MAX_SIGNED
-from zraft.statemachine.operations import Field, Operator
+from zraft.statemachine.txn_schema import Field, Operator
 from zraft.wire import cluster_text
 
 REJECTION_SECONDS = 2.0

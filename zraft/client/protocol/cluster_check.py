@@ -20,7 +20,7 @@ from zraft.client.protocol.calls import Calls
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS, Call, Link
 from zraft.client.protocol.route import Route, trouble
 from zraft.client.requests import Origin, Request
-from zraft.errors import Forgotten, ZraftError
+from zraft.errors import Compacted, ZraftError
 from zraft.wire import ReplyStatus, RequestKind, cluster_text, unpack_statement
 
 ASK_ONE_EVERY_SECONDS = 10.0
@@ -175,7 +175,7 @@ class ClusterCheck:
 
     # ---- revisions -----------------------------------------------------------------------------------------------
 
-    def forgotten(self, origin: Origin) -> Forgotten | None:
+    def forgotten(self, origin: Origin) -> Compacted | None:
         """The error of a watch whose revisions are of an earlier cluster; None: they are of this one. Revisions that
         the caller names afterwards are taken for this one's."""
         if origin.cluster_id is None:
@@ -183,4 +183,4 @@ class ClusterCheck:
         if origin.cluster_id in (0, self.cluster_id):
             return None
         self.told_by = self.cluster_id
-        return Forgotten(0, cluster_text(self.cluster_id))
+        return Compacted(0, cluster_text(self.cluster_id))

@@ -6,12 +6,13 @@ from typing import Any
 
 from zraft.raft.leader import Leader
 from zraft.sim.mutants.mutant import instead_of, mutant
-from zraft.statemachine import machine, transaction
-from zraft.statemachine.commands import Op
-from zraft.statemachine.effects import EFFECTS
+from zraft.statemachine import machine
+from zraft.statemachine import txn_executor as transaction
+from zraft.statemachine.command_handlers import EFFECTS
+from zraft.statemachine.command_schema import Op
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.writes import WriteSet
+from zraft.statemachine.write_set import WriteSet
 
 
 @mutant("comparison-sees-own-writes", "all-or-nothing", needs=("accounts",))

@@ -1,0 +1,415 @@
+"""A host's thread on real inproc sockets: batches, kills, restarts, and which messages reach which incarnation.
+
+The test acts as the supervisor and as another actor, with sockets of its own. The host runs in a thread, as in a node.
+"""
+
+import threading
+import time
+
+import pytest
+import zmq
+
+from tests.unit.bus.host_bench import WAIT_MS, HostBench
+from zraft.bus.actor import Actor, ActorSpec
+from zraft.bus.delivery import MAX_BATCH
+from zraft.bus.mailbox import mailbox_address
+from zraft.bus.ports import RouterPort
+from zraft.bus.slot import monotonic_ms
+from zraft.bus.thread import Host
+from zraft.errors import NodeMustStop
+from zraft.local.cluster import eventually
+from zraft.messages import (
+    ActorDied,
+    ActorRestarted,
+    ActorStarted,
+    Appended,
+    HostBusy,
+    HostDied,
+    HostStopped,
+    KillActor,
+    Probe,
+    ProbeReply,
+    Propose,
+    Recover,
+    StallHost,
+    StartActor,
+    StatusReply,
+    StatusRequest,
+    StopHost,
+)
+from zraft.wire.bus import pack_bus
+
+
+class Echo(Actor):
+    """Answers each batch with what it contained: a Propose of (token, b"") for each Appended. Some numbers make it do
+    something else."""
+
+    name = "echo"
+    RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, HAND_OVER, LONG_WORK = range(1001, 1008)
+
+    def __init__(self, context):
+        super().__init__(context)
+        self.batch = []
+        self.handlers |= {Appended: self.on_appended, Recover: lambda sender, message: None}
+
+    def on_start(self):
+        self.context.send("test", Recover())
+
+    def on_appended(self, sender, message):
+        if message.sequence == self.RAISE:
+            raise ValueError("asked to")
+        if message.sequence == self.STOP_NODE:
+            raise NodeMustStop("the disk is gone")
+        if message.sequence == self.KILL_THREAD:
+            raise SystemExit  # neither an Exception nor a kill, as if the host itself had a bug
+        if message.sequence == self.WAKE_ME:
+            self.wakeup_ms = self.context.now_ms() + 5
+        if message.sequence == self.WORK:
+            time.sleep(0.002)
+        if message.sequence == self.HAND_OVER:
+            for _ in range(100):
+                self.context.send("other", Appended(self.WORK))
+        if message.sequence == self.LONG_WORK:
+            for _ in range(10):
+                time.sleep(0.005)
+                self.context.report_progress()
+        self.batch.append(message.sequence)
+
+    def on_wakeup(self, now_ms):
+        self.context.send("test", Appended(int(self.wakeup_ms is None)))
+
+    def on_neighbour_restarted(self, name):
+        self.batch.append(-1)
+
+    def receive_frames(self, port, frames):
+        self.batch += frames
+
+    def end_batch(self):
+        if self.batch:
+            batch, self.batch = self.batch, []
+            self.context.send("test", Propose(tuple((number, b"") for number in batch)))
+            self.context.send("test", Appended(len(batch)))
+
+
+class OtherEcho(Echo):
+    name = "other"
+
+
+class PipePort:
+    """A port that consists of an inproc PULL socket, into which the test pushes numbers."""
+
+    may_have_frames = True
+
+    def __init__(self, context):
+        self.socket = context.socket(zmq.PULL)
+        self.socket.bind("inproc://port")
+
+    def watch(self, listen):
+        listen(self.socket)
+
+    def drain(self, limit):
+        frames = []
+        while len(frames) < limit and self.socket.poll(0):
+            frames.append(int(self.socket.recv()))
+        return frames
+
+    def close(self):
+        self.socket.close(linger=0)
+
+
+class Answering(Actor):
+    """Answers each frame of a client after a while."""
+
+    name = "answering"
+
+    def receive_frames(self, port, frames):
+        time.sleep(0.005)
+        for connection, frame in frames:
+            self.context.ports[port].send(connection, frame)
+
+
+class Bench(HostBench):
+    """The actors are `echo`, which has a port, and `other`."""
+
+    def __init__(self, context):
+        others = [ActorSpec("other", OtherEcho, {})]
+        super().__init__(context, [ActorSpec("echo", Echo, {"in": PipePort(context)}), *others])
+        self.port = context.socket(zmq.PUSH)
+        self.port.connect("inproc://port")
+        self.run()
+
+    def start(self, name="echo", incarnation=1, test_lives=1):
+        self.control(StartActor(name, incarnation, {"test": test_lives, "supervisor": 1}))
+        assert self.told() == ActorStarted(name, incarnation)
+        assert self.heard() == (name, incarnation, test_lives, Recover())
+
+    def start_together(self, *names):
+        """Start actors that know each other."""
+        for name in names:
+            self.control(StartActor(name, 1, dict.fromkeys(("test", "supervisor", *names), 1)))
+            self.told()
+            self.heard()
+
+    def say(self, number, to="echo", *, mine=1, its=1):
+        self.pushes[to].send(pack_bus("test", mine, its, Appended(number)))
+
+    def answer(self):
+        """Return the numbers of the next batch."""
+        numbers = [token for token, _ in self.heard()[3].proposals]
+        assert self.heard()[3] == Appended(len(numbers))
+        return numbers
+
+
+@pytest.fixture
+def bench(context):
+    bench = Bench(context)
+    yield bench
+    bench.close()
+
+
+def test_start_and_stop(bench):
+    bench.start()
+    bench.control(StopHost())
+    assert bench.told() == HostStopped("h")
+
+
+def test_what_is_handed_over_keeps_nobody_waiting(bench):
+    bench.start_together("echo", "other")
+    bench.say(Echo.HAND_OVER)
+    assert bench.answer() == [Echo.HAND_OVER]
+    bench.say(1)
+    worked = 0
+    while (numbers := bench.answer()) != [1]:
+        worked += len(numbers)
+    assert worked < 50, "the host goes to its sockets between them"
+    while worked < 100:
+        worked += len(bench.answer())
+
+
+def test_a_host_that_is_told_twice_stops_once(bench):
+    bench.start()
+    bench.control(KillActor("echo", 0))
+    bench.control(StopHost())
+    bench.control(StopHost())
+    bench.told()
+    assert bench.told() == HostStopped("h")
+    bench.threads[0].join(WAIT_MS / 1000)
+    assert not bench.pulls["supervisor"].poll(0)
+
+
+def test_messages_that_wait_are_one_batch_of_bounded_size(bench, monkeypatch):
+    monkeypatch.setattr("zraft.bus.slot.MAX_BATCH_SECONDS", 60)
+    for number in range(MAX_BATCH + 10):
+        bench.say(number)
+    bench.start()
+    assert bench.answer() == list(range(MAX_BATCH))
+    assert bench.answer() == list(range(MAX_BATCH, MAX_BATCH + 10))
+
+
+def test_frames_of_a_port_are_batches_too(bench):
+    for number in range(MAX_BATCH + 1):
+        bench.port.send(b"%d" % number)
+    bench.start()
+    assert bench.answer() == list(range(MAX_BATCH))
+    assert bench.answer() == [MAX_BATCH]
+
+
+def test_a_frame_that_comes_while_an_answer_leaves_is_not_overlooked(bench):
+    """For ZeroMQ the send counts as a look at the socket, so the descriptor does not become readable again."""
+    port = RouterPort(bench.zmq, "inproc://clients", "client", 100)
+    host = Host(bench.zmq, "node", "thread", [ActorSpec("answering", Answering, {"clients": port})])
+    thread = threading.Thread(target=host.run)
+    thread.start()
+    control, client = bench.zmq.socket(zmq.PUSH), bench.zmq.socket(zmq.DEALER)
+    control.connect(mailbox_address("node", "thread"))
+    control.send(pack_bus("supervisor", 1, 1, StartActor("answering", 1, {"supervisor": 1})))
+    client.connect("inproc://clients")
+    for number in range(5):
+        client.send(b"first")
+        time.sleep(0.002)
+        client.send(b"second")
+        for frame in (b"first", b"second"):
+            assert client.poll(500), f"{number}: {frame!r} waits until the host looks at everything"
+            assert client.recv() == frame
+    control.send(pack_bus("supervisor", 1, 1, StopHost()))
+    thread.join(WAIT_MS / 1000)
+    host.close()
+
+
+def test_a_wakeup_comes_once_and_not_before_its_time(bench):
+    bench.start()
+    bench.say(Echo.WAKE_ME)
+    assert bench.answer() == [Echo.WAKE_ME]
+    assert bench.heard()[3] == Appended(1), "wakeup_ms is None while it is called"
+    assert not bench.pulls["test"].poll(50)
+
+
+def test_a_handler_that_raises_ends_its_actor_alone(bench):
+    bench.start()
+    bench.start("other")
+    bench.say(Echo.RAISE)
+    assert bench.told() == ActorDied("echo", 1, "ValueError: asked to", killed=False, fatal=False)
+    bench.say(5, "other")
+    assert bench.heard()[0] == "other"
+
+
+def test_an_error_that_no_life_survives_is_fatal(bench):
+    bench.start()
+    bench.say(Echo.STOP_NODE)
+    assert bench.told() == ActorDied("echo", 1, "the disk is gone", killed=False, fatal=True)
+
+
+def test_a_factory_that_raises_is_a_death(bench):
+    def fail(context):
+        raise ValueError("no")
+
+    bench.host.slots["other"].spec = bench.host.slots["other"].spec._replace(factory=fail)
+    bench.control(StartActor("other", 1, {}))
+    assert bench.told() == ActorDied("other", 1, "ValueError: no", killed=False, fatal=False)
+
+
+def test_a_kill_between_two_messages(bench):
+    bench.start()
+    bench.control(KillActor("echo", 0))
+    assert bench.told() == ActorDied("echo", 1, "killed on request", killed=True, fatal=False)
+    bench.control(KillActor("echo", 0))  # there is no actor to kill
+    bench.start(incarnation=2)
+
+
+def test_a_kill_in_the_middle_of_a_batch(bench):
+    """The kill points are: taking the message, the first send, the second send. A port would add one more."""
+    bench.start("other")
+    bench.host.slots["other"].context.kill(2)
+    bench.say(7, "other")
+    assert bench.heard()[3] == Propose(((7, b""),)), "the first send passed"
+    assert bench.told() == ActorDied("other", 1, "killed on request", killed=True, fatal=False)
+    bench.start("other", incarnation=2)  # its Recover is the next message, so the second send never happened
+
+
+def test_a_kill_with_a_boundary_is_one_from_there(bench):
+    bench.start("other")
+    context = bench.host.slots["other"].context
+    assert context is not None
+    bench.control(KillActor("other", 1))
+    # Otherwise the next message may arrive first.
+    eventually("the kill is heard of", lambda: context.kill_points_left == 1)
+    bench.say(7, "other")
+    assert bench.told() == ActorDied("other", 1, "killed on request", killed=True, fatal=False)
+
+
+def test_a_kill_at_a_port(bench):
+    bench.start()
+    bench.say(1)
+    assert bench.answer() == [1]
+    # Not by a message to the host, which reads its sockets in no certain order: each look at a port is a kill point.
+    bench.host.slots["echo"].context.kill(0)
+    bench.port.send(b"5")
+    assert bench.told() == ActorDied("echo", 1, "killed on request", killed=True, fatal=False)
+    bench.start(incarnation=2)
+    assert bench.answer() == [5], "frames in the port's sockets are there for the next life"
+
+
+def test_a_message_to_an_older_life_is_dropped(bench):
+    bench.start()
+    bench.control(KillActor("echo", 0))
+    bench.told()
+    bench.say(1, its=1)
+    bench.start(incarnation=2)
+    bench.say(2, its=1)
+    bench.say(3, its=2)
+    assert bench.answer() == [3]
+
+
+def test_a_message_from_an_older_life_is_dropped(bench):
+    bench.start(test_lives=3)
+    bench.say(1, mine=2)
+    bench.say(2, mine=3)
+    assert bench.answer() == [2]
+
+
+def test_a_neighbour_s_new_life_is_noticed_once_from_whoever_tells_first(bench):
+    bench.start()
+    bench.say(1, mine=2)  # the first message of the new incarnation
+    bench.pushes["echo"].send(pack_bus("supervisor", 1, 1, ActorRestarted("test", 2)))
+    bench.say(2, mine=1)
+    bench.say(3, mine=2)
+    heard = []
+    while 3 not in heard:
+        sender, incarnation, to_incarnation, message = bench.heard()
+        assert to_incarnation == 2, "it is spoken to as what it is now"
+        heard += [token for token, _ in message.proposals] if type(message) is Propose else []
+    assert heard == [-1, 1, 3]
+
+
+def test_the_supervisor_s_news_of_a_neighbour(bench):
+    bench.start()
+    bench.pushes["echo"].send(pack_bus("supervisor", 1, 1, ActorRestarted("test", 2)))
+    assert bench.answer() == [-1]
+
+
+def test_somebody_unknown_is_no_restarted_neighbour(bench):
+    bench.start()
+    bench.pushes["echo"].send(pack_bus("stranger", 4, 1, Appended(1)))
+    assert bench.answer() == [1]
+
+
+def test_a_thread_that_ends_is_replaced_on_the_same_mailboxes(bench):
+    bench.start()
+    bench.start("other")
+    bench.say(Echo.KILL_THREAD)
+    assert bench.told() == HostDied("h", "SystemExit")
+    bench.threads[-1].join(WAIT_MS / 1000)
+    bench.say(8, its=2)  # for the next incarnation
+    bench.run()
+    deaths = {bench.told().actor, bench.told().actor}
+    assert deaths == {"echo", "other"}
+    bench.start(incarnation=2)
+    assert bench.answer() == [8]
+    bench.start("other", incarnation=2)
+    bench.say(9, "other", its=2)
+    assert bench.answer() == [9]
+
+
+def test_status_is_answered_and_the_queue_is_counted(bench):
+    bench.start()
+    bench.pushes["echo"].send(pack_bus("test", 1, 1, StatusRequest(6)))
+    assert bench.heard()[3] == StatusReply(6, {})
+    bench.control(Probe())
+    assert bench.told() == ProbeReply({"test": 2, "supervisor": 1}, {"echo": 1, "other": 0})
+
+
+def test_a_long_batch_reports_progress(bench, monkeypatch):
+    monkeypatch.setattr("zraft.bus.thread.PROBE_INTERVAL_MS", 10)
+    bench.start()
+    bench.say(Echo.LONG_WORK)
+    assert bench.told() == HostBusy()
+
+
+def test_a_stalled_actor_is_not_replaced_before_its_stall_ends(bench):
+    bench.start()
+    bench.control(StallHost(monotonic_ms() + 600_000))
+    bench.control(KillActor("echo", 0))
+    bench.control(Probe())
+    assert not bench.pulls["supervisor"].poll(200)
+    bench.control(StallHost(0))
+    assert [type(bench.told()), type(bench.told())] == [ActorDied, ProbeReply]
+
+
+def test_a_stall_ends_by_itself(bench):
+    until_ms = monotonic_ms() + 100
+    bench.control(StallHost(until_ms))
+    bench.control(Probe())
+    assert type(bench.told()) is ProbeReply
+    assert monotonic_ms() >= until_ms
+
+
+def test_a_busy_actor_reads_the_confirmation_of_its_stall_first(bench, monkeypatch):
+    monkeypatch.setattr("zraft.bus.slot.MAX_BATCH_SECONDS", 0)
+    for number in (Echo.LONG_WORK, Echo.LONG_WORK, Echo.LONG_WORK, 1):
+        bench.say(number)
+    bench.start()
+    bench.control(StallHost(monotonic_ms() + 600_000))
+    try:
+        assert [bench.answer() for _ in range(4)][-1] == [1]
+    finally:
+        bench.control(StallHost(0))

@@ -1,0 +1,219 @@
+"""kill-node and pause only signal a process that belongs to the node."""
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.unit.cli.programs import run_chaos as run
+from zraft.cli.chaos_commands import processes as chaos_processes
+from zraft.cli.chaos_commands import run as chaos_run
+from zraft.local.process import Signals
+
+CONFIG = """
+node: n2
+data_dir: var
+cluster:
+  n1: {client: "tcp://127.0.0.1:7101", peer: "tcp://127.0.0.1:7201"}
+  n2: {client: "tcp://127.0.0.1:7102", peer: "tcp://127.0.0.1:7202"}
+"""
+SLEEPER = [sys.executable, "-c", "import time; print(flush=True); time.sleep(60)"]
+"""The arguments that follow have no effect, but let the process look like a node."""
+
+
+class Sleepers:
+    """Processes that only sleep. `start` runs one in the folder with n2.yaml."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.processes = []
+        (folder / "n2.yaml").write_text(CONFIG)
+
+    def start(self, *arguments):
+        process = subprocess.Popen([*SLEEPER, *arguments], cwd=self.folder, stdout=subprocess.PIPE)
+        self.processes.append(process)
+        process.stdout.readline()  # right after its start, the system does not show the process's arguments yet
+        process.stdout.close()
+        return process
+
+
+@pytest.fixture
+def sleepers(tmp_path):
+    sleepers = Sleepers(tmp_path)
+    yield sleepers
+    for process in sleepers.processes:
+        process.kill()
+        process.wait()
+
+
+def stands_for_n2(client, process):
+    client.reports[1]["pid"] = process.pid
+
+
+def state(process):
+    """Return the state of a process as one letter; T: it is stopped."""
+    shown = subprocess.check_output(["ps", "-o", "state=", "-p", str(process.pid)], text=True)
+    return shown.strip()[:1]
+
+
+@pytest.mark.parametrize(
+    "arguments", [["zraft.cli.node", "n2.yaml"], ["bin/zraft-node", "--log-level", "debug", "n2.yaml"]], ids=" ".join
+)
+def test_kill_node(client, sleepers, arguments):
+    process = sleepers.start(*arguments)
+    stands_for_n2(client, process)
+    result = run("kill-node", "n2")
+    assert result.exit_code == 0, result.stderr
+    assert result.stdout.startswith(f"killed n2 (process {process.pid}); start it again: ")
+    assert Path(shlex.split(result.stdout)[-1]).resolve() == sleepers.folder / "n2.yaml"
+    assert process.wait(5) == -signal.SIGKILL
+
+
+def test_pause(client, sleepers, monkeypatch):
+    process = sleepers.start("zraft.cli.node", "n2.yaml")
+    stands_for_n2(client, process)
+    states = []
+    monkeypatch.setattr(chaos_processes.time, "sleep", lambda seconds: states.append(f"{state(process)} {seconds}"))
+    result = run("pause", "n2", "--for", "2.5")
+    assert result.exit_code == 0, result.stderr
+    assert re.fullmatch(
+        rf"n2 \(process {process.pid}\) stands still for 2.5 s; it goes on at once after Ctrl-C\n"
+        r"n2 goes on after \d\.\d s\n",
+        result.stdout,
+    )
+    assert states == ["T 2.5"]
+    assert state(process) != "T"
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_a_pause_that_is_interrupted_leaves_nobody_stopped(client, sleepers, number):
+    process = sleepers.start("zraft.cli.node", "n2.yaml")
+    stands_for_n2(client, process)
+    handlers = [signal.getsignal(one) for one in (signal.SIGTERM, signal.SIGHUP)]
+    slept = time.sleep
+
+    def interrupted(seconds):
+        assert state(process) == "T"
+        os.kill(os.getpid(), number)
+        slept(seconds)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(chaos_processes.time, "sleep", interrupted)
+        result = run("pause", "n2", "--for", "60")
+    assert (result.exit_code, result.stderr) == (130, "zraft-chaos: interrupted\n")
+    assert state(process) != "T"
+    assert [signal.getsignal(one) for one in (signal.SIGTERM, signal.SIGHUP)] == handlers
+
+
+@pytest.fixture
+def background():
+    """Signals are ignored as in a program that a script has started with `nohup ... &`."""
+    before = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGINT, signal.SIGHUP)}
+    yield
+    for number, handler in before.items():
+        signal.signal(number, handler)
+
+
+def test_in_the_background_sigterm_ends_a_pause_and_sighup_does_not(client, sleepers, monkeypatch, background):
+    process = sleepers.start("zraft.cli.node", "n2.yaml")
+    stands_for_n2(client, process)
+    seen = []
+
+    def signalled(seconds):
+        for number in (signal.SIGHUP, signal.SIGTERM):
+            seen.append(number)
+            os.kill(os.getpid(), number)
+
+    monkeypatch.setattr(chaos_processes.time, "sleep", signalled)
+    assert run("pause", "n2", "--for", "60").exit_code == 130
+    assert seen == [signal.SIGHUP, signal.SIGTERM] and state(process) != "T"
+
+
+def test_a_cluster_goes_on_when_its_user_logs_out(background):
+    with Signals() as signals:
+        os.kill(os.getpid(), signal.SIGHUP)
+        assert signals.stops == 0
+        os.kill(os.getpid(), signal.SIGTERM)
+        assert signals.stops == 1
+
+
+def test_a_node_that_ends_while_it_is_paused(client, sleepers, monkeypatch):
+    process = sleepers.start("zraft.cli.node", "n2.yaml")
+    stands_for_n2(client, process)
+
+    def end(seconds):
+        process.kill()
+        process.wait()
+
+    monkeypatch.setattr(chaos_processes.time, "sleep", end)
+    result = run("pause", "n2", "--for", "1")
+    assert (result.exit_code, result.stderr) == (1, f"zraft-chaos: n2 (process {process.pid}) has ended\n")
+
+
+@pytest.mark.parametrize("words", [["kill-node", "n2"], ["pause", "n2", "--for", "1"]], ids=" ".join)
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        [],
+        ["n2.yaml"],
+        ["zraft.cli.node"],
+        ["zraft.cli.node", "n1.yaml"],
+        ["zraft.cli.node", "missing.yaml"],
+        ["zraft.cli.main", "n2.yaml"],
+    ],
+    ids=" ".join,
+)
+def test_a_process_that_is_not_the_nodes_is_left_alone(client, sleepers, arguments, words):
+    (sleepers.folder / "n1.yaml").write_text(CONFIG.replace("node: n2", "node: n1"))
+    process = sleepers.start(*arguments)
+    stands_for_n2(client, process)
+    result = run(*words)
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert f"process {process.pid} of this machine is no zraft-node of n2" in result.stderr
+    assert process.poll() is None and state(process) != "T"
+
+
+def test_a_process_that_is_not_there(client, sleepers):
+    process = sleepers.start()
+    process.kill()
+    process.wait()
+    stands_for_n2(client, process)
+    assert "is no zraft-node of n2" in run("kill-node", "n2").stderr
+
+
+def test_a_node_of_another_machine(client, sleepers):
+    """Its process id belongs to another process here, even if that is a node of the same name."""
+    process = sleepers.start("zraft.cli.node", "n2.yaml")
+    there = {"client": "tcp://192.0.2.7:7102", "peer": "tcp://192.0.2.7:7202", "id": "n2"}
+    client.reports[1] |= {"endpoint": there["client"], "pid": process.pid}
+    for one in client.reports:
+        one["members"] = [client.reports[0]["members"][0], there]
+    result = run("kill-node", "n2")
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert result.stderr == "zraft-chaos: n2 runs at 192.0.2.7, which is not this machine: do this there\n"
+    assert process.poll() is None
+
+
+def test_where_there_is_no_proc_ps_is_asked(client, sleepers, monkeypatch):
+    process = sleepers.start("zraft.cli.node", str(sleepers.folder / "n2.yaml"))
+    stands_for_n2(client, process)
+    monkeypatch.setattr(chaos_processes, "PROC", Path("/there is no such folder"))
+    assert run("kill-node", "n2").exit_code == 0
+    assert process.wait(5) == -signal.SIGKILL
+    assert "is no zraft-node of n2" in run("kill-node", "n2").stderr
+
+
+def test_a_run_pauses_no_process_that_is_no_node(client, sleepers, monkeypatch):
+    """The port of a node in a container can be on this machine, and its process id is that of another program here."""
+    process = sleepers.start("some", "other", "program")
+    stands_for_n2(client, process)
+    monkeypatch.setattr(chaos_run, "_drive", lambda plan, target, *_: target.pause("n2"))
+    result = run("-e", "tcp://127.0.0.1:7101", "run", "--faults", "pauses")
+    assert state(process) != "T"
+    assert result.exit_code == 2 and "is no zraft-node of n1" in result.stderr, result.stderr

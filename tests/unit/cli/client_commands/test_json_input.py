@@ -1,0 +1,69 @@
+"""Keys and values as JSON: what is printed can be read again."""
+
+import io
+import json
+import subprocess
+import sys
+from contextlib import redirect_stdout
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.unit.cli.programs import outcome, run_cli
+from zraft.cli.client_commands.json_input import to_bytes
+from zraft.cli.shared.output import json_bytes, print_json
+from zraft.errors import Unavailable
+from zraft.txn import TxnResult
+
+
+@given(st.binary(max_size=40) | st.text(max_size=20).filter(str.isprintable).map(str.encode))
+def test_bytes_come_back(data):
+    assert to_bytes(json.loads(json.dumps(json_bytes(data))), "") == data
+
+
+def test_an_import_of_objects_that_take_several_lines_says_how_they_have_to_stand():
+    result = run_cli("import", stdin='{\n  "key": "a",\n  "value": "1"\n}\n')
+    assert result.exit_code == 2 and "stdin: line 2, column 1: not JSON: " in result.stderr
+    assert "write each object on one line" in result.stderr
+
+
+@pytest.mark.parametrize("lease", [7, -(2**63)])  # clients of etcd may choose any id
+def test_an_import_says_how_many_keys_it_leaves_out(client, lease):
+    client.txn = lambda _self, compare, then: TxnResult(True, [None], 9)
+    lines = f'{{"key": "a", "value": "1", "lease": {lease}}}\n{{"key": "b", "value": "1"}}\n'
+    words = "1 keys belonged to a lease and are left out: whoever had the lease has to set them anew\n"
+    assert outcome(run_cli("import", stdin=lines)) == (0, "imported 1 keys\n", words)
+
+
+@pytest.mark.parametrize("error", [Unavailable("no leader"), KeyboardInterrupt()], ids=["error", "Ctrl-C"])
+@pytest.mark.parametrize("command", [("import", "-"), ("delete", "--prefix", "k", "--yes")], ids=["import", "delete"])
+def test_a_command_that_ends_halfway_says_what_is_done(client, monkeypatch, command, error):
+    """Both work in several transactions."""
+    answers = [TxnResult(True, [1], 9), error]
+
+    def txn(_self, compare, then):
+        answer = answers.pop(0)
+        if isinstance(answer, BaseException):
+            raise answer
+        return answer
+
+    client.txn = txn
+    client.data[b"k"] = b"v"
+    monkeypatch.setattr("zraft.cli.client_commands.bulk.MOST_PUTS", 1)
+    result = run_cli(*command, stdin='{"key": "a", "value": "1"}\n{"key": "b", "value": "1"}\n')
+    assert result.exit_code in (3, 130)
+    assert result.stderr.startswith(f"1 keys were {command[0]}")
+
+
+def test_a_locale_that_lacks_a_character():
+    code = "from zraft.cli import common, output; output.print_json('€😀'); output.print_table(['ä'], [['€']])"
+    done = subprocess.run([sys.executable, "-c", code], env={"PYTHONIOENCODING": "latin-1"}, capture_output=True)
+    data, *table = done.stdout.decode("latin-1").splitlines()
+    assert (json.loads(data), table) == ("€😀", ["ä", "\\u20ac"]), done.stderr
+
+
+def test_json_can_be_printed_into_a_text():
+    with redirect_stdout(io.StringIO()) as printed:
+        print_json("ä")
+    assert printed.getvalue() == '"ä"\n'

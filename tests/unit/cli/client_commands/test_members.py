@@ -1,0 +1,245 @@
+"""zraft-cli members: the list, and changes that are begun, watched, and explained if they fail."""
+
+import json
+
+import pytest
+
+from tests.unit.cli.fake_client import member, report, silent
+from tests.unit.cli.programs import outcome
+from tests.unit.cli.programs import run_cli as run
+from zraft.cli.client_commands import members as module
+from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+
+ADD = ("members", "add", "n4", "--peer", "tcp://127.0.0.1:7204", "--client", "tcp://127.0.0.1:7104")
+TARGET = ["n1", "n2", "n4"]
+
+
+@pytest.fixture(autouse=True)
+def _client(client, monkeypatch):
+    """All tests in this file use the fake client, and do not wait between two statuses."""
+    monkeypatch.setattr(module, "POLL_SECONDS", 0.0)
+
+
+def view(*members, target=None, joint=False, **more):
+    """Return the statuses of a cluster with leader n1. Its log has entry 20, where every change here begins."""
+    change = {"target": target, "joint": joint} if target else None
+    fields = {"role": "leader", "commit_index": 20, "last_index": 100, "change": change, "members_index": 20, **more}
+    return [report("n1", 1, members=list(members), **fields)]
+
+
+def one(number, role="voter", **more):
+    return {**member(number), "role": role, **more}
+
+
+TWO = (one(1), one(2))
+
+
+def test_members_list(client):
+    expected = (
+        "ID\tROLE\tPEER\tCLIENT\tMATCH\n"
+        "n1\tleader\ttcp://127.0.0.1:7201\ttcp://127.0.0.1:7101\t-\n"
+        "n2\tvoter\ttcp://127.0.0.1:7202\ttcp://127.0.0.1:7102\t-\n"
+    )
+    assert outcome(run("members", "list")) == (0, expected, "")
+    members = json.loads(run("-o", "json", "members", "list").stdout)
+    assert members[1] == {"id": "n2", "role": "voter", "peer": "tcp://127.0.0.1:7202", "client": "tcp://127.0.0.1:7102"}
+
+
+def test_members_list_of_nodes_that_still_read_their_log(client):
+    client.reports[:] = [{"node": "n1", "role": "recovering", "pid": 5, "endpoint": "tcp://127.0.0.1:7101"}]
+    result = run("members", "list")
+    assert (result.exit_code, result.stderr) == (3, "zraft-cli: no node that answers knows the members yet\n")
+    assert run("status").stdout.splitlines()[1].split("\t")[:3] == ["n1", "recovering", "-"]
+    client.reports[:] = [silent(1)]
+    assert "no node answers" in run("members", "list").stderr
+
+
+def test_members_list_tells_of_a_change_and_of_those_who_are_silent(client):
+    client.reports[:] = view(
+        one(1, active=True, match_index=100),
+        one(2, outgoing=True, active=False, match_index=7),
+        one(4, "learner", active=True, match_index=50),
+        target=["n1", "n4"],
+    )
+    status, stdout, stderr = outcome(run("members", "list"))
+    assert (status, stderr) == (0, "a change is under way, to voters n1, n4\n")
+    rows = [line.split("\t") for line in stdout.splitlines()[1:]]
+    assert [(row[0], row[1], row[4]) for row in rows] == [
+        ("n1", "leader", "100"),
+        ("n2", "voter, leaves, silent", "7"),
+        ("n4", "learner", "50"),
+    ]
+
+
+def test_status_asks_all_members_unless_endpoints_are_given(client):
+    run("status")
+    run("-e", "tcp://127.0.0.1:7101", "status")
+    run("-e", "tcp://127.0.0.1:7101", "members", "list")
+    assert client.asked_all == [True, False, True]
+
+
+# --- changes
+
+
+def test_a_node_is_added_and_watched_until_it_votes(client):
+    client.script += [
+        view(*TWO, commit_index=19),  # from a leader that does not know of the change yet
+        view(*TWO, one(4, "learner", match_index=0), target=TARGET),
+        view(*TWO, one(4, "learner", match_index=50), target=TARGET),
+        [silent(1)],
+        view(*TWO, one(4), target=TARGET, joint=True),
+        view(*TWO, one(4)),
+    ]
+    status, stdout, stderr = outcome(run(*ADD))
+    assert (status, stdout) == (0, "n4 is a voting member\n")
+    assert stderr == "n4: catching up\nswitching to voters n1, n2, n4\n"
+    assert client.changes == [("add", "n4", "tcp://127.0.0.1:7204", "tcp://127.0.0.1:7104", False)]
+    assert client.script == []
+
+
+def test_a_learner_is_added(client):
+    client.reports[:] = view(*TWO, one(4, "learner"))
+    assert outcome(run(*ADD, "--learner")) == (0, "n4 is a learner\n", "")
+    assert client.changes[0][-1] is True
+
+
+def test_a_member_is_removed(client):
+    client.script += [view(*TWO, target=["n1"]), view(one(1), one(2, outgoing=True), target=["n1"], joint=True)]
+    client.script += [view(one(1))]
+    assert outcome(run("members", "remove", "n2"))[:2] == (0, "n2 is no member any more\n")
+    assert client.changes == [("remove", "n2")] and client.script == []
+
+
+def test_a_learner_is_promoted(client):
+    client.script += [view(one(1), one(2, "learner", match_index=3), target=["n1", "n2"]), view(*TWO)]
+    assert outcome(run("members", "promote", "n2"))[:2] == (0, "n2 is a voting member\n")
+    assert client.changes == [("promote", "n2")]
+
+
+@pytest.mark.parametrize(
+    "new",
+    [
+        ("--node", "n3", "tcp://127.0.0.1:7203", "tcp://127.0.0.1:7103"),
+        ("--client", "n3=tcp://127.0.0.1:7103", "--peer", "n3=tcp://127.0.0.1:7203"),
+    ],
+    ids=["by place", "by name"],
+)
+def test_any_set_of_voters_in_one_step(client, new):
+    client.script += [view(*TWO, one(3), target=["n1", "n3"]), view(one(1), one(3))]
+    assert outcome(run("members", "set", "n1,n3", *new))[:2] == (0, "the voting members are n1, n3\n")
+    addresses = {"n3": {"peer": "tcp://127.0.0.1:7203", "client": "tcp://127.0.0.1:7103"}}
+    assert client.changes == [("set", ("n1", "n3"), addresses)]
+
+
+def test_as_json(client):
+    client.reports[:] = view(one(1), one(3))
+    answer = json.loads(run("-o", "json", "members", "remove", "n2").stdout)
+    assert answer == {"index": 20, "members": [{**one(1), "role": "leader"}, one(3)]}
+
+
+@pytest.mark.parametrize(
+    ("error", "status", "words"),
+    [
+        (InvalidRequest("members add: n4 is a member already"), 1, "members add: n4 is a member already"),
+        (Unavailable("members add: it was surely not applied"), 3, "members add: it was surely not applied"),
+        (OutcomeUnknown("members add: lost"), 3, "unknown outcome: members add: lost"),
+    ],
+)
+def test_what_is_not_granted_is_told_in_one_line(client, error, status, words):
+    client.error = error
+    assert outcome(run(*ADD)) == (status, "", f"zraft-cli: {words}\n")
+    assert client.asked_all == [], "there is nothing to watch"
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("members", "add", "n4"),
+        ("members", "add", "n4", "--peer", "tcp://127.0.0.1:7204"),
+        ("members", "add", "n 4", "--peer", "tcp://127.0.0.1:7204", "--client", "tcp://127.0.0.1:7104"),
+        ("members", "add", "n4", "--peer", "127.0.0.1", "--client", "tcp://127.0.0.1:7104"),
+        ("members", "add", "n4", "--peer", "tcp://127.0.0.1:7204", "--client", "tcp://*:7104"),
+        ("members", "remove"),
+        ("members", "remove", "-"),
+        ("members", "set", ""),
+        ("members", "set", "n1,,n2"),
+        ("members", "set", "n1", "--node", "n2", "x", "y"),
+        ("members", "set", "n1,n3", "--peer", "n3=tcp://127.0.0.1:7203"),
+        ("members", "set", "n1,n3", "--client", "n3=a:1", "--client", "n3=b:1", "--peer", "n3=a:2"),
+    ],
+)
+def test_slips_of_the_keyboard_are_usage_errors(client, arguments):
+    result = run(*arguments)
+    assert result.exit_code == 2 and "Traceback" not in result.output
+    assert client.changes == []
+
+
+def test_without_progress_it_gives_up_after_the_timeout_and_says_what_to_do(client):
+    client.reports[:] = view(*TWO, one(4, "learner", match_index=0, active=False), target=TARGET)
+    status, _, stderr = outcome(run("--timeout", "0.05", *ADD))
+    assert status == 3
+    assert stderr.splitlines()[-1] == (
+        "zraft-cli: nothing moved for 0.05 s: n4 does not answer the leader. The change waits for it; "
+        "`members remove n4` cancels it"
+    )
+    stale = one(4, "learner", match_index=0, active=False)
+    client.reports[:] = view(*TWO, {**stale, "peer": "tcp://127.0.0.1:9999"}, target=TARGET)
+    assert "looks for n4 at tcp://127.0.0.1:9999, as `cluster` in its" in outcome(run("--timeout", "0.05", *ADD))[2]
+    client.reports[:] = view(one(1), one(2, active=False), target=["n2"])
+    status, _, stderr = outcome(run("--timeout", "0.05", "members", "remove", "n1"))
+    assert status == 3 and "n2 does not answer the leader. Start it, or give the change up: `members set`" in stderr
+    client.reports[:] = [silent(1)]
+    status, _, stderr = outcome(run("--timeout", "0.05", *ADD))
+    assert status == 3 and "there is no leader that answers" in stderr
+
+
+@pytest.mark.parametrize("sign", ["match", "snapshot", "load"])
+def test_as_long_as_something_moves_it_waits(client, monkeypatch, sign):
+    monkeypatch.setattr(module, "POLL_SECONDS", 0.03)
+    for step in range(10):
+        match = step if sign == "match" else 0
+        receiving = {"n1": {"index": 90, "bytes": step}} if sign == "snapshot" else {}
+        joining = report(
+            "n4", 4, role="learner", members=[], snapshots_unfinished=receiving, loading=step * (sign == "load")
+        )
+        client.script.append([*view(*TWO, one(4, "learner", match_index=match), target=TARGET), joining])
+    client.script.append(view(*TWO, one(4)))
+    assert run("--timeout", "0.1", *ADD).exit_code == 0
+
+
+def test_who_joins_may_be_started_again_meanwhile(client):
+    starting = {"node": "n4", "role": "recovering", "pid": 5, "endpoint": "tcp://127.0.0.1:7104"}
+    client.script += [[*view(*TWO, one(4, "learner"), target=TARGET), starting], view(*TWO, one(4))]
+    assert outcome(run(*ADD))[:2] == (0, "n4 is a voting member\n")
+
+
+def test_a_change_that_somebody_else_ended(client):
+    client.script += [view(*TWO, one(4, "learner"), target=TARGET), view(*TWO)]
+    status, _, stderr = outcome(run(*ADD))
+    assert (status, stderr.splitlines()[-1]) == (1, "zraft-cli: the change ended without that: n1 (voter), n2 (voter)")
+
+
+def test_ctrl_c_leaves_the_change_going_on(client):
+    client.script += [view(*TWO, one(4, "learner"), target=TARGET), KeyboardInterrupt()]
+    status, _, stderr = outcome(run(*ADD))
+    assert status == 130
+    assert stderr.splitlines()[-1] == (
+        "zraft-cli: interrupted; the change goes on without this program: see `members list`"
+    )
+    client.error = KeyboardInterrupt()
+    assert "the change may have begun: see `members list`" in run(*ADD).stderr
+
+
+def test_on_a_terminal_the_progress_is_one_line(client, terminal):
+    terminal("members")
+    client.script += [
+        view(*TWO, one(4, "learner", match_index=0), target=TARGET),
+        view(*TWO, one(4, "learner", match_index=50), target=TARGET),
+        view(*TWO, one(4)),
+    ]
+    shown = run(*ADD).stderr
+    assert shown.split("\r")[1:] == [
+        "n4 has 0 of 100 log entries",
+        "n4 has 50 of 100 log entries",
+        "",  # an empty line, as click writes the escapes that clear it only to terminals
+    ]

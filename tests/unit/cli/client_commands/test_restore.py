@@ -1,0 +1,309 @@
+"""zraft-cli restore and zraft-node --force-new-cluster: questions, output and errors."""
+
+import gzip
+import json
+import os
+import shutil
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+
+import click
+import pytest
+
+from tests.unit.cli.programs import run_cli as run
+from tests.unit.cli.programs import run_node
+from zraft import offline
+from zraft.messages import Entry, EntryKind
+from zraft.raft import Address, Membership
+from zraft.statemachine.machine import StateMachine
+from zraft.storage import Batch, HardState, RealDisk, SnapshotEncoder, SnapshotHeader, WriteAheadLog
+from zraft.wire.peers import pack_entries
+
+N1, N2 = "n1=tcp://127.0.0.1:7101,tcp://127.0.0.1:7201", "n2=tcp://127.0.0.1:7102,tcp://127.0.0.1:7202"
+CONFIG = """
+node: {node}
+data_dir: data
+cluster:
+  n1: {{client: 'tcp://127.0.0.1:7101', peer: 'tcp://127.0.0.1:7201'}}
+  n2: {{client: 'tcp://127.0.0.1:7102', peer: 'tcp://127.0.0.1:7202'}}
+"""
+
+
+@pytest.fixture(autouse=True)
+def _quick_disk(monkeypatch):
+    monkeypatch.setattr(WriteAheadLog, "open", partial(WriteAheadLog.open, segment_bytes=64 * 1024))
+
+
+BackupOf = Callable[..., Path]
+
+
+@pytest.fixture
+def backup_of(tmp_path):
+    """Makes a backup of 30 entries without a key, of a cluster of these nodes."""
+
+    def make(*names):
+        machine = StateMachine()
+        for index in range(1, 31):
+            machine.skip(index, index)
+        voters = {name: Address(f"tcp://127.0.0.1:710{name[1]}", f"tcp://127.0.0.1:720{name[1]}") for name in names}
+        encoder = SnapshotEncoder(SnapshotHeader(30, 2, Membership(5, voters).encode()))
+        frozen, parts = machine.freeze(), [encoder.begin()]
+        while (chunk := frozen.next_chunk()) is not None:
+            parts.append(encoder.add(chunk))
+        file = tmp_path / "backup"
+        file.write_bytes(b"".join((*parts, encoder.finish())))
+        return file
+
+    return make
+
+
+@pytest.fixture
+def backup(backup_of):
+    return backup_of("n1", "n2")
+
+
+@pytest.fixture
+def config(tmp_path):
+    """The configuration of n1, with its data in `data`."""
+    path = tmp_path / "n1.yaml"
+    path.write_text(CONFIG.format(node="n1"))
+    return path
+
+
+@pytest.fixture
+def started(monkeypatch):
+    """The nodes that would have been started."""
+    nodes = []
+    module = ModuleType("zraft.node.process")
+    module.run = lambda config, log_level: nodes.append(config.node) or 0
+    monkeypatch.setitem(sys.modules, "zraft.node.process", module)
+    return nodes
+
+
+force = partial(run_node, "--force-new-cluster")
+
+
+# --- restore
+
+
+def test_restore_by_options(tmp_path, backup):
+    options = ("--data-dir", tmp_path / "new", "--node", "n1", "--cluster", N1, "--cluster", N2)
+    result = run("restore", backup, *options)
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.stdout.startswith(f"{tmp_path / 'new'}: n1 of the new cluster ")
+    assert result.stdout.endswith(" (n1, n2), 0 keys at revision 0\n")
+    again = run("restore", backup, *options)
+    assert (again.exit_code, again.stdout) == (1, "")
+    assert again.stderr == (
+        f"zraft-cli: {tmp_path / 'new'}: not empty: name a new directory, or move this one away first\n"
+    )
+
+
+def test_restore_by_the_nodes_configuration_is_the_same_cluster(tmp_path, backup, config):
+    made = json.loads(run("-c", config, "-o", "json", "restore", backup).stdout)
+    options = ("--data-dir", tmp_path / "n2", "--node", "n2", "--cluster", N2, "--cluster", N1)
+    other = json.loads(run("-o", "json", "restore", backup, *options).stdout)
+    assert (made["node"], made["data_dir"], other["node"]) == ("n1", str(tmp_path / "data"), "n2")
+    assert made["cluster_id"] == other["cluster_id"] and len(made["cluster_id"]) == 16
+    assert (made["index"], made["term"], made["keys"]) == (30 + offline.INDEX_JUMP, 2, 0)
+
+
+N4_CONFIG = """
+node: n4
+data_dir: n4
+join: true
+cluster: {n4: {client: 'tcp://127.0.0.1:7104', peer: 'tcp://127.0.0.1:7204'}}
+"""
+
+
+def restored(tmp_path, *arguments):
+    """Restore into a new directory, and return what was made."""
+    result = run("-o", "json", *arguments)
+    assert result.exit_code == 0, result.stderr
+    made = json.loads(result.stdout)
+    shutil.rmtree(str(made["data_dir"]))
+    return made
+
+
+def test_a_configuration_that_was_written_before_members_changed(tmp_path, backup_of):
+    """n3 was replaced by n4. All nodes make one cluster, or none."""
+    backup = backup_of("n1", "n2", "n4")
+    config = tmp_path / "n1.yaml"
+    n3 = "  n3: {{client: 'tcp://127.0.0.1:7103', peer: 'tcp://127.0.0.1:7203'}}\n"
+    config.write_text((CONFIG + n3).format(node="n1"))
+    (tmp_path / "n4.yaml").write_text(N4_CONFIG)
+    refused = run("-c", config, "restore", backup)
+    assert (refused.exit_code, refused.stdout, (tmp_path / "data").exists()) == (2, "", False)
+    assert "`cluster` has n1, n2, n3, but the backup is of a cluster of n1, n2, n4: " in refused.stderr
+    n1 = restored(tmp_path, "-c", config, "restore", backup, "--members", "backup")
+    n4 = restored(tmp_path, "-c", tmp_path / "n4.yaml", "restore", backup)
+    assert n1["cluster_id"] == n4["cluster_id"]
+    chosen = restored(tmp_path, "-c", config, "restore", backup, "--members", "config")
+    assert chosen["cluster_id"] != n1["cluster_id"]
+    assert run("-c", tmp_path / "n4.yaml", "restore", backup, "--members", "config").exit_code == 2
+
+
+def test_a_node_that_joined_later_than_the_backup(tmp_path, backup):
+    (tmp_path / "n4.yaml").write_text(N4_CONFIG)
+    result = run("-c", tmp_path / "n4.yaml", "restore", backup)
+    assert result.exit_code == 2 and "so this file does not name the members" in result.stderr
+
+
+def test_a_configuration_for_other_machines(tmp_path, backup, config):
+    config.write_text(config.read_text().replace(":7", ":8"))
+    assert restored(tmp_path, "-c", config, "restore", backup)
+
+
+def test_a_backup_from_stdin_and_one_that_is_compressed(tmp_path, backup):
+    new = ["--data-dir", str(tmp_path / "new"), "--node", "n1", "--members", "backup"]
+    result = run("restore", "-", *new, stdin=backup.read_bytes())
+    assert result.exit_code == 0, result.stderr
+    result = run("restore", "-", *new[2:], "--data-dir", str(tmp_path / "other"), stdin=b"no backup")
+    assert result.stderr.startswith("zraft-cli: stdin: this is no whole backup: ")
+    backup.write_bytes(gzip.compress(backup.read_bytes()))
+    assert "(it is compressed: use gunzip first)" in run("restore", backup, *new).stderr
+
+
+def test_a_backup_from_a_pipe_that_has_a_name(backup):
+    """As a shell names it for `zraft-cli inspect <(unzstd -c FILE)`."""
+    reader, writer = os.pipe()
+    os.write(writer, backup.read_bytes())
+    os.close(writer)
+    result = run("inspect", f"/dev/fd/{reader}")
+    os.close(reader)
+    assert result.stdout.startswith(f"/dev/fd/{reader}: whole; {backup.stat().st_size} bytes"), result.stderr
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ((), "missing --data-dir and --node and --cluster"),
+        (("--data-dir", "x", "--node", "n1"), "missing --cluster"),
+        (("--data-dir", "x", "--cluster", N1), "missing --node"),
+        (("--data-dir", "x", "--node", "n1", "--cluster", N1, "--cluster", N1), "the member n1 is named twice"),
+        (("--cluster", N1, "--cluster", N1.replace("n1", "n3")), "the address tcp://127.0.0.1:7101 is named twice"),
+        (("--cluster", "n1=tcp://a:1,tcp://a:1"), "the address tcp://a:1 is named twice"),
+        (("--cluster", "n1"), "expected like n1="),
+        (("--cluster", "n1=tcp://a:1"), "expected like n1="),
+        (("--cluster", "n1=tcp://a:1,a:b"), "expected an address like"),
+        (("--cluster", "n1=tcp://*:1,tcp://a:2"), "`*` is no address that others can reach"),
+        (("--cluster", "n 1=tcp://a:1,tcp://a:2"), "expected a node id"),
+    ],
+)
+def test_restore_with_wrong_options(tmp_path, backup, options, words):
+    result = run("restore", backup, *options)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert words in result.stderr
+    assert [path.name for path in tmp_path.iterdir()] == ["backup"]
+
+
+def test_restore_of_what_is_no_backup(tmp_path, backup, config):
+    backup.write_bytes(backup.read_bytes()[:-1])
+    for file, words in ((backup, "this is no whole backup"), (tmp_path / "none", "cannot read this backup")):
+        result = run("-c", config, "restore", file)
+        assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (1, "", 1)
+        assert result.stderr.startswith(f"zraft-cli: {file}: {words}")
+    assert not (tmp_path / "data").exists()
+
+
+# --- --force-new-cluster
+
+
+def test_it_says_what_can_be_lost_and_asks(tmp_path, backup, config, started):
+    run("-c", config, "restore", backup)
+    result = force(config, stdin="n1\n")
+    assert result.exit_code == 0 and started == ["n1"]
+    assert f"n1 holds 0 keys at revision 0, after log entry {30 + offline.INDEX_JUMP} of term 2" in result.stderr
+    assert "members: n1, n2" in result.stderr and "are lost" in result.stderr and "take effect" in result.stderr
+    assert result.stderr.endswith(f" of n1 alone; the old data is in {tmp_path / 'data.old-1'}\n")
+    assert result.stdout == ""
+
+
+@pytest.mark.parametrize("answer", ["", "\n", "y\n", "n2\n"])
+def test_any_other_answer_changes_nothing(tmp_path, backup, config, started, answer):
+    run("-c", config, "restore", backup)
+    result = force(config, stdin=answer)
+    assert (result.exit_code, started) == (1, [])
+    assert result.stderr.endswith("zraft-node: nothing was changed\n")
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "data", "n1.yaml"]
+
+
+def test_it_is_done_once_only(tmp_path, backup, config, started):
+    """So the option may stay in the command line of a program that restarts the node."""
+    run("-c", config, "restore", backup)
+    assert force(config, "--yes").exit_code == 0
+    again = force(config, "--yes")
+    assert (again.exit_code, again.stderr) == (0, "n1 is the only member of its cluster already: it starts as it is\n")
+    assert started == ["n1", "n1"] and not (tmp_path / "data.old-2").exists()
+
+
+def log_of(data_dir, node, members):
+    """Write the data of a node whose log has only an entry with its members."""
+    log = WriteAheadLog.open(RealDisk(), str(data_dir), node, new_store_id=5)
+    entry = Entry(1, 0, int(EntryKind.CONFIG), members.encode())
+    log.append([Batch(1, 1, 1, pack_entries([entry]), True)], HardState(1, None))
+    log.close()
+
+
+def test_who_is_the_only_voter_of_a_change_that_the_lost_ones_decide_too_is_not_alone(tmp_path, config, started):
+    """The majority was lost during `members set n1`. Both sets of the joint configuration have to decide."""
+    both = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2)}
+    alone = {"n1": both["n1"]}
+    log_of(tmp_path / "data", "n1", Membership(5, alone, {}, both, ("n1",)))
+    result = force(config, "--yes")
+    assert result.exit_code == 0 and started == ["n1"]
+    assert "members: n1; jointly with n1, n2" in result.stderr and "new cluster" in result.stderr
+
+
+def test_who_has_only_learners_beside_it_needs_no_new_cluster(tmp_path, config, started):
+    at = Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")
+    log_of(tmp_path / "data", "n1", Membership(5, {"n1": at}, {"n4": Address("tcp://n4:1", "tcp://n4:2")}))
+    result = force(config, "--yes")
+    assert (result.exit_code, started) == (0, ["n1"])
+    assert result.stderr == "n1 is the only voting member of its cluster already: it starts as it is\n"
+
+
+def test_of_a_learner_the_address_is_known_too(tmp_path, started):
+    path = tmp_path / "n4.yaml"
+    bind = "bind: {client: 'tcp://127.0.0.1:7104', peer: 'tcp://127.0.0.1:7204'}\njoin: true\n"
+    path.write_text(CONFIG.format(node="n4") + bind)
+    voters = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2)}
+    log_of(tmp_path / "data", "n4", Membership(5, voters, {"n4": Address("tcp://n4:1", "tcp://n4:2")}))
+    result = force(path, "--yes")
+    assert result.exit_code == 0 and started == ["n4"] and "of n4 alone" in result.stderr
+
+
+def test_it_completes_what_was_interrupted(tmp_path, backup, config, started):
+    run("-c", config, "restore", backup)
+    force(config, "--yes")
+    os.rename(tmp_path / "data", tmp_path / "data.new-cluster")
+    again = force(config, "--yes")
+    assert again.exit_code == 0 and "it starts as it is" in again.stderr
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "data", "data.old-1", "n1.yaml"]
+
+
+def test_damaged_snapshots_are_named(tmp_path, backup, config, started):
+    run("-c", config, "restore", backup)
+    bad = tmp_path / "data" / "9999999999999999.snapshot"
+    bad.write_bytes(b"x")
+    assert f"{bad}: " in force(config, "--yes").stderr
+
+
+def test_yes_alone_is_a_mistake(config, started):
+    result = run_node("--yes", config)
+    assert (result.exit_code, started) == (2, [])
+    assert "--yes goes with --force-new-cluster" in result.stderr
+
+
+def test_ctrl_c_at_the_question(tmp_path, backup, config, started, monkeypatch):
+    def interrupt(*_arguments, **_options):
+        raise click.Abort
+
+    run("-c", config, "restore", backup)
+    monkeypatch.setattr(click, "prompt", interrupt)
+    result = force(config)
+    assert (result.exit_code, started) == (1, [])
+    assert result.stderr.endswith("zraft-node: nothing was changed\n")

@@ -1,0 +1,110 @@
+"""zraft-cli txn: what its JSON means, and how mistakes are told."""
+
+import json
+
+import pytest
+
+from tests.unit.cli.programs import run_cli
+from zraft.client.values import Entries, KeyValue
+from zraft.txn import TxnResult, delete, get, key, prefix, put, range, txn
+
+
+def run(data, *options):
+    text = data if isinstance(data, str) else json.dumps(data)
+    return run_cli(*options, "txn", stdin=text)
+
+
+@pytest.fixture
+def given(client):
+    """What the client was asked to do. The comparisons hold."""
+    calls = []
+
+    def do(_self, compare, then, otherwise):
+        calls.append((compare, then, otherwise))
+        entry = KeyValue(b"a", b"\xff", 1, 2, 3)
+        return TxnResult(client.error is None, [None, 2, b"v", Entries([entry], 1, False, 9)], 9)
+
+    client.txn = do
+    return calls
+
+
+def test_every_part(given):
+    data = {
+        "compare": [{"key": "a", "value": "1", "version": {">": 2}}, {"prefix": "b/", "count": 0}],
+        "then": [
+            {"put": "a", "value": {"base64": "/w=="}, "lease": 7},
+            {"delete": "b"},
+            {"delete_prefix": "c/"},
+            {"range": "d/", "limit": 3},
+        ],
+        "otherwise": [{"txn": {"then": [{"get": "a"}]}}],
+    }
+    assert run(data).exit_code == 0
+    ((compare, then, otherwise),) = given
+    expected = [key("a").value == "1", key("a").version > 2, prefix("b/").count == 0]
+    assert list(map(repr, compare)) == list(map(repr, expected))
+    operations = [put("a", b"\xff", lease=7), delete("b"), delete(prefix("c/")), range("d/", limit=3)]
+    assert [each.fields for each in then] == [each.fields for each in operations]
+    assert [each.fields for each in otherwise] == [txn(then=[get("a")]).fields]
+
+
+def test_the_answer(given, client):
+    assert run({}).stdout_bytes == b"done, revision 9\ndeleted 2\nv\na\t\xff\n"
+    answer = json.loads(run({}, "-o", "json").stdout)
+    assert (answer["succeeded"], answer["revision"], answer["results"][:3]) == (True, 9, [None, 2, "v"])
+    assert answer["results"][3][0]["value"] == {"base64": "/w=="}
+    client.error = ValueError()
+    result = run({})
+    assert (result.exit_code, result.stderr) == (1, "a comparison does not hold, so `otherwise` was done, revision 9\n")
+
+
+@pytest.mark.parametrize(
+    ("data", "words"),
+    [
+        ('{\n "then": [}', "stdin: line 2, column 11: not JSON: "),
+        ("", "stdin is empty"),
+        ('{"then": [], "then": []}', 'stdin: "then" is given twice in one object'),
+        ([], "stdin: expected an object, got []"),
+        ("[" * 10_000, "stdin: too deeply nested"),
+        ('{"then": [{"txn": ' * 300 + "{}" + "}]}" * 300, "stdin: too deeply nested"),
+        ({"compare": [{"key": "a", "version": 10**30}]}, "stdin: 1000000000000000000000000000000 is too large"),
+        ({"them": []}, 'stdin: unknown field "them"; did you mean "then"? expected: compare, then, otherwise'),
+        ({"then": {}}, "stdin: then: expected a list, got {}"),
+        ({"then": [{"get": "a"}, {"put": "b"}]}, 'stdin: then[1]: the field "value" is missing'),
+        ({"then": [{"put": "b", "value": 5}]}, 'stdin: then[0].value: expected a string or {"base64": "..."}, got 5; '),
+        ({"then": [{"get": "b", "value": "5"}]}, 'stdin: then[0]: unknown field "value"; expected: get'),
+        ({"then": [{"get": "a", "delete": "a"}]}, "stdin: then[0]: expected one of put, delete, "),
+        ({"otherwise": [{"txn": {"then": [{}]}}]}, "stdin: otherwise[0].txn.then[0]: expected one of "),
+        ({"compare": [{"key": "a"}]}, "stdin: compare[0]: nothing to compare: add one of value, version"),
+        ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: expected a whole number, got "1"'),
+        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown field ">="; for ">= N'),
+        ({"compare": [{"key": {"base64": "?"}, "version": 1}]}, "stdin: compare[0].key: not base64: "),
+    ],
+)  # fmt: skip
+def test_a_mistake_is_told_with_its_place(given, data, words):
+    result = run(data)
+    assert (result.exit_code, result.stdout, given) == (2, "", [])
+    assert result.stderr.startswith(f"zraft-cli: {words}") and result.stderr.count("\n") == 1, result.stderr
+
+
+def test_a_file(given, tmp_path):
+    (tmp_path / "t.json").write_bytes('{"then": [{"get": "ä"}]}'.encode("utf-16"))
+    assert run_cli("txn", tmp_path / "t.json").exit_code == 0
+    assert given[0][1][0].fields == get("ä").fields
+    assert run_cli("txn", tmp_path / "none.json").exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("data", "text"),
+    [
+        ({"then": [{"set": "a", "value": ""}]}, 'then[0]: unknown field "set"; did you mean "put"?'),
+        ({"then": [{"put": "a", "value": "", "ttl": "5"}]}, "then[0].ttl: expected a number of seconds"),
+        ({"then": [{"put": "a", "value": "", "ttl": 0}]}, "then[0]: put: a lease lasts from 1 to"),
+        ({"then": [{"put": "a", "value": "", "ttl": 5, "lease": 7}]}, "then[0]: put: give a lease or a ttl"),
+        ({"then": [{"txn": {}, "ttl": 5}]}, 'then[0]: "ttl" belongs to a put'),
+        ({"compare": [{"key": "a", "version": {}}]}, "compare[0].version: nothing to compare"),
+    ],
+)
+def test_invalid_fields_are_rejected_before_the_request(given, data, text):
+    result = run(data)
+    assert (result.exit_code, given) == (2, []) and text in result.stderr

@@ -1,0 +1,102 @@
+"""What Linux tells of a TCP connection whose packets vanish, and of one that is merely slow."""
+
+import os
+import socket
+import sys
+import time
+from unittest.mock import Mock
+
+import pytest
+
+from tests.unit.eventually import eventually
+from zraft.bus.admission import _DROP_ALL, _SO_ATTACH_FILTER
+from zraft.linux import connections as module
+from zraft.linux.connections import Connections
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells")
+
+
+@pytest.fixture
+def ends(monkeypatch):
+    """Both ends of a connection, and who looks after it."""
+    monkeypatch.setattr(module, "_table", module._Table())
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        client = socket.create_connection(server.getsockname())
+        accepted, _ = server.accept()
+        with client, accepted:
+            connections = Connections("127.0.0.1", str(server.getsockname()[1]))
+            connections.find()
+            yield client, accepted, connections
+
+
+def stays(connections):
+    for _ in range(25):
+        time.sleep(0.1)
+        assert not connections.are_swallowed()
+
+
+def test_a_connection_whose_packets_vanish_is_known_after_two_seconds(ends):
+    client, other, connections = ends
+    client.sendall(b"arrives")
+    assert not connections.are_swallowed()
+    other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+    client.sendall(b"vanishes")
+    begun = time.monotonic()
+    while not connections.are_swallowed():
+        assert time.monotonic() < begun + 10
+        time.sleep(0.01)
+    assert time.monotonic() > begun + 1.9
+    client.close()
+    assert not connections.are_swallowed(), "the descriptor may be another file's now"
+
+
+def test_sockets_of_other_libraries_go_on_blocking(ends):
+    """Python would change them where the program has set a timeout for all sockets."""
+    client, other, connections = ends
+    socket.setdefaulttimeout(5)
+    try:
+        assert not connections.are_swallowed()
+    finally:
+        socket.setdefaulttimeout(None)
+    assert os.get_blocking(client.fileno()) and os.get_blocking(other.fileno())
+
+
+def test_much_that_is_on_its_way_has_more_time(ends):
+    """It may be that only large packets vanish."""
+    client, other, connections = ends
+    other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+    client.sendall(bytes(20_000))
+    stays(connections)
+
+
+def test_a_connection_that_nobody_reads_is_slow_and_no_more(ends):
+    client, _, connections = ends
+    client.setblocking(False)
+    with pytest.raises(BlockingIOError):
+        while True:
+            client.send(bytes(1 << 20))
+    stays(connections)
+
+
+def test_clients_share_one_scan_and_one_inspection(ends, monkeypatch):
+    host, port = ends[0].getpeername()
+    opened = Mock(wraps=module._socket.socket)
+    monkeypatch.setattr(module._socket, "socket", opened)
+    monkeypatch.setattr(module, "monotonic", lambda: 0.0)
+    for _ in range(400):
+        connections = Connections(host, str(port))
+        connections.find()
+        assert not connections.are_swallowed()
+    assert 0 < opened.call_count < 2 * len(os.listdir("/proc/self/fd"))
+
+
+def test_a_connection_made_right_after_a_scan_is_found_by_the_next(ends):
+    assert not ends[2].are_swallowed()
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
+        connections = Connections("127.0.0.1", str(server.getsockname()[1]))
+        connections.find()
+        with server.accept()[0] as other:
+            other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+            client.sendall(b"vanishes")
+            eventually(connections.are_swallowed)
+    assert not ends[2].are_swallowed()

@@ -1,0 +1,336 @@
+"""Recipes where answers are lost, leases end, calls are cancelled and the program forks."""
+
+import asyncio
+import threading
+import time
+
+import pytest
+
+import zraft
+from tests.unit.client.fake_node import FakeNode
+from tests.unit.client.test_calls_from_anywhere import in_forked_child
+from tests.unit.eventually import eventually
+from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mirror, Party, Queue, Semaphore, mirror
+from zraft.statemachine.codec import Op, ResultCode, decode_command, encode_result
+from zraft.wire import ReplyStatus, RequestKind
+
+
+@pytest.fixture
+def client(node):
+    with zraft.Client([node.endpoint], timeout=0.4) as client:
+        yield client
+
+
+@pytest.fixture
+def other(node):
+    with zraft.Client([node.endpoint]) as client:
+        yield client
+
+
+def is_transaction(item):
+    return item[1] == RequestKind.COMMAND and decode_command(item[2])[3] == Op.TRANSACTION
+
+
+def losing_answers(node):
+    """An `intercept` that executes transactions, and has their answers lost."""
+
+    def intercept(item):
+        if not is_transaction(item):
+            return None
+        node.store.write(item[2])
+        return FakeNode.DROP
+
+    return intercept
+
+
+def test_a_counter_names_the_key_that_holds_no_number(other):
+    other.set("invoices", "many")
+    counter = zraft.recipes.Counter(other, "invoices")
+    for call in (counter.add, counter.value):
+        with pytest.raises(zraft.InvalidRequest, match="counter 'invoices' holds b'many': set it to an integer"):
+            call()
+
+
+# ---- locks, elections, parties -----------------------------------------------------------------------------------
+
+
+def test_whoever_waits_for_a_lock_gives_up_in_time_without_a_cluster_too(node, other):
+    node.intercept = lambda item: FakeNode.DROP
+    started = time.monotonic()
+    with pytest.raises(zraft.ZraftError):
+        Lock(other, "a").acquire(timeout=0.1)
+    assert time.monotonic() - started < 3.0
+
+
+@pytest.mark.parametrize(
+    ("make", "error"),
+    [
+        (lambda client: Lock(client, "\ud800"), "not encodable as UTF-8"),
+        (lambda client: Semaphore(client, "a", 0), "a: a semaphore has at least 1 holder, not 0"),
+    ],
+)
+def test_what_no_recipe_can_be_made_of(client, make, error):
+    with pytest.raises(zraft.InvalidRequest, match=error):
+        make(client)
+
+
+def test_a_lock_whose_lease_was_lost_on_the_way_is_taken_anew(node, other):
+    """Nobody would renew the lease, so the lock would be somebody else's soon."""
+    slow = [True]
+
+    def intercept(item):
+        if is_transaction(item) and slow:
+            slow.clear()
+            time.sleep(1.1)
+
+    node.intercept = intercept
+    lock = Lock(other, "a", ttl=1.0)
+    assert lock.acquire()
+    assert not slow and not lock.lost
+    assert len(other.range("a/")) == 1
+
+
+def test_a_lease_that_ends_before_the_place_is_taken_is_replaced(node, other):
+    ended = []
+
+    def intercept(item):
+        if not is_transaction(item) or ended:
+            return None
+        ended.append(True)
+        return ReplyStatus.OK, encode_result(ResultCode.LEASE_UNKNOWN, 1)
+
+    node.intercept = intercept
+    assert Lock(other, "a").acquire()
+    assert ended
+
+
+def test_a_lock_that_was_lost_can_be_taken_again(client, other):
+    election = Election(client, "a", ttl=1.0)
+    assert election.campaign("first")
+    other.revoke_lease(other.leases()[0])
+    eventually(lambda: election.lost)
+    assert election.campaign("second") and not election.lost
+    with pytest.raises(zraft.InvalidRequest, match="taken by this thread already"):
+        election.campaign("third")
+
+
+def test_only_places_count_among_the_keys_below_a_name(other):
+    other.set("a/state", "1")
+    Queue(other, "a").put("job")
+    with Lock(other, "a/b"), Lock(other, "a") as lock:
+        assert lock.token
+        assert [member.key for member in Party(other, "a").members()] == [lock.key]
+        leader = Election(other, "a").leader()
+        assert leader is not None and leader.key == lock.key
+
+
+def test_a_forked_process_leaves_the_lock_to_its_parent(other):
+    lock = Lock(other, "a")
+    with other.lease(10) as lease, lock:
+
+        def in_child():
+            assert lease.lost and lock.lost
+            other.set("guarded", "by the child", fence=lock)
+            with pytest.raises(zraft.InvalidRequest, match="forked"):
+                lease.revoke()
+            assert not lock.acquire(timeout=0.1), "the parent has it"
+            assert Lock(other, "b").acquire(timeout=5.0)
+
+        in_forked_child(in_child)
+
+        def leave_block():
+            lease.__exit__(None, None, None)
+            lock.release()
+
+        in_forked_child(leave_block)
+        assert not lock.lost and not lease.lost
+        assert other.show_lease(lease).id == lease.id
+        other.set("guarded", "by the parent", fence=lock)
+
+
+def test_a_cancelled_task_leaves_no_place_of_which_it_knows_nothing(node, other):
+    async def run():
+        async with zraft.AsyncClient([node.endpoint]) as client:
+            lock = AsyncLock(client, "a")
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(lock.acquire(), 0.2)
+            node.intercept = lambda item: None
+            assert other.range("a/") == []
+            assert await lock.acquire(timeout=5.0)
+            await lock.release()
+
+    node.intercept = losing_answers(node)
+    asyncio.run(run())
+
+
+def test_whoever_observes_an_election_waits_for_the_cluster(node, client, other):
+    leaders = Election(client, "a").observe()
+    node.intercept = lambda item: FakeNode.DROP if b"a/" in item[2] else None
+    timer = threading.Timer(0.8, lambda: setattr(node, "intercept", lambda item: None))
+    timer.start()
+    with other.lease(10) as lease:
+        threading.Timer(1.0, lambda: other.set(f"a/{lease.id:x}", "leader", lease=lease)).start()
+        assert next(leaders).value == b"leader"
+
+
+# ---- queues ------------------------------------------------------------------------------------------------------
+
+
+def test_an_item_goes_back_if_nobody_knows_whether_it_was_taken(node, client, other):
+    queue, colleague = Queue(client, "jobs"), Queue(other, "jobs")
+    queue.put("1")
+    queue.put("2")
+    first = queue.take()
+    node.intercept = losing_answers(node)
+    with pytest.raises(zraft.OutcomeUnknown):
+        queue.take(timeout=0)
+    node.intercept = lambda item: None
+    second = colleague.take(timeout=5.0)
+    assert second is not None and second.value == b"2"
+    assert first.done(), "what it has it keeps"
+
+
+async def test_the_same_for_a_cancelled_task(node, other):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        queue = AsyncQueue(client, "jobs")
+        await queue.put("1")
+        node.intercept = losing_answers(node)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(queue.take(), 0.2)
+        node.intercept = lambda item: None
+        taken = Queue(other, "jobs").take(timeout=5.0)
+        assert taken is not None and taken.value == b"1"
+
+
+def test_an_item_that_could_not_be_confirmed_goes_to_others(node, client, other):
+    queue = Queue(client, "jobs")
+    queue.put("1")
+    with pytest.raises(zraft.ZraftError), queue.take():
+        node.intercept = lambda item: FakeNode.DROP if is_transaction(item) else None
+    node.intercept = lambda item: None
+    taken = Queue(other, "jobs").take(timeout=5.0)
+    assert taken is not None and taken.value == b"1"
+
+
+async def test_a_task_waits_for_an_item_as_long_as_it_takes(node, other):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        queue = AsyncQueue(client, "jobs")
+        waiting = asyncio.create_task(queue.take())
+        await asyncio.sleep(0.1)
+        await queue.put("late")
+        async with await waiting as item:
+            assert item.value == b"late"
+        assert await queue.size() == 0
+
+
+def test_a_worker_whose_lease_has_ended_takes_items_with_another(client, other):
+    queue = Queue(client, "jobs")
+    for number in "12":
+        queue.put(number)
+    with queue.take():
+        pass
+    for lease in other.leases():
+        other.revoke_lease(lease.id)
+    with queue.take() as job:
+        assert job.value == b"2"
+    assert queue.size() == 0
+
+
+def test_one_lease_serves_for_one_item_after_the_other(client):
+    queue = Queue(client, "jobs")
+    for number in range(5):
+        queue.put(str(number))
+        with queue.take() as job:
+            assert job.value == b"%d" % number
+    assert len(client.leases()) == 1
+    queue.close()
+    assert client.leases() == []
+
+
+def test_a_forked_worker_has_leases_of_its_own(client, other):
+    queue = Queue(client, "jobs")
+    for number in "123":
+        queue.put(number)
+    with queue.take():
+        pass
+    mine = queue.take()
+
+    def in_child():
+        job = queue.take()
+        assert job.value == b"3"
+        queue.close()
+
+    before = {lease.id for lease in other.leases()}
+    in_forked_child(in_child)
+    assert {lease.id for lease in other.leases()} == before
+    assert mine.done()
+
+
+# ---- mirrors -----------------------------------------------------------------------------------------------------
+
+
+def forgetful(answers):
+    """An `intercept` after which a watch has missed changes, and the keys cannot be read for a while."""
+
+    def intercept(item):
+        if item[1] == RequestKind.WATCH and "forgotten" not in answers:
+            answers.append("forgotten")
+            return ReplyStatus.OK, encode_result(ResultCode.FORGOTTEN, 50)
+        if item[1] == RequestKind.READ:
+            answers.append("none")
+            return FakeNode.DROP
+        return None
+
+    return intercept
+
+
+def test_a_mirror_goes_on_after_a_time_without_the_cluster(node, client, other, monkeypatch):
+    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
+    other.set("c/a", "1")
+    with Mirror(client, "c/") as config:
+        answers = []
+        node.intercept = forgetful(answers)
+        eventually(lambda: "none" in answers)
+        time.sleep(0.5)  # until the client gives up
+        assert dict(config) == {b"c/a": b"1"}
+        node.intercept = lambda item: None
+        other.delete("c/a")
+        other.set("c/b", "2")
+        eventually(lambda: dict(config) == {b"c/b": b"2"})
+
+
+async def test_the_same_mirror_for_asyncio(node, other, monkeypatch):
+    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
+    async with zraft.AsyncClient([node.endpoint], timeout=0.2) as client, AsyncMirror(client, "c/") as config:
+        answers = []
+        node.intercept = forgetful(answers)
+        while "none" not in answers:
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(0.3)
+        node.intercept = lambda item: None
+        other.set("c/b", "2")
+        while not config:
+            await asyncio.sleep(0.01)
+        assert config["c/b"] == b"2"
+
+
+def test_a_key_can_be_deleted_while_somebody_iterates_over_a_mirror(client):
+    client.set_many({"c/b": "2", "c/a": "1"})
+    with Mirror(client, "c/") as config:
+        items, values = iter(config.items()), iter(config.values())
+        assert (next(items), next(values)) == ((b"c/a", b"1"), b"1")
+        client.delete("c/b")
+        eventually(lambda: len(config) == 1)
+        assert (list(items), list(values)) == ([(b"c/b", b"2")], [b"2"])
+
+
+def test_a_mirror_goes_on_in_a_forked_process(client):
+    with Mirror(client, "c/") as config:
+
+        def in_child():
+            client.set("c/a", "1")
+            eventually(lambda: dict(config) == {b"c/a": b"1"})
+            config.close()
+
+        in_forked_child(in_child)
+        eventually(lambda: dict(config) == {b"c/a": b"1"})

@@ -1,0 +1,290 @@
+"""One rule a folder: what each part of zraft may import, and how large a file and a function may grow."""
+
+import ast
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[3]
+SOURCES = {path.relative_to(ROOT).as_posix(): path for path in sorted((ROOT / "zraft").rglob("*.py"))}
+
+MAX_FUNCTION_LINES = 70
+
+# Randomness is handed in: its type may be named, its global functions may not.
+PURE = tuple(
+    """
+    __future__ abc array bisect collections contextlib copy dataclasses enum functools hashlib heapq itertools json math
+    operator random.Random re reprlib sortedcontainers string struct types typing zlib
+    """.split()  # noqa: SIM905 (as a list it would be a page)
+)
+"""What does no I/O, starts no thread and knows no time."""
+
+
+class Allowed(NamedTuple):
+    """Files below `folders` import nothing but `modules` and what is inside them."""
+
+    folders: tuple[str, ...]
+    modules: tuple[str, ...]
+
+
+class Reserved(NamedTuple):
+    """Nothing but files below `folders` imports `modules`."""
+
+    modules: tuple[str, ...]
+    folders: tuple[str, ...]
+
+
+class Forbidden(NamedTuple):
+    """Files below `folders` do not import `modules`."""
+
+    folders: tuple[str, ...]
+    modules: tuple[str, ...]
+
+
+RULES = {
+    "raft is pure": Allowed(
+        ("zraft/raft/",), (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.enums", "zraft.levels")
+    ),
+    "statemachine is pure": Allowed(
+        ("zraft/statemachine/",),
+        (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.enums", "zraft.levels"),
+    ),
+    "the protocol of clients is pure": Allowed(
+        ("zraft/client/protocol/",),
+        (
+            *PURE,
+            "zraft.client.protocol",
+            "zraft.client.requests",
+            "zraft.client.leases",
+            "zraft.client.connection_log",  # write-only, so the protocol stays deterministic
+            "zraft.client.endpoints",
+            "zraft.wire",
+            "zraft.statemachine",
+            "zraft.errors",
+        ),
+    ),  # fmt: skip
+    "what raft and statemachine stand on is pure": Allowed(
+        ("zraft/messages.py", "zraft/errors.py", "zraft/enums.py", "zraft/levels.py"),
+        (*PURE, "zraft.errors", "zraft.enums", "zraft.levels"),
+    ),
+    "storage knows bytes alone": Forbidden(
+        ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.wire", "zraft.bus")
+    ),
+    "ZeroMQ stays at the edges": Reserved(("zmq",), ("zraft/net/", "zraft/bus/", "zraft/client/", "zraft/node/")),
+    "two places encode": Reserved(("msgpack",), ("zraft/wire/", "zraft/statemachine/codec.py")),
+    "nobody pickles": Reserved(("pickle", "marshal", "shelve"), ()),
+    "threads have their places": Reserved(
+        ("threading", "_thread", "concurrent.futures", "multiprocessing"),
+        ("zraft/bus/", "zraft/node/process.py", "zraft/client/thread.py", "zraft/recipes/", "zraft/cli/sim.py"),
+    ),
+    "the simulator has no world but its own": Forbidden(
+        ("zraft/sim/",),
+        ("zmq", "time", "os.urandom", "secrets", "threading", "socket", "zraft.bus.thread", "zraft.node"),
+    ),
+}
+
+
+LAYERS = (
+    "errors enums levels linux",
+    "messages statemachine storage checker",
+    "wire raft",
+    "net",
+    "auth",
+    "config bus client offline",
+    "recipes",
+    "actors",
+    "faults sim profiling",
+    "node",
+    "local",
+    "chaos testing",
+    "bench",
+    "cli etcd",
+)
+"""The parts of zraft, lowest first. A file imports from its own layer and from lower ones."""
+
+LAYER_OF = {part: number for number, parts in enumerate(LAYERS) for part in parts.split()}
+
+
+@cache
+def parsed(source):
+    return ast.parse(source)
+
+
+@cache
+def imports(path, source):
+    """Line and full dotted name of everything that `source` imports; `from a import b` is a.b."""
+    package = path.removesuffix(".py").split("/")[:-1]
+    found = []
+    for node in ast.walk(parsed(source)):
+        if isinstance(node, ast.Import):
+            found += [(node.lineno, alias.name) for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            above = package[: len(package) - node.level + 1] if node.level else []
+            module = ".".join([*above, *([node.module] if node.module else [])])
+            found += [(node.lineno, f"{module}.{alias.name}") for alias in node.names]
+    return found
+
+
+def is_inside(name, modules):
+    return any(name == module or name.startswith(module + ".") for module in modules)
+
+
+def offends(rule, path, name):
+    below = path.startswith(rule.folders)
+    listed = is_inside(name, rule.modules)
+    if isinstance(rule, Allowed):
+        return below and not listed
+    return listed and below is isinstance(rule, Forbidden)
+
+
+def offenders(rule, path, source):
+    return [f"{path}:{line} imports {name}" for line, name in imports(path, source) if offends(rule, path, name)]
+
+
+def long_functions(path, source):
+    return [
+        f"{path}:{node.lineno} {node.name} has {node.end_lineno - node.lineno + 1} lines"
+        for node in ast.walk(parsed(source))
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        and node.end_lineno is not None
+        and node.end_lineno - node.lineno + 1 > MAX_FUNCTION_LINES
+    ]
+
+
+def builtin_io(path, source):
+    return [
+        f"{path}:{node.lineno} calls {node.func.id}"
+        for node in ast.walk(parsed(source))
+        if isinstance(node, ast.Call)
+        and isinstance(node.func, ast.Name)
+        and node.func.id in ("open", "print", "input", "__import__", "hash", "id")
+    ]
+
+
+@pytest.mark.parametrize("name", RULES)
+def test_imports_keep_to_their_folder(name):
+    found = [line for path, file in SOURCES.items() for line in offenders(RULES[name], path, file.read_text("utf-8"))]
+    assert found == []
+
+
+def part_of(path):
+    return path.split("/")[1].removesuffix(".py")
+
+
+def upward_imports(path, source):
+    """Imports from a higher layer than that of `path`, and those of one actor from another."""
+    found = []
+    for line, name in imports(path, source):
+        target = name.split(".")[1:] if name.startswith("zraft.") else []
+        if target and LAYER_OF.get(target[0], 0) > LAYER_OF[part_of(path)]:
+            found.append(f"{path}:{line} imports {name}, which is in a higher layer")
+        if path.startswith("zraft/actors/") and path != "zraft/actors/assembly.py" and target[:1] == ["actors"]:
+            actor = path.split("/")[2].removesuffix(".py")
+            if target[1:2] != [actor]:
+                found.append(f"{path}:{line} imports {name}: actors know each other by `zraft.messages` alone")
+    return found
+
+
+def test_imports_go_down():
+    inner = {path: file for path, file in SOURCES.items() if path.count("/") > 1 or part_of(path) in LAYER_OF}
+    assert {part_of(path) for path in inner} == set(LAYER_OF)
+    assert [line for path, file in inner.items() for line in upward_imports(path, file.read_text("utf-8"))] == []
+
+
+def test_upward_imports_are_found():
+    assert upward_imports("zraft/raft/log.py", "from zraft.bus import actor")
+    assert upward_imports("zraft/actors/applier/actor.py", "from zraft.actors.frontend.actor import Frontend")
+    assert upward_imports("zraft/actors/applier/actor.py", "from . import watches") == []
+    assert upward_imports("zraft/actors/applier/actor.py", "from zraft.bus.actor import Actor") == []
+
+
+def imported_modules(sources):
+    """Return which of these modules each of them imports, for annotations included."""
+    paths = {path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path for path in sources}
+    found = {module: set() for module in paths}
+    for module, path in paths.items():
+        for _, name in imports(path, sources[path]):
+            target = name if name in paths else name.rpartition(".")[0]  # `name` may be a class or a function
+            found[module] |= {target} & paths.keys() - {module}
+    return found
+
+
+def in_circles(imported):
+    """Return the modules that import themselves through others."""
+    found = set()
+    for module in imported:
+        reached = set()
+        new = imported[module]
+        while new:
+            reached |= new
+            new = {target for each in new for target in imported[each]} - reached
+        if module in reached:
+            found.add(module)
+    return found
+
+
+def test_no_modules_import_each_other():
+    imported = imported_modules({path: file.read_text("utf-8") for path, file in SOURCES.items()})
+    assert in_circles(imported) == set()
+
+
+def test_circles_of_imports_are_found():
+    for_annotations = "if TYPE_CHECKING:\n    from zraft.raft.b import B"
+    sources = {
+        "zraft/raft/__init__.py": "from zraft.raft.a import A",
+        "zraft/raft/a.py": for_annotations,
+        "zraft/raft/b.py": "from zraft.raft import c",
+        "zraft/raft/c.py": "import zraft.raft.d",
+        "zraft/raft/d.py": "",
+    }
+    assert in_circles(imported_modules(sources)) == set()
+    sources["zraft/raft/d.py"] = "from .a import A"
+    assert in_circles(imported_modules(sources)) == {"zraft.raft.a", "zraft.raft.b", "zraft.raft.c", "zraft.raft.d"}
+
+
+def test_the_pure_folders_call_nothing_that_differs_between_runs():
+    pure = [path for path in SOURCES if path.startswith(("zraft/raft/", "zraft/statemachine/"))]
+    assert pure
+    assert [line for path in pure for line in builtin_io(path, SOURCES[path].read_text("utf-8"))] == []
+
+
+def test_functions_fit_on_a_page():
+    assert [line for path, file in SOURCES.items() for line in long_functions(path, file.read_text("utf-8"))] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "path", "source", "is_caught"),
+    [
+        ("raft is pure", "zraft/raft/log.py", "import time", True),
+        ("raft is pure", "zraft/raft/log.py", "def f():\n    from os import path", True),
+        ("raft is pure", "zraft/raft/log.py", "import random", True),
+        ("raft is pure", "zraft/raft/log.py", "from random import random", True),
+        ("raft is pure", "zraft/raft/log.py", "from random import Random", False),
+        ("raft is pure", "zraft/raft/log.py", "from .progress import Progress", False),
+        ("raft is pure", "zraft/raft/log.py", "from ..wire import pack_bus", True),
+        ("raft is pure", "zraft/raft/log.py", "from zraft import messages", False),
+        ("raft is pure", "zraft/raft/log.py", "from zraft import wire", True),
+        ("raft is pure", "zraft/config.py", "import os", False),
+        ("statemachine is pure", "zraft/statemachine/machine.py", "import zraft.raft.log", True),
+        ("storage knows bytes alone", "zraft/storage/log/wal.py", "from zraft.raft import log", True),
+        ("storage knows bytes alone", "zraft/storage/log/wal.py", "import os, msgpack", True),
+        ("storage knows bytes alone", "zraft/storage/log/wal.py", "import os", False),
+        ("ZeroMQ stays at the edges", "zraft/actors/frontend/actor.py", "import zmq", True),
+        ("ZeroMQ stays at the edges", "zraft/cli/main.py", "import zmq.asyncio", True),
+        ("ZeroMQ stays at the edges", "zraft/node/process.py", "import zmq", False),
+        ("two places encode", "zraft/actors/applier/actor.py", "from msgpack import packb", True),
+        ("nobody pickles", "zraft/wire/bus.py", "import pickle", True),
+        ("threads have their places", "zraft/client/aio.py", "from threading import Thread", True),
+        ("threads have their places", "zraft/client/thread.py", "from threading import Thread", False),
+    ],
+)
+def test_the_rules_catch_what_they_should(name, path, source, is_caught):
+    assert bool(offenders(RULES[name], path, source)) is is_caught
+
+
+def test_the_limits_catch_what_they_should():
+    fits, too_long = (f"async def f():\n{'    pass' + chr(10):s}" + "    pass\n" * count for count in (68, 69))
+    assert (long_functions("a.py", fits), long_functions("a.py", too_long)) == ([], ["a.py:1 f has 71 lines"])
+    assert builtin_io("a.py", "x = open('f')") == ["a.py:1 calls open"]

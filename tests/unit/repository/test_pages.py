@@ -1,0 +1,73 @@
+"""What the pages of the manual name exists: links, files, configuration keys, and messages to operators."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from zraft.config import load_config, reader
+
+ROOT = Path(__file__).resolve().parents[3]
+PAGES = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in
+         (ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").glob("*.md")))}  # fmt: skip
+OPERATIONS, REFERENCE, SECURITY = (PAGES[f"docs/{name}.md"] for name in ("OPERATIONS", "REFERENCE", "SECURITY"))
+FENCED = re.compile(r"^ *```.*?^ *```", re.DOTALL | re.MULTILINE)
+
+
+def anchors(page):
+    """Return the anchors that GitHub gives to the headings of a page."""
+    titles = re.findall(r"^#+ (.*)", FENCED.sub("", page), re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_lines_fit(name):
+    """Only rows of tables, which cannot be wrapped, are longer."""
+    assert [line for line in PAGES[name].splitlines() if len(line) > 120 and not line.startswith("|")] == []
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_links_lead_somewhere(name):
+    folder = (ROOT / name).parent
+    for target in re.findall(r"\]\(([^)\s]+)\)", PAGES[name]):
+        file, _, anchor = target.partition("#")
+        path = (folder / file).resolve() if file else ROOT / name
+        assert path.is_file(), target
+        assert not anchor or anchor in anchors(path.read_text("utf-8")), target
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_named_files_exist(name):
+    """Paths on a page begin at the checkout, or at a folder that the page is about."""
+    folders = (ROOT, ROOT / "zraft", ROOT / "zraft/statemachine", ROOT / "tests/unit", ROOT / "tests/unit/actors")
+    named = set(re.findall(r"`([\w/]+\.py)`", PAGES[name]))
+    assert [path for path in sorted(named) if not any((folder / path).is_file() for folder in folders)] == []
+
+
+def test_every_key_of_the_configuration_is_explained():
+    rows = REFERENCE.split("## The configuration of a node")[1].split("\n## ")[0]
+    explained = {key for row in re.findall(r"^\| (`.*?) \|", rows, re.MULTILINE) for key in re.findall(r"`(\w+)`", row)}
+    assert explained == {*reader._REQUIRED, *reader._OPTIONAL}
+
+
+def test_the_configuration_of_three_machines_is_valid(tmp_path):
+    [text] = re.findall(r"^ *```yaml\n(.*?)^ *```", OPERATIONS, re.DOTALL | re.MULTILINE)
+    file = tmp_path / "node.yaml"
+    file.write_text(re.sub(r"^   ", "", text, flags=re.MULTILINE))
+    assert list(load_config(file).cluster) == ["n1", "n2", "n3"]
+
+
+def messages():
+    """Return what stands in the first column of the tables about messages."""
+    tables = re.findall(r"^\| (?:message|a client says) \|.*\n\|.*\n((?:\|.*\n)+)", OPERATIONS + SECURITY, re.MULTILINE)
+    return [text for row in "".join(tables).splitlines() for text in re.findall(r"`(.*?)`", row.split(" | ")[0])]
+
+
+@pytest.mark.parametrize("message", messages())
+def test_messages_to_operators_are_in_the_code(message):
+    """Names, numbers and addresses in them stand for others."""
+    code = re.sub(r'"\s*f?"', "", "".join(path.read_text("utf-8") for path in (ROOT / "zraft").rglob("*.py")))
+    parts = re.split(r"\.\.\.|\b(?:ADDR|[A-Z]|n\d|web|write|read)\b", message)
+    words = [part.strip(" ,:;") for part in parts if len(part.strip(" ,:;")) > 3]
+    assert words
+    assert [part for part in words if part not in code] == []

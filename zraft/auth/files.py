@@ -1,0 +1,186 @@
+"""The files that hold keys: `cluster.key`, `clients`, and one NAME.key for each client.
+
+All are text: a line is a word and what belongs to it; lines that begin with # are comments. What reads or writes a file
+raises ConfigError, which never shows the contents of one that holds a secret.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from zraft.auth.roles import ROLES, Role
+from zraft.errors import ConfigError
+from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
+
+CLUSTER_FILE = "cluster.key"
+CLIENTS_FILE = "clients"
+KEY_SUFFIX = ".key"
+
+NAME = re.compile(r"(?!cluster\Z)[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
+"""The names of clients. A client's file is NAME.key, which must not be the file of the nodes' secret."""
+EXPECTED_NAME = (
+    "expected a name of 1 to 64 letters, digits, `_`, `-`, `.`, the first a letter or digit, and not `cluster`"
+)
+
+_CLUSTER_TEXT = """\
+# The secret of the nodes of a cluster. Whoever has this file is a node: keep it on their machines alone.
+node-secret {secret}
+"""
+_KEY_TEXT = """\
+# The key of {name}. Whoever has this file may do what {name} may: keep it secret.
+name {name}
+secret {secret}
+cluster {cluster}
+"""
+_CLIENTS_HEAD = """\
+# Who may connect to the nodes: a name, a role (read, write or admin) and a public key. `zraft-cli keys` writes this
+# file. Each node has a copy, and reads it again when it changes.
+cluster {cluster}
+"""
+
+log = logging.getLogger(__name__)
+
+
+class Client(NamedTuple):
+    name: str
+    role: Role
+
+
+@dataclass(frozen=True)
+class Clients:
+    """The contents of the file `clients`. `cluster`: the public key of the nodes that it is for. `by_key`: the clients
+    by their public keys."""
+
+    cluster: str
+    by_key: Mapping[str, Client]
+
+    def fingerprint(self) -> str:
+        """Return a short text that is equal for equal keys, names and roles."""
+        lines = sorted(f"{client.name} {client.role.word} {key}" for key, client in self.by_key.items())
+        return hashlib.sha256("\n".join([self.cluster, *lines]).encode()).hexdigest()[:12]
+
+
+def render_client(key: str, client: Client) -> str:
+    return f"{client.name} {client.role.word} {key}\n"
+
+
+def render_clients(clients: Clients) -> str:
+    return _CLIENTS_HEAD.format(cluster=clients.cluster) + "".join(
+        render_client(key, client) for key, client in clients.by_key.items()
+    )
+
+
+def without_client(text: str, name: str) -> str:
+    """Return the text of a file `clients` without the line of this client. All else stays, comments above all."""
+    return "".join(
+        line for line in text.splitlines(keepends=True) if line.split()[:1] != [name] or len(line.split()) < 3
+    )
+
+
+def read_text(path: Path) -> str:
+    """Return the text of a file with keys. `write_file` writes it back as it was, in whatever encoding comments are."""
+    try:
+        return path.read_text(encoding="utf-8-sig", errors="surrogateescape")
+    except OSError as error:
+        raise ConfigError(f"{path}: cannot read this file: {error.strerror}") from None
+
+
+def _lines(text: str) -> list[tuple[int, list[str]]]:
+    """Return the number and the words of each line that is neither empty nor a comment."""
+    lines = [(number, line.split()) for number, line in enumerate(text.splitlines(), 1) if not line.startswith("#")]
+    return [(number, words) for number, words in lines if words]
+
+
+def _fields(path: Path) -> dict[str, str]:
+    fields = {}
+    for number, words in _lines(read_text(path)):
+        if len(words) != 2 or words[0] in fields:
+            raise ConfigError(f"{path}:{number}: expected a word and its value, each word once")
+        fields[words[0]] = words[1]
+    return fields
+
+
+def read_cluster_key(path: Path) -> KeyPair:
+    secret = _fields(path).get("node-secret", "")
+    warn_if_open(path)
+    if not is_key(secret):
+        raise ConfigError(f"{path}: expected the nodes' secret, as `zraft-cli keys new` writes it")
+    return pair_of(secret)
+
+
+def read_client_key(path: Path) -> ClientSecurity:
+    fields = _fields(path)
+    if "node-secret" in fields:
+        raise ConfigError(f"{path}: this is the secret of the nodes; a client takes a file of `zraft-cli keys add`")
+    if set(fields) != {"name", "secret", "cluster"} or not (is_key(fields["secret"]) and is_key(fields["cluster"])):
+        raise ConfigError(f"{path}: expected a client's key, as `zraft-cli keys add` writes it")
+    return ClientSecurity(pair_of(fields["secret"]), fields["cluster"])
+
+
+def parse_clients(text: str, path: Path) -> Clients:
+    """Read the text of the file `clients`. `path` is for errors alone."""
+    cluster = ""
+    by_key: dict[str, Client] = {}
+    names = set()
+    for number, words in _lines(text):
+        where = f"{path}:{number}"
+        if not cluster:
+            if len(words) != 2 or words[0] != "cluster" or not is_key(words[1]):
+                raise ConfigError(f"{where}: expected `cluster` and the nodes' public key in the first line")
+            cluster = words[1]
+            continue
+        if len(words) != 3 or not is_key(words[2]):
+            raise ConfigError(f"{where}: expected a name, a role and a public key")
+        name, role, key = words
+        if not NAME.fullmatch(name):
+            raise ConfigError(f"{where}: {EXPECTED_NAME}")
+        if role not in ROLES:
+            raise ConfigError(f"{where}: expected one of the roles {', '.join(ROLES)}")
+        if name in names:
+            raise ConfigError(f"{where}: the name {name} is there twice")
+        if key in by_key or key == cluster:
+            raise ConfigError(f"{where}: the key of {name} is there twice")
+        names.add(name)
+        by_key[key] = Client(name, ROLES[role])
+    if not cluster:
+        raise ConfigError(f"{path}: the file is empty; expected what `zraft-cli keys new` writes")
+    return Clients(cluster, by_key)
+
+
+def write_file(path: Path, text: str, is_secret: bool) -> None:
+    """Replace the file at `path` in one step."""
+    beside = path.with_name(f".{path.name}.new")
+    try:
+        beside.unlink(missing_ok=True)
+        handle = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_secret else 0o644)
+        try:
+            with os.fdopen(handle, "w", encoding="utf-8", errors="surrogateescape") as file:
+                file.write(text)
+                file.flush()
+                os.fsync(file.fileno())
+            os.replace(beside, path)
+        finally:
+            beside.unlink(missing_ok=True)
+    except OSError as error:
+        raise ConfigError(f"{path}: cannot write this file: {error.strerror}") from None
+
+
+def write_cluster_key(folder: Path, pair: KeyPair) -> None:
+    write_file(folder / CLUSTER_FILE, _CLUSTER_TEXT.format(secret=pair.secret), is_secret=True)
+
+
+def write_client_key(path: Path, name: str, pair: KeyPair, cluster: str) -> None:
+    write_file(path, _KEY_TEXT.format(name=name, secret=pair.secret, cluster=cluster), is_secret=True)
+
+
+def warn_if_open(path: Path) -> None:
+    """Warn if every user of this machine can read a secret."""
+    if path.stat().st_mode & 0o004:
+        log.warning("%s can be read by every user of this machine: chmod o= %s", path, path)

@@ -1,0 +1,102 @@
+"""The keys of a running node: its own secret, and the file `clients`, which may change at any time."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import NamedTuple
+
+from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
+from zraft.auth.files import (
+    CLIENTS_FILE,
+    CLUSTER_FILE,
+    KEY_SUFFIX,
+    Client,
+    Clients,
+    parse_clients,
+    read_cluster_key,
+    read_text,
+)
+from zraft.auth.roles import Role
+from zraft.errors import ConfigError
+from zraft.net.curve import ClientSecurity, ServerSecurity
+
+log = logging.getLogger(__name__)
+
+
+class SocketKeys(NamedTuple):
+    """What protects the port for clients, the port for peers, and the connections to other nodes; None: nothing."""
+
+    clients: ServerSecurity | None = None
+    peers: ServerSecurity | None = None
+    connecting: ClientSecurity | None = None
+
+
+class NodeKeys:
+    """Reads the folder `folder`. Raises ConfigError if one of its two files is missing or cannot be used.
+
+    `clients`: the last good contents of the file. `trouble`: why the file cannot be used as it is now, or "".
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / CLIENTS_FILE
+        self._pair = read_cluster_key(folder / CLUSTER_FILE)
+        self._text = self._seen = read_text(self._path)
+        self.clients = self._parse(self._text)
+        self.trouble = ""
+
+    def warn_of_others(self) -> None:
+        """Warn if clients' secrets are in the folder, too: people copy whole folders to the machines of the nodes."""
+        folder = self._path.parent
+        others = sorted(path.name for path in folder.glob(f"*{KEY_SUFFIX}") if path.name != CLUSTER_FILE)
+        if others:
+            log.warning("%s also holds %s: a node needs no client's key", folder, ", ".join(others))
+
+    def refresh(self) -> bool:
+        """Read the file `clients` again, and return whether it names other clients than before. A change counts when it
+        was read twice, because a program may still be writing the file."""
+        before = self.clients
+        trouble = ""
+        try:
+            text = read_text(self._path)
+            was_seen, self._seen = text == self._seen, text
+            if not was_seen:
+                return False
+            if text != self._text:
+                self.clients = self._parse(text)
+                self._text = text
+        except ConfigError as error:
+            trouble = str(error)
+        if trouble != self.trouble:
+            self.trouble = trouble
+            if trouble:
+                log.warning("%s; the clients that were known before may still connect", trouble)
+            else:
+                log.info("%s can be used again", self._path)
+        if self.clients == before:
+            return False
+        log.info("%s has changed: it names %d clients", self._path, len(self.clients.by_key))
+        return True
+
+    def known(self) -> dict[str, Client]:
+        """Return who may connect to the port for clients: also the nodes themselves, for their JSON lines."""
+        return {**self.clients.by_key, self._pair.public: Client("a node of this cluster", Role.WRITE)}
+
+    def may_connect(self, key: str, domain: str) -> bool:
+        """Return whether the owner of this public key may connect to a port of this node."""
+        if domain == PEERS_DOMAIN:
+            return key == self._pair.public
+        return domain == CLIENTS_DOMAIN and (key == self._pair.public or key in self.clients.by_key)
+
+    def for_sockets(self) -> SocketKeys:
+        own = self._pair
+        clients, peers = ServerSecurity(own, CLIENTS_DOMAIN), ServerSecurity(own, PEERS_DOMAIN)
+        return SocketKeys(clients, peers, ClientSecurity(own, own.public))
+
+    def _parse(self, text: str) -> Clients:
+        clients = parse_clients(text, self._path)
+        if clients.cluster != self._pair.public:
+            raise ConfigError(
+                f"{self._path}: belongs to another {CLUSTER_FILE} than this node has: copy both files, and restart it"
+            )
+        return clients

@@ -1,0 +1,284 @@
+"""zraft-chaos run and check: faults during a workload, and the verdict on a history."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import secrets
+import shlex
+import shutil
+import tempfile
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from zraft.chaos.schedule import KINDS
+from zraft.chaos.verdict import Holds
+from zraft.checker.history import HistoryError, read_lines
+from zraft.checker.linearizability import Verdict, check, explain
+from zraft.cli.chaos_commands.nodes import cli
+from zraft.cli.chaos_commands.processes import process_of
+from zraft.cli.client_commands.health import members_in, present_members
+from zraft.cli.shared.files import check_writable, read_text
+from zraft.cli.shared.output import align, print_json
+from zraft.cli.shared.program import FILE, SECONDS, ExitStatus, Failure, Number, WholeNumber, terminable
+from zraft.cli.shared.session import JSON, Session, session_options, use_key
+from zraft.config import ACTORS
+
+if TYPE_CHECKING:
+    from zraft.chaos.result import Result
+    from zraft.chaos.runner import Plan, Seen
+    from zraft.chaos.target import Target
+
+CHECK_SECONDS = 120.0
+"""How long the checker may take."""
+STATUSES = {Holds.YES: 0, Holds.NO: 1, Holds.UNKNOWN: 2}
+VERDICT_STATUSES = {Verdict.LINEARIZABLE: 0, Verdict.NOT_LINEARIZABLE: 1, Verdict.NONE: 2}
+
+
+def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> tuple[str, ...]:
+    """Parse a comma-separated list of kinds of faults; `all` means all of them."""
+    names = [name.strip() for name in value.split(",") if name.strip()]
+    if names == ["all"]:
+        return KINDS
+    unknown = [name for name in names if name not in KINDS]
+    if unknown or not names:
+        shown = f"{', '.join(map(repr, unknown))}: no kind of fault" if unknown else "no kind of fault is named"
+        raise click.BadParameter(f"{shown}; there are: {', '.join(KINDS)}, or all")
+    return tuple(kind for kind in KINDS if kind in names)
+
+
+@cli.command("run", params=session_options(*JSON))
+@click.option(
+    "--duration",
+    type=Number(min=1),
+    default=60.0,
+    metavar="S",
+    help="Seconds with faults; healing and checking come after.",
+)
+@click.option("--seed", type=int, default=1, metavar="N", help="Decides which fault comes when.")
+@click.option(
+    "--faults",
+    callback=_kinds,
+    default="all",
+    metavar="LIST",
+    help=f"Kinds of faults, with commas: {', '.join(KINDS)}; or all.",
+)
+@click.option(
+    "--clients",
+    type=WholeNumber(1, 100),
+    default=8,
+    metavar="C",
+    help="Clients at a time, each with a session of its own; besides, for each node a reader and a client "
+    "of its port for JSON lines.",
+)
+@click.option(
+    "--keys",
+    type=WholeNumber(1, 1000),
+    default=8,
+    metavar="K",
+    help="Keys that all clients share.",
+)
+@click.option(
+    "--nodes",
+    type=click.Choice(["3", "5"]),
+    default="3",
+    help="Of the cluster that is started for the run.",
+)
+@click.option(
+    "--report",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE.html",
+    help="Write a report for readers there, and beside it one for machines, FILE.json.",
+)
+@click.option(
+    "--history",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE.jsonl",
+    help="Write the history there (else it is kept only if something was violated).",
+)
+@click.pass_obj
+def run_command(
+    session: Session, duration: float, seed: int, faults: tuple[str, ...], clients: int, keys: int, nodes: str,
+    report: Path | None, history: Path | None,
+) -> None:  # fmt: skip
+    """Break a cluster while clients use it. Then see that nothing was lost.
+
+    Starts a cluster of its own in a temporary folder; with -e or -c, takes one that runs already (whose
+    nodes are then not killed, and paused only on this machine). Ends, heals and restarts all that it broke.
+
+    Exit status: 0 all holds; 1 something was violated; 2 usage, or no verdict.
+    """
+    # Imported here, because --help and usage errors do not need ZeroMQ, which is slow to import.
+    from zraft.chaos.runner import Plan
+
+    if report is not None and report.suffix == ".json":
+        raise click.UsageError(f"--report {report}: that is where the report for machines goes; name a .html file")
+    for path in filter(None, (history, report)):
+        if str(path) == "-":
+            raise Failure("-: name a file; stdout is for the verdict", ExitStatus.USAGE)
+        check_writable(path)
+    folder = Path(tempfile.mkdtemp(prefix="zraft-chaos-"))
+    record = history or folder / "history.jsonl"
+    own = not session.names_a_cluster
+    plan = Plan(duration, seed, faults, clients, keys, "" if own else f"zraft-chaos/{secrets.token_hex(4)}/")
+    keep = own  # the logs show what happened to the nodes
+    try:
+        with terminable():
+            result = _run_own(plan, int(nodes), folder, record) if own else _run_on(session, plan, record)
+        if report is not None:
+            _write_report(result, report)
+        _print(result, session.as_json)
+        written = [report, report and report.with_suffix(".json"), history]
+        if any(written):
+            click.echo(f"wrote {', '.join(shlex.quote(str(path)) for path in written if path)}", err=True)
+        keep = result.holds is not Holds.YES
+    except KeyboardInterrupt:
+        keep = False
+        raise
+    finally:
+        if keep:
+            places = shlex.quote(str(folder)), shlex.quote(str(record))
+            click.echo("logs of the nodes: {}; the history: {}".format(*places), err=True)
+        else:
+            shutil.rmtree(folder, ignore_errors=True)
+    click.get_current_context().exit(STATUSES[result.holds])
+
+
+def _run_own(plan: Plan, nodes: int, folder: Path, history: Path) -> Result:
+    from zraft.chaos.target import OwnNodes
+    from zraft.testing import Cluster
+
+    click.echo(f"starts {nodes} nodes in {folder}", err=True)
+    use_key("")
+    with Cluster(nodes, folder) as cluster:
+        cluster.start()
+        actors = _actors_in(cluster.statuses().values())
+        target = OwnNodes(cluster)
+        seen = _drive(plan, target, actors, history)
+        # A logged error is no bug by itself: a node also logs one if its disk is full, for example.
+        bugs = [line for line in cluster.complaints() if " ERROR " not in line or "impossible:" in line]
+    return _judge(plan, actors, seen, target.surprises + bugs)
+
+
+def _actors_in(reports: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the actors that all nodes have: some are only there if the configuration asks for them."""
+    return sorted(set(ACTORS).intersection(*(report["actors"] for report in reports)))
+
+
+def _run_on(session: Session, plan: Plan, history: Path) -> Result:
+    from zraft.chaos.target import RunningNodes
+
+    with session.connect() as client:
+        reports = _members(client.status(all_members=True))
+    if "nodes" in plan.kinds or "disk" in plan.kinds:
+        text = "nodes and disk faults end processes, which only a cluster that is started for the run can bear"
+        raise Failure(f"{text}: leave them out, or leave -e and -c out", ExitStatus.USAGE)
+    try:
+        pids = {report["node"]: process_of(report).pid for report in reports} if "pauses" in plan.kinds else {}
+    except Failure as failure:
+        raise Failure(f"pauses: {failure.message}, or leave pauses out", ExitStatus.USAGE) from None
+    actors = _actors_in(reports)
+    return _judge(plan, actors, _drive(plan, RunningNodes(reports, pids), actors, history), [])
+
+
+def _members(reports: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return the statuses of the present members. Ends the program if one does not answer."""
+    answers = present_members(reports)
+    silent = set(members_in(reports).clients) - {report["node"] for report in answers}
+    if silent:
+        words = f"{', '.join(sorted(silent))} does not answer: begin with a cluster that is whole"
+        raise Failure(words, ExitStatus.USAGE)
+    return answers
+
+
+def _drive(plan: Plan, target: Target, actors: Sequence[str], history: Path) -> Seen:
+    from zraft.chaos.live import LiveView
+    from zraft.chaos.runner import Run
+
+    view = LiveView(plan.duration_s)
+    with open(history, "w", encoding="utf-8") as file:
+
+        async def drive() -> Seen:
+            return await Run(plan, target, actors, file, view.show).run()
+
+        return asyncio.run(drive())
+
+
+def _judge(plan: Plan, actors: Sequence[str], seen: Seen, complaints: Sequence[str]) -> Result:
+    from zraft.chaos.result import make_result
+
+    operations = seen.recorder.operations
+    click.echo(f"checks {len(operations):,} operations", err=True)
+    return make_result(plan, actors, seen, check(operations, time.monotonic, CHECK_SECONDS), complaints)
+
+
+def _write_report(result: Result, report: Path) -> None:
+    from zraft.chaos.report import render
+
+    report.write_text(render(result), encoding="utf-8")
+    report.with_suffix(".json").write_text(json.dumps(result.as_json()), encoding="utf-8")
+
+
+def _print(result: Result, as_json: bool) -> None:
+    if as_json:
+        print_json(result.as_json())
+        return
+    for line in result.explanation:
+        click.echo(line)
+    outcomes = result.seen.recorder.outcomes
+    gap = result.gap
+    click.echo(
+        f"{len(result.operations):,} operations: {outcomes['ok']:,} ok, {outcomes['unknown']:,} of unknown outcome, "
+        f"{outcomes['fail']:,} surely not applied"
+    )
+    for kind, variants in result.fault_counts.items():
+        click.echo(f"{kind}: {', '.join(f'{what} {count}' for what, count in variants.items()) or 'none'}")
+    click.echo(f"longest time without a write: {gap.seconds * 1000:.0f} ms, from {gap.start_s:.1f} s on")
+    click.echo("")
+    for line in align([("CHECK", "VERDICT", ""), *((row.name, row.holds.value, row.detail) for row in result.rows)]):
+        click.echo(line)
+    click.echo(f"\nverdict: {'all holds' if result.holds is Holds.YES else result.holds.value}")
+
+
+@cli.command("check", params=session_options(*JSON))
+@click.argument("history", type=FILE, metavar="HISTORY.jsonl")
+@click.option(
+    "--timeout",
+    type=SECONDS,
+    default=60.0,
+    metavar="S",
+    help="Give up without a verdict after so many seconds.",
+)
+@click.pass_obj
+def check_command(session: Session, history: Path, timeout: float) -> None:
+    """Say whether a recorded history is linearizable. If it is not, show what cannot have happened.
+
+    Exit status: 0 linearizable; 1 not; 2 no verdict, or a file that is no history.
+    """
+    source, text = read_text(history)
+    try:
+        operations = list(read_lines(io.StringIO(text, newline=None)))
+    except HistoryError as error:
+        raise Failure(f"{source}: {error}", ExitStatus.USAGE) from error
+    report = check(operations, time.monotonic, timeout)
+    if not any(operation.outcome == "ok" for operation in operations):
+        words = "no operation of this history has succeeded" if operations else "this history is empty"
+        report = replace(report, verdict=Verdict.NONE, reason=f"{words}, so it proves nothing")
+    failure = report.failure
+    data = {
+        "verdict": report.verdict.value,
+        "operations": report.operations,
+        "keys": report.keys,
+        "reason": report.reason or None,
+        "key": None if failure is None else failure.operation.key,
+        "lines": [] if failure is None else [operation.line for operation in failure.window],
+        "explanation": explain(report),
+    }
+    session.print(data, "\n".join(explain(report)))
+    click.get_current_context().exit(VERDICT_STATUSES[report.verdict])

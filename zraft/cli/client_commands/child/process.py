@@ -1,0 +1,149 @@
+"""Starts a command in its own process group, forwards signals to it, and waits for it."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from math import inf
+
+from zraft.cli.client_commands.child.job_control import JOB_SIGNALS, JobControl
+from zraft.cli.client_commands.child.signals import FOR_THE_GROUP, FORWARDED, Signalled, signal_pipe
+from zraft.cli.client_commands.child.watchdog import EXPIRED, Watchdog, now, signal_group
+
+POLL_SECONDS = 0.05
+LINGER_SECONDS = 1.0
+"""How long what a command leaves behind has before SIGTERM: to flush output, as `>(tee log)` must, or to detach."""
+
+
+@contextmanager
+def running(
+    watchdog: Watchdog,
+    command: Sequence[str],
+    variables: Mapping[str, str],
+    deadlines: tuple[float, float] = (inf, inf),
+    stdin: bytes | None = None,
+    shares_terminal: bool = False,
+) -> Iterator[Child]:
+    """Start a command, and terminate its process group at the end of the block. Raises `Signalled` after Ctrl-C.
+
+    `variables` are added to its environment. `deadlines`: see `Watchdog.guard`. `stdin`: None inherits ours.
+    `shares_terminal`: zraft-cli stays in the foreground, to get Ctrl-C itself, until the command uses the terminal.
+    """
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if our parent ignores it, exit statuses would be discarded
+    with signal_pipe([*FORWARDED, signal.SIGCHLD]) as signals, closing(JobControl(shares_terminal)) as job:
+
+        def before_exec() -> None:
+            # Done by the child, so that the command never runs unguarded, whenever zraft-cli is killed.
+            os.setpgid(0, 0)
+            watchdog.guard(os.getpid(), *deadlines)
+            job.offer_terminal(os.getpid())
+
+        with subprocess.Popen(
+            command,
+            bufsize=0,
+            stdin=None if stdin is None else subprocess.PIPE,
+            env={**os.environ, **variables},
+            close_fds=False,  # for `3<file` and `<(...)`; our own descriptors are close-on-exec
+            preexec_fn=before_exec,
+        ) as process:
+            child = Child(process, watchdog, job, signals, stdin or b"")
+            try:
+                yield child
+            finally:
+                child.terminate()
+                had_terminal = job.take_terminal(process.pid)
+        if child.status == -signal.SIGINT and job.foreground() == os.getpgrp():
+            # A shell leaves its script or loop only if it got Ctrl-C too, and its own child died of it.
+            raise Signalled(signal.SIGINT, whole_job=had_terminal and signal.SIGINT not in child.forwarded)
+
+
+class Child:
+    """A running command. Call `poll` continually. `forwarded`: the signals that were forwarded to it."""
+
+    def __init__(
+        self, process: subprocess.Popen[bytes], watchdog: Watchdog, job: JobControl, signals: int, stdin: bytes
+    ) -> None:
+        self.group = process.pid
+        self.watchdog = watchdog
+        self.forwarded: set[int] = set()
+        self._process = process
+        self._job = job
+        self._signals = signals
+        self._unwritten = memoryview(stdin)
+        self._detached = False
+        self._linger_until = inf
+        if process.stdin is not None:
+            os.set_blocking(process.stdin.fileno(), False)
+
+    @property
+    def status(self) -> int | None:
+        """The command's exit status, or minus the signal that killed it; None while it runs."""
+        return self._process.returncode
+
+    @property
+    def finished(self) -> bool:
+        """Whether the command has exited, and the rest of its group has ended too or has had time to."""
+        return self.status is not None and (now() > self._linger_until or not signal_group(self.group, 0))
+
+    def poll(self) -> None:
+        """Wait a moment for signals and for changes of the command's state, and handle them."""
+        pipe = self._process.stdin
+        pipes = [] if pipe is None or pipe.closed else [pipe]
+        readable, writable, _ = select.select([self._signals], pipes, [], POLL_SECONDS)
+        if writable:
+            self._write_stdin()
+        if readable:
+            for number in os.read(self._signals, 256):
+                self._forward(number)
+        self._reap()
+
+    def detach(self) -> None:
+        """Let the command's background processes keep running. The watchdog can then guard another command."""
+        self._detached = True
+        self.watchdog.disarm()
+
+    def terminate(self) -> None:
+        """End the process group. The watchdog does it, so that it is completed even if zraft-cli dies meanwhile."""
+        if self._detached:
+            return
+        self.watchdog.trigger()
+        while self.watchdog.poll() is None:
+            self.poll()
+        if self.watchdog.returncode not in (0, EXPIRED):
+            signal_group(self.group, signal.SIGKILL)
+
+    def _write_stdin(self) -> None:
+        pipe = self._process.stdin
+        assert pipe is not None
+        with suppress(BrokenPipeError):  # the command need not read it
+            self._unwritten = self._unwritten[pipe.write(self._unwritten) or 0 :]
+            if self._unwritten:
+                return
+        pipe.close()
+
+    def _forward(self, number: int) -> None:
+        if number in JOB_SIGNALS:
+            self._job.on_signal(self.group, number)
+        elif number != signal.SIGCHLD:
+            self.forwarded.add(number)
+            if number in FOR_THE_GROUP:
+                signal_group(self.group, number)
+            elif self.status is None:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.kill(self._process.pid, number)
+
+    def _reap(self) -> None:
+        if self.status is not None:
+            with suppress(ChildProcessError):  # as a container's first process, zraft-cli inherits the orphans
+                os.waitpid(-self.group, os.WNOHANG)
+            return
+        changed, status = os.waitpid(self._process.pid, os.WNOHANG | os.WUNTRACED)
+        if changed and os.WIFSTOPPED(status):
+            self._job.on_command_stopped(self.group, os.WSTOPSIG(status))
+        elif changed:
+            self._process.returncode = os.waitstatus_to_exitcode(status)
+            self._linger_until = now() + LINGER_SECONDS

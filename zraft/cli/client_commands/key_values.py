@@ -1,0 +1,228 @@
+"""zraft-cli set, get, delete, cas and range."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from zraft.cli.shared import output
+from zraft.cli.shared.files import stdin
+from zraft.cli.shared.program import TTL, ExitStatus, Failure, Parsed, WholeNumber
+from zraft.cli.shared.session import Session, SessionCommand, given
+from zraft.errors import InvalidRequest, ZraftError
+from zraft.statemachine.limits import MAX_VALUE_BYTES
+
+if TYPE_CHECKING:
+    from zraft.client.sync import Client
+    from zraft.txn import Comparison
+
+DELETED_AT_ONCE = 4096
+"""A transaction changes no more keys."""
+
+revision_option = click.option(
+    "--revision",
+    type=WholeNumber(min=1),
+    metavar="N",
+    help="Read the keys as they were at this revision. Nodes forget old ones.",
+)
+
+
+class Holder(NamedTuple):
+    """The holder of a lock or an election, as `lock` and `elect` describe it in ZRAFT_FENCE: TOKEN:KEY."""
+
+    token: int
+    key: bytes
+
+    @classmethod
+    def parse(cls, text: str) -> Holder:
+        token, _, key = text.partition(":")
+        if not (token.isdecimal() and int(token) and key):  # token 0 would match an absent key
+            raise ValueError(f"expected $ZRAFT_FENCE, which `lock` and `elect` set for their command, not {text!r}")
+        return cls(int(token), os.fsencode(key))
+
+    @property
+    def held(self) -> Comparison:
+        from zraft.txn import key
+
+        return key(self.key).create_revision == self.token
+
+
+fence_option = click.option(
+    "--fence",
+    type=Parsed("FENCE", Holder.parse),
+    help='Write only while a lock is held. Under `lock` or `elect`, pass "$ZRAFT_FENCE".',
+)
+ttl_option = click.option(
+    "--ttl", type=TTL, metavar="S", help="Delete the key after so many seconds, unless it is set again."
+)
+lease_option = click.option("--lease", type=int, metavar="ID", help="Delete the key when this lease ends.")
+
+
+def _put_options(ttl: float | None, lease: int | None, fence: Holder | None) -> dict[str, Any]:
+    if ttl and lease:
+        raise click.UsageError("--ttl makes a lease of its own: give --ttl or --lease")
+    return given(ttl=ttl, lease=lease, fence=fence)
+
+
+@click.command("set", cls=SessionCommand, short_help="Set a key to a value.")
+@ttl_option
+@lease_option
+@fence_option
+@click.argument("key")
+@click.argument("value")
+@click.pass_obj
+def set_command(
+    session: Session, ttl: float | None, lease: int | None, fence: Holder | None, key: str, value: str
+) -> None:
+    """Give KEY the value VALUE and print the revision. VALUE - is read from stdin, every byte of it."""
+    if not key:
+        click.echo("the key is empty: is a variable of your script not set?", err=True)
+    options = _put_options(ttl, lease, fence)
+    data = stdin().read(MAX_VALUE_BYTES + 1) if value == "-" else os.fsencode(value)
+    if len(data) > MAX_VALUE_BYTES:
+        raise Failure(f"the value is too large: the limit is {MAX_VALUE_BYTES:,} bytes", ExitStatus.NO)
+    with session.connect() as client:
+        revision = client.set(os.fsencode(key), data, **options)
+    session.print({"revision": revision}, revision)
+
+
+@click.command("get", cls=SessionCommand, short_help="Print the value of a key.")
+@click.option("--raw", is_flag=True, help="Write exactly the bytes of the value, without a newline after them.")
+@revision_option
+@click.argument("key")
+@click.pass_obj
+def get_command(session: Session, raw: bool, revision: int | None, key: str) -> None:
+    """Print the value of KEY alone; status 1 if there is none.
+
+    A newline follows the value, unless it has a NUL byte, as images and archives have. For other files use --raw:
+
+    zraft-cli get --raw site.crt >site.crt
+    """
+    with session.connect() as client:
+        entry = client.get_entry(os.fsencode(key), **given(revision=revision))
+    if entry is None:
+        session.print(None, None)
+        raise Failure(f"{key!r} is absent", ExitStatus.NO)
+    is_text = b"\0" not in entry.value
+    if raw:
+        click.echo(entry.value, nl=False)
+    elif session.as_json:
+        output.print_json(output.json_entry(entry))
+    elif is_text or not sys.stdout.isatty():
+        click.echo(entry.value, nl=is_text)
+    else:
+        hint = f"{len(entry.value):,} bytes that are no text; to have them in a file: get --raw KEY >FILE"
+        raise Failure(hint, ExitStatus.USAGE)
+
+
+@click.command("delete", cls=SessionCommand, short_help="Delete a key, or all with a prefix.")
+@click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY; asks first on a terminal.")
+@click.option("--yes", is_flag=True, help="With --prefix: do not ask.")
+@fence_option
+@click.argument("key")
+@click.pass_obj
+def delete_command(session: Session, prefix: bool, yes: bool, fence: Holder | None, key: str) -> None:
+    """Delete KEY; status 1 if there was none.
+
+    With --prefix, up to 4,096 keys go in one step, more in several.
+    """
+    can_ask = sys.stdin is not None and sys.stdin.isatty()
+    if prefix and not key and not yes and not can_ask:
+        raise click.UsageError("an empty prefix means all keys: add --yes if you want to delete them all")
+    with session.connect() as client:
+        if prefix:
+            count = _delete_prefix(client, os.fsencode(key), fence, ask=not yes and can_ask)
+        else:
+            count = int(client.delete(os.fsencode(key), **given(fence=fence)))
+    text = (f"deleted {count}" if prefix else "deleted") if count else None
+    session.print({"deleted": count if prefix else bool(count)}, text)
+    if not count:
+        raise Failure(f"no key begins with {key!r}" if prefix else f"{key!r} is absent", ExitStatus.NO)
+
+
+def _delete_prefix(client: Client, prefix: bytes, fence: Holder | None, ask: bool) -> int:
+    from zraft.txn import between, delete
+
+    if ask:
+        count = client.range(prefix, limit=0).total
+        what = f"begin with {output.printable(prefix)!r}" if prefix else "there are"
+        if count and not click.confirm(f"Delete all {count} keys that {what}?", err=True):
+            raise Failure("nothing was deleted", ExitStatus.NO)
+    count, at_once = 0, DELETED_AT_ONCE
+    try:
+        while keys := client.range(prefix, limit=at_once, keys_only=True):
+            keys_to_last = between(keys[0].key, keys[-1].key + b"\0")
+            try:
+                count += client.txn([], [delete(keys_to_last)], **given(fence=fence)).results[0]
+            except InvalidRequest:  # these are too large for one step
+                if at_once == 1:
+                    raise
+                at_once = max(1, at_once // 8)
+    except (ZraftError, KeyboardInterrupt):
+        if count:
+            click.echo(f"{count} keys were deleted; run the same command again to go on", err=True)
+        raise
+    return count
+
+
+@click.command("cas", cls=SessionCommand, short_help="Set a key if it has an expected value.")
+@click.option("--absent", is_flag=True, help="Expect no value at all: cas --absent KEY NEW.")
+@ttl_option
+@lease_option
+@fence_option
+@click.argument("key")
+@click.argument("values", nargs=-1, required=True, metavar="[OLD] NEW")
+@click.pass_obj
+def cas_command(
+    session: Session,
+    absent: bool,
+    ttl: float | None,
+    lease: int | None,
+    fence: Holder | None,
+    key: str,
+    values: tuple[str, ...],
+) -> None:
+    """Give KEY the value NEW if its value is OLD (with --absent: if it has none); status 1 if it is not."""
+    if len(values) != (1 if absent else 2):
+        raise click.UsageError("expected KEY OLD NEW, or --absent KEY NEW")
+    expected = None if absent else os.fsencode(values[0])
+    options = _put_options(ttl, lease, fence)
+    with session.connect() as client:
+        swapped = client.cas(os.fsencode(key), expected, os.fsencode(values[-1]), **options)
+    session.print({"swapped": swapped}, "swapped" if swapped else None)
+    if not swapped:
+        what = "has a value" if absent else "has another value or none"
+        raise Failure(f"not swapped: {key!r} {what}", ExitStatus.NO)
+
+
+@click.command("range", cls=SessionCommand, short_help="Print all keys that begin with a prefix.")
+@click.option("--limit", type=WholeNumber(min=1), metavar="N", help="Print the first N keys only.")
+@click.option("--keys-only", is_flag=True, help="Print no values.")
+@click.option("--count", is_flag=True, help="Print only how many keys there are.")
+@revision_option
+@click.argument("prefix")
+@click.pass_obj
+def range_command(
+    session: Session, limit: int | None, keys_only: bool, count: bool, revision: int | None, prefix: str
+) -> None:
+    """Print all keys that begin with PREFIX ("" for all), in order, with their values.
+
+    On a terminal long values are cut. Elsewhere each line is KEY, a tab, and VALUE, as they are; if they may have tabs
+    or newlines in them, use `export` or -o json.
+    """
+    if count and (limit or keys_only):
+        raise click.UsageError("--count prints no keys, so --limit and --keys-only do not go with it")
+    with session.connect() as client:
+        options = given(limit=0 if count else limit, keys_only=keys_only or None, revision=revision)
+        entries = client.range(os.fsencode(prefix), **options)
+    if count:
+        session.print({"count": entries.total}, entries.total)
+    elif session.as_json:
+        output.print_json([output.json_entry(entry, keys_only) for entry in entries])
+    else:
+        output.print_entries(entries, keys_only)
+        if limit and entries.more and sys.stdout.isatty():
+            click.echo(f"{len(entries)} of {entries.total} keys", err=True)

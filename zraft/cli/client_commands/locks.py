@@ -1,0 +1,141 @@
+"""zraft-cli lock, elect and locks: run a command while it holds a lock, or leads."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from zraft.cli.client_commands.child.locked import run_locked
+from zraft.cli.client_commands.child.process import POLL_SECONDS
+from zraft.cli.client_commands.child.signals import cleanup_on_signals
+from zraft.cli.shared import output
+from zraft.cli.shared.program import TTL, ExitStatus, Failure, Number, WholeNumber
+from zraft.cli.shared.session import RunningCommand, Session, SessionCommand
+from zraft.errors import Unavailable
+
+if TYPE_CHECKING:
+    from zraft.recipes.line import Line
+
+_ttl_option = click.option(
+    "--ttl",
+    type=TTL,
+    default=10.0,
+    metavar="S",
+    help="Seconds after which others get it if this program dies or cannot reach the cluster.",
+)
+_wait_option = click.option(
+    "--wait",
+    type=Number(0),
+    metavar="S",
+    help="Wait at most so many seconds, then exit with status 1; 0: do not wait. Else as long as it takes.",
+)
+_command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, metavar="-- COMMAND...")
+
+
+@click.command("lock", cls=RunningCommand, short_help="Run a command while holding a lock.")
+@_ttl_option
+@_wait_option
+@click.argument("name")
+@_command_argument
+@click.pass_obj
+def lock_command(session: Session, ttl: float, wait: float | None, name: str, command: Sequence[str]) -> None:
+    """Wait for the lock NAME, run COMMAND while holding it, and return its exit status.
+
+    ZRAFT_LOCK_TOKEN is a fencing token: it is larger for each holder, so a resource can reject earlier holders.
+    `zraft-cli set --fence "$ZRAFT_FENCE"` writes only while the lock is held.
+
+    If the lock is lost or zraft-cli dies, the command's process group gets SIGTERM, and SIGKILL at most 5 seconds
+    later, before the lease can expire. After a loss the status is 4. Background processes end with the command.
+
+    Example: zraft-cli lock nightly-report -- ./report.sh
+    """
+    from zraft.recipes import Lock
+
+    with cleanup_on_signals(), session.connect() as client:
+        client.revision()  # fails if the cluster is unavailable, so that periodic jobs do not pile up
+        lock = Lock(client, os.fsencode(name), ttl=ttl)
+        _run(lock, name, ttl, lambda: lock.acquire(timeout=wait), lock.release, command)
+
+
+@click.command("elect", cls=RunningCommand, short_help="Run a command while leading an election.")
+@_ttl_option
+@_wait_option
+@click.option("--value", default="", help="What others see of the leader, such as its address.")
+@click.argument("name")
+@_command_argument
+@click.pass_obj
+def elect_command(
+    session: Session, ttl: float, wait: float | None, value: str, name: str, command: Sequence[str]
+) -> None:
+    """Campaign in the election NAME, run COMMAND while leading, and return its exit status. See `lock`.
+
+    Example: zraft-cli elect scheduler --value 10.0.0.7:80 -- ./scheduler
+    """
+    from zraft.recipes import Election
+
+    with cleanup_on_signals(), session.connect() as client:
+        if wait is None:
+            try:
+                client.revision()
+            except Unavailable as error:  # a standby may start before its cluster, but the endpoints may also be wrong
+                click.echo(f"zraft-cli: waiting for the cluster: {error}", err=True)
+        election = Election(client, os.fsencode(name), ttl=ttl)
+        _run(election, name, ttl, lambda: election.campaign(os.fsencode(value), timeout=wait), election.resign, command)
+
+
+def _run(
+    line: Line, name: str, ttl: float, acquire: Callable[[], bool], release: Callable[[], None], command: Sequence[str]
+) -> None:
+    """Run the command while holding the lock, and exit with its status."""
+    while acquire():
+        try:
+            # Right after an outage the lease may be about to expire: the command would be terminated at once.
+            while not line.lost and line.valid_until - time.monotonic() < ttl / 2:
+                time.sleep(POLL_SECONDS)
+            if not line.lost:
+                raise SystemExit(run_locked(line, name, ttl, command))
+        finally:
+            release()
+    raise Failure(f"{name!r} is held by somebody else", ExitStatus.NO)
+
+
+@click.command("locks", cls=SessionCommand, short_help="List locks and elections.")
+@click.option("--holders", type=WholeNumber(min=1), default=1, metavar="N", help="For semaphores: their limit.")
+@click.argument("prefix", default="")
+@click.pass_obj
+def locks_command(session: Session, holders: int, prefix: str) -> None:
+    """List locks and elections whose names begin with PREFIX: who holds each, and who waits.
+
+    A holder is shown by its lease; `zraft-cli lease show` tells how long that is left. The cluster does not store a
+    semaphore's limit: pass it as --holders, or all holders but the first are shown as waiting.
+    """
+    from zraft.recipes.locks import READER
+
+    with session.connect() as client:
+        entries = sorted(client.range(os.fsencode(prefix)), key=lambda entry: entry.create_revision)
+    rows = []
+    contenders: Counter[bytes] = Counter()
+    readers: Counter[bytes] = Counter()
+    for entry in entries:
+        name, _, lease = entry.key.rpartition(b"/")
+        if entry.lease and lease == b"%x" % entry.lease:
+            contenders[name] += 1
+            readers[name] += entry.value == READER
+            holds = contenders[name] <= holders or readers[name] == contenders[name]
+            rows.append((name, "holds" if holds else "waits", entry))
+    rows.sort(key=lambda row: row[0])
+    data = [
+        {"name": output.json_bytes(name), "state": state, "lease": entry.lease, "token": entry.create_revision,
+         "value": output.json_bytes(entry.value)}
+        for name, state, entry in rows
+    ]  # fmt: skip
+    texts = [
+        (output.printable(name), state, str(entry.lease), str(entry.create_revision), output.printable(entry.value))
+        for name, state, entry in rows
+    ]
+    session.print_table(data, ("NAME", "STATE", "LEASE", "TOKEN", "VALUE"), texts)

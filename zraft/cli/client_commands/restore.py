@@ -1,0 +1,127 @@
+"""zraft-cli restore: the data directories of a new cluster, from a backup."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import click
+
+from zraft.cli.shared.files import given_file, progress_bar
+from zraft.cli.shared.program import FILE, Parsed
+from zraft.cli.shared.session import Session, SessionCommand
+from zraft.config import Config, load_config, parse_address, parse_node_id
+from zraft.errors import ConfigError
+
+
+def _member(text: str) -> tuple[str, tuple[str, str]]:
+    """Return the id, and the addresses for clients and for other nodes."""
+    node, equals, addresses = text.partition("=")
+    client, comma, peer = addresses.partition(",")
+    if not (node and equals and comma):
+        raise ValueError(f"{text!r}: expected like n1=tcp://127.0.0.1:7101,tcp://127.0.0.1:7201")
+    return parse_node_id(node), (parse_address(client), parse_address(peer))
+
+
+@click.command("restore", cls=SessionCommand, short_help="Make a new cluster from a backup.")
+@click.argument("file", type=FILE)
+@click.option("--data-dir", type=click.Path(path_type=Path), help="The new data directory.")
+@click.option("--node", help="The id of the node that will run on it.")
+@click.option(
+    "--cluster",
+    "members",
+    multiple=True,
+    type=Parsed("ID=CLIENT,PEER", _member),
+    help="A member of the new cluster; once for each of them.",
+)
+@click.option(
+    "--members",
+    "source",
+    type=click.Choice(["backup", "config"]),
+    help="Take the members from the backup, or from the configuration although the backup has different ones.",
+)
+@click.pass_obj
+def restore_command(
+    session: Session,
+    file: Path,
+    data_dir: Path | None,
+    node: str | None,
+    members: tuple[tuple[str, tuple[str, str]], ...],
+    source: str | None,
+) -> None:
+    """Make the data directory of one node of a new cluster from the backup FILE. No node runs meanwhile.
+
+    FILE - is read from stdin. Run this for each node, with the same FILE and the same members: all print the same
+    provisional cluster id, and agree on the final one when a majority is started. `zraft-cli -c CONFIG restore FILE`
+    takes directory, node and members from the node's configuration. If members were changed after that was written, it
+    asks for --members.
+
+    Without a configuration, name each member by --cluster, or take those of the backup by --members backup.
+    """
+    named: Mapping[str, tuple[str, str]] = dict(members)
+    addresses = [address for _, pair in members for address in pair]
+    for what, values in (("member", [name for name, _ in members]), ("address", addresses)):
+        for value in values:
+            if values.count(value) > 1:
+                raise click.UsageError(f"the {what} {value} is named twice")
+    if members and source:
+        raise click.UsageError("--members says where to take the members from, and they are named here as well")
+    config = None if session.config is None else load_config(session.config)
+    if config is not None:
+        data_dir, node = data_dir or config.data_dir, node or config.node
+    elif source == "config":
+        raise click.UsageError("--members config goes with zraft-cli -c CONFIG")
+    missing = [name for name, value in (("--data-dir", data_dir), ("--node", node)) if not value]
+    missing += ["--cluster"] if not (named or config or source) else []
+    if data_dir is None or node is None or missing:
+        raise click.UsageError(f"missing {' and '.join(missing)}; or let zraft-cli -c CONFIG restore FILE name them")
+    # Imported here, because --help and usage errors do not need the state machine and msgpack.
+    from zraft import offline
+    from zraft.raft import Address
+
+    with given_file(file) as path:
+        named = named or _members_for(config, node, path, source)
+        with progress_bar(f"{file.name} -> {data_dir}") as show:
+            at = {name: Address(*pair) for name, pair in named.items()}
+            made = offline.restore(path, data_dir, node, at, show)
+    cluster_id = f"{made.cluster_id:016x}"
+    session.print(
+        {"node": node, "data_dir": str(data_dir), **made._asdict(), "cluster_id": cluster_id},
+        f"{data_dir}: {node} of the new cluster {cluster_id} ({', '.join(named)}), {made.keys} keys at revision "
+        f"{made.revision}",
+    )
+
+
+def _members_for(config: Config | None, node: str, file: Path, source: str | None) -> Mapping[str, tuple[str, str]]:
+    """Return the members of a new cluster that were not named.
+
+    Its `cluster` has the members at the first start of the old cluster, unless somebody has written it anew since.
+    Nodes that are restored with different members would make several clusters, each of which may take writes.
+    """
+    from zraft import offline
+
+    backup: Mapping[str, tuple[str, str]] = offline.members_in_backup(file).voters
+    if config is None or source == "backup" or (source is None and dict(config.cluster) == dict(backup)):
+        return backup
+    if config.join:
+        # The `cluster` of a node that joined has no other members.
+        own = config.cluster.get(node, (config.bind_client, config.bind_peer))
+        if source is None and backup.get(node) == own:
+            return backup
+        text = "the node joined its cluster (`join: true`), so this file does not name the members"
+        raise ConfigError(f"{config.source}: {text}: use --members backup, or --cluster for each of them")
+    known = {address for addresses in backup.values() for address in addresses}
+    if source is None and any(address in known for addresses in config.cluster.values() for address in addresses):
+        raise ConfigError(
+            f"{config.source}: `cluster` has {_described(config.cluster, backup)}, but the backup is of a cluster of "
+            f"{_described(backup, config.cluster)}: say on every node which are meant, --members backup or "
+            "--members config"
+        )
+    return config.cluster
+
+
+def _described(members: Mapping[str, tuple[str, str]], others: Mapping[str, tuple[str, str]]) -> str:
+    """Name the members, with the addresses of those that the others know at another address."""
+    return ", ".join(
+        f"{name} ({', '.join(at)})" if name in others and others[name] != at else name for name, at in members.items()
+    )

@@ -1,0 +1,123 @@
+"""zraft-cli status and leader: what the nodes say of themselves, and who leads them."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from zraft.cli.client_commands.health import Members, Report, members_in, trouble_of, troubles_in
+from zraft.cli.shared import output
+from zraft.cli.shared.program import ExitStatus, Failure, leader_in, need_answer
+from zraft.cli.shared.session import Session, SessionCommand, SessionGroup
+from zraft.levels import LEVEL_3
+
+if TYPE_CHECKING:
+    from zraft.client.sync import Client
+
+
+COLUMNS = {
+    "NODE": "node",
+    "ROLE": "role",
+    "TERM": "term",
+    "LEADER": "leader",
+    "COMMIT": "commit_index",
+    "APPLIED": "last_applied",
+    "LAST": "last_index",
+    "REVISION": "revision",
+    "STATE": "state_hash",
+    "PID": "pid",
+}
+
+
+@click.command("status", cls=SessionCommand, short_help="Print what each node says of itself.")
+@click.pass_obj
+def status_command(session: Session) -> None:
+    """Print what each node says of itself; status 3 if none answers.
+
+    With -e, the nodes there; else all members, also those that joined later than the configuration tells. What is wrong
+    stands on stderr, and in a pipe also at the end of the node's line.
+    """
+    with session.connect() as client:
+        reports = session.status_of(client)
+    members = members_in(reports)
+    columns, rows = list(COLUMNS), [_row(report, members) for report in reports]
+    notes = [trouble_of(report, members) for report in reports]
+    if any(notes) and not sys.stdout.isatty():  # a program that looks for a node's line finds it there
+        columns, rows = [*columns, "NOTE"], [[*row, note or "-"] for row, note in zip(rows, notes, strict=True)]
+    session.print_table(reports, columns, rows)
+    need_answer(reports)
+    for line in troubles_in(reports):
+        click.echo(line, err=True)
+    leader = leader_in(reports) or {}
+    available = leader.get("available_feature_level") or 0
+    if available >= LEVEL_3 and available > leader["feature_level"]:  # lower levels are enabled automatically
+        click.echo(
+            f"feature level {available} is available (now {leader['feature_level']}): `zraft-cli finalize-upgrade` "
+            "enables it and ends rollback",
+            err=True,
+        )
+
+
+def _row(report: Report, members: Members) -> list[str]:
+    """Return the cells of a node; of one that did not answer, the endpoint that was asked. They are shorter on a
+    terminal, so that its usual 80 columns suffice."""
+    on_terminal = sys.stdout.isatty()
+    if report.get("error"):
+        endpoint = report["endpoint"]
+        name = on_terminal and members.name_at(endpoint)
+        return [name or endpoint, "no answer", *["-"] * (len(COLUMNS) - 2)]
+    cells = {**report, "state_hash": (report.get("state_hash") or "")[: 8 if on_terminal else None]}
+    return [output.shown(cells.get(field)) for field in COLUMNS.values()]
+
+
+@click.command("finalize-upgrade", cls=SessionCommand, short_help="Enable new features after an upgrade.")
+@click.pass_obj
+def finalize_upgrade_command(session: Session) -> None:
+    """Raise the cluster's feature level after a rolling upgrade. This cannot be undone.
+
+    Every member must be running the new version. Afterwards older versions can neither join the cluster nor open its
+    data, so make a backup first. Running it again changes nothing.
+    """
+    with session.connect() as client:
+        level = client.finalize_upgrade()
+    session.print({"feature_level": level}, f"the cluster is at feature level {level}")
+
+
+@click.group("leader", cls=SessionGroup)
+def leader_group() -> None:
+    """The leader of the cluster."""
+
+
+@leader_group.command("transfer")
+@click.argument("node", required=False)
+@click.pass_obj
+def leader_transfer_command(session: Session, node: str | None) -> None:
+    """Have the leader hand over to NODE, and print who leads then. Without NODE it takes the one that is furthest."""
+    deadline = time.monotonic() + session.timeout
+    with session.connect() as client:
+        before = leader_in(client.status(all_members=True))
+        if before is not None and before["node"] == node:
+            raise Failure(f"{node} is the leader already", ExitStatus.NO)
+        client.transfer_leadership(node)
+        leader = _wait_for_leader(client, node, before, deadline)
+    answer = {"leader": leader["node"], "term": leader["term"]}
+    session.print(answer, f"{leader['node']} leads, term {leader['term']}")
+
+
+def _wait_for_leader(
+    client: Client, wanted: str | None, before: Mapping[str, Any] | None, deadline: float
+) -> Mapping[str, Any]:
+    """Return the leader after `before`. Ends the program at `deadline` (monotonic seconds)."""
+    term_before = before["term"] if before is not None else 0
+    while True:
+        leader = leader_in(client.status(all_members=True))
+        if leader is not None and leader["term"] > term_before and wanted in (None, leader["node"]):
+            return leader
+        if time.monotonic() >= deadline:
+            goal = f"{wanted} does not lead" if wanted else "no other node leads"
+            raise Failure(f"the leader was asked to hand over, but {goal} in time", ExitStatus.NO_ANSWER)
+        time.sleep(0.05)

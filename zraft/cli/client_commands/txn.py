@@ -1,0 +1,196 @@
+"""zraft-cli txn: a transaction from JSON."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from zraft import txn
+from zraft.cli.client_commands.json_input import (
+    Mistake,
+    check_fields,
+    checked_at,
+    mistakes_in,
+    parse,
+    shown,
+    to_bytes,
+    to_integer,
+)
+from zraft.cli.client_commands.key_values import Holder, fence_option
+from zraft.cli.shared import output
+from zraft.cli.shared.files import read_text
+from zraft.cli.shared.program import FILE, ExitStatus
+from zraft.cli.shared.session import Session, SessionCommand, given
+
+ATTRIBUTES = ("value", "version", "create_revision", "mod_revision", "lease", "count")
+OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
+    "==": operator.eq,
+    "!=": operator.ne,
+    "<": operator.lt,
+    ">": operator.gt,
+}
+HINTS = {"set": 'did you mean "put"?', ">=": 'for ">= N" use ">" with N - 1;', "<=": 'for "<= N" use "<" with N + 1;'}
+"""For mistakes where the most similar name means something else."""
+
+
+@click.command("txn", cls=SessionCommand, short_help="Do several operations in one step.")
+@fence_option
+@click.argument("file", type=FILE, default="-")
+@click.pass_obj
+def txn_command(session: Session, fence: Holder | None, file: Path) -> None:
+    """Do several operations in one step, if all comparisons hold. FILE is JSON; without it stdin is read.
+
+    \b
+    {
+      "compare": [{"key": "stock/42", "value": "1"}, {"key": "order/7", "version": 0}],
+      "then": [{"put": "order/7", "value": "alice"}, {"delete": "stock/42"}],
+      "otherwise": [{"get": "stock/42"}]
+    }
+
+    A comparison names a "key" or a "prefix", and its value, version (0: absent), create_revision, mod_revision, lease
+    or count: as it has to be, or like {">": 7} with one of ==, !=, <, >.
+
+    Operations: {"put": KEY, "value": VALUE}, {"delete": KEY}, {"delete_prefix": PREFIX}, {"get": KEY},
+    {"range": PREFIX, "limit": 10}, and {"txn": {...}} for a transaction within this one. A put also takes
+    "ttl": SECONDS or "lease": ID.
+
+    Exit status: 0 all comparisons held; 1 one did not, and `otherwise` was done.
+    """
+    source, text = read_text(file)
+    with mistakes_in(source):
+        compare, then, otherwise = _transaction(parse(text, source), "")
+    with session.connect() as client:
+        result = client.txn(compare, then, otherwise, **given(fence=fence))
+    if session.as_json:
+        output.print_json(_as_json(result))
+    else:
+        words = "done" if result.succeeded else "a comparison does not hold, so `otherwise` was done"
+        click.echo(f"{words}, revision {result.revision}", err=not result.succeeded)
+        for found in result.results:
+            _print(found)
+    click.get_current_context().exit(ExitStatus.DONE if result.succeeded else ExitStatus.NO)
+
+
+# --- from JSON
+
+Parts = tuple[list[txn.Comparison], list[txn.Operation], list[txn.Operation]]
+
+
+def _transaction(data: object, place: str) -> Parts:
+    fields = check_fields(data, place, ("compare", "then", "otherwise"))
+    inner = f"{place}." if place else ""
+    compare = [
+        comparison
+        for number, each in enumerate(_items(fields, "compare", inner))
+        for comparison in _comparisons(each, f"{inner}compare[{number}]")
+    ]
+    then, otherwise = (
+        [_operation(each, f"{inner}{name}[{number}]") for number, each in enumerate(_items(fields, name, inner))]
+        for name in ("then", "otherwise")
+    )
+    return compare, then, otherwise
+
+
+def _items(fields: dict[str, Any], name: str, inner: str) -> list[Any]:
+    items = fields.get(name, [])
+    if not isinstance(items, list):
+        raise Mistake(f"{inner}{name}", f"expected a list, got {shown(items)}")
+    return items
+
+
+def _comparisons(data: object, place: str) -> list[txn.Comparison]:
+    fields = check_fields(data, place, ("key", "prefix", *ATTRIBUTES))
+    _one_of(fields, place, ("key", "prefix"))
+    if "key" in fields:
+        keys = txn.key(to_bytes(fields["key"], f"{place}.key"))
+    else:
+        keys = txn.prefix(to_bytes(fields["prefix"], f"{place}.prefix"))
+    names = [name for name in fields if name in ATTRIBUTES]
+    if not names:
+        raise Mistake(place, f"nothing to compare: add one of {', '.join(ATTRIBUTES)}")
+    found = []
+    for name in names:
+        wanted, at = fields[name], f"{place}.{name}"
+        if not isinstance(wanted, dict) or set(wanted) == {"base64"}:
+            wanted = {"==": wanted}
+        if not wanted:
+            raise Mistake(at, f"nothing to compare: add one of {', '.join(OPERATORS)}")
+        for sign, operand in check_fields(wanted, at, tuple(OPERATORS), HINTS).items():
+            value = to_bytes(operand, at) if name == "value" else to_integer(operand, at)
+            found.append(OPERATORS[sign](getattr(keys, name), value))
+    return found
+
+
+def _put(fields: dict[str, Any], key: bytes, place: str) -> txn.Operation:
+    if "value" not in fields:
+        raise Mistake(place, 'the field "value" is missing')
+    value = to_bytes(fields["value"], f"{place}.value")
+    if type(fields.get("ttl", 0)) not in (int, float):
+        raise Mistake(f"{place}.ttl", f"expected a number of seconds, got {shown(fields['ttl'])}")
+    return txn.put(key, value, lease=to_integer(fields.get("lease", 0), f"{place}.lease"), ttl=fields.get("ttl"))
+
+
+def _range(fields: dict[str, Any], prefix: bytes, place: str) -> txn.Operation:
+    limit = to_integer(fields["limit"], f"{place}.limit") if "limit" in fields else None
+    return txn.range(prefix, limit=limit)
+
+
+OPERATIONS: dict[str, tuple[tuple[str, ...], Callable[[dict[str, Any], bytes, str], txn.Operation]]] = {
+    "put": (("value", "lease", "ttl"), _put),
+    "delete": ((), lambda fields, key, place: txn.delete(key)),
+    "delete_prefix": ((), lambda fields, prefix, place: txn.delete(txn.prefix(prefix))),
+    "get": ((), lambda fields, key, place: txn.get(key)),
+    "range": (("limit",), _range),
+}
+"""The name of each operation, which other fields it has, and what makes it."""
+
+
+def _operation(data: object, place: str) -> txn.Operation:
+    names = (*OPERATIONS, "txn")
+    extra = tuple({field for fields, _ in OPERATIONS.values() for field in fields})
+    fields = check_fields(data, place, (*names, *sorted(extra)), HINTS)
+    name = _one_of(fields, place, names)
+    if name == "txn":
+        if "ttl" in fields:
+            raise Mistake(place, '"ttl" belongs to a put, not to a txn')
+        return txn.txn(*_transaction(fields["txn"], f"{place}.txn"))
+    others, make = OPERATIONS[name]
+    check_fields(fields, place, (name, *others))
+    with checked_at(place):
+        return make(fields, to_bytes(fields[name], f"{place}.{name}"), place)
+
+
+def _one_of(fields: dict[str, Any], place: str, names: Sequence[str]) -> str:
+    found = [name for name in names if name in fields]
+    if len(found) != 1:
+        raise Mistake(place, f"expected one of {', '.join(names)}, got {' and '.join(found) or 'none'}")
+    return found[0]
+
+
+# --- results
+
+
+def _as_json(result: Any) -> Any:
+    if isinstance(result, txn.TxnResult):
+        results = [_as_json(each) for each in result.results]
+        return {"succeeded": result.succeeded, "revision": result.revision, "results": results}
+    if isinstance(result, list):
+        return [output.json_entry(entry) for entry in result]
+    return output.json_bytes(result) if isinstance(result, bytes) else result
+
+
+def _print(result: Any) -> None:
+    """Print what an operation has read or deleted; a put has no result."""
+    if isinstance(result, txn.TxnResult):
+        for each in result.results:
+            _print(each)
+    elif isinstance(result, list):
+        output.print_entries(result)
+    elif isinstance(result, int):
+        click.echo(f"deleted {result}")
+    elif result is not None:
+        click.echo(result)

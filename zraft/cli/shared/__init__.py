@@ -1,0 +1,1 @@
+"""Options, errors, files and output formats that several programs use."""

@@ -1,0 +1,145 @@
+"""Files that commands read and write: whole or not at all, with a progress bar, and - for stdin and stdout."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO
+
+import click
+
+from zraft.cli.shared.program import ExitStatus, Failure
+from zraft.errors import StorageError
+
+Show = Callable[[int, int], None]
+
+
+@contextmanager
+def progress_bar(label: str) -> Iterator[Show]:
+    """Show a progress bar on stderr, if that is a terminal. Call what this yields with (bytes done, bytes in all)."""
+    bar = None
+
+    def show(done: int, total: int) -> None:
+        nonlocal bar
+        if bar is None:
+            bar = click.progressbar(length=total, label=label, file=sys.stderr)
+        bar.length = total
+        bar.update(done - bar.pos)
+
+    try:
+        yield show if sys.stderr.isatty() else lambda done, total: None
+    finally:
+        if bar is not None:
+            bar.render_finish()
+
+
+def stdin() -> IO[bytes]:
+    """Return standard input. Ends the program if it was closed."""
+    if sys.stdin is None:
+        raise Failure("stdin is closed", ExitStatus.USAGE)
+    return sys.stdin.buffer
+
+
+def read_text(file: Path) -> tuple[str, str]:
+    """Return what to call a file that the user has named, and its text; - is stdin. Ends the program if it is none."""
+    from zraft.config.typed import decode_text  # YAML is slow to import, and `set` and `get` need none of this
+
+    source = name_of(file)
+    data = stdin().read() if source == "stdin" else file.read_bytes()
+    try:
+        return source, decode_text(data)
+    except UnicodeDecodeError as error:
+        raise Failure(f"{source}: not UTF-8 ({error.reason} at byte {error.start})", ExitStatus.USAGE) from error
+
+
+def name_of(file: Path) -> str:
+    """Return what to call a file that is read."""
+    return "stdin" if str(file) == "-" else str(file)
+
+
+@contextmanager
+def given_file(file: Path) -> Iterator[Path]:
+    """Yield the path of a file that the user has named. For - and for a pipe, which can be read only once, it is that
+    of a copy."""
+    if str(file) != "-" and not file.is_fifo():
+        yield file
+        return
+    with tempfile.NamedTemporaryFile(prefix="zraft-") as copy:
+        if str(file) == "-":
+            shutil.copyfileobj(stdin(), copy)
+        else:
+            with file.open("rb") as pipe:
+                shutil.copyfileobj(pipe, copy)
+        copy.flush()
+        try:
+            yield Path(copy.name)
+        except StorageError as error:
+            raise type(error)(str(error).replace(copy.name, name_of(file))) from error
+
+
+def check_writable(file: Path) -> None:
+    """Raise OSError now, not after a long run, if this file cannot be written."""
+    if file.is_fifo():  # whoever reads it would take this for its end
+        return
+    is_new = not file.exists()
+    file.open("ab").close()
+    if is_new:
+        file.unlink()
+
+
+@contextmanager
+def whole_stdout() -> Iterator[IO[bytes]]:
+    """Yield a file whose contents are written to stdout if the block ends without an error: all, or nothing."""
+    if sys.stdout.isatty():
+        raise Failure("a backup is no text for a terminal: name a file, or send it to a program", ExitStatus.USAGE)
+    with tempfile.TemporaryFile() as spool:
+        yield spool
+        spool.seek(0)
+        shutil.copyfileobj(spool, sys.stdout.buffer)
+        sys.stdout.buffer.flush()
+
+
+@contextmanager
+def new_file(file: Path) -> Iterator[IO[bytes]]:
+    """Yield a new file, which gets its name, durably, if the block ends without an error; otherwise it is deleted. Only
+    its owner may read it. Ends the program if the name exists, or the file cannot be written."""
+    if os.path.lexists(file):
+        raise Failure(f"{file} exists; name another file, or remove it first", ExitStatus.NO)
+    part: Path | None = None
+    try:
+        handle, name = tempfile.mkstemp(dir=file.parent, prefix=f"{file.name}.", suffix=".part")
+        part = Path(name)
+        with open(handle, "wb") as target:
+            yield target
+            target.flush()
+            os.fsync(target.fileno())
+        _give_name(part, file)
+    except FileExistsError:
+        raise Failure(f"{file} exists; name another file, or remove it first", ExitStatus.NO) from None
+    except OSError as error:
+        raise Failure(f"{file}: cannot write it: {error.strerror}", ExitStatus.NO) from error
+    finally:
+        if part is not None:
+            with suppress(OSError):
+                part.unlink(missing_ok=True)
+
+
+def _give_name(part: Path, file: Path) -> None:
+    try:
+        os.link(part, file)  # unlike a rename, this never replaces a file that has appeared meanwhile
+    except FileExistsError:
+        raise
+    except OSError:  # a file system without links
+        if file.exists():
+            raise FileExistsError from None
+        os.rename(part, file)
+    directory = os.open(file.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

@@ -1,0 +1,135 @@
+"""The queries of the state machine: their numbers and their arguments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import NamedTuple
+
+from zraft.enums import direct_members
+from zraft.statemachine.limits import (
+    Arguments,
+    CodecError,
+    check_bounds,
+    check_count,
+    check_integer,
+    check_key,
+    check_key_alone,
+    check_value,
+)
+from zraft.statemachine.txn_schema import check_lease, parse_read
+
+
+@direct_members
+class Query(IntEnum):
+    """What a query reads. Ranges go from `start` to before `end` (None: to the last key).
+
+    - GET: key
+    - RANGE: start, end, limit, max_bytes
+    - WATCH: since, start, end
+    - READ: revision (0: the present one), max_bytes, then the fields of `operations.Read`
+    - CHANGES: since, start, end, then the fields of `Details`
+    - LEASE: lease
+    - LEASES: after which lease (None: from the first on), limit
+    - CONTENDERS: name of a lock, limit
+    - POSITION: key of a contender, value of the contenders to skip (None: none)
+    """
+
+    GET = 1
+    RANGE = 2
+    WATCH = 3
+    READ = 4
+    CHANGES = 5
+    LEASE = 6
+    LEASES = 7
+    CONTENDERS = 8
+    POSITION = 9
+
+
+class Details(NamedTuple):
+    """Which changes the query CHANGES returns (`puts`, `deletes`), and how: with the entry from before the change
+    (`previous`), or without values (`keys_only`)."""
+
+    previous: bool = False
+    keys_only: bool = False
+    puts: bool = True
+    deletes: bool = True
+
+
+def parse_query(query: int, arguments: Arguments) -> Arguments:
+    """Return the arguments of `query`; those that belong together as a `Read` or `Details` at the end. Raises
+    `CodecError` unless their number, types and sizes are correct."""
+    parse = _PARSERS.get(query)
+    if parse is None:
+        raise CodecError(f"unknown query {query}; known are {', '.join(f'{q.value} ({q.name})' for q in Query)}")
+    return parse(arguments) or arguments
+
+
+def _check_range(arguments: Arguments) -> None:
+    check_count("range", arguments, 4, "start, end, limit, max_bytes")
+    start, end, limit, max_bytes = arguments
+    check_bounds(start, end)
+    check_integer("range limit", limit, 1)
+    check_integer("range max_bytes", max_bytes, 1)
+
+
+def _check_watch(arguments: Arguments) -> None:
+    check_count("watch", arguments, 3, "since, start, end")
+    since, start, end = arguments
+    check_integer("watch since", since, 0)
+    check_bounds(start, end)
+
+
+def _parse_read(arguments: Arguments) -> Arguments:
+    if len(arguments) < 2:
+        raise CodecError("read takes a revision, max_bytes, and what is read")
+    revision, max_bytes, *fields = arguments
+    check_integer("read revision", revision, 0)
+    check_integer("read max_bytes", max_bytes, 1)
+    return revision, max_bytes, parse_read(tuple(fields))
+
+
+def _parse_changes(arguments: Arguments) -> Arguments:
+    fields = arguments[3:]
+    if len(fields) > len(Details._fields) or not set(map(type, fields)) <= {bool}:
+        raise CodecError(f"changes takes since, start, end, and for {', '.join(Details._fields)} true or false")
+    _check_watch(arguments[:3])
+    return *arguments[:3], Details(*fields)
+
+
+def _check_one_lease(arguments: Arguments) -> None:
+    check_count("lease", arguments, 1, "lease")
+    check_lease(arguments[0])
+
+
+def _check_leases(arguments: Arguments) -> None:
+    check_count("leases", arguments, 2, "after, limit")
+    if arguments[0] is not None:
+        check_lease(arguments[0])
+    check_integer("leases limit", arguments[1], 1)
+
+
+def _check_contenders(arguments: Arguments) -> None:
+    check_count("contenders", arguments, 2, "name, limit")
+    check_key(arguments[0])
+    check_integer("contenders limit", arguments[1], 1)
+
+
+def _check_position(arguments: Arguments) -> None:
+    check_count("position", arguments, 2, "key, skip")
+    check_key(arguments[0])
+    if arguments[1] is not None:
+        check_value(arguments[1])
+
+
+_PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
+    Query.GET: check_key_alone,
+    Query.RANGE: _check_range,
+    Query.WATCH: _check_watch,
+    Query.READ: _parse_read,
+    Query.CHANGES: _parse_changes,
+    Query.LEASE: _check_one_lease,
+    Query.LEASES: _check_leases,
+    Query.CONTENDERS: _check_contenders,
+    Query.POSITION: _check_position,
+}

@@ -1,0 +1,97 @@
+"""Transactions: several comparisons and changes of which all take effect or none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from zraft.statemachine.capacity import Capacity
+from zraft.statemachine.codec import Refused, ResultCode
+from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS, CodecError
+from zraft.statemachine.record import full_entry_of, lease_of, value_of
+from zraft.statemachine.txn_schema import Delete, Put, Read, Transaction
+from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES
+from zraft.statemachine.write_set import Together, WriteSet
+
+Result = tuple[Any, ...]
+
+
+def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> tuple[bool, list[Result]]:
+    """Add the effect of a transaction to `writes`. Return whether its comparisons held, and the results of its
+    operations.
+
+    Raises `Refused` and `CodecError`; then `writes` is as it was."""
+    branches = list(_decide(writes, transaction, capacity))
+    with Together(writes, capacity) as changes:
+        execution = _Execution(writes, changes, capacity, iter(branches))
+        result = execution.run(transaction)
+        if any(map(writes.is_lease_full, execution.leases)):
+            raise CodecError(
+                f"a lease has {MAX_CHANGED_KEYS} keys at most, and {MAX_CHANGED_BYTES} bytes of keys and values"
+            )
+    return result
+
+
+def _decide(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> Iterator[bool]:
+    """Yield whether the comparisons hold: those of this transaction, then those of each nested one in the branch that
+    it takes, in the order of their execution. All look at the keys as they are before anything is changed."""
+    comparisons, then, otherwise = transaction
+    holds = all(writes.holds(comparison, capacity) for comparison in comparisons)
+    yield holds
+    for operation in then if holds else otherwise:
+        if type(operation) is Transaction:
+            yield from _decide(writes, operation, capacity)
+
+
+class _Execution:
+    """`branches`: the results of `_decide`."""
+
+    def __init__(self, writes: WriteSet, changes: Together, capacity: Capacity, branches: Iterator[bool]) -> None:
+        self._writes = writes
+        self._changes = changes
+        self._capacity = capacity
+        self._branches = branches
+        self.leases: set[int] = set()
+        """Those that keys were given."""
+
+    def run(self, transaction: Transaction) -> tuple[bool, list[Result]]:
+        """Execute a transaction, nested or not, and return what `execute` does."""
+        holds = next(self._branches)
+        operations = transaction.then if holds else transaction.otherwise
+        return holds, [self._run_one(operation) for operation in operations]
+
+    def _run_one(self, operation: Put | Delete | Read | Transaction) -> Result:
+        if isinstance(operation, Put):
+            return self._put(*operation)
+        if isinstance(operation, Delete):
+            return self._delete(*operation)
+        if isinstance(operation, Read):
+            return self._writes.read(operation, self._capacity, whole=True)
+        return self.run(operation)
+
+    def _put(self, key: bytes, value: bytes | None, lease: int | None, previous: bool) -> Result:
+        writes = self._writes
+        old = writes.find(key)
+        if value is None or lease is None:
+            if old is None:
+                raise Refused(ResultCode.KEY_UNKNOWN, key)
+            value = value_of(old) if value is None else value
+            lease = lease_of(old) if lease is None else lease
+        if lease and writes.find_lease(lease) is None:
+            raise Refused(ResultCode.LEASE_UNKNOWN, lease)
+        self._changes.put(key, value, lease)
+        if lease:
+            self.leases.add(lease)
+        return (self._entry(key, old) if previous and old is not None else None,)
+
+    def _delete(self, start: bytes, end: bytes | None, previous: bool) -> Result:
+        deleted = []
+        for key in self._writes.keys(start, end):
+            record = self._changes.delete(key)
+            if record is not None:
+                deleted.append((key, record))
+        return len(deleted), [self._entry(*each) for each in deleted] if previous else []
+
+    def _entry(self, key: bytes, record: bytes) -> Result:
+        self._capacity.answer(ENTRY_OVERHEAD_BYTES + len(key) + len(record))
+        return full_entry_of(key, record)
