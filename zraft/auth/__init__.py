@@ -1,4 +1,4 @@
-"""Who may connect to a cluster, and what each may ask."""
+"""Authentication and authorization: credentials, the access list and roles."""
 
 KEY_VARIABLE = "ZRAFT_KEY"
-"""The environment variable that names the file with a client's key."""
+"""The environment variable with the path of a client's credentials file."""

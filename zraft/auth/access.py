@@ -1,4 +1,4 @@
-"""Which requests each client may make, as the frontend asks for each frame."""
+"""Authorization: the frontend checks every request against the role of its client."""
 
 from __future__ import annotations
 
@@ -18,39 +18,41 @@ Reply = tuple[int, int, bytes]
 
 
 class RefusalLog:
-    """Logs who was refused and why, at most once a second."""
+    """Logs denied clients with the reason, at most once per second."""
 
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
-        self._say_at_ms = 0
-        self._more = 0
+        self._next_log_ms = 0
+        self._suppressed = 0
 
     def add(self, now_ms: int, address: str, name: str, reason: str) -> None:
-        if now_ms < self._say_at_ms:
-            self._more += 1
+        if now_ms < self._next_log_ms:
+            self._suppressed += 1
             return
-        more = f" ({self._more} more were refused since the last such line)" if self._more else ""
+        more = f" ({self._suppressed} more were refused since the last such line)" if self._suppressed else ""
         self._log.warning("refused %s at %s: %s%s", name, address, reason, more)
-        self._say_at_ms = now_ms + LOG_EVERY_MS
-        self._more = 0
+        self._next_log_ms = now_ms + LOG_EVERY_MS
+        self._suppressed = 0
 
 
 class Access:
-    """The roles of the clients. Until `set_clients` is called, every request is answered BUSY."""
+    """Authorizes requests by role. Until `set_clients` is called, every request gets the response BUSY."""
 
     def __init__(self, log: logging.Logger) -> None:
         self._clients: dict[bytes, tuple[str, int]] | None = None
         self._log = RefusalLog(log)
 
     def set_clients(self, clients: Mapping[str, tuple[str, int]]) -> None:
-        """Take over who has which role: public key -> (name, role)."""
+        """Replace the access list, which maps each public key to a name and a role."""
         self._clients = {key.encode(): client for key, client in clients.items()}
 
     def sort(
         self, connection: bytes, requests: Sequence[Request], now_ms: int
     ) -> tuple[tuple[Request, ...], list[Reply]]:
-        """Return those of a client's requests that it may make, and replies to the others. CLUSTER gets none: it only
-        says for which cluster the others are."""
+        """Return the authorized requests, and the responses that deny the others.
+
+        A CLUSTER request never gets a response, because it only identifies the cluster that the other requests are for.
+        """
         if self._clients is None:
             waiting = [request_id for request_id, kind, _ in requests if kind != RequestKind.CLUSTER]
             return (), [(request_id, ReplyStatus.BUSY, b"") for request_id in waiting]
@@ -61,21 +63,21 @@ class Access:
             if role >= NEEDED.get(kind, Role.ADMIN):
                 allowed.append(request)
             elif kind != RequestKind.CLUSTER:
-                refusals.append((request_id, int(ReplyStatus.FORBIDDEN), self._why(name, role, kind)))
+                refusals.append((request_id, int(ReplyStatus.FORBIDDEN), self._denial(name, role, kind)))
         if refusals:
             self._log.add(now_ms, address_of(connection), name or "an unknown key", refusals[0][2].decode())
         return tuple(allowed), refusals
 
     def withdraw(self, connection: bytes, kind: int) -> tuple[int, bytes] | None:
-        """Return how to answer a request that waits, if the client may not make it any more."""
+        """Return the response for a pending request that is no longer authorized, or None if it still is."""
         name, role = (self._clients or {}).get(key_of(connection), ("", 0))
         if role >= NEEDED.get(kind, Role.ADMIN):
             return None
         if kind in KINDS_WITHOUT_EFFECT:
-            return ReplyStatus.FORBIDDEN, self._why(name, role, kind)
+            return ReplyStatus.FORBIDDEN, self._denial(name, role, kind)
         return ReplyStatus.UNKNOWN, b""
 
-    def _why(self, name: str, role: int, kind: int) -> bytes:
+    def _denial(self, name: str, role: int, kind: int) -> bytes:
         if not role:
             return _UNKNOWN_KEY.encode()
         return (

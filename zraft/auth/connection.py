@@ -1,23 +1,23 @@
-"""How a port with keys names the connection and the sender of a frame to the frontend.
+"""Connection IDs, by which an authenticated port identifies the sender of a frame to the frontend.
 
-The name is the identity that ZeroMQ has given to the connection, then the sender's public key, then its address. The
-frontend hands it back with each reply, so that nobody has to remember who is behind which connection.
+An ID consists of the connection's ZeroMQ identity, the sender's public key and the sender's address. The frontend
+passes it back with each response, so no table of connections is needed.
 """
 
 from __future__ import annotations
 
 CLIENTS_DOMAIN = "clients"
 PEERS_DOMAIN = "peers"
-"""What ZeroMQ calls a domain: the port at which a key is presented."""
+"""The ZAP domains, which identify the port that a client or peer is connecting to."""
 
 IDENTITY_BYTES = 5
 _KEY_END = IDENTITY_BYTES + 40
 
 
 def connection_of(identity: bytes, user: str) -> bytes:
-    """Return the name of a connection, or b"" if the client has chosen its identity itself.
+    """Return the connection ID, or b"" if the client chose its own ZeroMQ identity. `user` comes from `user_id`.
 
-    Another client could choose the same one later, and would get the answers to the first. `user`: see `user_id`.
+    A chosen identity is unsafe: another client could reuse it and receive the first client's responses.
     """
     if len(identity) != IDENTITY_BYTES or identity[0]:
         return b""
@@ -25,7 +25,7 @@ def connection_of(identity: bytes, user: str) -> bytes:
 
 
 def user_id(key: str, address: str) -> bytes:
-    """Return what the authenticator tells ZeroMQ of a client that may connect. ZeroMQ puts it on each of its frames."""
+    """Return the ZAP user ID of an authenticated client. ZeroMQ attaches it to every frame from that client."""
     return f"{key}{address}".encode()
 
 

@@ -1,4 +1,4 @@
-"""A folder of keys, as `zraft-cli keys` tends it: `cluster.key`, `clients`, and the clients' own files."""
+"""The auth directory managed by `zraft-cli auth`: `cluster.key`, the access list and the credentials files."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from zraft.auth.files import (
     write_cluster_key,
     write_file,
 )
+from zraft.auth.redaction import redact
 from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 from zraft.net.curve import new_pair
@@ -32,90 +33,94 @@ from zraft.net.curve import new_pair
 ADMIN = "admin"
 
 
-def key_path(folder: Path, name: str) -> Path:
-    return folder / f"{name}{KEY_SUFFIX}"
+def key_path(directory: Path, name: str) -> Path:
+    return directory / f"{name}{KEY_SUFFIX}"
 
 
-def read_clients(folder: Path) -> Clients:
-    path = folder / CLIENTS_FILE
+def read_clients(directory: Path) -> Clients:
+    path = directory / CLIENTS_FILE
     return parse_clients(read_text(path), path)
 
 
-def create(folder: Path) -> None:
-    """Make the keys of a cluster, and one of a client with the role admin. Raises ConfigError if there are keys."""
+def create(directory: Path) -> None:
+    """Create the cluster's key pair and the admin credentials. Raises ConfigError if they already exist."""
     try:
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     except OSError as error:
-        raise ConfigError(f"{folder}: cannot make this folder: {error.strerror}") from None
-    with _locked(folder):
-        wanted = (folder / CLUSTER_FILE, folder / CLIENTS_FILE, key_path(folder, ADMIN))
-        there = [path for path in wanted if path.exists()]
-        if there:
+        raise ConfigError(f"{redact(directory)}: cannot create this directory: {error.strerror}") from None
+    with _locked(directory):
+        wanted = (directory / CLUSTER_FILE, directory / CLIENTS_FILE, key_path(directory, ADMIN))
+        existing = [path for path in wanted if path.exists()]
+        if existing:
             raise ConfigError(
-                f"{there[0]} exists already: name another folder, or make all keys anew with `keys renew`"
+                f"{existing[0]} exists already: name another folder, or make all keys anew with `keys renew`"
             )
-        _write_all(folder, {ADMIN: Role.ADMIN})
+        _write_all(directory, {ADMIN: Role.ADMIN})
 
 
-def add(folder: Path, name: str, role: Role) -> Path:
-    """Make a key for the client `name`, and return the path of its file. Raises ConfigError."""
+def add(directory: Path, name: str, role: Role) -> Path:
+    """Create credentials for the client `name` and return the path of the file. Raises ConfigError on failure."""
     if not NAME.fullmatch(name):
-        raise ConfigError(f"{name!r}: {EXPECTED_NAME}")
-    with _locked(folder):
-        clients = read_clients(folder)
-        path = key_path(folder, name)
+        raise ConfigError(f"{redact(name)!r}: {EXPECTED_NAME}")
+    with _locked(directory):
+        clients = read_clients(directory)
+        path = key_path(directory, name)
         if path.exists() or name in (client.name for client in clients.by_key.values()):
             raise ConfigError(f"{name} has a key already: take another name, or remove it first")
         pair = new_pair()
         write_client_key(path, name, pair, clients.cluster)
-        text = read_text(folder / CLIENTS_FILE)
+        text = read_text(directory / CLIENTS_FILE)
         line = render_client(pair.public, Client(name, role))
-        _write_clients(folder, text + "\n" * (not text.endswith("\n")) + line)
+        _write_clients(directory, text + "\n" * (not text.endswith("\n")) + line)
         return path
 
 
-def remove(folder: Path, name: str) -> None:
-    """Take the key of the client `name` out of `clients`, and delete its file. Raises ConfigError."""
-    with _locked(folder):
-        path = key_path(folder, name)
-        is_listed = name in (client.name for client in read_clients(folder).by_key.values())
-        if not is_listed and not (NAME.fullmatch(name) and path.exists()):  # an interrupted change leaves a file alone
-            raise ConfigError(f"{folder / CLIENTS_FILE}: there is no {name}")
-        _write_clients(folder, without_client(read_text(folder / CLIENTS_FILE), name))
+def remove(directory: Path, name: str) -> None:
+    """Remove a client from the access list and delete its credentials file. Raises ConfigError on failure."""
+    with _locked(directory):
+        path = key_path(directory, name)
+        is_listed = name in (client.name for client in read_clients(directory).by_key.values())
+        # An interrupted change can leave a credentials file that is not in the access list.
+        if not is_listed and not (NAME.fullmatch(name) and path.exists()):
+            raise ConfigError(f"{directory / CLIENTS_FILE}: there is no {redact(name)}")
+        _write_clients(directory, without_client(read_text(directory / CLIENTS_FILE), name))
         path.unlink(missing_ok=True)
 
 
-def renew(folder: Path) -> list[str]:
-    """Replace the keys of the nodes and of all clients, and return the clients' names. Raises ConfigError."""
-    with _locked(folder):
-        roles = {client.name: client.role for client in read_clients(folder).by_key.values()}
-        _write_all(folder, roles)
+def renew(directory: Path) -> list[str]:
+    """Rotate all node and client credentials and return the client names. Raises ConfigError on failure."""
+    with _locked(directory):
+        roles = {client.name: client.role for client in read_clients(directory).by_key.values()}
+        _write_all(directory, roles)
         return list(roles)
 
 
-def _write_all(folder: Path, roles: dict[str, Role]) -> None:
-    """Write new keys. `clients` comes last: a node refuses one that belongs to another `cluster.key`, and so does not
-    start with half of the files."""
+def _write_all(directory: Path, roles: dict[str, Role]) -> None:
+    """Write new credentials for the cluster and every client.
+
+    The access list is written last. A node rejects a list that does not match its `cluster.key`, so it cannot start
+    from a partly written directory.
+    """
     cluster = new_pair()
     pairs = {name: new_pair() for name in roles}
-    write_cluster_key(folder, cluster)
+    write_cluster_key(directory, cluster)
     for name, pair in pairs.items():
-        write_client_key(key_path(folder, name), name, pair, cluster.public)
+        write_client_key(key_path(directory, name), name, pair, cluster.public)
     by_key = {pair.public: Client(name, roles[name]) for name, pair in pairs.items()}
-    _write_clients(folder, render_clients(Clients(cluster.public, by_key)))
+    _write_clients(directory, render_clients(Clients(cluster.public, by_key)))
 
 
-def _write_clients(folder: Path, text: str) -> None:
-    write_file(folder / CLIENTS_FILE, text, is_secret=False)
+def _write_clients(directory: Path, text: str) -> None:
+    write_file(directory / CLIENTS_FILE, text, is_secret=False)
 
 
 @contextmanager
-def _locked(folder: Path) -> Iterator[None]:
-    """Let other programs wait that change this folder, too. Raises ConfigError if there is no such folder."""
+def _locked(directory: Path) -> Iterator[None]:
+    """Lock the directory against concurrent changes. Raises ConfigError if it cannot be opened."""
     try:
-        handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
-        raise ConfigError(f"{folder}: cannot open this folder: {error.strerror}") from None
+        raise ConfigError(f"{redact(directory)}: cannot open this directory: {error.strerror}") from None
     try:
         fcntl.flock(handle, fcntl.LOCK_EX)
         yield

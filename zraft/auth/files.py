@@ -1,7 +1,7 @@
-"""The files that hold keys: `cluster.key`, `clients`, and one NAME.key for each client.
+"""Reads and writes the auth files: `cluster.key`, the access list `clients`, and each client's NAME.key.
 
-All are text: a line is a word and what belongs to it; lines that begin with # are comments. What reads or writes a file
-raises ConfigError, which never shows the contents of one that holds a secret.
+These are text files in which each line has a name followed by its values, and # starts a comment line. Failures raise
+ConfigError, whose message never contains a secret key.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from zraft.auth.redaction import contains_secret, redact
 from zraft.auth.roles import ROLES, Role
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
@@ -24,24 +25,24 @@ CLIENTS_FILE = "clients"
 KEY_SUFFIX = ".key"
 
 NAME = re.compile(r"(?!cluster\Z)[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
-"""The names of clients. A client's file is NAME.key, which must not be the file of the nodes' secret."""
+"""Valid client names. `cluster` is reserved, because its credentials file would overwrite `cluster.key`."""
 EXPECTED_NAME = (
     "expected a name of 1 to 64 letters, digits, `_`, `-`, `.`, the first a letter or digit, and not `cluster`"
 )
 
 _CLUSTER_TEXT = """\
-# The secret of the nodes of a cluster. Whoever has this file is a node: keep it on their machines alone.
+# The secret key shared by all nodes. Anyone with this file can act as a node: keep it on the nodes' hosts only.
 node-secret {secret}
 """
 _KEY_TEXT = """\
-# The key of {name}. Whoever has this file may do what {name} may: keep it secret.
+# The credentials of {name}. Anyone with this file can act as {name}: keep it secret.
 name {name}
 secret {secret}
 cluster {cluster}
 """
 _CLIENTS_HEAD = """\
-# Who may connect to the nodes: a name, a role (read, write or admin) and a public key. `zraft-cli keys` writes this
-# file. Each node has a copy, and reads it again when it changes.
+# The access list: one client per line, with its name, role (read, write or admin) and public key.
+# Managed by `zraft-cli auth`. Each node has a copy and reloads it when it changes.
 cluster {cluster}
 """
 
@@ -55,14 +56,13 @@ class Client(NamedTuple):
 
 @dataclass(frozen=True)
 class Clients:
-    """The contents of the file `clients`. `cluster`: the public key of the nodes that it is for. `by_key`: the clients
-    by their public keys."""
+    """The parsed access list. `cluster` is the nodes' public key, and `by_key` maps public keys to clients."""
 
     cluster: str
     by_key: Mapping[str, Client]
 
     def fingerprint(self) -> str:
-        """Return a short text that is equal for equal keys, names and roles."""
+        """Return a short hash of the public keys, names and roles, independent of their order."""
         lines = sorted(f"{client.name} {client.role.word} {key}" for key, client in self.by_key.items())
         return hashlib.sha256("\n".join([self.cluster, *lines]).encode()).hexdigest()[:12]
 
@@ -78,18 +78,19 @@ def render_clients(clients: Clients) -> str:
 
 
 def without_client(text: str, name: str) -> str:
-    """Return the text of a file `clients` without the line of this client. All else stays, comments above all."""
+    """Return the text of an access list without this client's line. Comments and other lines are preserved."""
     return "".join(
         line for line in text.splitlines(keepends=True) if line.split()[:1] != [name] or len(line.split()) < 3
     )
 
 
 def read_text(path: Path) -> str:
-    """Return the text of a file with keys. `write_file` writes it back as it was, in whatever encoding comments are."""
+    """Read an auth file. Bytes that are not UTF-8, as in a Latin-1 comment, survive a later `write_file`."""
     try:
         return path.read_text(encoding="utf-8-sig", errors="surrogateescape")
     except OSError as error:
-        raise ConfigError(f"{path}: cannot read this file: {error.strerror}") from None
+        hint = "; pass the path of the file, not its contents" if contains_secret(str(path)) else ""
+        raise ConfigError(f"{redact(path)}: cannot read this file: {error.strerror}{hint}") from None
 
 
 def _lines(text: str) -> list[tuple[int, list[str]]]:
@@ -125,7 +126,7 @@ def read_client_key(path: Path) -> ClientSecurity:
 
 
 def parse_clients(text: str, path: Path) -> Clients:
-    """Read the text of the file `clients`. `path` is for errors alone."""
+    """Parse an access list. `path` is used only in error messages."""
     cluster = ""
     by_key: dict[str, Client] = {}
     names = set()
@@ -155,25 +156,25 @@ def parse_clients(text: str, path: Path) -> Clients:
 
 
 def write_file(path: Path, text: str, is_secret: bool) -> None:
-    """Replace the file at `path` in one step."""
-    beside = path.with_name(f".{path.name}.new")
+    """Replace the file at `path` atomically."""
+    temporary = path.with_name(f".{path.name}.new")
     try:
-        beside.unlink(missing_ok=True)
-        handle = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_secret else 0o644)
+        temporary.unlink(missing_ok=True)
+        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_secret else 0o644)
         try:
             with os.fdopen(handle, "w", encoding="utf-8", errors="surrogateescape") as file:
                 file.write(text)
                 file.flush()
                 os.fsync(file.fileno())
-            os.replace(beside, path)
+            os.replace(temporary, path)
         finally:
-            beside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
     except OSError as error:
-        raise ConfigError(f"{path}: cannot write this file: {error.strerror}") from None
+        raise ConfigError(f"{redact(path)}: cannot write this file: {error.strerror}") from None
 
 
-def write_cluster_key(folder: Path, pair: KeyPair) -> None:
-    write_file(folder / CLUSTER_FILE, _CLUSTER_TEXT.format(secret=pair.secret), is_secret=True)
+def write_cluster_key(directory: Path, pair: KeyPair) -> None:
+    write_file(directory / CLUSTER_FILE, _CLUSTER_TEXT.format(secret=pair.secret), is_secret=True)
 
 
 def write_client_key(path: Path, name: str, pair: KeyPair, cluster: str) -> None:
@@ -181,6 +182,6 @@ def write_client_key(path: Path, name: str, pair: KeyPair, cluster: str) -> None
 
 
 def warn_if_open(path: Path) -> None:
-    """Warn if every user of this machine can read a secret."""
+    """Log a warning if the file is world-readable."""
     if path.stat().st_mode & 0o004:
         log.warning("%s can be read by every user of this machine: chmod o= %s", path, path)

@@ -1,4 +1,4 @@
-"""The keys of a running node: its own secret, and the file `clients`, which may change at any time."""
+"""The authentication state of a running node: its key pair, and the access list, which it reloads on change."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 
 class SocketKeys(NamedTuple):
-    """What protects the port for clients, the port for peers, and the connections to other nodes; None: nothing."""
+    """CURVE settings for the client port, the peer port and outgoing connections. None disables encryption."""
 
     clients: ServerSecurity | None = None
     peers: ServerSecurity | None = None
@@ -33,28 +33,34 @@ class SocketKeys(NamedTuple):
 
 
 class NodeKeys:
-    """Reads the folder `folder`. Raises ConfigError if one of its two files is missing or cannot be used.
+    """A node's key pair and access list, loaded from its auth directory.
 
-    `clients`: the last good contents of the file. `trouble`: why the file cannot be used as it is now, or "".
+    The constructor raises ConfigError if either file is missing or invalid.
+
+    Attributes:
+        clients: The last valid access list.
+        trouble: Why the latest reload failed, or "" if it succeeded.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / CLIENTS_FILE
-        self._pair = read_cluster_key(folder / CLUSTER_FILE)
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / CLIENTS_FILE
+        self._pair = read_cluster_key(directory / CLUSTER_FILE)
         self._text = self._seen = read_text(self._path)
         self.clients = self._parse(self._text)
         self.trouble = ""
 
     def warn_of_others(self) -> None:
-        """Warn if clients' secrets are in the folder, too: people copy whole folders to the machines of the nodes."""
-        folder = self._path.parent
-        others = sorted(path.name for path in folder.glob(f"*{KEY_SUFFIX}") if path.name != CLUSTER_FILE)
+        """Warn about client credentials in the auth directory, which operators often copy to the nodes whole."""
+        directory = self._path.parent
+        others = sorted(path.name for path in directory.glob(f"*{KEY_SUFFIX}") if path.name != CLUSTER_FILE)
         if others:
-            log.warning("%s also holds %s: a node needs no client's key", folder, ", ".join(others))
+            log.warning("%s also holds %s: a node needs no client's key", directory, ", ".join(others))
 
     def refresh(self) -> bool:
-        """Read the file `clients` again, and return whether it names other clients than before. A change counts when it
-        was read twice, because a program may still be writing the file."""
+        """Reload the access list and return whether it changed.
+
+        A change takes effect only after two identical reads, because the file may still be being written.
+        """
         before = self.clients
         trouble = ""
         try:
@@ -79,11 +85,11 @@ class NodeKeys:
         return True
 
     def known(self) -> dict[str, Client]:
-        """Return who may connect to the port for clients: also the nodes themselves, for their JSON lines."""
+        """Return the clients by public key. The nodes are included, because the JSON gateway connects as a client."""
         return {**self.clients.by_key, self._pair.public: Client("a node of this cluster", Role.WRITE)}
 
     def may_connect(self, key: str, domain: str) -> bool:
-        """Return whether the owner of this public key may connect to a port of this node."""
+        """Return whether this public key may connect to the port that `domain` identifies."""
         if domain == PEERS_DOMAIN:
             return key == self._pair.public
         return domain == CLIENTS_DOMAIN and (key == self._pair.public or key in self.clients.by_key)

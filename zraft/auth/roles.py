@@ -1,4 +1,4 @@
-"""What each role may ask of a node."""
+"""Roles, and the requests that each role permits."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind
 
 
 class Role(IntEnum):
-    """Each role may do what the ones before it may, and more."""
+    """A client's permissions. Each role includes the permissions of the lower roles."""
 
     READ = 1
     WRITE = 2
@@ -27,4 +27,4 @@ _WRITE = {RequestKind.WRITE, RequestKind.COMMAND}
 NEEDED: Mapping[int, Role] = {
     kind: Role.READ if kind in _READ else Role.WRITE if kind in _WRITE else Role.ADMIN for kind in RequestKind
 }
-"""The least role for each kind of request. A kind that is missing here needs Role.ADMIN."""
+"""The minimum role for each request kind. Unknown kinds require Role.ADMIN."""

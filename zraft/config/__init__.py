@@ -1,4 +1,4 @@
-"""A node's YAML configuration file -> a frozen, validated `Config` (keys and rules: docs and the files in configs/)."""
+"""Loads a node's YAML configuration file as an immutable, validated `Config`. See configs/ for examples."""
 
 from zraft.config.reader import load_config
 from zraft.config.settings import (

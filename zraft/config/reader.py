@@ -1,7 +1,7 @@
-"""Turns a node's YAML file into a `Config`.
+"""Parses and validates a node's configuration file.
 
-Everything that can be wrong with a file is found here, before a socket or a data directory is touched, and is said in
-one line that names the file, the line, the key and what was expected.
+Validation finishes before any socket or data directory is opened. Each error is one line with the file, the line
+number, the setting and the expected value.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import NoReturn
 
 import yaml
 
+from zraft.auth.redaction import contains_secret, has_secret_line, redact
 from zraft.config.settings import (
     ACTORS,
     DEFAULT_THREADS,
@@ -23,103 +24,110 @@ from zraft.config.settings import (
     NEWER_ACTORS,
     Addresses,
     Config,
+    describe_value,
     parse_address,
     parse_node_id,
-    shown,
 )
 from zraft.config.typed import Loader, decode_text, expand_path, hint_for, needs_quotes
 from zraft.errors import ConfigError
 from zraft.net.addresses import EVERYWHERE, is_loopback, split_endpoint
 
-LEAST_HISTORY_BYTES = 4 * 1024 * 1024
-"""So that a node remembers more changes than a snapshot holds, which watchers may need after a change of leaders."""
+MIN_HISTORY_BYTES = 4 * 1024 * 1024
+"""A node must keep more history than a snapshot contains, because watchers may need it after a leader change."""
 
 _REQUIRED = ("node", "data_dir", "cluster")
 _OPTIONAL = (
     "join", "insecure", "json", "bind", "election_timeout_ms", "heartbeat_ms", "snapshot", "chaos", "profile",
-    "threads", "history_bytes", "http", "log", "keys", "json_role",
+    "threads", "history_bytes", "http", "log", "auth_dir", "json_role",
 )  # fmt: skip
+_ALIASES: dict[_Key, str] = {("keys",): "auth_dir"}
 OWN_PORTS = ("json", "http")
-"""Keys with an address at which only this node listens."""
+"""The settings for listen addresses that are not part of `cluster`."""
 
 _Key = tuple[str, ...]
-"""Where a value stands: ("cluster", "n1", "peer") for `peer:` below `n1:` below `cluster:`."""
+"""The path of a setting in the YAML document, such as ("cluster", "n1", "peer")."""
 
 
 def load_config(path: str | os.PathLike[str]) -> Config:
-    """Read and check the file at `path`.
+    """Load and validate a node's configuration file.
 
-    Raises ConfigError, with one line that names the file and, where there is one, the line and the key.
+    Args:
+        path: The path of the YAML file.
+
+    Raises:
+        ConfigError: The file is unreadable or invalid. The message names the line and the setting, if known.
     """
     return _Reader(Path(path)).read()
 
 
 class _Reader:
-    """Turns one file into a Config; each method reads one key and knows its rules."""
+    """Builds a Config from one file, with a validation method for each setting."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._lines: dict[_Key, int] = {}
-        self._to_quote: dict[_Key, str] = {}  # as typed; YAML does not read them as text
+        self._to_quote: dict[_Key, str] = {}  # source text of the scalars that YAML does not parse as strings
         self._values: Mapping[str, object] = {}
 
     def read(self) -> Config:
         self._values = self._mapping((), self._parse())
-        self._only((), self._values, _REQUIRED + _OPTIONAL, required=_REQUIRED)
+        self._check_names((), self._values, _REQUIRED + _OPTIONAL, required=_REQUIRED)
         node = self._node_id(("node",), self._values["node"])
         join = self._flag("join")
         cluster = self._cluster()
         if node not in cluster and not join:
             known = ", ".join(cluster)
-            self._refuse(("node",), f"{node!r} is not in `cluster` ({known}): add it there, or set `join: true`")
+            self._reject(("node",), f"{node!r} is not in `cluster` ({known}): add it there, or set `join: true`")
         bind = self._bind(node, cluster)
         own = {key: self._address((key,), self._values[key], listen=True) for key in OWN_PORTS if key in self._values}
         self._check_listeners(bind, own, cluster)
-        keys_folder = "the path of a folder that `zraft-cli keys new` made"
-        keys = self._folder("keys", keys_folder)[0] if "keys" in self._values else None
+        auth_dir = self._auth_dir()
         json = own.get("json")
         json_role = self._json_role(json)
-        heartbeat_ms = self._number("heartbeat_ms", 50, least=1)
+        heartbeat_ms = self._number("heartbeat_ms", 50, minimum=1)
         snapshot = self._mapping(("snapshot",), self._values.get("snapshot", {}))
-        self._only(("snapshot",), snapshot, ("entries", "bytes", "keep"), required=())
-        data_dir, warning = self._folder("data_dir", "the path of a directory")
+        self._check_names(("snapshot",), snapshot, ("entries", "bytes", "keep"), required=())
+        data_dir, warning = self._directory("data_dir", "the path of a directory")
         return Config(
             node=node,
             data_dir=data_dir,
             cluster=MappingProxyType(cluster),
             join=join,
             insecure=self._flag("insecure"),
-            keys=keys,
-            json=json if keys is None or json_role else None,
+            auth_dir=auth_dir,
+            json=json if auth_dir is None or json_role else None,
             json_may_write=json_role != "read",
             http=own.get("http"),
             bind_client=bind.client,
             bind_peer=bind.peer,
             election_timeout_ms=self._election_timeout_ms(heartbeat_ms),
             heartbeat_ms=heartbeat_ms,
-            snapshot_entries=self._integer(("snapshot", "entries"), snapshot.get("entries", 10000), least=1),
-            snapshot_bytes=self._integer(("snapshot", "bytes"), snapshot.get("bytes", 64 * 1024 * 1024), least=1),
-            snapshot_keep=self._integer(("snapshot", "keep"), snapshot.get("keep", 5000), least=0),
-            history_bytes=self._number("history_bytes", 32 * 1024 * 1024, least=LEAST_HISTORY_BYTES),
+            snapshot_entries=self._integer(("snapshot", "entries"), snapshot.get("entries", 10000), minimum=1),
+            snapshot_bytes=self._integer(("snapshot", "bytes"), snapshot.get("bytes", 64 * 1024 * 1024), minimum=1),
+            snapshot_keep=self._integer(("snapshot", "keep"), snapshot.get("keep", 5000), minimum=0),
+            history_bytes=self._number("history_bytes", 32 * 1024 * 1024, minimum=MIN_HISTORY_BYTES),
             chaos=self._flag("chaos"),
-            profile=self._number("profile", 0, least=0),
+            profile=self._number("profile", 0, minimum=0),
             threads=self._threads(),
             log=self._log(),
             source=Path(os.path.abspath(self._path)),
-            warnings=tuple(filter(None, (warning, *self._useless(json)))),
+            warnings=tuple(filter(None, (warning, *self._ignored_settings(json)))),
         )
 
-    # The file
+    # Parsing
 
     def _parse(self) -> object:
         try:
             text = decode_text(self._path.read_bytes())
         except OSError as error:
-            raise ConfigError(f"{self._path}: cannot read this configuration file: {error.strerror}") from error
+            raise ConfigError(f"{redact(self._path)}: cannot read this configuration file: {error.strerror}") from None
         except UnicodeDecodeError as error:
             number = error.object.count(b"\n", 0, error.start) + 1
             where = f"{error.reason} at byte {error.start}"
             raise ConfigError(f"{self._path}:{number}: expected UTF-8 text: {where}; save the file as UTF-8") from error
+        # Checked first, because YAML errors quote the text.
+        if has_secret_line(text) or (len(text.split()) == 1 and contains_secret(text)):
+            raise ConfigError(f"{self._path}: expected a node configuration, but this file contains credentials")
         try:
             loader = Loader(text)
             root = loader.get_single_node()
@@ -130,63 +138,63 @@ class _Reader:
             return values
         except yaml.MarkedYAMLError as error:
             line = f":{error.problem_mark.line + 1}" if error.problem_mark else ""
-            raise ConfigError(
-                f"{self._path}{line}: not valid YAML: {error.problem or error.context}{hint_for(text)}"
-            ) from error
+            problem = "syntax error" if contains_secret(text) else error.problem or error.context
+            raise ConfigError(f"{self._path}{line}: not valid YAML: {problem}{hint_for(text)}") from None
         except (yaml.YAMLError, ValueError, RecursionError) as error:
-            words = str(error).splitlines()[0] if str(error) else type(error).__name__
-            raise ConfigError(f"{self._path}: not valid YAML: {words}") from error
+            message = str(error).splitlines()[0] if str(error) else type(error).__name__
+            raise ConfigError(f"{self._path}: not valid YAML: {redact(message)}") from None
 
     def _note_lines(self, key: _Key, node: yaml.Node) -> None:
-        """Remember the line of every key down to the deepest that a configuration has; refuse a key given twice.
-
-        YAML itself would silently let the last of two equal keys win.
-        """
+        """Record the line number of each setting. Reject duplicates, of which YAML would silently keep the last."""
         if not isinstance(node, yaml.MappingNode) or len(key) == 3:
             return
         for name, value in node.value:
             if needs_quotes(name):
-                self._refuse(key, f'expected a text as key, got {name.value}: write "{name.value}" in quotes')
+                self._reject(key, f'expected a text as key, got {name.value}: write "{name.value}" in quotes')
             if isinstance(name, yaml.ScalarNode):
                 inner = (*key, str(name.value))
                 first = self._lines.get(inner)
                 self._lines[inner] = name.start_mark.line + 1
                 if first is not None:
-                    self._refuse(inner, f"given twice (first on line {first})")
+                    self._reject(inner, f"given twice (first on line {first})")
                 if needs_quotes(value):
                     self._to_quote[inner] = value.value
                 self._note_lines(inner, value)
 
-    def _refuse(self, key: _Key, words: str) -> NoReturn:
-        """End with one line: file, line of the nearest key that the file has, key, `words`."""
+    def _reject(self, key: _Key, message: str) -> NoReturn:
+        """Raise ConfigError for a setting, citing its line or, if it is absent, the line of its nearest parent."""
         lines = (self._lines.get(key[:length]) for length in range(len(key), 0, -1))
         line = next((f":{line}" for line in lines if line is not None), "")
-        name = f" {'.'.join(key)}:" if key else ""
-        raise ConfigError(f"{self._path}{line}:{name} {words}")
+        name = f" {redact('.'.join(key))}:" if key else ""
+        raise ConfigError(f"{self._path}{line}:{name} {message}") from None
 
-    # Kinds of values
+    # Value types
 
     def _mapping(self, key: _Key, value: object) -> Mapping[str, object]:
         if not isinstance(value, dict):
-            self._refuse(key, f"expected `key: value` pairs, got {shown(value)}")
+            self._reject(key, f"expected `key: value` pairs, got {describe_value(value)}")
         for name in value:
             if not isinstance(name, str):
-                self._refuse(key, f"expected a text as key, got {shown(name)} (write it in quotes if you mean it)")
+                self._reject(
+                    key, f"expected a text as key, got {describe_value(name)} (write it in quotes if you mean it)"
+                )
         return value
 
-    def _only(self, key: _Key, values: Mapping[str, object], known: Sequence[str], required: Sequence[str]) -> None:
+    def _check_names(
+        self, key: _Key, values: Mapping[str, object], known: Sequence[str], required: Sequence[str]
+    ) -> None:
         for name in values:
-            if name not in known:
+            if _ALIASES.get((*key, name), name) not in known:
                 near = difflib.get_close_matches(name, known, n=1)
                 hint = f"did you mean `{near[0]}`? " if near else ""
-                self._refuse((*key, name), f"unknown key; {hint}expected one of: {', '.join(known)}")
+                self._reject((*key, name), f"unknown key; {hint}expected one of: {', '.join(known)}")
         for name in required:
             if name not in values:
-                self._refuse(key, f"the key `{name}` is missing")
+                self._reject(key, f"the key `{name}` is missing")
 
     def _text(self, key: _Key, value: object, expected: str) -> str:
         if not isinstance(value, str) or not value:
-            self._refuse(key, f"expected {expected}, got {shown(value)}")
+            self._reject(key, f"expected {expected}, got {describe_value(value)}")
         return value
 
     def _flag(self, name: str) -> bool:
@@ -194,24 +202,24 @@ class _Reader:
         if value in ("true", "false"):
             return value == "true"
         if not isinstance(value, bool):
-            self._refuse((name,), f"expected true or false, got {shown(value)}")
+            self._reject((name,), f"expected true or false, got {describe_value(value)}")
         return value
 
-    def _integer(self, key: _Key, value: object, *, least: int) -> int:
+    def _integer(self, key: _Key, value: object, *, minimum: int) -> int:
         if isinstance(value, str) and value.isascii() and value.isdecimal():  # in quotes
             value = int(value)
-        if isinstance(value, bool) or not isinstance(value, int) or value < least:
-            self._refuse(key, f"expected a whole number of at least {least}, got {shown(value)}")
+        if isinstance(value, bool) or not isinstance(value, int) or value < minimum:
+            self._reject(key, f"expected a whole number of at least {minimum}, got {describe_value(value)}")
         return value
 
-    def _number(self, name: str, default: int, *, least: int) -> int:
-        return self._integer((name,), self._values.get(name, default), least=least)
+    def _number(self, name: str, default: int, *, minimum: int) -> int:
+        return self._integer((name,), self._values.get(name, default), minimum=minimum)
 
     def _any_text(self, key: _Key, value: object, expected: str) -> str:
-        """A text of which nothing is known, so that it may look like a number."""
+        """Validate a free-form string, and suggest quotes if YAML parsed it as another type."""
         if key in self._to_quote and not isinstance(value, str):
             typed = self._to_quote[key]
-            self._refuse(
+            self._reject(
                 key, f'expected {expected}, got {typed}, which YAML reads as {value}: write "{typed}" in quotes'
             )
         return self._text(key, value, expected)
@@ -220,53 +228,64 @@ class _Reader:
         try:
             return parse_node_id(self._any_text(key, value, EXPECTED_NODE_ID))
         except ValueError as error:
-            self._refuse(key, str(error))
+            self._reject(key, str(error))
 
     def _address(self, key: _Key, value: object, *, listen: bool) -> str:
         try:
             return parse_address(self._text(key, value, EXPECTED_ADDRESS), listen)
         except ValueError as error:
-            self._refuse(key, str(error))
+            self._reject(key, str(error))
 
-    # Keys
+    # Settings
 
-    def _folder(self, name: str, expected: str) -> tuple[Path, str]:
-        """The absolute path of a folder, and a warning or ""."""
+    def _directory(self, name: str, expected: str) -> tuple[Path, str]:
+        """Return the absolute path of a directory setting, and a warning or ""."""
         value = self._any_text((name,), self._values[name], expected)
-        if "\0" in value:
-            self._refuse((name,), f"expected {expected}, got {shown(value)}")
+        if "\0" in value or has_secret_line(value):
+            self._reject((name,), f"expected {expected}, got {describe_value(value)}")
         try:
             return expand_path(value, self._path.parent)
         except ValueError as error:
-            self._refuse((name,), str(error))
+            self._reject((name,), str(error))
+
+    def _has_auth(self) -> bool:
+        return "auth_dir" in self._values or "keys" in self._values
+
+    def _auth_dir(self) -> Path | None:
+        if not self._has_auth():
+            return None
+        if "auth_dir" in self._values and "keys" in self._values:
+            self._reject(("keys",), "this is an alias of `auth_dir`, which is also set: remove one of them")
+        name = "keys" if "keys" in self._values else "auth_dir"
+        return self._directory(name, "the path of a directory created by `zraft-cli auth init`")[0]
 
     def _cluster(self) -> dict[str, Addresses]:
         cluster: dict[str, Addresses] = {}
         users: dict[str, str] = {}
         members = self._mapping(("cluster",), self._values["cluster"])
         if not members:
-            self._refuse(("cluster",), "expected at least one node, like `n1: {client: ..., peer: ...}`")
+            self._reject(("cluster",), "expected at least one node, like `n1: {client: ..., peer: ...}`")
         for name, value in members.items():
             node, key = self._node_id(("cluster", name), name), ("cluster", name)
             member = self._mapping(key, value)
-            self._only(key, member, Addresses._fields, required=Addresses._fields)
+            self._check_names(key, member, Addresses._fields, required=Addresses._fields)
             addresses = Addresses(*(self._address((*key, use), member[use], listen=False) for use in Addresses._fields))
             for use, address in zip(Addresses._fields, addresses, strict=True):
                 user = users.setdefault(address, f"cluster.{node}.{use}")
                 if user != f"cluster.{node}.{use}":
-                    self._refuse((*key, use), f"{address} is already the address of {user}")
+                    self._reject((*key, use), f"{address} is already the address of {user}")
             cluster[node] = addresses
         return cluster
 
     def _bind(self, node: str, cluster: Mapping[str, Addresses]) -> Addresses:
-        """Where to listen: what `bind` says, and for what it leaves out, this node's own address in `cluster`."""
+        """Return the listen addresses from `bind`, which default to this node's addresses in `cluster`."""
         given = self._mapping(("bind",), self._values.get("bind", {}))
-        self._only(("bind",), given, Addresses._fields, required=() if node in cluster else Addresses._fields)
+        self._check_names(("bind",), given, Addresses._fields, required=() if node in cluster else Addresses._fields)
         bind = {use: self._address(("bind", use), address, listen=True) for use, address in given.items()}
         return cluster[node]._replace(**bind) if node in cluster else Addresses(**bind)
 
     def _check_listeners(self, bind: Addresses, own: Mapping[str, str], cluster: Mapping[str, Addresses]) -> None:
-        """No two of this node's ports on one address, none beyond loopback unless the file says so in words."""
+        """Reject conflicting listen addresses, and non-loopback addresses without `auth_dir` or `insecure`."""
         listeners: dict[_Key, str] = {}
         for use, address in zip(Addresses._fields, bind, strict=True):
             where: _Key = ("bind", use) if ("bind", use) in self._lines else ("cluster", str(self._values["node"]), use)
@@ -276,15 +295,15 @@ class _Reader:
             for node, addresses in cluster.items():
                 if address in addresses:
                     use = Addresses._fields[addresses.index(address)]
-                    self._refuse((name,), f"{address} is already the address of cluster.{node}.{use}")
+                    self._reject((name,), f"{address} is already the address of cluster.{node}.{use}")
         seen: list[tuple[str, _Key]] = []
         for key, address in listeners.items():
             for other, owner in seen:
                 if _collide(address, other):
-                    self._refuse(key, f"cannot listen on {address}: {'.'.join(owner)} already does, on {other}")
+                    self._reject(key, f"cannot listen on {address}: {'.'.join(owner)} already does, on {other}")
             seen.append((address, key))
-            if "keys" not in self._values and not self._flag("insecure") and not is_loopback(address):
-                self._refuse(
+            if not self._has_auth() and not self._flag("insecure") and not is_loopback(address):
+                self._reject(
                     key,
                     f"{address} is reachable beyond this machine, where everybody could read and write: give the nodes "
                     "`keys` (docs/SECURITY.md), or use a 127.0.0.1 address, or set `insecure: true` if the network is "
@@ -295,37 +314,36 @@ class _Reader:
         key = ("election_timeout_ms",)
         value = self._values.get(key[0], [150, 300])
         if not isinstance(value, list) or len(value) != 2:
-            self._refuse(key, f"expected two whole numbers like [150, 300], got {shown(value)}")
-        least, most = (self._integer(key, number, least=1) for number in value)
-        if least >= most:
-            self._refuse(key, f"expected the first number below the second, got {shown(value)}")
-        if least < 2 * heartbeat_ms:
-            self._refuse(key, f"expected at least twice heartbeat_ms (2 * {heartbeat_ms}), got {shown(value)}")
-        return least, most
+            self._reject(key, f"expected two whole numbers like [150, 300], got {describe_value(value)}")
+        minimum, maximum = (self._integer(key, number, minimum=1) for number in value)
+        if minimum >= maximum:
+            self._reject(key, f"expected the first number below the second, got {describe_value(value)}")
+        if minimum < 2 * heartbeat_ms:
+            self._reject(key, f"expected at least twice heartbeat_ms (2 * {heartbeat_ms}), got {describe_value(value)}")
+        return minimum, maximum
 
     def _log(self) -> str:
         value = self._values.get("log", "text")
         if value not in ("text", "json"):
-            self._refuse(("log",), f"expected text or json, got {shown(value)}")
+            self._reject(("log",), f"expected text or json, got {describe_value(value)}")
         return str(value)
 
     def _json_role(self, json: str | None) -> str:
-        """What JSON lines may do: "read", "write", or "" if the file does not say so. `json`: the address of their
-        port."""
+        """Return the role granted on the JSON lines port at `json`: "read", "write", or "" if none is set."""
         role, key = self._values.get("json_role", ""), ("json_role",)
         if "json_role" in self._values:
             if role not in ("read", "write"):
-                self._refuse(key, f"expected read or write, got {str(role)[:40]}")
-            if "keys" not in self._values or json is None:
-                self._refuse(key, "goes with `keys` and `json`, and one of them is missing")
+                self._reject(key, f"expected read or write, got {redact(role)[:80]}")
+            if not self._has_auth() or json is None:
+                self._reject(key, "goes with `keys` and `json`, and one of them is missing")
             if not is_loopback(json):
                 beyond = "is reachable beyond this machine, and JSON lines have no keys: use a 127.0.0.1 address"
-                self._refuse(("json",), f"{json} {beyond}")
+                self._reject(("json",), f"{json} {beyond}")
         return str(role)
 
-    def _useless(self, json: str | None) -> Iterator[str]:
-        """What has no effect on a node with keys, in words. Files from before there were keys may have it."""
-        if "keys" not in self._values:
+    def _ignored_settings(self, json: str | None) -> Iterator[str]:
+        """Yield warnings for settings that authentication overrides. Older files have them, so they are not errors."""
+        if not self._has_auth():
             return
         if self._flag("insecure"):
             yield "`insecure: true` changes nothing on a node with keys: remove it from the configuration"
@@ -340,17 +358,17 @@ class _Reader:
             return DEFAULT_THREADS
         key, value = ("threads",), self._values["threads"]
         if not isinstance(value, list) or not all(isinstance(group, list) and group for group in value):
-            self._refuse(key, f"expected a list of lists of actors, like [[applier], ...], got {shown(value)}")
+            self._reject(key, f"expected a list of lists of actors, like [[applier], ...], got {describe_value(value)}")
         seen: set[Hashable] = set()
         for actor in (actor for group in value for actor in group):
             if actor not in ACTORS:
-                self._refuse(key, f"unknown actor {shown(actor)}; expected: {', '.join(ACTORS)}")
+                self._reject(key, f"unknown actor {describe_value(actor)}; expected: {', '.join(ACTORS)}")
             if actor in seen:
-                self._refuse(key, f"the actor {actor} is named twice")
+                self._reject(key, f"the actor {actor} is named twice")
             seen.add(actor)
         missing = [actor for actor in ACTORS if actor not in seen and actor not in NEWER_ACTORS]
         if missing:
-            self._refuse(key, f"every actor needs a thread; missing: {', '.join(missing)}")
+            self._reject(key, f"every actor needs a thread; missing: {', '.join(missing)}")
         newer = tuple(actor for actor in NEWER_ACTORS if actor not in seen)
         groups: list[tuple[str, ...]] = []
         for group in (*value, newer):
@@ -361,6 +379,6 @@ class _Reader:
 
 
 def _collide(one: str, other: str) -> bool:
-    """Whether two listening addresses cannot both be bound on one machine."""
+    """Return whether two listen addresses conflict on one host."""
     (one_host, one_port), (other_host, other_port) = split_endpoint(one), split_endpoint(other)
     return one_port == other_port and (one_host == other_host or not EVERYWHERE.isdisjoint((one_host, other_host)))

@@ -1,4 +1,4 @@
-"""The settings of a node, and what ids and addresses look like."""
+"""A node's settings, and the syntax of node IDs and addresses."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from zraft.auth.redaction import REDACTED, contains_secret
 from zraft.net.addresses import EVERYWHERE, join_endpoint, parse_ip, split_endpoint
 
 DEFAULT_THREADS: tuple[tuple[str, ...], ...] = (
@@ -22,13 +23,13 @@ DEFAULT_THREADS: tuple[tuple[str, ...], ...] = (
     ("json_gateway", "monitor"),
     ("authenticator",),
 )
-"""Which actors share a thread unless the file says otherwise."""
+"""The default assignment of actors to threads."""
 
 ACTORS: tuple[str, ...] = tuple(actor for group in DEFAULT_THREADS for actor in group)
 """The names that `threads` may use, each at most once."""
 
 NEWER_ACTORS = ("monitor", "authenticator")
-"""Actors that a `threads` list need not name, because files of earlier versions do not: they share a thread then."""
+"""Actors that `threads` may omit, because older configuration files predate them. Omitted actors share a thread."""
 
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 EXPECTED_NODE_ID = "a node id (1 to 64 letters, digits, `_`, `-`, `.`, the first a letter or digit)"
@@ -42,7 +43,7 @@ EXPECTED_ADDRESS = (
 
 
 class Addresses(NamedTuple):
-    """Where others reach a node, each as ``tcp://host:port``."""
+    """A node's advertised addresses, each as ``tcp://host:port``."""
 
     client: str
     peer: str
@@ -50,69 +51,73 @@ class Addresses(NamedTuple):
 
 @dataclass(frozen=True)
 class Config:
-    """One node's settings, complete and consistent: every default filled in, every path absolute."""
+    """One node's validated settings, with defaults applied and paths made absolute."""
 
     node: str
     """This node's id."""
     data_dir: Path
-    """Absolute; it need not exist yet."""
+    """The data directory, which need not exist yet."""
     cluster: Mapping[str, Addresses]
-    """The members at first start, by id, in the file's order; this node too, unless `join` is set."""
+    """The bootstrap members by ID, in file order. Includes this node unless `join` is set."""
     join: bool
     """Start empty and wait to be added to a running cluster."""
     insecure: bool
-    """Listen beyond loopback without keys."""
+    """Allow non-loopback listen addresses without authentication."""
     json: str | None
-    """Where to serve JSON lines, ``tcp://host:port``; None: nowhere."""
+    """The listen address of the JSON lines port, or None if it is disabled."""
     http: str | None
-    """Where to serve health checks and metrics over HTTP, ``tcp://host:port``; None: nowhere."""
+    """The listen address for HTTP health checks and metrics, or None if they are disabled."""
     bind_client: str
     """Where to listen for clients; the host may be ``*``."""
     bind_peer: str
     """Where to listen for other nodes; the host may be ``*``."""
     election_timeout_ms: tuple[int, int]
-    """Bounds of the randomized election timeout: least, most."""
+    """The minimum and maximum of the randomized election timeout."""
     heartbeat_ms: int
     """Time between a leader's heartbeats."""
     snapshot_entries: int
-    """Take a snapshot after so many applied entries."""
+    """The number of applied entries that triggers a snapshot."""
     snapshot_bytes: int
-    """Or after so many bytes of them."""
+    """The total size of applied entries that triggers a snapshot."""
     snapshot_keep: int
-    """Keep so many entries behind a snapshot for followers that lag."""
+    """The number of log entries kept after compaction, so that lagging followers can catch up."""
     history_bytes: int
-    """Remember so many bytes of the latest changes, for watches and for reads at earlier revisions."""
+    """The size limit of the history, which serves watches and reads at past revisions."""
     chaos: bool
     """Accept injected faults."""
     profile: int
-    """Time every write with a number divisible by this on its way through the node; 0: none."""
+    """Measure the latency of each stage for one in every N writes. 0 disables profiling."""
     threads: tuple[tuple[str, ...], ...]
     """Which actors share a thread."""
     log: str
-    """How to write the log: `text` or `json`."""
+    """The log format: `text` or `json`."""
     source: Path
-    """The file that this was read from, absolute."""
+    """The absolute path of the configuration file."""
     warnings: tuple[str, ...] = ()
-    """What the node logs when it starts."""
-    keys: Path | None = None
-    """The folder with `cluster.key` and `clients`; None: everybody who reaches the ports is served."""
+    """Configuration warnings for the node to log at startup."""
+    auth_dir: Path | None = None
+    """The directory with `cluster.key` and the access list, or None if authentication is disabled."""
     json_may_write: bool = True
-    """Whether JSON lines may `set`."""
+    """Whether the JSON lines port accepts `set`."""
+
+    @property
+    def keys(self) -> Path | None:
+        """An alias of `auth_dir`."""
+        return self.auth_dir
 
 
 def parse_address(text: str, listens: bool = False) -> str:
-    """`text` as an address, like tcp://127.0.0.1:7101, that others can reach; or, with `listens`, to listen on.
-    ``tcp://`` may be left out.
+    """Normalize an address to the form tcp://127.0.0.1:7101. Raises ValueError if it is invalid.
 
-    Raises ValueError in words.
+    ``tcp://`` is optional. Wildcard hosts are accepted only if `listens` is true.
     """
     match = _ADDRESS.fullmatch(text if "://" in text else f"tcp://{text}")
     if match is None or not 1 <= int(match["port"]) <= 65535:
-        raise ValueError(f"expected {EXPECTED_ADDRESS}, got {shown(text)}")
+        raise ValueError(f"expected {EXPECTED_ADDRESS}, got {describe_value(text)}")
     host, port = split_endpoint(text)
     ip = parse_ip("127.0.0.1" if host == "localhost" else host)
     if ip is None and (":" in host or host.replace(".", "").isdigit()):
-        raise ValueError(f"expected {EXPECTED_ADDRESS}, got {shown(text)}")
+        raise ValueError(f"expected {EXPECTED_ADDRESS}, got {describe_value(text)}")
     host = str(ip or host)
     if host in EVERYWHERE and not listens:
         raise ValueError(f"`{host}` is no address that others can reach; write it under `bind` in the node's file")
@@ -120,12 +125,14 @@ def parse_address(text: str, listens: bool = False) -> str:
 
 
 def parse_node_id(text: str) -> str:
-    """`text` if it is a node's id. Raises ValueError in words."""
+    """Return `text` if it is a valid node ID, or raise ValueError."""
     if not _NODE_ID.fullmatch(text):
-        raise ValueError(f"expected {EXPECTED_NODE_ID}, got {shown(text)}")
+        raise ValueError(f"expected {EXPECTED_NODE_ID}, got {describe_value(text)}")
     return text
 
 
-def shown(value: object) -> str:
-    """Return a value for a message."""
+def describe_value(value: object) -> str:
+    """Format a value for an error message, shortened and without secrets."""
+    if contains_secret(repr(value)):
+        return REDACTED
     return "nothing" if value is None else reprlib.repr(value)

@@ -1,4 +1,4 @@
-"""Text, numbers and paths as people type them."""
+"""Lenient parsing of handwritten input: text encodings, YAML numbers and paths."""
 
 from __future__ import annotations
 
@@ -9,35 +9,37 @@ from pathlib import Path
 
 import yaml
 
+from zraft.auth.redaction import redact
+
 _ENCODINGS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is the beginning of this one
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose byte order mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 
 
-def encoding_of(begin: bytes) -> str:
-    """Return the encoding of a file with these first bytes: UTF-8, or the UTF-16 that some editors and shells write."""
+def encoding_of(prefix: bytes) -> str:
+    """Detect a file's encoding from its first bytes. Some editors and shells write UTF-16 instead of UTF-8."""
     for mark, encoding in _ENCODINGS:
-        if begin.startswith(mark):
+        if prefix.startswith(mark):
             return encoding
-    # Without a mark, UTF-16 is known by its first character, which is ASCII in every file that zraft reads.
-    if begin[1:2] == b"\0" != begin[:1]:
+    # Every file that zraft reads starts with an ASCII character, so a zero byte reveals UTF-16 without a BOM.
+    if prefix[1:2] == b"\0" != prefix[:1]:
         return "utf-16-le"
-    if begin[:1] == b"\0" != begin[1:2]:
+    if prefix[:1] == b"\0" != prefix[1:2]:
         return "utf-16-be"
     return "utf-8"
 
 
 def decode_text(data: bytes) -> str:
-    """Return the text of a file, as `encoding_of` tells. Raises UnicodeDecodeError."""
+    """Decode a file's contents in the detected encoding. Raises UnicodeDecodeError."""
     return data.decode(encoding_of(data[:4]))
 
 
 class Loader(yaml.SafeLoader):
-    """Reads 050 as 50, and 1:30 as text. The rules of YAML 1.1, which PyYAML follows, make 40 and 90 of them."""
+    """A YAML loader that reads 050 as 50 and 1:30 as a string. PyYAML's YAML 1.1 rules would give 40 and 90."""
 
 
 _INTEGER = "tag:yaml.org,2002:int"
@@ -57,7 +59,7 @@ Loader.add_constructor(_INTEGER, _construct_integer)
 
 
 def hint_for(text: str) -> str:
-    """Return what is probably wrong with a text that is no YAML, to be added to a message; or ""."""
+    """Return the likely cause of a YAML syntax error as a suffix for the message, or ""."""
     for number, line in enumerate(text.splitlines(), 1):
         if line.startswith("```"):
             return f"; line {number} is a mark of the page that this was copied from: remove it"
@@ -69,35 +71,35 @@ def hint_for(text: str) -> str:
 
 
 def needs_quotes(node: yaml.Node) -> bool:
-    """Return whether YAML reads this scalar as a number, a date, true or false, where the text is wanted."""
+    """Return whether YAML parses this node as a number, date or boolean rather than a string."""
     kinds = ("int", "float", "bool", "timestamp")
     return isinstance(node, yaml.ScalarNode) and node.tag in [f"tag:yaml.org,2002:{kind}" for kind in kinds]
 
 
-def expand_path(text: str, folder: Path) -> tuple[Path, str]:
-    """Return the absolute path of a data directory, and a warning or "". `folder`: where relative paths begin.
+def expand_path(text: str, directory: Path) -> tuple[Path, str]:
+    """Expand `~` and `$NAME` in a path relative to `directory`. Return the absolute path, and a warning or "".
 
-    Earlier versions took `~` and `$NAME` for the names of folders. Where such a folder has data, it is used, and the
-    warning says what to move. Raises ValueError for a user or a variable that does not exist.
+    Earlier versions took these names literally. If the literal directory has data, it is used, and the warning explains
+    how to move it. Raises ValueError for an unknown user or an unset variable.
     """
-    as_it_is = Path(os.path.abspath(folder / text))
+    literal = Path(os.path.abspath(directory / text))
     expanded = os.path.expandvars(os.path.expanduser(text))
     unknown = expanded.startswith("~") or re.search(r"\$(\w+|\{\w+\})", expanded, re.ASCII)
     if expanded == text and not unknown:
-        return as_it_is, ""
-    path = Path(os.path.abspath(folder / expanded))
-    if _has_data(as_it_is):
-        where = f"its data is in {as_it_is}, which is used"
-        return as_it_is, f"data_dir: {text}: {where}" + ("" if unknown else f": end the node and move that to {path}")
+        return literal, ""
+    path = Path(os.path.abspath(directory / expanded))
+    if _has_data(literal):
+        where = f"its data is in {literal}, which is used"
+        return literal, f"data_dir: {text}: {where}" + ("" if unknown else f": end the node and move that to {path}")
     if unknown:
         what = "there is no such user" if expanded.startswith("~") else "this variable is not set"
-        raise ValueError(f"{text}: {what}; write ./{text} for a folder of this name")
+        raise ValueError(f"{redact(text)}: {what}; write ./{redact(text)} for a directory with this literal name")
     return path, ""
 
 
-def _has_data(folder: Path) -> bool:
-    # The second name is that of a new data directory before it takes the place of the old one.
-    for path in (folder, folder.with_name(f"{folder.name}.new-cluster")):
+def _has_data(directory: Path) -> bool:
+    # A replacement data directory has the second name until it is renamed into place.
+    for path in (directory, directory.with_name(f"{directory.name}.new-cluster")):
         try:
             if any(path.iterdir()):
                 return True

@@ -116,9 +116,9 @@ def classes_of(config: Config) -> Classes:
 
 def _read_keys(config: Config) -> NodeKeys | None:
     """Return the keys of this node; None: it has none. Raises ConfigError."""
-    if config.keys is None:
+    if config.auth_dir is None:
         return None
-    keys = NodeKeys(config.keys)
+    keys = NodeKeys(config.auth_dir)
     if not (is_loopback(config.bind_client) and is_loopback(config.bind_peer)):
         keys.warn_of_others()
     return keys

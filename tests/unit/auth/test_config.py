@@ -17,14 +17,14 @@ def load(folder, **settings):
 
 
 def test_with_keys_a_node_listens_beyond_its_machine(tmp_path):
-    config = load(tmp_path, keys="keys")
-    assert config.keys == tmp_path / "keys"
-    assert config.warnings == load(tmp_path, keys="keys", insecure="false").warnings == ()
+    config = load(tmp_path, auth_dir="keys")
+    assert config.auth_dir == tmp_path / "keys"
+    assert config.warnings == load(tmp_path, auth_dir="keys", insecure="false").warnings == ()
 
 
 def test_existing_configs_stay_valid(tmp_path):
     """Those have `insecure: true`, and a port for JSON lines."""
-    config = load(tmp_path, keys="keys", insecure=True, json=f"{FAR}:7301")
+    config = load(tmp_path, auth_dir="keys", insecure=True, json=f"{FAR}:7301")
     assert config.json is None
     insecure, json = config.warnings
     assert "`insecure: true` changes nothing" in insecure
@@ -33,18 +33,18 @@ def test_existing_configs_stay_valid(tmp_path):
 
 @pytest.mark.parametrize(("role", "may_write"), [("read", False), ("write", True)])
 def test_json_lines_need_a_role(tmp_path, role, may_write):
-    config = load(tmp_path, keys="keys", json="tcp://127.0.0.1:7301", json_role=role)
+    config = load(tmp_path, auth_dir="keys", json="tcp://127.0.0.1:7301", json_role=role)
     assert (config.json, config.json_may_write, config.warnings) == ("tcp://127.0.0.1:7301", may_write, ())
 
 
 @pytest.mark.parametrize(
     ("settings", "error"),
     [
-        ({"keys": "keys", "json": "tcp://127.0.0.1:1", "json_role": "admin"}, "json_role: expected read or write"),
-        ({"keys": "keys", "json_role": "read"}, "json_role: goes with `keys` and `json`"),
+        ({"auth_dir": "keys", "json": "tcp://127.0.0.1:1", "json_role": "admin"}, "json_role: expected read or write"),
+        ({"auth_dir": "keys", "json_role": "read"}, "json_role: goes with `keys` and `json`"),
         ({"insecure": True, "json": "tcp://127.0.0.1:1", "json_role": "read"}, "json_role: goes with `keys`"),
-        ({"keys": "keys", "json": f"{FAR}:1", "json_role": "read"}, "json: tcp://10.0.0.1:1 is reachable beyond"),
-        ({"keys": 7}, "keys: expected the path of a folder"),
+        ({"auth_dir": "keys", "json": f"{FAR}:1", "json_role": "read"}, "json: tcp://10.0.0.1:1 is reachable beyond"),
+        ({"keys": 7}, "keys: expected the path of a directory"),
         ({"keys": "~nobody-of-this-name/keys"}, "keys: ~nobody-of-this-name/keys: there is no such user"),
     ],
 )
@@ -52,3 +52,11 @@ def test_what_does_not_fit_is_refused(tmp_path, settings, error):
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, **settings)
     assert error in str(caught.value)
+
+
+def test_keys_is_a_silent_alias_of_auth_dir(tmp_path):
+    config = load(tmp_path, keys="auth")
+    assert config == load(tmp_path, auth_dir="auth")
+    assert (config.keys, config.warnings) == (tmp_path / "auth", ())
+    with pytest.raises(ConfigError, match="keys: this is an alias of `auth_dir`, which is also set"):
+        load(tmp_path, keys="one", auth_dir="other")
