@@ -2,9 +2,22 @@
 
 from __future__ import annotations
 
+# Control characters except tab and newline, and the characters that reverse the direction of text.
+_UNSAFE = (*range(0x09), *range(0x0B, 0x20), *range(0x7F, 0xA0), *range(0x202A, 0x202F), *range(0x2066, 0x206A))
+_ESCAPES = {code: ascii(chr(code))[1:-1] for code in _UNSAFE}
+
+
+def escape_controls(text: str) -> str:
+    """Replace the characters that a terminal would interpret with backslash escapes."""
+    return text.translate(_ESCAPES)
+
 
 class ZraftError(Exception):
     """Base of every error that zraft raises on purpose. `str()` of one is a single clear line."""
+
+    def __str__(self) -> str:
+        # Messages quote paths, names and text from the network, which a terminal must not interpret.
+        return escape_controls(super().__str__())
 
 
 class Unavailable(ZraftError):

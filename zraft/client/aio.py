@@ -68,9 +68,11 @@ class AsyncClient:
         endpoints: str | Iterable[str] | None = None,
         timeout: Duration = 5.0,
         key: str | os.PathLike[str] | None = None,
+        *,
+        credentials: str | os.PathLike[str] | None = None,
     ) -> None:
         self._endpoints = resolve_endpoints(endpoints)
-        self._key = find_key(key)
+        self._credentials = find_key(credentials, key)
         self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
         self._turns = Turns(TASKS)
         self._runner: EventLoopRunner | None = None
@@ -79,7 +81,7 @@ class AsyncClient:
 
     def __reduce__(self) -> tuple[type[AsyncClient], tuple[tuple[str, ...], float, str]]:
         """As `Client`."""
-        return type(self), (self._endpoints, self._timeout, self._key.path if self._key else "")
+        return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -110,7 +112,7 @@ class AsyncClient:
     delete = awaited(Operations.delete)
     delete_prefix = awaited(Operations.delete_prefix)
     cas = awaited(Operations.cas)
-    forget = awaited(Operations.forget)
+    compact_history = awaited(Operations.compact_history)
     txn = awaited(Operations.txn)
     grant_lease = awaited(Operations.grant_lease)
     renew_lease = awaited(Operations.renew_lease)
@@ -126,8 +128,12 @@ class AsyncClient:
     finalize_upgrade = awaited(Operations.finalize_upgrade)
     transfer_leadership = awaited(Operations.transfer_leadership)
     inject_fault = awaited(Operations.inject_fault)
-    compact = awaited(Operations.compact)
+    snapshot = awaited(Operations.snapshot)
     read_snapshot = awaited(Operations.read_snapshot)
+
+    # Aliases: the names in 0.1.0 and 0.2.0.
+    compact = snapshot
+    forget = compact_history
 
     async def watch(
         self,
@@ -219,7 +225,7 @@ class AsyncClient:
             raise InvalidRequest(f"this AsyncClient belongs to {which} event loop: make one in each loop")
         if self._finalizer is not None:
             self._finalizer.detach()
-        self._runner = EventLoopRunner(ClientCore(self._endpoints, random.Random()), loop, Sockets(self._key))
+        self._runner = EventLoopRunner(ClientCore(self._endpoints, random.Random()), loop, Sockets(self._credentials))
         # Of a client that is dropped without being closed; ZeroMQ's context would wait for its sockets for ever.
         self._finalizer = weakref.finalize(self, self._runner.abandon)
         return self._runner

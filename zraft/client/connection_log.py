@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from zraft.errors import escape_controls
 from zraft.wire import cluster_text
 
 log = logging.getLogger("zraft.client")
@@ -21,7 +22,9 @@ class ConnectionLog:
         """All known nodes were tried, and none of them leads."""
         if self._was_connected and self._lost_at is None:
             self._lost_at = now
-            log.warning("lost the connection to the cluster (%s); retrying", reason or "no node responds")
+            log.warning(
+                "lost the connection to the cluster (%s); retrying", escape_controls(reason) or "no node responds"
+            )
 
     def on_leader_found(self, endpoint: str, now: float) -> None:
         if self._lost_at is not None:

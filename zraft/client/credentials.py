@@ -1,4 +1,4 @@
-"""The key with which a client connects."""
+"""Locates and loads the credentials with which a client authenticates."""
 
 from __future__ import annotations
 
@@ -10,19 +10,23 @@ from typing import Any
 
 import zmq
 
-from zraft.auth import KEY_VARIABLE
 from zraft.errors import ConfigError
 
+CREDENTIALS_VARIABLE = "ZRAFT_CREDENTIALS"
+_ALIAS_VARIABLE = "ZRAFT_KEY"  # the name in 0.2.0
 
-class KeyFile:
-    """A file with a client's key. It is read for each new connection, so that a program whose key is replaced needs no
-    restart.
+_MAX_QUOTED_NAME = 32  # too short to hold a secret key, which has 40 characters
 
-    `security`: what the file held when it could be read last. Raises ConfigError if that was never.
+
+class CredentialsFile:
+    """A client's credentials file. It is reread for every new connection, so that rotation needs no restart.
+
+    `security` holds the result of the last successful read. The constructor raises `ConfigError` if the first read
+    fails.
     """
 
     def __init__(self, path: str) -> None:
-        from zraft.auth.files import read_client_key, warn_if_open  # not loaded above: most programs have no key
+        from zraft.auth.files import read_client_key, warn_if_open  # lazy, as most programs use no authentication
 
         self.path = os.path.abspath(os.path.expanduser(path))
         self._read = partial(read_client_key, Path(self.path))
@@ -30,13 +34,47 @@ class KeyFile:
         warn_if_open(Path(self.path))
 
     def apply(self, socket: zmq.Socket[Any]) -> None:
-        """See `options.Security`."""
+        """Configure `socket` to authenticate with the current credentials."""
         with suppress(ConfigError):
             self.security = self._read()
         self.security.apply(socket)
 
 
-def find_key(path: str | os.PathLike[str] | None) -> KeyFile | None:
-    """The key at `path`; None: the one that ``ZRAFT_KEY`` names, if it is set; "": none. Raises ConfigError."""
-    given = os.fspath(os.environ.get(KEY_VARIABLE, "") if path is None else path)
-    return KeyFile(given) if given else None
+def find_key(
+    path: str | os.PathLike[str] | None, alias: str | os.PathLike[str] | None = None
+) -> CredentialsFile | None:
+    """Load the credentials file at `path`, or return None if the path is empty.
+
+    If `path` is None, it is taken from `alias` (a client's `key` argument) or else from the environment. Raises
+    `ConfigError` if the file is unreadable or invalid.
+    """
+    if path is not None and alias is not None:
+        raise TypeError("pass either `credentials` or its alias `key`, not both")
+    source, given = "credentials", alias if path is None else path
+    if given is None:
+        source = CREDENTIALS_VARIABLE if CREDENTIALS_VARIABLE in os.environ else _ALIAS_VARIABLE
+        given = os.environ.get(source, "")
+    text = os.fsdecode(given)
+    if not text:
+        return None
+    # Checked before the file is opened, because an OSError would carry the text along as a chained exception.
+    if not _is_safe_to_quote(text):
+        raise ConfigError(
+            f"{source}: no such file, or no access to it; expected the path of a credentials file, not its content "
+            "(the value is not shown because it may contain a secret)"
+        )
+    return CredentialsFile(text)
+
+
+def _is_safe_to_quote(text: str) -> bool:
+    """Return whether `text` is evidently a path. CI systems and Kubernetes often supply a file's content instead."""
+    if "\0" in text:
+        return False
+    path = os.path.expanduser(text)
+    directory, name = os.path.split(path)
+    return (
+        os.path.lexists(path)
+        or len(text) <= _MAX_QUOTED_NAME
+        or (os.path.isdir(directory) and len(name) <= _MAX_QUOTED_NAME)
+        or (text.endswith(".key") and len(text.split()) == 1)
+    )

@@ -212,11 +212,11 @@ class Operations:
         read = txn.read(prefix, limit=limit, order=order, descending=descending, keys_only=keys_only, where=where)
         return (yield from read_pages(read, revision, stale))
 
-    def forget(self, revision: int, *, timeout: Duration | None = None) -> Steps[int]:
+    def compact_history(self, revision: int, *, timeout: Duration | None = None) -> Steps[int]:
         """Let nobody read the keys as they were before `revision`, nor watch from there. Returns the store's revision.
 
         The nodes forget old revisions by themselves when they take too much memory. This is for what must be gone."""
-        present: int = yield requests.forget(revision)
+        present: int = yield requests.compact_history(revision)
         return present
 
     def txn(
@@ -353,10 +353,10 @@ class Operations:
         """Ask the node at `endpoint` to do `fault` to itself, where its config allows that."""
         yield _at(endpoint, requests.inject_fault(fault))
 
-    def compact(self, endpoint: str, revision: int = 0, *, timeout: Duration | None = None) -> Steps[SavedSnapshot]:
+    def snapshot(self, endpoint: str, revision: int = 0, *, timeout: Duration | None = None) -> Steps[SavedSnapshot]:
         """Have the node at `endpoint` take a snapshot of its state, which lets it shorten its log; wait until it is
         durable. `revision`: the node first waits until its state is at least that new."""
-        saved: SavedSnapshot = yield _at(endpoint, requests.compact(revision))
+        saved: SavedSnapshot = yield _at(endpoint, requests.snapshot(revision))
         return saved
 
     def read_snapshot(

@@ -187,9 +187,9 @@ def compare_and_set(key: Data, expected: Data | None, new: Data) -> Request:
     return Request("cas", WRITE, _first, op=_CAS, arguments=(checked_key(key), compared, checked_value(new)))
 
 
-def forget(revision: int) -> Request:
+def compact_history(revision: int) -> Request:
     """Forget the revisions before this one; answered by the store's present revision. Raises `InvalidRequest`."""
-    return command("forget", Op.FORGET, (revision,), _first)
+    return command("compact history", Op.FORGET, (revision,), _first)
 
 
 # ---- reads -------------------------------------------------------------------------------------------------------
@@ -344,10 +344,10 @@ class SavedSnapshot(NamedTuple):
     size: int
 
 
-def compact(revision: int) -> Request:
+def snapshot(revision: int) -> Request:
     """Ask one node for a snapshot, not older than `revision`; answered by its `SavedSnapshot`, once it is durable."""
     body = json.dumps({"revision": revision}).encode()
-    return Request("compact", int(RequestKind.COMPACT), _to_saved_snapshot, body)
+    return Request("snapshot", int(RequestKind.COMPACT), _to_saved_snapshot, body)
 
 
 def _to_saved_snapshot(result: tuple[Any, ...]) -> SavedSnapshot:

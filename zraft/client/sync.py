@@ -71,20 +71,22 @@ class Client:
         endpoints: str | Iterable[str] | None = None,
         timeout: Duration = 5.0,
         key: str | PathLike[str] | None = None,
+        *,
+        credentials: str | PathLike[str] | None = None,
     ) -> None:
         self._endpoints = resolve_endpoints(endpoints)
-        self._key = find_key(key)
+        self._credentials = find_key(credentials, key)
         self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
         self._turns = Turns(THREADS)
         self._closed = False
-        self._thread = ClientThread(self._endpoints, self._key)
+        self._thread = ClientThread(self._endpoints, self._credentials)
         # The thread holds no reference to the client: a client that is dropped without being closed ends it.
         self._finalizer = weakref.finalize(self, self._thread.request_stop)
         self._finalizer.atexit = False  # handlers for the exit may still call
 
     def __reduce__(self) -> tuple[type[Client], tuple[tuple[str, ...], float, str]]:
         """Pickled for another process, it has a connection and a session of its own there, as after a fork."""
-        return type(self), (self._endpoints, self._timeout, self._key.path if self._key else "")
+        return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
 
     def __enter__(self) -> Client:
         return self
@@ -109,7 +111,7 @@ class Client:
     delete = blocking(Operations.delete)
     delete_prefix = blocking(Operations.delete_prefix)
     cas = blocking(Operations.cas)
-    forget = blocking(Operations.forget)
+    compact_history = blocking(Operations.compact_history)
     txn = blocking(Operations.txn)
     grant_lease = blocking(Operations.grant_lease)
     renew_lease = blocking(Operations.renew_lease)
@@ -125,8 +127,12 @@ class Client:
     finalize_upgrade = blocking(Operations.finalize_upgrade)
     transfer_leadership = blocking(Operations.transfer_leadership)
     inject_fault = blocking(Operations.inject_fault)
-    compact = blocking(Operations.compact)
+    snapshot = blocking(Operations.snapshot)
     read_snapshot = blocking(Operations.read_snapshot)
+
+    # Aliases: the names in 0.1.0 and 0.2.0.
+    compact = snapshot
+    forget = compact_history
 
     def watch(
         self,

@@ -10,7 +10,7 @@ from math import inf
 
 from zraft.client.protocol.link import Call
 from zraft.client.requests import COMMAND, failure
-from zraft.errors import InvalidRequest, OutcomeUnknown, Unsupported, ZraftError
+from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Unsupported, ZraftError
 from zraft.wire import ReplyStatus
 
 CLOSED = "this client is closed"
@@ -67,7 +67,7 @@ class Calls:
         call.doubts -= 1
         error = self.failure(call, text)
         self.end(call)
-        call.on_done(None, error if type(error) is OutcomeUnknown else InvalidRequest(f"{call.request.name}: {text}"))
+        call.on_done(None, error if type(error) is OutcomeUnknown else PermissionDenied(f"{call.request.name}: {text}"))
 
     def give_up(self, call: Call, reason: str) -> None:
         self.end(call)

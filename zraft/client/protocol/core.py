@@ -503,4 +503,6 @@ class ClientCore:
             self._outbox.session = Session(value)
         elif isinstance(error, InvalidRequest):
             for call in self._outbox.take_writes():
-                self._calls.refuse(call, str(error))
+                self._calls.end(call)
+                reason = str(error).removeprefix(f"{OPEN_SESSION.name}: ")
+                call.on_done(None, type(error)(f"{call.request.name}: {reason}"))

@@ -1,14 +1,17 @@
-"""What a client with or without a key is told by a cluster that does not let it in, or not let it do everything."""
+"""Client credentials, and the errors for failed authentication and authorization."""
 
+import base64
 import pickle
+import traceback
+from pathlib import Path
 
 import pytest
 
 from tests.unit.client.scripted_cluster import A, B, C, Script
 from zraft import AsyncClient, Client
 from zraft.auth import directory as keys
-from zraft.client.credentials import KeyFile, find_key
-from zraft.errors import ConfigError, InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.client.credentials import CredentialsFile, find_key
+from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.wire import ReplyStatus
 
 WHY = b"this needs the role write; web has the role read"
@@ -23,13 +26,14 @@ def path(tmp_path):
 @pytest.fixture(autouse=True)
 def no_variable(monkeypatch):
     monkeypatch.delenv("ZRAFT_KEY", raising=False)
+    monkeypatch.delenv("ZRAFT_CREDENTIALS", raising=False)
 
 
 def test_a_refused_read_says_why():
     script = Script()
     outcome = script.get()
     script.reply(script.next_copy(), ReplyStatus.FORBIDDEN, WHY)
-    assert type(outcome.error) is InvalidRequest
+    assert type(outcome.error) is PermissionDenied
     assert str(outcome.error) == f"get: {WHY.decode()}"
 
 
@@ -49,8 +53,8 @@ def test_who_may_not_open_a_session_cannot_write():
     script = Script()
     outcomes = [script.set(), script.set()]
     script.reply(script.next_copy(), ReplyStatus.FORBIDDEN, WHY)
-    assert [type(outcome.error) for outcome in outcomes] == [InvalidRequest, InvalidRequest]
-    assert WHY.decode() in str(outcomes[0].error)
+    assert [type(outcome.error) for outcome in outcomes] == [PermissionDenied, PermissionDenied]
+    assert str(outcomes[0].error) == f"set: {WHY.decode()}"
 
 
 def test_a_write_that_may_have_been_applied_before_the_key_was_removed_has_no_known_outcome():
@@ -63,7 +67,7 @@ def test_a_write_that_may_have_been_applied_before_the_key_was_removed_has_no_kn
 
     surely_not = script.set()
     script.reply(script.next_copy(), ReplyStatus.FORBIDDEN, WHY)
-    assert type(surely_not.error) is InvalidRequest
+    assert type(surely_not.error) is PermissionDenied
 
 
 def test_why_nobody_could_connect_is_told_at_the_deadline():
@@ -93,7 +97,7 @@ def test_a_client_takes_its_key_along_to_another_process(path, kind, monkeypatch
     client = kind("tcp://127.0.0.1:9", 1.0, "admin.key")
     monkeypatch.chdir("/")
     again = pickle.loads(pickle.dumps(client))
-    assert again._key.security == client._key.security == KeyFile(path).security
+    assert again._credentials.security == client._credentials.security == CredentialsFile(path).security
     assert path.read_text().split("secret ")[-1].split()[0] not in pickle.dumps(client).decode("latin-1")
 
 
@@ -103,3 +107,40 @@ def test_a_file_that_is_no_key_is_refused_at_once(path, kind):
         kind(key=path.parent / "nobody.key")
     with pytest.raises(ConfigError, match="this is the secret of the nodes"):
         kind(key=path.parent / "cluster.key")
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_key_is_an_alias_of_credentials(path, kind):
+    assert kind(credentials=path)._credentials.path == kind(key=path)._credentials.path == str(path)
+    with pytest.raises(TypeError, match="not both"):
+        kind(credentials=path, key=path)
+
+
+def test_zraft_credentials_takes_precedence_over_its_alias(path, monkeypatch):
+    monkeypatch.setenv("ZRAFT_KEY", "missing.key")
+    monkeypatch.setenv("ZRAFT_CREDENTIALS", str(path))
+    assert find_key(None).path == str(path)
+    monkeypatch.setenv("ZRAFT_CREDENTIALS", "")
+    assert find_key(None) is None
+
+
+@pytest.mark.parametrize("source", ["credentials", "key", "ZRAFT_CREDENTIALS", "ZRAFT_KEY"])
+def test_file_content_passed_as_the_path_is_never_printed(path, source, monkeypatch):
+    text = path.read_text()
+    secret = text.split("\nsecret ")[1].split()[0]
+    encoded = base64.b64encode(text.encode()).decode()
+    for value in (text, text.encode(), Path(text), text.replace("\n", " "), secret, f"/{secret[1:]}", encoded):
+        if source.isupper():
+            monkeypatch.setenv(source, str(value))
+        with pytest.raises(ConfigError, match="not its content") as caught:
+            Client(**{} if source.isupper() else {source: value})
+        printed = "".join(traceback.format_exception(caught.value)) + repr(caught.value)
+        assert secret[10:22] not in printed
+        assert encoded[-30:] not in printed
+        assert caught.value.__context__ is None
+
+
+@pytest.mark.parametrize("name", ["typo", "missing/admin.key"])
+def test_a_mistyped_path_is_named_in_the_error(tmp_path, name):
+    with pytest.raises(ConfigError, match=name):
+        Client(credentials=tmp_path / name)
