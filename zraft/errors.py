@@ -1,4 +1,4 @@
-"""The exceptions that users of zraft can meet. All are `ZraftError`."""
+"""The exceptions of zraft, all derived from `ZraftError`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def escape_controls(text: str) -> str:
 
 
 class ZraftError(Exception):
-    """Base of every error that zraft raises on purpose. `str()` of one is a single clear line."""
+    """The base class of all zraft errors. Control characters in the message are escaped, so it is safe to print."""
 
     def __str__(self) -> str:
         # Messages quote paths, names and text from the network, which a terminal must not interpret.
@@ -21,26 +21,28 @@ class ZraftError(Exception):
 
 
 class Unavailable(ZraftError):
-    """No answer in time, and the request *surely was not applied*: it is safe to issue it again as a new one."""
+    """The request timed out and *was not applied*, so it is safe to retry."""
 
 
 class Closed(Unavailable):
-    """The program itself closed the client, or the watch: what is asked of it afterwards is never answered."""
+    """The client or watch has been closed."""
 
 
 class OutcomeUnknown(ZraftError):
-    """No answer in time, and the request *may have been applied*, now or later: read before you issue it again."""
+    """The request timed out and *may have been applied*, or may still be. Check its effect before retrying."""
 
 
 class InvalidRequest(ZraftError):
-    """The request itself is wrong: too large, malformed, refused by the node. It was not applied; a retry is no use."""
+    """The request was rejected, for example as malformed or too large. It was not applied."""
 
 
 class Compacted(ZraftError):
-    """A watch asked for changes that no node has to remember any more: read the keys, and watch from there.
+    """A watch needs changes that are no longer in the history. Read the keys again, and watch from that revision.
 
-    `since`: the earliest revision after which all changes are remembered now. `cluster`: the one that took the place of
-    that which was watched; "": it is the same."""
+    Attributes:
+        since: The earliest revision from which a watch can start.
+        cluster: The id of the cluster that replaced the watched one, or "" if it was not replaced.
+    """
 
     def __init__(self, since: int, cluster: str = "") -> None:
         what = f"changes up to revision {since} are forgotten"
@@ -55,7 +57,11 @@ class Compacted(ZraftError):
 
 
 class RevisionCompacted(Compacted):
-    """The keys cannot be read any more as they were at that revision. `since`: the oldest revision that can be read."""
+    """The requested revision has been compacted and can no longer be read.
+
+    Attributes:
+        since: The oldest revision that can be read.
+    """
 
     def __init__(self, since: int) -> None:
         ZraftError.__init__(self, f"revisions before {since} are forgotten: ask for revision {since} or a later one")
@@ -67,7 +73,11 @@ class RevisionCompacted(Compacted):
 
 
 class FutureRevision(Compacted, InvalidRequest):
-    """The store has not reached that revision, or this is another store than the one that had. `since`: the newest."""
+    """The store has not reached the requested revision, which may come from a different cluster.
+
+    Attributes:
+        since: The store's current revision.
+    """
 
     def __init__(self, since: int) -> None:
         ZraftError.__init__(self, f"there is no such revision yet: the newest is {since}")
@@ -79,41 +89,45 @@ class FutureRevision(Compacted, InvalidRequest):
 
 
 class KeyNotFound(InvalidRequest):
-    """A put should leave the value or the lease of a key as it is, but the key is absent."""
+    """A put tried to keep the value or the lease of a key that does not exist."""
 
 
 class LockLost(ZraftError):
-    """The lock that a write depended on is somebody else's by now, or nobody's. Nothing was written."""
+    """The lock that fenced a write is no longer held, so the write was not applied."""
 
 
 class LeaseNotFound(InvalidRequest):
-    """There is no such lease: it has expired, was revoked or never existed."""
+    """The lease has expired, was revoked or never existed."""
 
 
 class LeaseExists(InvalidRequest):
-    """A lease with the id of the new one exists already."""
+    """The requested lease id is already in use."""
 
 
 class PermissionDenied(InvalidRequest):
-    """The client's credentials do not permit the request. It was not applied."""
+    """The client's role does not allow the request, or its credentials were revoked. The request was not applied.
+
+    A client that cannot authenticate when it connects retries until its timeout and raises `Unavailable`, because nodes
+    may not have loaded a new access list yet.
+    """
 
 
 class Unsupported(InvalidRequest):
-    """A node runs an older version of zraft, which cannot do this. The message names the node: upgrade it."""
+    """A node runs an older version of zraft that does not support the request. The message names the node."""
 
 
 class ConfigError(ZraftError):
-    """A configuration file that cannot be used. The message names the file, the key and what was expected."""
+    """A configuration file, an endpoint or a credentials file is invalid."""
 
 
 class StorageError(ZraftError):
-    """The data directory cannot be used. The message says what, where, and what to do. The node stops."""
+    """The data directory is unusable, so the node stops. The message names the problem and the remedy."""
 
 
 class ImpossibleState(ZraftError):
-    """An invariant does not hold: a bug or damaged memory. The message carries the numbers.
+    """An invariant is violated, which indicates a bug or corrupt memory.
 
-    Raised through `impossible`, never through `assert`, so that it also holds under ``python -O``.
+    It is raised through `impossible` rather than `assert`, so that the check also runs under ``python -O``.
     """
 
 
@@ -124,7 +138,7 @@ def impossible(what: str, **numbers: object) -> ImpossibleState:
 
 
 class NodeMustStop(ZraftError):
-    """Going on could give a wrong answer. The node stops with this reason; an operator repairs it."""
+    """The node stops because continuing could produce wrong results. An operator must repair it."""
 
 
 # Aliases: the names in 0.1.0 and 0.2.0.

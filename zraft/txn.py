@@ -1,12 +1,13 @@
-"""What the transactions of `Client.txn` are made of.
+"""Comparisons and operations for `Client.txn`.
 
-from zraft.txn import delete, get, key, put
+Example:
+    from zraft.txn import delete, get, key, put
 
-done = client.txn(
-    [key("stock/42").value == "1", key("order/7").version == 0],
-    then=[put("order/7", "alice"), delete("stock/42")],
-    otherwise=[get("stock/42")],
-)
+    result = client.txn(
+        [key("stock/42").value == "1", key("order/7").version == 0],
+        then=[put("order/7", "alice"), delete("stock/42")],
+        otherwise=[get("stock/42")],
+    )
 """
 
 from zraft.client.txn import (

@@ -1,4 +1,4 @@
-"""The client for asyncio: it lives in the caller's event loop, without a thread of its own."""
+"""The asyncio client. It runs in the caller's event loop and starts no thread."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from zraft.client.contention import Turns
 from zraft.client.credentials import find_key
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.event_loop import Answer, EventLoopRunner
+from zraft.client.event_loop import Response, EventLoopRunner
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.protocol.core import ClientCore
@@ -33,7 +33,7 @@ from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, InvalidRequest, Unsupported, ZraftError
 from zraft.statemachine.query_schema import Details
 
-# How long the nodes may take to say how far a watch is, where that is asked for.
+# The timeout of the request that `request_progress` sends.
 PROGRESS_SECONDS = 5.0
 
 P = ParamSpec("P")
@@ -43,7 +43,7 @@ T = TypeVar("T")
 def awaited(
     operation: Callable[Concatenate[Operations, P], Steps[T]],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
-    """The method of `AsyncClient` that does `operation`."""
+    """Wrap `operation` as a coroutine method of `AsyncClient`."""
 
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         timeout: Any = kwargs.get("timeout")
@@ -54,13 +54,24 @@ def awaited(
 
 
 class AsyncClient:
-    """A client of a zraft cluster for one event loop. Task-safe; an async context manager.
+    """An asyncio client of a zraft cluster. Use it as an async context manager, or await `close`.
 
-    The parameters and the methods are those of `zraft.Client`, awaited, and so are the errors. What many tasks ask in
-    the same turn of the loop travels in one frame. A call that is cancelled harms no other; it may still be applied.
-    The event loop must be able to watch file descriptors (`add_reader`): on Windows that is the selector event loop.
-    In a second event loop all calls raise `InvalidRequest`, but for one in a forked process: there the client has a
-    connection and a session of its own.
+    It has the same methods as `Client`, as coroutines, and raises the same errors. Tasks can share a client, and
+    requests made in the same iteration of the event loop are batched. Canceling a call does not affect other calls, but
+    a canceled write may still be applied.
+
+    A client belongs to the event loop that first uses it, and raises `InvalidRequest` in any other. The exception is a
+    forked process, where it opens its own connections and session. The loop must support `add_reader`, so use the
+    selector event loop on Windows.
+
+    Args:
+        endpoints: The endpoints of one or more nodes, as for `Client`.
+        timeout: The default time limit for a call. Each method has a `timeout` parameter that overrides it.
+        key: An alias of `credentials`.
+        credentials: The path of a credentials file, as for `Client`.
+
+    Raises:
+        ConfigError: An endpoint or the credentials file is invalid.
     """
 
     def __init__(
@@ -80,7 +91,7 @@ class AsyncClient:
         self._closed = False
 
     def __reduce__(self) -> tuple[type[AsyncClient], tuple[tuple[str, ...], float, str]]:
-        """As `Client`."""
+        """Pickle only the settings. The copy opens its own connections and session."""
         return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
 
     async def __aenter__(self) -> AsyncClient:
@@ -90,7 +101,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """End the session and the sockets. Calls of other tasks fail. Closing again does nothing."""
+        """Close the session and the connections. Pending calls in other tasks fail. The call is idempotent."""
         self._closed = True
         if self._finalizer is not None:
             self._finalizer.detach()
@@ -147,7 +158,24 @@ class AsyncClient:
         deletes: bool = True,
         timeout: Duration | None = None,
     ) -> AsyncWatch:
-        """As `Client.watch`: ``async for change in await client.watch("config/", prefix=True)``."""
+        """Watch a key, a prefix or a range for changes.
+
+            async for change in await client.watch("config/", prefix=True):
+                print(change.key, change.value)
+
+        Args:
+            key: The key or prefix to watch, or a range from `zraft.txn.between`.
+            prefix: Watch all keys that begin with `key`.
+            since: Report the changes after this revision. Defaults to the current revision.
+            previous: Include the previous entry in each change.
+            keys_only: Leave the values empty.
+            puts: Report writes.
+            deletes: Report deletions.
+            timeout: The time limit for reading the current revision. The watch itself never times out.
+
+        Returns:
+            An endless async iterator of changes.
+        """
         start = await self.revision(timeout=timeout) if since is None else since
         details = Details(previous, keys_only, puts, deletes)
         return AsyncWatch(WatchPosition(key, prefix, start, details), self._running)
@@ -155,13 +183,24 @@ class AsyncClient:
     async def lease(
         self, ttl: Duration, *, on_lost: Callable[[], object] | None = None, timeout: Duration | None = None
     ) -> AsyncLease:
-        """As `Client.lease`: ``async with await client.lease(ttl=10) as lease``. `on_lost` is called by the event loop;
-        the method `cancel` of a task is one."""
+        """Create a lease that this client renews in the background.
+
+            async with await client.lease(ttl=10) as lease:
+                await client.set("services/web/1", "10.0.0.1:80", lease=lease)
+
+        Args:
+            ttl: How long the lease lasts after each renewal, at least 1 s.
+            on_lost: A plain function that the event loop calls if the lease is lost, such as a task's `cancel`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The lease, which is also an async context manager.
+        """
         loop = asyncio.get_running_loop()
-        asked_at = loop.time() + slept()
+        sent_at = loop.time() + slept()
         granted = await self.grant_lease(ttl, timeout=timeout)
         lost = (lambda: None) if on_lost is None else partial(loop.call_soon, on_lost)
-        kept = KeptLease(granted.id, granted.ttl, asked_at + granted.ttl - slept(), lost, slept)
+        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - slept(), lost, slept)
         self._running(loop).keep(kept)
         return AsyncLease(kept, self)
 
@@ -172,7 +211,23 @@ class AsyncClient:
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> T:
-        """As `Client.transact`, with an async function, which awaits `t.get` and `t.range`."""
+        """Await `function` and commit its writes atomically, retrying if the keys that it read have changed.
+
+        Args:
+            function: An async function that reads and writes through its `AsyncTransaction` argument. It may run
+                several times, so it should have no other side effects.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The limit for all attempts together. Defaults to the client's timeout.
+
+        Returns:
+            The result of the call whose writes were committed.
+
+        Raises:
+            Unavailable: No attempt succeeded in time; nothing was written.
+            OutcomeUnknown: The commit timed out and may have been applied.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
         deadline = TASKS.now() + self._seconds(timeout)
 
         async def call() -> tuple[Attempt, T]:
@@ -194,16 +249,16 @@ class AsyncClient:
             step = next(steps)
             while True:
                 try:
-                    answer = await self._answer(step, deadline, loop)
+                    response = await self._execute(step, deadline, loop)
                 except ZraftError as error:
                     step = steps.throw(error)
                 else:
-                    step = steps.send(answer)
+                    step = steps.send(response)
         except StopIteration as end:
             result: T = end.value
             return result
 
-    def _answer(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:
+    def _execute(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:
         runner = self._running(loop)
         if isinstance(step, Request):
             return runner.ask(step, deadline)
@@ -214,7 +269,9 @@ class AsyncClient:
         return runner.survey(min(deadline, runner.loop.time() + STATUS_SECONDS), step.all_members)
 
     def _running(self, loop: asyncio.AbstractEventLoop) -> EventLoopRunner:
-        """What serves calls in this event loop, which is the running one: to look for that takes a system call."""
+        """Return the runner for the running event loop. Callers pass `loop` because looking it up costs a
+        system call.
+        """
         if self._closed:
             raise Closed("this client is closed")
         runner = self._runner
@@ -226,13 +283,13 @@ class AsyncClient:
         if self._finalizer is not None:
             self._finalizer.detach()
         self._runner = EventLoopRunner(ClientCore(self._endpoints, random.Random()), loop, Sockets(self._credentials))
-        # Of a client that is dropped without being closed; ZeroMQ's context would wait for its sockets for ever.
+        # If an unclosed client is garbage collected, the ZeroMQ context would otherwise wait forever for its sockets.
         self._finalizer = weakref.finalize(self, self._runner.abandon)
         return self._runner
 
 
 class AsyncTransaction(Attempt):
-    """As `zraft.client.sync.Transaction`."""
+    """The `Transaction` of an `AsyncClient`. `get` and `range` are coroutines; `set` and `delete` are not."""
 
     def __init__(self, client: AsyncClient, deadline: float) -> None:
         super().__init__()
@@ -240,23 +297,45 @@ class AsyncTransaction(Attempt):
         self._deadline = deadline
 
     async def get(self, key: Data) -> bytes | None:
-        """Return the value of `key`, None if it is absent."""
+        """Read a key. The transaction is retried if the key changes before the commit.
+
+        Args:
+            key: The key to read.
+
+        Returns:
+            The value, or None if the key does not exist.
+        """
         return await self._client._run(self._get(key), self._deadline - asyncio.get_running_loop().time())
 
     async def range(self, prefix: Data | Keys) -> list[KeyValue]:
-        """Return all keys that begin with `prefix`, in order; `b""`: all keys. Other ranges: `zraft.txn.between`."""
+        """Read a range of keys. The transaction is retried if the range changes before the commit.
+
+        Args:
+            prefix: A key prefix, or a range from `zraft.txn.between`. An empty prefix matches all keys.
+
+        Returns:
+            The entries, sorted by key.
+        """
         return await self._client._run(self._range(prefix), self._deadline - asyncio.get_running_loop().time())
 
 
 class AsyncLease(HeldLease):
-    """As `zraft.client.sync.Lease`."""
+    """The `Lease` of an `AsyncClient`. As an async context manager, it revokes the lease on exit."""
 
     def __init__(self, kept: KeptLease, client: AsyncClient) -> None:
         super().__init__(kept, asyncio.get_running_loop().time)
         self._client = client
 
     async def revoke(self, *, timeout: Duration | None = None) -> None:
-        """End it, and delete its keys. Raises `LeaseNotFound` if it has ended already."""
+        """Revoke the lease and delete its keys.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            LeaseNotFound: The lease has already expired or been revoked.
+            InvalidRequest: The lease belongs to the parent of this forked process.
+        """
         self._check_process()
         self.kept.unwanted = True
         await self._client.revoke_lease(self.id, timeout=timeout)
@@ -265,12 +344,15 @@ class AsyncLease(HeldLease):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        with suppress(ZraftError):  # it ends by itself soon
+        with suppress(ZraftError):  # the lease expires soon anyway
             await self.revoke(timeout=REVOKE_SECONDS)
 
 
 class AsyncWatch:
-    """As `zraft.client.sync.Watch`, for one task at a time. One that is cancelled while it waits misses nothing."""
+    """The `Watch` of an `AsyncClient`, an async iterator.
+
+    Only one task may read it at a time. Canceling a waiting task loses no changes.
+    """
 
     def __init__(
         self, position: WatchPosition, running: Callable[[asyncio.AbstractEventLoop], EventLoopRunner]
@@ -278,11 +360,11 @@ class AsyncWatch:
         self._position = position
         self._running = running
         self._closed = False
-        self._answer: asyncio.Future[Answer] | None = self._ask()
+        self._response: asyncio.Future[Response] | None = self._request_changes()
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been handed out: `since` of a watch that is to go on from here."""
+        """The revision up to which all changes have been delivered. Pass it as `since` to resume the watch."""
         return self._position.revision
 
     def __aiter__(self) -> AsyncWatch:
@@ -295,30 +377,50 @@ class AsyncWatch:
             if not self._closed:
                 raise
             raise StopAsyncIteration from None
-        assert change is not None  # without a timeout it is waited for
+        assert change is not None  # without a timeout, `next` waits for a change
         return change
 
     async def next(self, timeout: Duration | None) -> Change | None:
-        """The next change; None: there was none within `timeout` seconds (None: wait for ever). Raises `Closed` if this
-        watch is closed."""
+        """Wait for the next change.
+
+        Args:
+            timeout: How long to wait, or None to wait forever.
+
+        Returns:
+            The change, or None after the timeout.
+
+        Raises:
+            Compacted: The next changes are no longer in the history, or the cluster was replaced.
+            Closed: The watch or its client is closed.
+        """
         return await self._next(self._position.next, timeout)
 
     async def next_batch(self, timeout: Duration | None) -> ChangeBatch | None:
-        """The next changes, all those of a revision together; None: no node answered within `timeout` seconds (None:
-        wait for ever).
+        """Wait for the next batch of changes. The changes of one revision are never split across batches.
 
-        If nothing happens, a batch without changes comes every 5 seconds or so: there were none up to its revision."""
+        While nothing changes, an empty batch arrives about every 5 seconds to report the current revision.
+
+        Args:
+            timeout: How long to wait, or None to wait forever.
+
+        Returns:
+            The batch, or None after the timeout.
+
+        Raises:
+            Compacted: The next changes are no longer in the history, or the cluster was replaced.
+            Closed: The watch or its client is closed.
+        """
         return await self._next(self._position.next_batch, timeout)
 
     def request_progress(self) -> None:
-        """Have `next_batch` return soon, even without changes: also one that waits in another task."""
-        answer = self._answer
-        if answer is None or answer.done():
+        """Make `next_batch` return soon even without changes, also if it is waiting in another task."""
+        response = self._response
+        if response is None or response.done():
             return
 
-        def on_done(instead: asyncio.Future[Answer]) -> None:
-            if not answer.done() and not instead.cancelled() and instead.result()[1] is None:
-                answer.set_result(instead.result())
+        def on_done(instead: asyncio.Future[Response]) -> None:
+            if not response.done() and not instead.cancelled() and instead.result()[1] is None:
+                response.set_result(instead.result())
 
         loop = asyncio.get_running_loop()
         question = self._position.question(at_once=True)
@@ -331,39 +433,39 @@ class AsyncWatch:
             taken = take()
             if taken is not None:
                 return taken
-            answer = self._answer
-            if answer is None or answer.get_loop() is not loop:  # it ended in an error, or before a fork
-                answer = self._answer = self._ask()
-            # This cancels nothing: what comes later is for the next call.
-            await asyncio.wait([answer], timeout=None if deadline is None else max(0.0, deadline - loop.time()))
-            if not answer.done():
+            response = self._response
+            if response is None or response.get_loop() is not loop:  # after an error or a fork
+                response = self._response = self._request_changes()
+            # Unlike `wait_for`, this does not cancel the request, so the next call gets a late response.
+            await asyncio.wait([response], timeout=None if deadline is None else max(0.0, deadline - loop.time()))
+            if not response.done():
                 return None
-            self._answer = None
-            batch, error = answer.result()
+            self._response = None
+            batch, error = response.result()
             if isinstance(error, Unsupported):
                 position.take_refusal(error)
             elif error is not None:
                 try:
                     raise error
                 finally:
-                    del answer, error  # breaks a reference cycle, which would keep the caller's variables alive
+                    del response, error  # breaks a reference cycle, which would keep the caller's variables alive
             else:
                 position.take(batch)
-            self._answer = self._ask()  # it is under way while these are looked at
+            self._response = self._request_changes()  # prefetch while the caller handles these changes
         raise Closed("this watch is closed")
 
     async def close(self) -> None:
-        """End it: a task that iterates over it comes to the end of its loop. Closing again does nothing."""
+        """Stop the watch, ending any loop that iterates over it. The call is idempotent."""
         self._closed = True
-        answer = self._answer
-        if answer is not None and not answer.done() and answer.get_loop() is asyncio.get_running_loop():
-            answer.set_result((None, Closed("this watch is closed")))
+        response = self._response
+        if response is not None and not response.done() and response.get_loop() is asyncio.get_running_loop():
+            response.set_result((None, Closed("this watch is closed")))
 
-    def _ask(self) -> asyncio.Future[Answer]:
+    def _request_changes(self) -> asyncio.Future[Response]:
         question, loop = self._position.question(), asyncio.get_running_loop()
         try:
             return self._running(loop).begin(question)
         except ZraftError as error:
-            answer: asyncio.Future[Answer] = loop.create_future()
-            answer.set_result((None, error))
-            return answer
+            response: asyncio.Future[Response] = loop.create_future()
+            response.set_result((None, error))
+            return response

@@ -27,7 +27,7 @@ def _contains(bounds: Bounds, key: bytes) -> bool:
 
 
 class Attempt:
-    """One call of the function.
+    """One call of the function passed to `transact`.
 
     Reads see a snapshot taken at the first read, plus the attempt's own writes. Writes are committed atomically at the
     end, unless a key or range that was read has changed."""
@@ -39,13 +39,30 @@ class Attempt:
         self._operations: dict[bytes, Operation] = {}
 
     def set(self, key: Data, value: Data, *, lease: LeaseId = 0, ttl: Duration | None = None) -> None:
-        """Set `key` to `value` on commit. The key expires with `lease`, or after `ttl`."""
+        """Set `key` to `value` when the transaction commits.
+
+        Args:
+            key: The key to write.
+            value: The new value.
+            lease: A lease to attach the key to.
+            ttl: Delete the key after this time. Cannot be combined with `lease`.
+
+        Raises:
+            InvalidRequest: The key or value is too large, `ttl` is out of range, or both `lease` and `ttl` are given.
+        """
         name, data = checked_key(key), checked_value(value)
         self._operations[name] = txn.put(name, data, lease=lease, ttl=ttl)
         self._written[name] = data
 
     def delete(self, key: Data) -> None:
-        """Delete `key` when the function has returned."""
+        """Delete `key` when the transaction commits.
+
+        Args:
+            key: The key to delete.
+
+        Raises:
+            InvalidRequest: The key is too long.
+        """
         name = checked_key(key)
         self._written[name] = None
         self._operations[name] = txn.delete(name)

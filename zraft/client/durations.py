@@ -8,6 +8,7 @@ from math import inf, isnan
 from zraft.errors import InvalidRequest
 
 Duration = float | timedelta
+"""A number of seconds or a `timedelta`."""
 
 
 def to_seconds(value: Duration, name: str, *, minimum: float = 0.0, maximum: float = inf) -> float:

@@ -1,4 +1,4 @@
-"""Runs a client's core in an event loop: what `thread` is to the client for threads."""
+"""Runs a client core in an asyncio event loop. `thread` is the counterpart for the blocking client."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.survey import StatusSurvey
 from zraft.errors import ZraftError
 
-# As long as the client for threads takes to end its session.
+# The timeout for closing the session, the same as in the blocking client.
 CLOSE_SECONDS = 0.2
 
-Answer = tuple[Any, ZraftError | None]
-"""As a core gives it: (value, error)."""
+Response = tuple[Any, ZraftError | None]
+"""The (value, error) pair with which the core completes a call."""
 
 
 class EventLoopRunner:
-    """Runs a core in an event loop: reads and writes its sockets, and wakes it when its time has come."""
+    """Connects a core to an event loop, which drives its socket I/O and its timers."""
 
     def __init__(self, core: ClientCore, loop: asyncio.AbstractEventLoop, sockets: Sockets) -> None:
         self.loop = loop
@@ -39,7 +39,7 @@ class EventLoopRunner:
         self._sent_at = 0.0
 
     def works(self) -> bool:
-        """Not so in a forked process, nor where an error, or an exception from a signal, ended its work half done."""
+        """Return False after a fork, or after an exception interrupted the runner and may have corrupted its state."""
         return not self._failed and self._pid == os.getpid()
 
     async def ask(self, request: Request, deadline: float, endpoint: str | None = None) -> Any:
@@ -65,26 +65,26 @@ class EventLoopRunner:
             raise
 
     async def ask_all(self, all_requests: Sequence[Request], deadline: float) -> list[Any]:
-        """The answers to several requests, which travel together. Raises the first error."""
-        answers = [self.begin(request, deadline) for request in all_requests]
+        """Send several requests together and return their responses. Raises the first error."""
+        responses = [self.begin(request, deadline) for request in all_requests]
         try:
             values = []
-            for answer in answers:
-                value, error = await answer
+            for response in responses:
+                value, error = await response
                 if error is not None:
                     try:
                         raise error
                     finally:
-                        del answer, error  # as in `ask`
+                        del response, error  # as in `ask`
                 values.append(value)
             return values
         finally:
-            while answers:
-                answers.pop().cancel()  # does nothing to those that are there
+            while responses:
+                responses.pop().cancel()  # has no effect on a completed future
 
-    def begin(self, request: Request, deadline: float = inf) -> asyncio.Future[Answer]:
-        """Ask something that may be answered at any time, or never be looked at."""
-        future: asyncio.Future[Answer] = self.loop.create_future()
+    def begin(self, request: Request, deadline: float = inf) -> asyncio.Future[Response]:
+        """Send a request without waiting. The future holds any error as a value, so it is safe to ignore."""
+        future: asyncio.Future[Response] = self.loop.create_future()
 
         def on_done(value: Any, error: ZraftError | None) -> None:
             if not future.done():
@@ -120,7 +120,7 @@ class EventLoopRunner:
             self._release()
 
     def abandon(self) -> None:
-        """Close the sockets and no more. The garbage collector may call this in any thread, and late."""
+        """Close the sockets without closing the session. The garbage collector may call this from any thread."""
         if self._pid != os.getpid():
             return  # the loop's and ZeroMQ's descriptors are shared with the parent
         if self.loop.is_closed():
@@ -139,18 +139,18 @@ class EventLoopRunner:
         self._sockets.close()
 
     def _pump_soon(self) -> None:
-        # Not at once: what other tasks ask in this turn of the loop shall go in the same frame.
+        # Deferred, so that all requests made in this iteration of the loop share a frame.
         if self._soon is None:
             self._soon = self.loop.call_soon(self._pump)
 
     def _pump(self) -> None:
-        """Handle all that arrived, send all that may go, and see to it that this is called again."""
+        """Process incoming frames, send pending ones, and schedule the next run."""
         try:
             if self._soon is not None:
                 self._soon.cancel()
                 self._soon = None
-            # The descriptor of a ZeroMQ socket tells of changes, and each send or receive may swallow one: so look
-            # again after every send, until there is nothing more to do.
+            # A ZeroMQ descriptor is edge-triggered, and any send or receive may consume the edge. So check for input
+            # again after every send.
             while self._receive_and_send():
                 pass
             self._watch()
@@ -162,13 +162,13 @@ class EventLoopRunner:
             raise
 
     def _receive_and_send(self) -> bool:
-        """Returns whether anything was sent."""
+        """Do one round of I/O, and return whether anything was sent."""
         self._receive()
         core = self._core
         now = self._sent_at = self.loop.time()
         core.tick(now)
         for endpoint in core.dropped_endpoints() & self._sockets.by_endpoint.keys():
-            if endpoint in self._readers:  # not so if it was opened just now
+            if endpoint in self._readers:  # a new socket has no reader yet
                 self.loop.remove_reader(self._readers.pop(endpoint))
             self._sockets.drop(endpoint)
         busy = False

@@ -21,10 +21,10 @@ from zraft.statemachine.txn_schema import Read
 RENEWALS = 3
 """How often a lease is renewed per TTL."""
 
-EARLY_SHARE = 0.05
+EARLY_FRACTION = 0.05
 """When one lease is renewed, so are those that are due within this fraction of their TTL."""
 
-RETRY_SHARE = 0.1
+RETRY_FRACTION = 0.1
 """A failed renewal is retried after this fraction of the TTL."""
 
 REVOKE_SECONDS = 1.0
@@ -37,6 +37,7 @@ class LeaseState(NamedTuple):
     """The state of a lease in the cluster.
 
     Attributes:
+        id: The id of the lease.
         ttl: How many seconds the lease lasts after a renewal.
         left: The seconds until it expires.
         revision: The store's revision at the time of the response.
@@ -56,9 +57,9 @@ class LeaseState(NamedTuple):
 def checked_ttl(ttl: Duration, context: str) -> float:
     """Return a lease's TTL in seconds. Raises `InvalidRequest`, whose message starts with `context`."""
     seconds = ttl if isinstance(ttl, float) else to_seconds(ttl, f"{context}: ttl", minimum=-inf)
-    least, most = MIN_TTL_MS // 1000, MAX_TTL_MS // 1000
-    if not least <= seconds <= most:
-        raise InvalidRequest(f"{context}: a lease lasts from {least} to {most} seconds, not {ttl}")
+    minimum, maximum = MIN_TTL_MS // 1000, MAX_TTL_MS // 1000
+    if not minimum <= seconds <= maximum:
+        raise InvalidRequest(f"{context}: a lease lasts from {minimum} to {maximum} seconds, not {ttl}")
     return seconds
 
 
@@ -103,7 +104,7 @@ def page_of_leases(after: int | None) -> Request:
     return query("list leases", convert, Query.LEASES, after, PAGE_LEASES)
 
 
-# ---- kept alive --------------------------------------------------------------------------------------------------
+# ---- renewals ----------------------------------------------------------------------------------------------------
 
 
 class Loss(Enum):
@@ -195,23 +196,24 @@ class HeldLease:
 
     @property
     def id(self) -> int:
+        """The id of the lease in the cluster."""
         return self.kept.id
 
     @property
     def ttl(self) -> float:
-        """How many seconds it lasts after a renewal."""
+        """How many seconds the lease lasts after a renewal."""
         return self.kept.ttl
 
     @property
     def lost(self) -> bool:
-        """Whether the lease has ended, or may have because no renewal was acknowledged within its TTL.
+        """Whether the lease was revoked, or may have expired because no renewal was acknowledged in time.
 
         This is always true in a forked child, because the lease stays with the parent."""
         return self.kept.unwanted or self._pid != os.getpid() or self._clock() >= self.kept.valid_until
 
     @property
     def lost_reason(self) -> str | None:
-        """Why the lease is `lost`, as text for people; None while it is held."""
+        """A human-readable reason why the lease is `lost`, or None while it is held."""
         if not self.lost:
             return None
         if self._pid != os.getpid():
@@ -227,7 +229,7 @@ class HeldLease:
 
 
 LeaseId = int | HeldLease | LeaseState
-"""A lease, or its id; 0: none."""
+"""A lease object or a lease id. The id 0 means no lease."""
 
 
 def lease_id(lease: LeaseId) -> int:
@@ -238,7 +240,7 @@ def lease_id(lease: LeaseId) -> int:
 
 
 class KeptLeases:
-    """Renews leases and watches their guarded keys. It has no clock or socket: `submit` is that of the client core."""
+    """Renews leases and watches their guarded keys. It does no I/O, and sends requests through the core's `submit`."""
 
     def __init__(self, submit: Callable[[Request, float, OnDone], Call]) -> None:
         self._submit = submit
@@ -260,7 +262,7 @@ class KeptLeases:
         self._watch(lease)
 
     def close(self, are_lost: bool) -> None:
-        """Stop all renewals. `are_lost`: the holders did not ask for this, so notify them."""
+        """Stop all renewals. If `are_lost` is true, notify the holders."""
         leases, self._leases = self._leases, {}
         self.due_at = inf
         for lease in leases if are_lost else ():
@@ -271,7 +273,7 @@ class KeptLeases:
         for lease in list(self._leases):
             if lease.unwanted or now >= lease.valid_until:
                 self._lose(lease, Loss.TIMED_OUT)
-            elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_SHARE:
+            elif lease.renewal is None and now >= lease.renew_at - lease.ttl * EARLY_FRACTION:
                 self._renew(lease, now)
                 self._watch(lease)  # resumes a watch that failed
         times = [lease.renew_at if lease.renewal is None else lease.valid_until for lease in self._leases]
@@ -289,16 +291,16 @@ class KeptLeases:
         return lease in self._leases and not lease.unwanted
 
     def _renew(self, lease: KeptLease, now: float) -> None:
-        asked_at = now + lease.slept()
+        sent_at = now + lease.slept()
 
-        def on_done(answer: Any, error: ZraftError | None) -> None:
+        def on_done(response: Any, error: ZraftError | None) -> None:
             if not self._is_kept(lease):
                 return
             lease.renewal = None
             if error is not None:
-                lease.renew_at = now + lease.ttl * RETRY_SHARE
-            elif answer[0]:
-                lease.valid_until = asked_at + lease.ttl - lease.slept()
+                lease.renew_at = now + lease.ttl * RETRY_FRACTION
+            elif response[0]:
+                lease.valid_until = sent_at + lease.ttl - lease.slept()
                 lease.renew_at = now + lease.ttl / RENEWALS
             else:
                 self._lose(lease, Loss.REVOKED)

@@ -1,7 +1,7 @@
-"""What a client can do, each operation once: `Client` and `AsyncClient` do the same steps, one blocking, one awaited.
+"""The operations that `Client` and `AsyncClient` share, each written once.
 
-An operation is a generator. It yields what is to be asked, is sent the answer or thrown the error, and returns what the
-caller gets. `timeout` is for whoever runs it: seconds for all steps together; None: as long as the client was told.
+An operation is a generator. It yields requests, receives each response or error, and returns the caller's result. The
+client that drives the generator enforces `timeout`, which covers all steps together.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 
 
 class At(NamedTuple):
-    """Ask the node at `endpoint` and no other, and wait at most `seconds`."""
+    """A step that sends `request` only to the node at `endpoint`, and waits at most `seconds`."""
 
     endpoint: str
     request: Request
@@ -36,14 +36,14 @@ class At(NamedTuple):
 
 
 class Survey(NamedTuple):
-    """Ask all nodes for their status at once; answered by one dict per node. See `survey.StatusSurvey`."""
+    """A step that requests the status of all nodes concurrently. See `survey.StatusSurvey`."""
 
     all_members: bool
 
 
 T = TypeVar("T")
 Step = Request | At | Survey | list[Request]
-"""A list: requests that are asked at the same time; answered by the list of their answers."""
+"""What an operation yields. The requests in a list are sent concurrently, and produce a list of responses."""
 
 Steps = Generator[Step, Any, T]
 
@@ -52,7 +52,7 @@ SET_MANY_KEYS = 256
 
 
 class Operations:
-    """The operations that both clients have under these names."""
+    """The methods that both clients expose."""
 
     def set(
         self,
@@ -64,11 +64,24 @@ class Operations:
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> Steps[int]:
-        """Set `key` to `value`. Returns the store's revision that did it.
+        """Set `key` to `value`.
 
-        `lease`: the key is deleted when this lease ends. `ttl`: it is deleted after this time, at least 1 s, unless it
-        is set again before. Without either it stays. `fence`: a lock, election or queue item of `zraft.recipes`; raises
-        `LockLost`, and writes nothing, unless the caller still holds it.
+        Args:
+            key: The key to write.
+            value: The new value, at most 1 MiB.
+            lease: A lease to attach the key to. The key is deleted when the lease expires or is revoked.
+            ttl: Delete the key after this time (at least 1 s), unless it is set again first. Cannot be combined with
+                `lease`. Without either, the key never expires.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held; nothing was written.
         """
         if lease or ttl is not None or fence is not None:
             put = txn.put(key, value, lease=txn.checked_expiry("set", lease, ttl))
@@ -79,11 +92,20 @@ class Operations:
     def get(
         self, key: Data, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
     ) -> Steps[bytes | None]:
-        """Return the value of `key`, None if it is absent. Linearizable: it sees all writes that were answered.
+        """Read the value of a key. By default the read is linearizable: it sees every acknowledged write.
 
-        `revision`: read the key as it was at this revision of the store. Raises `RevisionCompacted` if that is too long
-        ago. `stale`: take the answer of any node, which may not know the latest writes; so it comes without a leader,
-        too.
+        Args:
+            key: The key to read.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The value, or None if the key does not exist.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
         """
         if revision or stale:
             entry = yield from self.get_entry(key, revision=revision, stale=stale)
@@ -92,22 +114,49 @@ class Operations:
         return value
 
     def revision(self, *, timeout: Duration | None = None) -> Steps[int]:
-        """The store's revision, which counts all changes. Linearizable."""
+        """Read the store's revision, a counter that increases with every change. The read is linearizable.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The current revision.
+        """
         _, revision = yield requests.get_at_revision(b"")
         return int(revision)
 
     def get_entry(
         self, key: Data, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
     ) -> Steps[KeyValue | None]:
-        """Return `key` with its value and revisions, None if it is absent. As `get` otherwise."""
+        """Read a key with its value, revisions, version and lease.
+
+        Args:
+            key: The key to read.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The entry, or None if the key does not exist.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
         found = yield from read_pages(txn.read(txn.key(key)), revision, stale)
         return found[0] if found else None
 
     def get_many(self, keys: Iterable[Data], *, timeout: Duration | None = None) -> Steps[list[bytes | None]]:
-        """Return the values of these keys, None for each that is absent.
+        """Read many keys in a batch, which is much faster than reading them one by one.
 
-        They are read at the same time, which is much quicker than one by one; but each for itself, so that a write may
-        come in between. To read several keys as of one moment, use `txn` or `range`.
+        The batch is not atomic. To read several keys at the same revision, use `txn` or `range`.
+
+        Args:
+            keys: The keys to read.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The values in the order of `keys`, with None for each key that does not exist.
         """
         if isinstance(keys, str | bytes):
             raise TypeError("get_many: expected a list of keys, not one")
@@ -123,10 +172,21 @@ class Operations:
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> Steps[None]:
-        """Set each key to its value. `lease`, `ttl` and `fence` apply to each key as in `set`.
+        """Write many keys in a batch, which is much faster than writing them one by one.
 
-        The keys are written concurrently, which is much faster than one by one, but not atomically: if this raises,
-        some may be set. To set several keys atomically, use `txn`.
+        The batch is not atomic: after an error, some of the keys may be set. To set several keys atomically, use `txn`.
+
+        Args:
+            values: A mapping of keys to their new values.
+            lease: A lease to attach every key to.
+            ttl: Delete each key after this time. Cannot be combined with `lease`.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held. The message says how many keys were written.
         """
         if not hasattr(values, "items"):
             raise TypeError(f"set_many: expected a mapping of keys to values, not {type(values).__name__}")
@@ -145,16 +205,42 @@ class Operations:
     def delete(
         self, key: Data, *, expected: Data | None = None, fence: Fence | None = None, timeout: Duration | None = None
     ) -> Steps[bool]:
-        """Delete `key`. Returns whether it was there. `expected`: only if it has this value. `fence`: as in `set`."""
+        """Delete a key.
+
+        Args:
+            key: The key to delete.
+            expected: Delete the key only if it has this value.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether a key was deleted.
+
+        Raises:
+            LockLost: `fence` is no longer held; nothing was written.
+        """
         if expected is None and fence is None:
             return bool((yield requests.delete_key(key)))
         matches = txn.key(key).version > 0 if expected is None else txn.key(key).value == expected
         return (yield from commit("delete", txn.txn([matches], [txn.delete(key)]), fence)).succeeded
 
     def delete_prefix(self, prefix: Data, *, fence: Fence | None = None, timeout: Duration | None = None) -> Steps[int]:
-        """Atomically delete all keys that begin with `prefix`. Returns how many there were. `fence`: as in `set`.
+        """Atomically delete all keys that begin with `prefix`.
 
-        Raises `InvalidRequest` if there are more than 4,096, or more than 4 MiB: then delete them in batches."""
+        Args:
+            prefix: The prefix of the keys to delete. An empty prefix matches all keys.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The number of deleted keys.
+
+        Raises:
+            InvalidRequest: The prefix matches more than 4,096 keys or 4 MiB. Delete them in batches instead.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
         try:
             result = yield from commit("delete_prefix", txn.txn(then=[txn.delete(txn.prefix(prefix))]), fence)
         except InvalidRequest as error:
@@ -177,9 +263,27 @@ class Operations:
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> Steps[bool]:
-        """Set `key` to `new` if its value is `expected` (None: if it is absent). Returns whether it was.
+        """Compare and swap: atomically set `key` to `new` if its value is `expected`.
 
-        `lease`, `ttl` and `fence`: as in `set`. A key that does not match keeps its expiry."""
+        A key that does not match keeps its value and its expiry.
+
+        Args:
+            key: The key to write.
+            expected: The value that the key must have, or None if the key must not exist.
+            new: The new value.
+            lease: A lease to attach the key to.
+            ttl: Delete the key after this time. Cannot be combined with `lease`.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Whether the key was set.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+            LockLost: `fence` is no longer held; nothing was written.
+        """
         if not lease and ttl is None and fence is None:
             return bool((yield requests.compare_and_set(key, expected, new)))
         matches = txn.key(key).version == 0 if expected is None else txn.key(key).value == expected
@@ -199,25 +303,53 @@ class Operations:
         stale: bool = False,
         timeout: Duration | None = None,
     ) -> Steps[Entries]:
-        """Return all keys that begin with `prefix`, in order; `b""`: all keys. Other ranges: `zraft.txn.between`.
+        """Read all keys with a prefix, or in a range.
 
-        The list that is returned also says how many keys the range has (`total`), whether `limit` left any out (`more`)
-        and the store's revision at that time (`revision`); `limit=0` only counts them. The other parameters are those
-        of `zraft.txn.range`; `revision` and `stale` those of `get`.
+        A large result is read in pages of up to 4,096 keys or 1 MiB, all at the revision of the first page. If that
+        revision is compacted during the call, the remaining pages show newer data. Pass `revision` to get an error
+        instead.
 
-        What is larger than a page (4,096 keys or 1 MiB) is read page by page, all as of the revision of the first page.
-        Only if the nodes forget that revision meanwhile, later pages show later writes; give a `revision` to have an
-        error instead. `timeout` is for the whole.
+        Args:
+            prefix: A key prefix, or a range from `zraft.txn.between`. An empty prefix matches all keys.
+            limit: The maximum number of entries to return. With 0, the keys are only counted.
+            order: The attribute of `zraft.txn.entry` to sort by, such as `entry.version`. Sorting by value is not
+                supported. The default is to sort by key.
+            descending: Reverse the order.
+            keys_only: Leave the values empty.
+            where: Filters that every returned entry must pass, such as `entry.mod_revision > 7`.
+            revision: The revision at which to read, or 0 for the current one.
+            stale: Accept a response from any node. It may miss recent writes, but needs no leader.
+            timeout: The time limit for all pages together. Defaults to the client's timeout.
+
+        Returns:
+            A list of `KeyValue` with the extra attributes `total`, `more` and `revision`.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
         """
         read = txn.read(prefix, limit=limit, order=order, descending=descending, keys_only=keys_only, where=where)
         return (yield from read_pages(read, revision, stale))
 
     def compact_history(self, revision: int, *, timeout: Duration | None = None) -> Steps[int]:
-        """Let nobody read the keys as they were before `revision`, nor watch from there. Returns the store's revision.
+        """Discard the history before `revision`, so that it can no longer be read or watched.
 
-        The nodes forget old revisions by themselves when they take too much memory. This is for what must be gone."""
-        present: int = yield requests.compact_history(revision)
-        return present
+        Nodes compact their history automatically to limit memory use. Call this only if old values must become
+        unreadable.
+
+        Args:
+            revision: The oldest revision to keep.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The store's current revision.
+
+        Raises:
+            RevisionCompacted: `revision` has been compacted.
+            FutureRevision: The store has not reached `revision`.
+        """
+        current: int = yield requests.compact_history(revision)
+        return current
 
     def txn(
         self,
@@ -228,29 +360,64 @@ class Operations:
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> Steps[TxnResult]:
-        """If all comparisons hold, do all operations of `then`, else all of `otherwise`, in one step.
-
-        Nothing comes in between, and either all changes are made or none. `zraft.txn` has the parts:
+        """Execute an atomic transaction, built from the comparisons and operations in `zraft.txn`.
 
             client.txn([key("a").value == "1"], then=[put("a", "2"), delete("b")], otherwise=[get("a")])
 
-        All comparisons see the keys as they were before; an operation sees what those before it did. In one transaction
-        a key can be put once, and none can be put and deleted. Limits: 128 comparisons or operations in a list, and
-        4,096 keys or 4 MiB that are changed. `fence`: as in `set`; if it is lost, neither branch is executed.
+        Comparisons see the state before the transaction. Each operation sees the effects of the preceding ones. A
+        transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 items, and a
+        transaction can change at most 4,096 keys or 4 MiB.
+
+        Args:
+            compare: The conditions to check.
+            then: The operations to execute if all comparisons hold.
+            otherwise: The operations to execute if any comparison fails.
+            fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
+                applied.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            Which branch was executed, the results of its operations, and the revision.
+
+        Raises:
+            KeyNotFound: A put keeps the value or lease of a key that does not exist.
+            LeaseNotFound: A put refers to a lease that does not exist.
+            LockLost: `fence` is no longer held; neither branch was executed.
         """
         return (yield from commit("txn", txn.txn(compare, then, otherwise), fence))
 
     # ---- leases --------------------------------------------------------------------------------------------------
 
     def grant_lease(self, ttl: Duration, lease: int = 0, *, timeout: Duration | None = None) -> Steps[LeaseState]:
-        """Make a lease that ends `ttl` seconds after it was renewed last, at least 1. Nobody renews it by itself: see
-        `lease`. `lease`: its id, any integer from -2^63 to 2^63-1; 0: the cluster chooses one."""
+        """Create a lease that the caller must renew. For automatic renewal, use the `lease` method.
+
+        Args:
+            ttl: How long the lease lasts after each renewal, at least 1 s.
+            lease: The id for the lease, a signed 64-bit integer. With 0, the cluster chooses one.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The state of the new lease, including its id.
+
+        Raises:
+            LeaseExists: The id is already in use.
+        """
         state: LeaseState = yield leases.grant(ttl, lease)
         return state
 
     def renew_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> Steps[LeaseState]:
-        """Renew a lease. Whoever relies on it has it for its `ttl` from when this was *called*, not answered. Raises
-        `LeaseNotFound` if it has ended."""
+        """Renew a lease. It is then valid for its TTL, counted from the *start* of this call.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The state of the lease, without its keys.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
         number = lease_id(lease)
         ttl, revision = yield leases.renew(number)
         if not ttl:
@@ -258,17 +425,46 @@ class Operations:
         return LeaseState(number, ttl, ttl, revision)
 
     def revoke_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> Steps[int]:
-        """End a lease, and delete its keys in one revision, which is returned. Raises `LeaseNotFound`."""
+        """Revoke a lease and atomically delete its keys.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The store's revision after the deletion.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
         revision: int = yield leases.revoke(lease_id(lease))
         return revision
 
     def show_lease(self, lease: LeaseId, *, timeout: Duration | None = None) -> Steps[LeaseState]:
-        """Return for how long a lease is left, and its keys. Raises `LeaseNotFound`."""
+        """Look up a lease.
+
+        Args:
+            lease: The lease or its id.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The state of the lease, including its remaining time and its keys.
+
+        Raises:
+            LeaseNotFound: The lease has expired, was revoked or never existed.
+        """
         state: LeaseState = yield leases.show(lease_id(lease))
         return state
 
     def leases(self, *, timeout: Duration | None = None) -> Steps[list[LeaseState]]:
-        """Return all leases in the order of their ids, without their keys."""
+        """List all leases.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The leases sorted by id, without their keys.
+        """
         found: list[LeaseState] = []
         more = True
         while more:
@@ -279,41 +475,87 @@ class Operations:
     # ---- the cluster ---------------------------------------------------------------------------------------------
 
     def status(self, *, all_members: bool = False, timeout: Duration | None = None) -> Steps[list[dict[str, Any]]]:
-        """Ask the nodes at the given endpoints about themselves, all at once. Returns one dict per node.
+        """Request the status of the nodes at the client's endpoints, concurrently.
 
-        `all_members`: ask those as well that joined later. A node that does not answer within 1 s (or `timeout`, if
-        shorter) has None in all fields, and an `error`.
+        Args:
+            all_members: Also include the members that are not among the configured endpoints.
+            timeout: How long to wait for the nodes. The wait never exceeds 1 s.
+
+        Returns:
+            One dict per node. If a node does not respond, its status fields are None and `error` gives the reason.
         """
         reports: list[dict[str, Any]] = yield Survey(all_members)
         return reports
 
     def members(self, *, timeout: Duration | None = None) -> Steps[list[dict[str, Any]]]:
-        """The members as the leader knows them or, without one, the node that is furthest.
+        """List the members as reported by the leader or, without a leader, by the most up-to-date node.
 
-        Of each: `id`, `client`, `peer`, `role` ("voter" or "learner"), `outgoing` (it leaves with the change that is
-        under way) and, if the leader said so, `match_index` (up to where it holds the log) and `active`.
+        Args:
+            timeout: How long to wait for the nodes. The wait never exceeds 1 s.
+
+        Returns:
+            One dict per member, with `id`, `client`, `peer`, `role` ("voter" or "learner") and `outgoing` (whether
+            the change in progress removes it). A leader also reports `match_index` (the last log index replicated to
+            the member) and `active`.
+
+        Raises:
+            Unavailable: No responding node knows the membership.
         """
         return members_of((yield Survey(all_members=True)))
 
     def add_member(
         self, node: str, peer: str, client: str, *, learner: bool = False, timeout: Duration | None = None
     ) -> Steps[int]:
-        """Add `node`, which runs with `join: true` at these addresses and waits, to the cluster.
+        """Add a node to the cluster. The node must already be running with `join: true`.
 
-        It gets the log as a learner and becomes a voter when it has caught up; `learner`: not before it is promoted.
-        Returns, as all changes of the members do, the index of the change's first log entry once that is committed. The
-        rest goes on by itself, whoever leads: see `members`. One change at a time: a second one is refused.
-        Raises `InvalidRequest` with the reason if it is not that node which answers at both addresses, if it holds
-        data, belongs to another cluster or is a member already.
+        It joins as a learner, and becomes a voter once it has caught up. A membership change continues in the
+        background, even if the leader changes; use `members` to follow it. Only one change can be in progress at a
+        time.
+
+        Args:
+            node: The id of the new node.
+            peer: The endpoint at which other nodes reach it.
+            client: The endpoint at which clients reach it.
+            learner: Keep it a learner until `promote_member` is called.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the first log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node does not respond at both endpoints, holds data, belongs to another cluster or is
+                already a member, or another change is in progress.
         """
         return (yield from _change_members(requests.add_member(node, peer, client, learner), {node: client}))
 
     def remove_member(self, node: str, *, timeout: Duration | None = None) -> Steps[int]:
-        """Take `node` out of the cluster; the leader, too, which then hands over. See `add_member`."""
+        """Remove a member from the cluster. A leader that is removed transfers its leadership.
+
+        Args:
+            node: The id of the member.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the first log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The leader rejected the change, for example because another one is in progress.
+        """
         return (yield from _change_members(requests.remove_member(node), {}))
 
     def promote_member(self, node: str, *, timeout: Duration | None = None) -> Steps[int]:
-        """Make a voter of the learner `node` when it has caught up. See `add_member`."""
+        """Promote a learner to a voter once it has caught up.
+
+        Args:
+            node: The id of the learner.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the first log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node is not a learner, or another change is in progress.
+        """
         return (yield from _change_members(requests.promote_member(node), {}))
 
     def set_members(
@@ -323,8 +565,20 @@ class Operations:
         *,
         timeout: Duration | None = None,
     ) -> Steps[int]:
-        """Have exactly these voters, from any set to any other in one step. `nodes`: the addresses of those that are no
-        members yet, `{"n4": {"peer": "tcp://...", "client": "tcp://..."}}`. See `add_member`."""
+        """Replace the set of voters in a single membership change. See `add_member`.
+
+        Args:
+            voters: The ids of all voters after the change.
+            nodes: The endpoints of the voters that are not yet members, in the form `{"n4": {"peer": "tcp://...",
+                "client": "tcp://..."}}`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the first log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: A new node cannot join, or another change is in progress.
+        """
         if isinstance(voters, str):
             raise TypeError("set_members: expected a list of node ids, not one")
         nodes = nodes or {}
@@ -332,14 +586,31 @@ class Operations:
         return (yield from _change_members(request, {node: given["client"] for node, given in nodes.items()}))
 
     def transfer_leadership(self, to: str | None = None, *, timeout: Duration | None = None) -> Steps[None]:
-        """Ask the leader to hand over to node `to`, or to the one that it finds best."""
+        """Transfer leadership to another voter.
+
+        Args:
+            to: The id of the new leader. By default the current leader chooses its successor.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The node is not a voter, or did not take over in time.
+        """
         yield requests.transfer_leadership(to)
 
     def finalize_upgrade(self, *, timeout: Duration | None = None) -> Steps[int]:
-        """Enable the features of the version that all members now run, and return the cluster's feature level.
+        """Enable the features of the version that all members now run.
 
-        After that no node can be rolled back to an older version. Idempotent. Raises `InvalidRequest`, and changes
-        nothing, while a member is down or runs an older version."""
+        Afterwards no node can be rolled back to an older version. The call is idempotent.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The cluster's feature level.
+
+        Raises:
+            InvalidRequest: A member is down or runs an older version; nothing was changed.
+        """
         try:
             return int((yield requests.finalize_upgrade()))
         except InvalidRequest as error:
@@ -350,21 +621,51 @@ class Operations:
     # ---- one node ------------------------------------------------------------------------------------------------
 
     def inject_fault(self, endpoint: str, fault: Mapping[str, Any], *, timeout: Duration | None = None) -> Steps[None]:
-        """Ask the node at `endpoint` to do `fault` to itself, where its config allows that."""
+        """Inject a fault into one node, for testing.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            fault: A JSON-serializable description of the fault, as `zraft-chaos` sends it.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The fault is invalid, or the node's configuration does not allow fault injection.
+        """
         yield _at(endpoint, requests.inject_fault(fault))
 
     def snapshot(self, endpoint: str, revision: int = 0, *, timeout: Duration | None = None) -> Steps[SavedSnapshot]:
-        """Have the node at `endpoint` take a snapshot of its state, which lets it shorten its log; wait until it is
-        durable. `revision`: the node first waits until its state is at least that new."""
+        """Make one node take a snapshot, which lets it compact its log. Wait until the snapshot is durable.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            revision: A revision that the snapshot must include. The node first waits until it has applied it.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The log index and the size of the snapshot.
+        """
         saved: SavedSnapshot = yield _at(endpoint, requests.snapshot(revision))
         return saved
 
     def read_snapshot(
         self, endpoint: str, index: int, offset: int, *, timeout: Duration | None = None
     ) -> Steps[tuple[bytes, int]]:
-        """Some bytes of the snapshot of `index` on the node at `endpoint`, from `offset` on, and its whole size."""
-        piece: tuple[bytes, int] = yield _at(endpoint, requests.read_snapshot(index, offset))
-        return piece
+        """Download one chunk of a snapshot from a node.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            index: The log index of the snapshot, as returned by `snapshot`.
+            offset: The byte offset at which the chunk starts.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The chunk, and the total size of the snapshot in bytes.
+
+        Raises:
+            InvalidRequest: The node does not have this snapshot.
+        """
+        chunk: tuple[bytes, int] = yield _at(endpoint, requests.read_snapshot(index, offset))
+        return chunk
 
 
 OPERATIONS = Operations()
@@ -376,7 +677,7 @@ def _at(endpoint: str, request: Request) -> At:
 
 
 def _change_members(request: Request, new_nodes: Mapping[str, str]) -> Steps[int]:
-    """Ask for the change once each of the new nodes has said at its client address who it is."""
+    """Verify the identity of each new node at its client endpoint, then request the membership change."""
     for node, client in new_nodes.items():
         try:
             report = yield At(client, requests.status(), requests.NEW_MEMBER_SECONDS)
@@ -387,9 +688,9 @@ def _change_members(request: Request, new_nodes: Mapping[str, str]) -> Steps[int
 
 
 def describe(method: Callable[..., Any], operation: Callable[..., Any], owner: str) -> None:
-    """Give the method of the class `owner` that runs `operation` its name, docstring and signature, for `help`."""
+    """Copy the name, docstring and signature of `operation` to a method of the class `owner`, for `help`."""
     update_wrapper(method, operation)
-    del method.__dict__["__wrapped__"]  # it returns something else
+    del method.__dict__["__wrapped__"]  # the operation has a different return type
     method.__qualname__ = f"{owner}.{operation.__name__}"
     result = method.__annotations__["return"].removeprefix("Steps[").removesuffix("]")
     method.__annotations__ = {**method.__annotations__, "return": result}

@@ -1,7 +1,7 @@
-"""What can be asked of a cluster, as values: built here, carried by the core, converted here when answered.
+"""Builds requests, and converts their responses.
 
-Keys and values are checked when a request is built, so that a request that no node would take is refused before
-anything is sent, in the thread of the caller.
+Keys and values are validated when a request is built, so an invalid request fails in the caller's thread before
+anything is sent.
 """
 
 from __future__ import annotations
@@ -36,11 +36,15 @@ from zraft.statemachine.query_schema import Details
 from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_piece
 
 Data = bytes | str
+"""A key or a value. A str is encoded as UTF-8."""
 
 
 class Origin:
-    """The cluster that the revisions of a watch count in. `cluster_id`: 0: that in which it is asked first; None: that
-    which told the caller a revision last."""
+    """The cluster to which the revisions of a watch refer.
+
+    A `cluster_id` of 0 binds the watch to the cluster that receives its first request. None binds it to the cluster
+    that last returned a revision to the caller.
+    """
 
     __slots__ = ("cluster_id",)
 
@@ -49,15 +53,18 @@ class Origin:
 
 
 class Request(NamedTuple):
-    """One thing to ask.
+    """A request, and how to convert its response.
 
-    `name`: what it is called in error texts. `body`: what is sent; that of a write in a session is made of `op` and
-    `arguments` when it is sent. `convert`: makes the caller's answer from (0, *values): the
-    values of the result for commands and queries, the one body of the reply for the others.
-    `repeatable`: may be sent again while an earlier copy may still take effect.
-    `tells_revision`: the answer has a revision since which the caller may watch. `origin`: of a WATCH.
-    `fences`: the positions of a transaction's comparisons that must fail if another cluster replaces this one.
-    `accepted_code`: a result code besides OK that is passed to `convert` instead of being raised.
+    Attributes:
+        name: The label of the request in error messages.
+        convert: Builds the caller's result from the decoded result of a command or query. For other kinds of request it
+            receives `(0, body)`.
+        body: The encoded request. A write in a session is instead encoded from `op` and `arguments` when it is sent.
+        repeatable: Whether the request may be retried while an earlier attempt can still take effect.
+        tells_revision: Whether the response contains a revision from which the caller may start a watch.
+        origin: For a watch, the cluster to which its revisions refer.
+        fences: The positions of a transaction's comparisons that must fail if another cluster replaces this one.
+        accepted_code: A result code besides OK that is passed to `convert` instead of being raised.
     """
 
     name: str
@@ -78,11 +85,11 @@ COMMAND = int(RequestKind.COMMAND)
 READ = int(RequestKind.READ)
 READ_HERE = int(RequestKind.READ_HERE)
 WATCH = int(RequestKind.WATCH)
-_SET, _DELETE, _CAS = int(Op.SET), int(Op.DELETE), int(Op.CAS)  # of an enum's member the hash is a call
+_SET, _DELETE, _CAS = int(Op.SET), int(Op.DELETE), int(Op.CAS)  # plain ints hash faster than enums
 
 
 def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = False) -> ZraftError:
-    """What to tell the caller of a request that was given up. `closed`: because he closed the client."""
+    """Return the error for an abandoned request. `closed` means that the caller closed the client."""
     has_effect = request.kind not in KINDS_WITHOUT_EFFECT
     if has_effect and may_be_applied:
         return OutcomeUnknown(f"{request.name}: {reason}; it may have been applied, now or later")
@@ -91,8 +98,7 @@ def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = 
 
 
 def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
-    """What to tell the caller where a node answers that the request had no effect, for this reason; None: `code` is no
-    such reason."""
+    """Return the error for a result code that rejects the request, or None for any other code."""
     if code == ResultCode.FORGOTTEN:
         return Compacted(value) if request.kind == WATCH else RevisionCompacted(value)
     if code == ResultCode.FUTURE:
@@ -127,7 +133,7 @@ def checked_value(data: Data) -> bytes:
 
 
 def checked_bound(data: Data) -> bytes:
-    """As `checked_key`, of the end of a range, which may be the successor of the longest key."""
+    """Validate the end of a range, which may be one byte longer than the longest key."""
     return _checked("range end", data, MAX_BOUND_BYTES)
 
 
@@ -145,7 +151,7 @@ def _checked(what: str, data: Data, limit_bytes: int) -> bytes:
 
 
 def command(name: str, op: Op, arguments: tuple[Any, ...], convert: Callable[[tuple[Any, ...]], Any]) -> Request:
-    """A command of feature level 2. Raises `InvalidRequest` if no node would take it."""
+    """Build a command that needs feature level 2. Raises `InvalidRequest` if the arguments are invalid."""
     try:
         check_arguments(op, arguments)
     except CodecError as error:
@@ -154,7 +160,7 @@ def command(name: str, op: Op, arguments: tuple[Any, ...], convert: Callable[[tu
 
 
 def query(name: str, convert: Callable[[tuple[Any, ...]], Any], kind: Query, *arguments: Any) -> Request:
-    """A linearizable query. Raises `InvalidRequest` if no node would take it."""
+    """Build a linearizable query. Raises `InvalidRequest` if the arguments are invalid."""
     try:
         return Request(name, READ, convert, encode_query(kind, *arguments))
     except CodecError as error:
@@ -168,8 +174,8 @@ CLOSE_SESSION = Request("close session", WRITE, _nothing, op=int(Op.CLOSE_SESSIO
 
 
 def set_key(key: Data, value: Data) -> Request:
-    """Set `key`; answered by the new revision. Raises `InvalidRequest` where key or value is too large."""
-    # By tuple's own __new__: what is written in masses is mostly this.
+    """Set `key`; the response is the new revision. Raises `InvalidRequest` if the key or value is too large."""
+    # This is the hottest write path, and `tuple.__new__` is faster than the NamedTuple constructor.
     arguments = checked_key(key), checked_value(value)
     return _new(Request, ("set", WRITE, _first, b"", _SET, arguments, True, False, None, (), 0))
 
@@ -179,16 +185,13 @@ def delete_key(key: Data) -> Request:
 
 
 def compare_and_set(key: Data, expected: Data | None, new: Data) -> Request:
-    """Set `key` to `new` if its value is `expected` (None: if it is absent); answered by whether it was.
-
-    Raises `InvalidRequest`.
-    """
+    """Set `key` to `new` if its value is `expected` (None for a missing key); the response is whether it was set."""
     compared = None if expected is None else checked_value(expected)
     return Request("cas", WRITE, _first, op=_CAS, arguments=(checked_key(key), compared, checked_value(new)))
 
 
 def compact_history(revision: int) -> Request:
-    """Forget the revisions before this one; answered by the store's present revision. Raises `InvalidRequest`."""
+    """Discard the history before `revision`; the response is the current revision. Raises `InvalidRequest`."""
     return command("compact history", Op.FORGET, (revision,), _first)
 
 
@@ -196,12 +199,12 @@ def compact_history(revision: int) -> Request:
 
 
 def get_value(key: Data) -> Request:
-    """Read `key`; answered by its value, or None if it is absent. Raises `InvalidRequest`."""
+    """Read `key`; the response is its value, or None if it does not exist. Raises `InvalidRequest`."""
     return Request("get", READ, _to_value, encode_query(Query.GET, checked_key(key)))
 
 
 def get_at_revision(key: Data) -> Request:
-    """Read `key`; answered by (value or None, the store's revision at that read). Raises `InvalidRequest`."""
+    """Read `key`; the response is its value (or None) and the store's revision. Raises `InvalidRequest`."""
     return get_value(key)._replace(convert=lambda result: (_to_value(result), result[2]), tells_revision=True)
 
 
@@ -213,11 +216,12 @@ def _to_value(result: tuple[Any, ...]) -> bytes | None:
 def watch(
     since: int, start: bytes, end: bytes | None, origin: Origin | None = None, details: Details | None = None
 ) -> Request:
-    """Wait for changes after revision `since` in keys from `start` to before `end` (None: to the last key); answered by
-    a `ChangeBatch`, after some seconds even if there are none. `origin`: what all questions of one watch share.
-    `details`: how changes are told; None: as nodes of all versions know it.
+    """Long-poll for changes after revision `since` to the keys from `start` up to, but excluding, `end`.
 
-    Raises `InvalidRequest` for a revision that is none."""
+    The response is a `ChangeBatch`, which is empty if nothing changes for a few seconds. All requests of one watch
+    share an `origin`. Without `details`, the request uses the basic query that every version supports. Raises
+    `InvalidRequest` if `since` is not a valid revision.
+    """
     kind, more = (Query.WATCH, ()) if details is None else (Query.CHANGES, details)
     request = query("watch", _to_batch, kind, since, start, end, *more)
     return request._replace(kind=WATCH, tells_revision=True, origin=origin or Origin())
@@ -228,10 +232,10 @@ def _to_batch(result: tuple[Any, ...]) -> ChangeBatch:
 
 
 def _to_change(fields: tuple[Any, ...]) -> Change:
-    padded: tuple[Any, ...] = (*fields, 0, None)  # nodes of 0.1.0 tell neither lease nor previous entry
+    padded: tuple[Any, ...] = (*fields, 0, None)  # 0.1.0 nodes omit the lease and the previous entry
     key, value, revision, create_revision, version, lease, previous = padded[:7]
     if value is None and version:
-        value = b""  # only the keys were asked for
+        value = b""  # a `keys_only` put, not a deletion
     before = None if previous is None else key_value(previous)
     return Change(key, value, revision, create_revision, version, lease, before)
 
@@ -240,7 +244,7 @@ def _to_change(fields: tuple[Any, ...]) -> Change:
 
 
 def status() -> Request:
-    """Ask one node about itself; answered by a dict."""
+    """Request the status of one node; the response is a dict."""
     return Request("status", int(RequestKind.STATUS), _to_status)
 
 
@@ -252,45 +256,49 @@ def _to_status(result: tuple[Any, ...]) -> dict[str, Any]:
 
 
 def transfer_leadership(to: str | None) -> Request:
-    """Ask the leader to hand over to node `to` (None: to whom it likes); answered by None.
+    """Transfer leadership to node `to`, or to a node of the leader's choice.
 
-    Not repeated while a copy may still take effect: the next leader would hand over once more.
+    The request is not retried while an attempt may still take effect, because the new leader would transfer again.
     """
     return Request(
         "leader transfer", int(RequestKind.TRANSFER), _nothing, (to or "").encode(errors="replace"), repeatable=False
     )
 
 
-# How long a node that is to be added may take to say who it is.
+# The timeout for verifying the identity of a node that is about to be added.
 NEW_MEMBER_SECONDS = 2.0
 
 
 def add_member(node: str, peer: str, client: str, learner: bool) -> Request:
-    """Ask the leader to have `node` as a member too, first as a learner and, unless it shall stay one (`learner`), as a
-    voter once it has caught up; answered by the index of the change's first log entry. Raises `InvalidRequest`."""
+    """Add `node` as a learner and, unless `learner` is true, promote it once it has caught up.
+
+    The response is the index of the change's first log entry. Raises `InvalidRequest` for an invalid endpoint.
+    """
     change = {"op": "add", "id": node, **_addresses(node, {"peer": peer, "client": client}), "learner": learner}
     return _change_members("members add", change)
 
 
 def remove_member(node: str) -> Request:
-    """Ask the leader to have `node` as a member no more; answered as `add_member`."""
+    """Remove the member `node`; the response is the index of the change's first log entry."""
     return _change_members("members remove", {"op": "remove", "id": node})
 
 
 def promote_member(node: str) -> Request:
-    """Ask the leader to make a voter of the learner `node`; answered as `add_member`."""
+    """Promote the learner `node`; the response is the index of the change's first log entry."""
     return _change_members("members promote", {"op": "promote", "id": node})
 
 
 def set_members(voters: Iterable[str], nodes: Mapping[str, Mapping[str, str]]) -> Request:
-    """Ask the leader to have exactly these `voters`, in one step; `nodes`: the addresses (`peer`, `client`) of those
-    among them that are no members yet; answered as `add_member`. Raises `InvalidRequest`."""
+    """Replace the set of voters. `nodes` has the `peer` and `client` endpoints of the new members.
+
+    The response is the index of the change's first log entry. Raises `InvalidRequest` for an invalid endpoint.
+    """
     addresses = {node: _addresses(node, given) for node, given in nodes.items()}
     return _change_members("members set", {"op": "set", "voters": list(voters), "nodes": addresses})
 
 
 def finalize_upgrade() -> Request:
-    """Ask the leader to raise the feature level to the highest that it supports; answered by that level."""
+    """Raise the feature level to the highest that the leader supports; the response is that level."""
     body = json.dumps({"op": "finalize-upgrade"}).encode()
     return Request("finalize upgrade", int(RequestKind.MEMBERS), _to_level, body)
 
@@ -300,8 +308,9 @@ def _to_level(result: tuple[Any, ...]) -> int:
 
 
 def check_new_member(node: str, client: str, report: Mapping[str, Any] | None) -> None:
-    """Raise `InvalidRequest` unless it is `node` that answered at its client address; `report`: the status that the
-    node there told, None: there was no answer. Nothing was asked of the cluster yet: a slip of the keyboard ends here.
+    """Raise `InvalidRequest` unless `node` responded at its client endpoint, to catch typos before any change.
+
+    `report` is the status returned from that endpoint, or None if there was no response.
     """
     if report is None:
         raise InvalidRequest(
@@ -313,7 +322,7 @@ def check_new_member(node: str, client: str, report: Mapping[str, Any] | None) -
 
 
 def _change_members(name: str, change: Mapping[str, Any]) -> Request:
-    # Not repeated while a copy may still take effect: the change may be over, and others may have been made since.
+    # Not retried while an attempt may still take effect: a retry could undo changes that were made since.
     return Request(name, int(RequestKind.MEMBERS), _to_index, json.dumps(change).encode(), repeatable=False)
 
 
@@ -333,19 +342,24 @@ def _to_index(result: tuple[Any, ...]) -> int:
 
 
 def inject_fault(fault: Mapping[str, Any]) -> Request:
-    """Ask one node to inject `fault` into itself; answered by None."""
+    """Inject `fault` into one node; the response is None."""
     return Request("chaos", int(RequestKind.CHAOS), _nothing, json.dumps(fault).encode(), repeatable=False)
 
 
 class SavedSnapshot(NamedTuple):
-    """A node's snapshot on its disk: the log index that it reaches to, and its size in bytes."""
+    """A snapshot that a node has written to disk.
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    Attributes:
+        index: The index of the last log entry that the snapshot includes.
+        size: The size of the snapshot in bytes.
+    """
+
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     size: int
 
 
 def snapshot(revision: int) -> Request:
-    """Ask one node for a snapshot, not older than `revision`; answered by its `SavedSnapshot`, once it is durable."""
+    """Make one node take a durable snapshot that includes `revision`; the response is a `SavedSnapshot`."""
     body = json.dumps({"revision": revision}).encode()
     return Request("snapshot", int(RequestKind.COMPACT), _to_saved_snapshot, body)
 
@@ -356,11 +370,11 @@ def _to_saved_snapshot(result: tuple[Any, ...]) -> SavedSnapshot:
 
 
 def read_snapshot(index: int, offset: int) -> Request:
-    """Ask one node for some bytes of its snapshot of `index`, from `offset` on; answered by (those bytes, its size)."""
+    """Read the snapshot of `index` from `offset`; the response is one chunk and the snapshot's total size."""
     body = json.dumps({"index": index, "offset": offset}).encode()
-    return Request("backup", int(RequestKind.SNAPSHOT), _to_piece, body)
+    return Request("backup", int(RequestKind.SNAPSHOT), _to_chunk, body)
 
 
-def _to_piece(result: tuple[Any, ...]) -> tuple[bytes, int]:
+def _to_chunk(result: tuple[Any, ...]) -> tuple[bytes, int]:
     _, _, size, data = unpack_piece(result[1])
     return data, size

@@ -1,4 +1,4 @@
-"""The client for threads: any number may share one, and what they ask at the same time travels together."""
+"""The blocking client. Threads can share one, and their concurrent requests are batched."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ from zraft.statemachine.query_schema import Details
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# How often a watch that waits looks whether the thread that it waits for is still there.
-LOOK_SECONDS = 1.0
+# How often a waiting watch checks that the client's background thread is still alive.
+LIVENESS_CHECK_SECONDS = 1.0
 
 
 def blocking(operation: Callable[Concatenate[Operations, P], Steps[T]]) -> Callable[Concatenate[Client, P], T]:
-    """The method of `Client` that does `operation`."""
+    """Wrap `operation` as a blocking method of `Client`."""
 
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         timeout: Any = kwargs.get("timeout")
@@ -50,20 +50,30 @@ def blocking(operation: Callable[Concatenate[Operations, P], Steps[T]]) -> Calla
 
 
 class Client:
-    """A client of a zraft cluster. Thread-safe; a context manager.
+    """A thread-safe, blocking client of a zraft cluster. Use it as a context manager, or call `close`.
 
-    `endpoints`: ``tcp://host:port`` of some nodes (one text with commas will do), asked in this order; None:
-    ``ZRAFT_ENDPOINTS``, else ``tcp://127.0.0.1:7101`` to ``:7103``. `timeout`: seconds that a call may take; each
-    method takes another one. `key`: the file with this program's key, for a cluster that has keys; None: ``ZRAFT_KEY``,
-    else none. Raises `ConfigError` where an endpoint is none, or the file is no key.
+    Keys and values are bytes; a str is encoded as UTF-8. Durations are seconds or a `timedelta`. The client finds the
+    leader and retries until the timeout. A write is applied at most once, however often it is retried.
 
-    Keys and values are bytes, or str that is encoded as UTF-8. All methods raise, as `ZraftError`:
+    Besides the errors listed for each method, any request can raise:
 
-    - `Unavailable`: not answered in time, and surely not applied (a read never is);
-    - `OutcomeUnknown`: not answered in time, and perhaps applied, now or later;
-    - `InvalidRequest`: refused for what it is, for instance a value of more than 1 MiB.
+    - `Unavailable`: it timed out and was not applied. This includes failed authentication.
+    - `OutcomeUnknown`: it timed out, and may have been applied or may still be applied.
+    - `InvalidRequest`: it was rejected, for example because a value exceeds 1 MiB.
+    - `PermissionDenied`: the client's role does not allow it, or its credentials were revoked while it was connected.
+    - `Unsupported`: it needs a newer version on the nodes.
+    - `Closed`: the client is closed.
 
-    A write is applied at most once, however often the client had to send it.
+    Args:
+        endpoints: The ``tcp://host:port`` endpoints of one or more nodes, as a list or a comma-separated string. They
+            are tried in order. Defaults to ``ZRAFT_ENDPOINTS``, or else ``tcp://127.0.0.1:7101`` to ``:7103``.
+        timeout: The default time limit for a call. Each method has a `timeout` parameter that overrides it.
+        key: An alias of `credentials`.
+        credentials: The path of a credentials file, for a cluster that requires authentication. Defaults to
+            ``ZRAFT_CREDENTIALS``. Pass "" to connect without credentials.
+
+    Raises:
+        ConfigError: An endpoint or the credentials file is invalid.
     """
 
     def __init__(
@@ -80,12 +90,12 @@ class Client:
         self._turns = Turns(THREADS)
         self._closed = False
         self._thread = ClientThread(self._endpoints, self._credentials)
-        # The thread holds no reference to the client: a client that is dropped without being closed ends it.
+        # The thread holds no reference to the client, so garbage collection of an unclosed client can stop it.
         self._finalizer = weakref.finalize(self, self._thread.request_stop)
-        self._finalizer.atexit = False  # handlers for the exit may still call
+        self._finalizer.atexit = False  # atexit handlers may still use the client
 
     def __reduce__(self) -> tuple[type[Client], tuple[tuple[str, ...], float, str]]:
-        """Pickled for another process, it has a connection and a session of its own there, as after a fork."""
+        """Pickle only the settings. The copy opens its own connections and session, as after a fork."""
         return type(self), (self._endpoints, self._timeout, self._credentials.path if self._credentials else "")
 
     def __enter__(self) -> Client:
@@ -95,7 +105,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """End the session, the thread and the sockets. Calls of other threads fail. Closing again does nothing."""
+        """Close the session and the connections. Pending calls in other threads fail. The call is idempotent."""
         self._closed = True
         self._finalizer.detach()
         self._thread.request_stop()
@@ -146,12 +156,21 @@ class Client:
         deletes: bool = True,
         timeout: Duration | None = None,
     ) -> Watch:
-        """Watch `key` or, with `prefix`, all keys that begin with it. Returns an iterator of changes.
+        """Watch a key, a prefix or a range for changes.
 
-        `since`: tell what changed after this revision of the store; None: what changes after this call. Take the
-        `revision` of an earlier watch to go on with it; or that of a `range`, to miss nothing that came after it.
-        `previous`: each change also says what the key was before. `keys_only`: leave the values empty. `puts`,
-        `deletes`: whether these are told. `key` may be other keys, too: see `zraft.txn.between`.
+        Args:
+            key: The key or prefix to watch, or a range from `zraft.txn.between`.
+            prefix: Watch all keys that begin with `key`.
+            since: Report the changes after this revision. Defaults to the current revision. Pass the `revision` of an
+                earlier watch or of a `range` result to continue from it without a gap.
+            previous: Include the previous entry in each change.
+            keys_only: Leave the values empty.
+            puts: Report writes.
+            deletes: Report deletions.
+            timeout: The time limit for reading the current revision. The watch itself never times out.
+
+        Returns:
+            An endless iterator of changes.
         """
         start = self.revision(timeout=timeout) if since is None else since
         details = Details(previous, keys_only, puts, deletes)
@@ -160,18 +179,25 @@ class Client:
     def lease(
         self, ttl: Duration, *, on_lost: Callable[[], object] | None = None, timeout: Duration | None = None
     ) -> Lease:
-        """Make a lease that lasts as long as this client renews it, which it does in the background.
+        """Create a lease that this client renews in the background.
 
             with client.lease(ttl=10) as lease:
                 client.set("services/web/1", "10.0.0.1:80", lease=lease)
 
-        When the block ends, or the program dies, its keys are deleted: at once, or `ttl` seconds later. `on_lost` is
-        called, in a thread of its own, if the lease is lost before: see `Lease.lost`.
+        The attached keys are deleted when the block exits or, if the program dies, when the TTL expires.
+
+        Args:
+            ttl: How long the lease lasts after each renewal, at least 1 s.
+            on_lost: Called in a separate thread if the lease is lost. See `Lease.lost`.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The lease, which is also a context manager.
         """
-        asked_at = time.monotonic() + slept()
+        sent_at = time.monotonic() + slept()
         granted = self.grant_lease(ttl, timeout=timeout)
         lost = _nothing if on_lost is None else partial(run_apart, on_lost)
-        kept = KeptLease(granted.id, granted.ttl, asked_at + granted.ttl - slept(), lost, slept)
+        kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - slept(), lost, slept)
         self._serving().act(lambda core: core.leases.add(kept))
         return Lease(kept, self)
 
@@ -230,16 +256,16 @@ class Client:
             step = next(steps)
             while True:
                 try:
-                    answer = self._answer(step, deadline)
+                    response = self._execute(step, deadline)
                 except ZraftError as error:
                     step = steps.throw(error)
                 else:
-                    step = steps.send(answer)
+                    step = steps.send(response)
         except StopIteration as end:
             result: T = end.value
             return result
 
-    def _answer(self, step: Step, deadline: float) -> Any:
+    def _execute(self, step: Step, deadline: float) -> Any:
         thread = self._serving()
         if isinstance(step, Request):
             return thread.ask(step, deadline)
@@ -251,7 +277,7 @@ class Client:
 
     def _serving(self) -> ClientThread:
         thread = self._thread.serving()
-        if self._closed:  # after the look for a thread: one that begins now would not be ended
+        if self._closed:  # checked after `serving`, which may create a successor thread that `close` has missed
             raise Closed("this client is closed")
         if sys.is_finalizing():
             raise Unavailable("the interpreter is shutting down")
@@ -259,7 +285,11 @@ class Client:
 
 
 class Transaction(Attempt):
-    """What `Client.transact` gives to the function that it calls."""
+    """The reads and writes of one attempt of `Client.transact`.
+
+    Reads see the store at the revision of the first read, plus the transaction's own writes. Writes are buffered, and
+    committed atomically when the function returns.
+    """
 
     def __init__(self, client: Client, deadline: float) -> None:
         super().__init__()
@@ -267,24 +297,48 @@ class Transaction(Attempt):
         self._deadline = deadline
 
     def get(self, key: Data) -> bytes | None:
-        """Return the value of `key`, None if it is absent."""
+        """Read a key. The transaction is retried if the key changes before the commit.
+
+        Args:
+            key: The key to read.
+
+        Returns:
+            The value, or None if the key does not exist.
+        """
         return self._client._run(self._get(key), self._deadline - time.monotonic())
 
     def range(self, prefix: Data | Keys) -> list[KeyValue]:
-        """Return all keys that begin with `prefix`, in order; `b""`: all keys. Other ranges: `zraft.txn.between`."""
+        """Read a range of keys. The transaction is retried if the range changes before the commit.
+
+        Args:
+            prefix: A key prefix, or a range from `zraft.txn.between`. An empty prefix matches all keys.
+
+        Returns:
+            The entries, sorted by key.
+        """
         return self._client._run(self._range(prefix), self._deadline - time.monotonic())
 
 
 class Lease(HeldLease):
-    """A lease that is renewed until it is revoked, or its client closed: what `Client.lease` returns. As a context
-    manager it is revoked at the end."""
+    """A lease from `Client.lease`, which is renewed until it is revoked or its client is closed.
+
+    As a context manager, it revokes the lease on exit.
+    """
 
     def __init__(self, kept: KeptLease, client: Client) -> None:
         super().__init__(kept, time.monotonic)
         self._client = client
 
     def revoke(self, *, timeout: Duration | None = None) -> None:
-        """End it, and delete its keys. Raises `LeaseNotFound` if it has ended already."""
+        """Revoke the lease and delete its keys.
+
+        Args:
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            LeaseNotFound: The lease has already expired or been revoked.
+            InvalidRequest: The lease belongs to the parent of this forked process.
+        """
         self._check_process()
         self.kept.unwanted = True
         self._client.revoke_lease(self.id, timeout=timeout)
@@ -293,30 +347,33 @@ class Lease(HeldLease):
         return self
 
     def __exit__(self, *_: object) -> None:
-        with suppress(ZraftError):  # it ends by itself soon
+        with suppress(ZraftError):  # the lease expires soon anyway
             self.revoke(timeout=REVOKE_SECONDS)
 
 
 class Watch:
-    """Changes of the watched keys in their order, each once: what `Client.watch` returns, an endless iterator.
+    """An endless iterator from `Client.watch` that yields every change exactly once, in revision order.
 
         for change in client.watch("config/", prefix=True):
-            print(change.key, change.value)  # value None: the key was deleted
+            print(change.key, change.value)  # the value is None after a deletion
 
-    It goes on through lost connections, elections and restarts; while there is no cluster it waits for one. To end it,
-    let go of it, or `close` it from any thread. For one thread at a time. Raises `Compacted` if it is asked for changes
-    that are too old, and `Closed` once the client is closed.
+    A watch survives lost connections, elections and restarts, and waits while the cluster is unavailable. Only one
+    thread may read it at a time. To stop it, drop all references to it or call `close` from any thread.
+
+    Raises:
+        Compacted: The next changes are no longer in the history, or the cluster was replaced.
+        Closed: The client is closed.
     """
 
     def __init__(self, position: WatchPosition, serving: Callable[[], ClientThread]) -> None:
         self._position = position
         self._serving = serving
         self._closed = False
-        self._answer: Answer | None = self._ask()
+        self._response: Answer | None = self._request_changes()
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been handed out: `since` of a watch that is to go on from here."""
+        """The revision up to which all changes have been delivered. Pass it as `since` to resume the watch."""
         return self._position.revision
 
     def __iter__(self) -> Watch:
@@ -334,22 +391,44 @@ class Watch:
         return change
 
     def next(self, timeout: Duration) -> Change | None:
-        """The next change; None: there was none within `timeout` seconds. Raises `Closed` if this watch is closed."""
+        """Wait for the next change.
+
+        Args:
+            timeout: How long to wait.
+
+        Returns:
+            The change, or None after the timeout.
+
+        Raises:
+            Compacted: The next changes are no longer in the history, or the cluster was replaced.
+            Closed: The watch or its client is closed.
+        """
         return self._next(self._position.next, timeout)
 
     def next_batch(self, timeout: Duration) -> ChangeBatch | None:
-        """The next changes, all those of a revision together; None: no node answered within `timeout` seconds.
+        """Wait for the next batch of changes. The changes of one revision are never split across batches.
 
-        If nothing happens, a batch without changes comes every 5 seconds or so: there were none up to its revision."""
+        While nothing changes, an empty batch arrives about every 5 seconds to report the current revision.
+
+        Args:
+            timeout: How long to wait.
+
+        Returns:
+            The batch, or None after the timeout.
+
+        Raises:
+            Compacted: The next changes are no longer in the history, or the cluster was replaced.
+            Closed: The watch or its client is closed.
+        """
         return self._next(self._position.next_batch, timeout)
 
     def request_progress(self) -> None:
         """Make `next_batch` return soon even without changes, also if it is waiting in another thread."""
-        # In this order: if the position advances in between, `answer` has arrived and nothing is requested.
-        answer = self._answer
+        # In this order: if the position advances in between, `response` has arrived and nothing is requested.
+        response = self._response
         question = self._position.question(at_once=True)
-        if answer is not None:
-            answer.race(question, time.monotonic() + LOOK_SECONDS)
+        if response is not None:
+            response.race(question, time.monotonic() + LIVENESS_CHECK_SECONDS)
 
     def _next(self, take: Callable[[], T | None], timeout: Duration) -> T | None:
         position = self._position
@@ -358,35 +437,35 @@ class Watch:
             taken = take()
             if taken is not None:
                 return taken
-            answer = self._answer
-            if answer is None or answer.is_lost():
-                answer = self._answer = self._ask()
+            response = self._response
+            if response is None or response.is_lost():
+                response = self._response = self._request_changes()
             left = deadline - time.monotonic()
-            if answer.wait(min(left, LOOK_SECONDS)):
-                self._answer = None  # should an exception end this here, the same is asked again
+            if response.wait(min(left, LIVENESS_CHECK_SECONDS)):
+                self._response = None  # if an exception interrupts this, the next call repeats the request
                 try:
-                    position.take(answer.take())
+                    position.take(response.take())
                 except Unsupported as error:
                     position.take_refusal(error)
-                self._answer = self._ask()  # it is under way while these are looked at
+                self._response = self._request_changes()  # prefetch while the caller handles these changes
             elif left <= 0:
                 return None
         raise Closed("this watch is closed")
 
     def close(self) -> None:
-        """End it, in whatever thread somebody iterates over it: his loop is over. Closing again does nothing."""
+        """Stop the watch, ending any loop that iterates over it. The call is thread-safe and idempotent."""
         self._closed = True
-        if self._answer is not None:
-            self._answer.give_up()
+        if self._response is not None:
+            self._response.give_up()
 
-    def _ask(self) -> Answer:
+    def _request_changes(self) -> Answer:
         question = self._position.question()
         try:
             return self._serving().begin(question)
         except ZraftError as error:
-            answer = Answer()
-            answer(None, error)
-            return answer
+            response = Answer()
+            response(None, error)
+            return response
 
 
 def _nothing() -> None:

@@ -1,4 +1,4 @@
-"""What transactions are made of: keys, comparisons and operations. Users import them from `zraft.txn`."""
+"""The building blocks of transactions: keys, comparisons and operations. Users import them from `zraft.txn`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class Comparison:
-    """What must hold for a transaction to do its operations. Made by comparing: ``key("a").version == 0``."""
+    """A condition of a transaction, created by comparing an attribute: ``key("a").version == 0``.
+
+    The cluster evaluates it, so using it as a Python boolean raises `TypeError`.
+    """
 
     __slots__ = ("condition", "keys")
 
@@ -49,7 +52,7 @@ class Held(Comparison):
 
 
 class Attribute(Generic[T]):
-    """An attribute of keys, to be compared by ``==``, ``!=``, ``<`` or ``>``, or to sort by."""
+    """An attribute of `Keys`. Compare it with ``==``, ``!=``, ``<`` or ``>``, or pass it as a sort order."""
 
     __slots__ = ("_convert", "_keys", "field")
 
@@ -86,10 +89,14 @@ def _integer(number: int) -> int:
 
 
 class Keys:
-    """The keys from `start` to before `end` (None: to the last key), as `key`, `prefix` and `between` make them.
+    """A single key or a range of keys, created by `key`, `prefix` or `between`.
 
-    A comparison of one of the attributes must hold for each of the keys. If there is none, it is made for an absent
-    key: its revisions, version and lease are 0, and no comparison of its value holds.
+    A comparison must hold for every key in the range. An empty range compares like a missing key: its revisions,
+    version and lease are 0, and every comparison of its value fails.
+
+    Attributes:
+        start: The inclusive start of the range.
+        end: The exclusive end of the range, or None if it is unbounded.
     """
 
     __slots__ = ("end", "start")
@@ -103,61 +110,95 @@ class Keys:
 
     @property
     def value(self) -> Attribute[Data]:
-        """The value. Compared byte by byte, not as a number."""
+        """The value, which is compared byte by byte rather than numerically."""
         return Attribute(self, int(Field.VALUE), checked_value)
 
     @property
     def create_revision(self) -> Attribute[int]:
-        """The store's revision that created the key."""
+        """The revision at which the key was created."""
         return Attribute(self, int(Field.CREATE_REVISION), _integer)
 
     @property
     def mod_revision(self) -> Attribute[int]:
-        """The store's revision that last changed the key."""
+        """The revision at which the key was last modified."""
         return Attribute(self, int(Field.MOD_REVISION), _integer)
 
     @property
     def version(self) -> Attribute[int]:
-        """How often the key was written since its creation; 0: it is absent."""
+        """The number of writes to the key since its creation, or 0 if it does not exist."""
         return Attribute(self, int(Field.VERSION), _integer)
 
     @property
     def lease(self) -> Attribute[LeaseId]:
-        """The lease that the key belongs to; 0: none."""
+        """The id of the lease that the key is attached to, or 0."""
         return Attribute(self, int(Field.LEASE), lease_id)
 
     @property
     def count(self) -> Attribute[int]:
-        """How many keys there are."""
+        """The number of keys in the range."""
         return Attribute(self, int(Field.COUNT), _integer)
 
 
 def key(name: Data) -> Keys:
-    """This key alone. Raises `InvalidRequest` if it is too long."""
+    """Select a single key.
+
+    Args:
+        name: The key.
+
+    Returns:
+        A range that contains only this key.
+
+    Raises:
+        InvalidRequest: The key is too long.
+    """
     start = checked_key(name)
     return Keys(start, start + b"\0")
 
 
 def prefix(beginning: Data) -> Keys:
-    """All keys that begin with this."""
+    """Select all keys with a prefix.
+
+    Args:
+        beginning: The prefix. An empty prefix matches all keys.
+
+    Returns:
+        The range of keys with this prefix.
+
+    Raises:
+        InvalidRequest: The prefix is too long.
+    """
     start = checked_key(beginning)
     return Keys(start, prefix_end(start))
 
 
 def between(start: Data, end: Data | None = None) -> Keys:
-    """The keys from `start` to before `end`; None: to the last key."""
+    """Select a range of keys in byte order.
+
+    Args:
+        start: The inclusive start.
+        end: The exclusive end, or None for no upper bound.
+
+    Returns:
+        The range.
+
+    Raises:
+        InvalidRequest: A bound is too long.
+    """
     return Keys(checked_key(start), None if end is None else checked_bound(end))
 
 
 entry = Keys(b"", None)
-"""Stands for each entry of a range, to filter and sort them: ``range("a/", where=[entry.version > 1])``."""
+"""A placeholder for each entry of a range, in filters and sort orders: ``range("a/", where=[entry.version > 1])``."""
 
 
 class Operation(NamedTuple):
-    """One step of a transaction, made by `put`, `delete`, `get`, `range` or `txn`.
+    """One step of a transaction, created by `put`, `delete`, `get`, `range` or `txn`. Its fields are internal.
 
-    `convert`: makes the caller's result of the node's and the revision of the transaction. `fences`: as in
-    `Request`."""
+    Attributes:
+        fields: The operation as it is sent to the cluster.
+        convert: Builds the caller's result from the node's result and the transaction's revision.
+        fences: The positions of the comparisons that check a fence.
+    """
 
     fields: operations.Put | operations.Delete | operations.Read | operations.Transaction
     convert: Callable[[Sequence[Any], int], Any]
@@ -165,10 +206,12 @@ class Operation(NamedTuple):
 
 
 class TxnResult(NamedTuple):
-    """What became of a transaction.
+    """The outcome of a transaction.
 
-    `succeeded`: whether all comparisons held, so that `then` was done and not `otherwise`. `results`: one for each
-    operation that was done. `revision`: the store's after it; all changes of a transaction share it.
+    Attributes:
+        succeeded: True if all comparisons held and `then` was executed, False if `otherwise` was.
+        results: One result for each executed operation.
+        revision: The store's revision after the transaction. All of its changes share this revision.
     """
 
     succeeded: bool
@@ -177,7 +220,7 @@ class TxnResult(NamedTuple):
 
 
 class Ttl(int):
-    """Milliseconds. It takes the place of a put's lease until `zraft.client.writes` has granted one."""
+    """A TTL in milliseconds, which stands in for a put's lease until `zraft.client.writes` has granted one."""
 
 
 def checked_expiry(name: str, lease: LeaseId | None, ttl: Duration | None) -> int | None:
@@ -192,16 +235,40 @@ def checked_expiry(name: str, lease: LeaseId | None, ttl: Duration | None) -> in
 def put(
     key: Data, value: Data | None, *, lease: LeaseId | None = 0, ttl: Duration | None = None, previous: bool = False
 ) -> Operation:
-    """Set `key` to `value`, and attach it to `lease` (0: to none) or let it expire after `ttl`. None leaves the value,
-    or the lease, as it is; then the key must exist. Its result is None; with `previous` the `KeyValue` that was
-    replaced, if there was one."""
+    """Write a key in a transaction.
+
+    Args:
+        key: The key to write.
+        value: The new value. None keeps the current value, and requires the key to exist.
+        lease: A lease to attach the key to, or 0 for no lease. None keeps the current lease, and requires the key to
+            exist.
+        ttl: Delete the key after this time. Cannot be combined with `lease`.
+        previous: Return the entry that is replaced.
+
+    Returns:
+        An operation. Its result is the replaced `KeyValue` if `previous` is set and the key existed, otherwise None.
+
+    Raises:
+        InvalidRequest: The key or value is too large, `ttl` is out of range, or both `lease` and `ttl` are given.
+    """
     given = None if value is None else checked_value(value)
     fields = operations.Put(checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous))
     return Operation(fields, lambda result, revision: None if result[0] is None else key_value(result[0]))
 
 
 def delete(keys: Data | Keys, *, previous: bool = False) -> Operation:
-    """Delete a key, or all of several keys. Its result is how many there were; with `previous` the list of them."""
+    """Delete a key or a range in a transaction.
+
+    Args:
+        keys: A single key, or a range from `prefix` or `between`.
+        previous: Return the deleted entries instead of their number.
+
+    Returns:
+        An operation. Its result is the number of deleted keys or, with `previous`, a list of `KeyValue`.
+
+    Raises:
+        InvalidRequest: The key is too long.
+    """
     if not isinstance(keys, Keys):
         keys = key(keys)
 
@@ -212,7 +279,17 @@ def delete(keys: Data | Keys, *, previous: bool = False) -> Operation:
 
 
 def get(name: Data) -> Operation:
-    """Read a key. Its result is the value, None if the key is absent."""
+    """Read a key in a transaction.
+
+    Args:
+        name: The key to read.
+
+    Returns:
+        An operation. Its result is the value, or None if the key does not exist.
+
+    Raises:
+        InvalidRequest: The key is too long.
+    """
     keys = key(name)
 
     def convert(result: Sequence[Any], revision: int) -> bytes | None:
@@ -230,11 +307,22 @@ def range(
     keys_only: bool = False,
     where: Iterable[Comparison] = (),
 ) -> Operation:
-    """Read all keys that begin with `keys`, or other ones: see `prefix`, `between`, `key`. Its result is `Entries`.
+    """Read a range of keys in a transaction.
 
-    `limit`: return at most so many. `order`: sort by ``entry.version`` or another attribute, but not by the value;
-    None: by key. `keys_only`: leave the values empty. `where`: return only entries for which all of these hold, such as
-    ``entry.mod_revision > 7``.
+    Args:
+        keys: A key prefix, or a range from `key`, `prefix` or `between`.
+        limit: The maximum number of entries to return. With 0, the keys are only counted.
+        order: The attribute of `zraft.txn.entry` to sort by, such as `entry.version`. Sorting by value is not
+            supported. The default is to sort by key.
+        descending: Reverse the order.
+        keys_only: Leave the values empty.
+        where: Filters that every returned entry must pass, such as `entry.mod_revision > 7`.
+
+    Returns:
+        An operation. Its result is an `Entries` list.
+
+    Raises:
+        InvalidRequest: The prefix is too long, or `limit` or `where` is invalid.
     """
     fields = read(keys, limit=limit, order=order, descending=descending, keys_only=keys_only, where=where)
 
@@ -253,7 +341,7 @@ def read(
     keys_only: bool = False,
     where: Iterable[Comparison] = (),
 ) -> operations.Read:
-    """What a node is told of a `range`."""
+    """Validate the arguments of `range` and convert them to their wire form."""
     if not isinstance(keys, Keys):
         keys = prefix(keys)
     if not (order is None or isinstance(order, Attribute)):
@@ -273,7 +361,19 @@ def read(
 def txn(
     compare: Iterable[Comparison] = (), then: Iterable[Operation] = (), otherwise: Iterable[Operation] = ()
 ) -> Operation:
-    """A transaction within another one. Its result is a `TxnResult`."""
+    """Nest a transaction inside another one.
+
+    Args:
+        compare: The conditions to check.
+        then: The operations to execute if all comparisons hold.
+        otherwise: The operations to execute if any comparison fails.
+
+    Returns:
+        An operation. Its result is a `TxnResult`.
+
+    Raises:
+        TypeError: An argument is not a list of comparisons or operations.
+    """
     all_compared = _all_of(Comparison, compare, "comparisons, such as key('a').version == 0")
     comparisons = tuple([(each.keys.start, each.keys.end, *each.condition) for each in all_compared])
     branches = [_all_of(Operation, branch, "operations, such as put") for branch in (otherwise, then)]
@@ -289,7 +389,7 @@ def txn(
 
 
 def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
-    """Operations are tuples, so that one without a list around it would be taken for a list."""
+    """Check the type of each item. An operation is a tuple, so a bare one would otherwise pass for a list."""
     parts = list(given)
     for part in parts:
         if not isinstance(part, kind):
@@ -298,7 +398,7 @@ def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
 
 
 def transaction(operation: Operation, name: str = "txn") -> Request:
-    """The request that does what `txn` made; answered by its `TxnResult`. Raises `InvalidRequest`."""
+    """Build the request for an operation from `txn`. The response is a `TxnResult`. Raises `InvalidRequest`."""
     assert isinstance(operation.fields, operations.Transaction)
     arguments = fields_of_transaction(operation.fields)
     request = command(name, Op.TRANSACTION, arguments, lambda result: operation.convert(result[2:], result[1]))

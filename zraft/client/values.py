@@ -1,4 +1,4 @@
-"""What clients are answered: keys with their values, and changes of them."""
+"""The results of reads and watches."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from typing import Any, NamedTuple
 
 
 class KeyValue(tuple[bytes, bytes]):
-    """One key with its value: a pair that unpacks as ``for key, value in client.range(b"")``.
+    """A key and its value. It unpacks and compares as a pair: ``for key, value in client.range(b"")``.
 
-    Beyond the pair it knows the store-wide revision that created the key (`create_revision`), the one that last
-    changed it (`mod_revision`), how often it was written since its creation (`version`, 1 at creation), and the id of
-    the lease that it belongs to (`lease`, 0: none). Two are equal if key and value are.
+    Attributes:
+        create_revision: The revision at which the key was created.
+        mod_revision: The revision at which the key was last modified.
+        version: The number of writes to the key since its creation, starting at 1.
+        lease: The id of the lease that the key is attached to, or 0.
     """
 
     create_revision: int
@@ -34,10 +36,12 @@ class KeyValue(tuple[bytes, bytes]):
 
     @property
     def key(self) -> bytes:
+        """The key, which is the first item of the pair."""
         return self[0]
 
     @property
     def value(self) -> bytes:
+        """The value, which is empty if the read used `keys_only`."""
         return self[1]
 
     def __repr__(self) -> str:
@@ -48,16 +52,19 @@ class KeyValue(tuple[bytes, bytes]):
 
 
 def key_value(fields: Sequence[Any]) -> KeyValue:
-    """The entry as the caller gets it; the value is empty where only the keys were asked for."""
+    """Convert an entry from its wire form, which has no value after a `keys_only` read."""
     key, value, *numbers = fields
     return KeyValue(key, b"" if value is None else value, *numbers)
 
 
 class Entries(list[KeyValue]):
-    """The entries that a range found, as a list.
+    """The result of a range read: a list of `KeyValue`.
 
-    `total`: how many keys there are in the range. `more`: whether `limit` left any out. `revision`: the store's at that
-    time, also where an earlier one was read; unless one was, a watch since this revision misses no change.
+    Attributes:
+        total: The number of keys in the range, regardless of `limit`.
+        more: Whether `limit` left any entries out.
+        revision: The store's revision at the time of the read, even if an older revision was requested. After a read of
+            the current state, a watch from this revision misses no change.
     """
 
     def __init__(self, entries: Iterable[KeyValue], total: int, more: bool, revision: int) -> None:
@@ -76,11 +83,17 @@ class _Change(NamedTuple):
 
 
 class Change(_Change):
-    """What became of a key at a revision of the store: a tuple of five fields with two more attributes.
+    """A write or deletion reported by a watch. It unpacks as a tuple of its first five attributes.
 
-    `value`: None if it was deleted; `create_revision` and `version` are 0 then, else as in `KeyValue`. `lease`: the one
-    that the key belongs to, 0: none. `previous`: what the key was before, if the watch asked for that; None: it was
-    absent, or the nodes have forgotten it.
+    Attributes:
+        key: The key that changed.
+        value: The new value, or None after a deletion.
+        revision: The revision of the change.
+        create_revision: The revision at which the key was created, or 0 after a deletion.
+        version: The number of writes to the key since its creation, or 0 after a deletion.
+        lease: The id of the lease that the key is attached to, or 0.
+        previous: The entry before the change, if the watch requested it. It is None if the key did not exist or that
+            entry has been compacted.
     """
 
     lease: int = 0
@@ -105,7 +118,12 @@ class Change(_Change):
 
 
 class ChangeBatch(NamedTuple):
-    """Changes in the order of revisions, and up to where these are all: each revision with all its changes."""
+    """Consecutive changes from a watch. The changes of one revision are never split across batches.
+
+    Attributes:
+        changes: The changes in revision order. The list is empty if the batch only reports progress.
+        revision: The revision up to which all changes have now been delivered.
+    """
 
     changes: list[Change]
     revision: int

@@ -2,7 +2,7 @@
 
 A put with a TTL needs a lease, which is granted first. From feature level 3 on the cluster revokes that lease when its
 last key is overwritten or deleted. Below that level it stays until it expires: a client cannot revoke it safely,
-because it cannot check in the same step that no key is attached.
+because it cannot check atomically that no key is attached.
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ NO_AUTO_REVOKE = "a grant takes 2 arguments"
 
 
 class Fence(Protocol):
-    """What one program holds at a time. `held`: the comparison that is true while this program holds it."""
+    """An exclusive claim that can guard a write through `fence=`: a lock, an election or a queue item."""
 
     @property
-    def held(self) -> Comparison: ...
+    def held(self) -> Comparison:
+        """A comparison that is true only while the caller holds the claim."""
 
 
 def commit(name: str, transaction: Operation, fence: Fence | None) -> Steps[TxnResult]:
-    """Execute a transaction. `name`: what errors call it. Raises `LockLost` if the fence does not hold."""
+    """Execute a transaction, labeled `name` in error messages. Raises `LockLost` if the fence does not hold."""
     (result,) = yield from commit_each(name, [transaction], fence)
     if result is None:
         raise LockLost(f"{name}: the lock was lost, so nothing was written")
