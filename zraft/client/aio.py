@@ -19,7 +19,7 @@ from zraft.client.contention import Turns
 from zraft.client.credentials import find_key
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.event_loop import Response, EventLoopRunner
+from zraft.client.event_loop import EventLoopRunner, Response
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.protocol.core import ClientCore

@@ -1,13 +1,13 @@
-"""How long the computer slept: a lease goes on ending meanwhile."""
+"""Measures how long the system was suspended, because leases keep expiring during that time."""
 
 from __future__ import annotations
 
 import time
 
-# `time.monotonic` stands still while the computer sleeps, on Linux and macOS. These clocks do not.
+# On Linux and macOS, `time.monotonic` stops during suspend. These clocks keep running.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 
 
 def slept() -> float:
-    """The seconds that `time.monotonic` did not count, plus a constant."""
+    """Return the seconds spent in system suspend, plus an arbitrary constant."""
     return 0.0 if _CLOCK is None else time.clock_gettime(_CLOCK) - time.monotonic()

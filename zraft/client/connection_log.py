@@ -19,7 +19,7 @@ class ConnectionLog:
         self._lost_at: float | None = None
 
     def on_search_failed(self, reason: str, now: float) -> None:
-        """All known nodes were tried, and none of them leads."""
+        """Log a lost connection after all known nodes were tried without finding a leader."""
         if self._was_connected and self._lost_at is None:
             self._lost_at = now
             log.warning(

@@ -1,4 +1,4 @@
-"""Where a client looks for the cluster."""
+"""Resolves and validates a client's endpoints."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from zraft.errors import ConfigError
 ENVIRONMENT_VARIABLE = "ZRAFT_ENDPOINTS"
 DEFAULT_ENDPOINTS = ("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7103")
 
-# No more than ZeroMQ connects to: what a node tells is not checked by a user, and ZeroMQ raises where it is wrong.
+# Accept only what ZeroMQ accepts: it raises on an invalid endpoint, and endpoints also arrive from the network.
 _ENDPOINT = re.compile(r"tcp://(?:\[[0-9A-Fa-f:.%\w]+\]|[0-9A-Za-z][\w.;%-]*):(\d{1,5})", re.ASCII)
 
 
 def is_endpoint(text: str) -> bool:
-    """Whether `text` is ``tcp://host:port`` with a port from 1 to 65535 (an IPv6 address stands in brackets)."""
+    """Return whether `text` is ``tcp://host:port`` with a valid port. An IPv6 address must be in brackets."""
     match = _ENDPOINT.fullmatch(text)
     return match is not None and 1 <= int(match[1]) <= 65535
 
 
 def _with_scheme(text: str) -> str:
-    """``host:port`` as an endpoint; any other text as it is."""
+    """Prefix ``host:port`` with ``tcp://``, and return any other text unchanged."""
     endpoint = f"tcp://{text}"
     return endpoint if is_endpoint(endpoint) else text
 
 
 def resolve_endpoints(given: str | Iterable[str] | None) -> tuple[str, ...]:
-    """The endpoints to use: `given`, else ``ZRAFT_ENDPOINTS`` (comma-separated), else three on loopback.
+    """Return the endpoints from `given`, from ``ZRAFT_ENDPOINTS`` (comma-separated), or the loopback defaults.
 
-    ``tcp://`` may be left out. Duplicates are dropped, the order is kept: it is the order in which a client asks.
-    Raises `ConfigError`.
+    The ``tcp://`` prefix is optional. Duplicates are dropped. The order is kept, because a client tries the endpoints
+    in order. Raises `ConfigError` if an endpoint is invalid.
     """
     source = "endpoints"
     if given is None:

@@ -1,4 +1,4 @@
-"""Reading ranges page by page: a node and its other clients never wait for long, however large the store is."""
+"""Reads ranges in pages, so that a large range never blocks a node or its other clients for long."""
 
 from __future__ import annotations
 
@@ -15,45 +15,44 @@ from zraft.statemachine.txn_schema import Read
 
 PAGE_ENTRIES = 4096
 PAGE_BYTES = 1024 * 1024
-LEAST_PAGE_BYTES = 64 * 1024
-PAGE_SECONDS = 0.5  # a page that takes longer is followed by a smaller one, for other answers wait behind it
+MIN_PAGE_BYTES = 64 * 1024
+PAGE_SECONDS = 0.5  # a slower page halves the page size, because other responses queue behind it
 
 
 def read_pages(
     read: Read, revision: int = 0, stale: bool = False, clock: Callable[[], float] = monotonic, strict: bool = False
 ) -> Generator[Request, Entries, Entries]:
-    """What `read` finds at a revision (0: the present one), as a plan: yields the request for a page, is sent its
-    `Entries`, and returns all in the end. `stale`: see `Operations.get`. Raises `InvalidRequest`.
+    """Execute `read` at `revision` (0 for the current one). Yield one request per page, and return all entries.
 
-    All pages show the keys as they were at the first one. If the nodes have forgotten that revision by then, and the
-    caller did not ask for it, the rest is as of a later one; `strict`: that raises `RevisionCompacted`, too. Nodes that
-    do not know READ are asked for a RANGE.
+    All pages are read at the revision of the first. If it is compacted in the meantime, the read continues at the
+    current revision, unless `revision` or `strict` is set: then it raises `RevisionCompacted`. Nodes that do not
+    support the READ query get the older RANGE query. For `stale`, see `Operations.get`.
     """
     is_plain = read == Read(read.start, read.end) and not revision and not stale
     whole = read
-    ask, at, size = _page, revision, PAGE_BYTES
+    page_request, at, size = _page, revision, PAGE_BYTES
     first: Entries | None = None
     found: list[KeyValue] = []
     while True:
-        asked_at = clock()
+        sent_at = clock()
         try:
-            page = yield ask(read, at, size, len(found), stale)
+            page = yield page_request(read, at, size, len(found), stale)
         except RevisionCompacted:
             if revision or strict or not at:
                 raise
             at = 0
             continue
-        except FutureRevision:  # a stale read goes on at another node, which is behind: begin anew there
+        except FutureRevision:  # a stale read failed over to a lagging node, so restart it there
             if revision or not at:
                 raise
             return (yield from read_pages(whole, 0, stale, clock))
         except Unsupported:
-            if not is_plain or ask is _old_page:
+            if not is_plain or page_request is _old_page:
                 raise
-            ask = _old_page
+            page_request = _old_page
             continue
-        is_slow = clock() - asked_at > PAGE_SECONDS
-        size = max(LEAST_PAGE_BYTES, size // 2) if is_slow else min(PAGE_BYTES, size * 2)
+        is_slow = clock() - sent_at > PAGE_SECONDS
+        size = max(MIN_PAGE_BYTES, size // 2) if is_slow else min(PAGE_BYTES, size * 2)
         at = at or page.revision
         first = page if first is None else first
         found += page
@@ -65,7 +64,7 @@ def read_pages(
 
 def _page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
     if read.order:
-        max_bytes = MAX_ANSWER_BYTES  # nobody could go on behind the last one, so all must fit
+        max_bytes = MAX_ANSWER_BYTES  # only key order can be resumed, so the result must fit in one page
     else:
         left = PAGE_ENTRIES if read.limit is None else read.limit - found
         read = read._replace(limit=min(left, PAGE_ENTRIES))
@@ -74,7 +73,7 @@ def _page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) ->
 
 
 def _name(read: Read) -> str:
-    """What errors call it."""
+    """Return the label of the read in error messages."""
     return "get" if read.end == read.start + b"\0" else "range"
 
 

@@ -1,4 +1,4 @@
-"""One turn of a client core's sockets, for whoever owns the thread: send what is due, wait, take in what came."""
+"""Drives a client core with a blocking poll: send pending frames, wait, and process the responses."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from zraft.client.protocol.core import ClientCore
 from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.net.options import Security
 
-_MAX_WAIT_SECONDS = 60.0  # ZeroMQ takes no infinity
+_MAX_WAIT_SECONDS = 60.0  # the poll timeout must be finite
 
 
 class Polling:
-    """A core and its sockets. All calls come from one thread.
+    """A core and its sockets, for use by a single thread.
 
-    `wakeup`: a non-blocking socket. What arrives there ends a wait, and is discarded.
+    `wakeup` is a non-blocking socket. Any data on it interrupts `wait` and is discarded.
     """
 
     def __init__(self, core: ClientCore, wakeup: socket | None = None, security: Security | None = None) -> None:
@@ -42,14 +42,13 @@ class Polling:
                 sockets.drop(endpoint)
         for outgoing in core.frames_to_send(now):
             is_sent = sockets.send(core, outgoing, now)
-            handle = sockets.by_endpoint.get(outgoing.endpoint)  # None: that is no address
+            handle = sockets.by_endpoint.get(outgoing.endpoint)  # None for an invalid endpoint
             if handle is not None and not (is_sent and handle in self._poller):
                 self._poller.register(handle, POLLIN | POLLOUT)
         self._sent_at = now
 
     def wait(self, until: float) -> None:
-        """Wait for answers, and for what the core does by the clock, until then (monotonic seconds) at most; take in
-        what came."""
+        """Wait for a response, the core's next timer or the monotonic time `until`, and process what has arrived."""
         core, sockets = self.core, self.sockets
         wakeup = core.next_wakeup(self._sent_at)
         if wakeup is not None and wakeup < until:
@@ -69,7 +68,7 @@ class Polling:
                 core.on_frame(endpoint, handle.recv(), now)
 
     def _poll(self, seconds: float) -> list[tuple[Any, int]]:
-        """What is ready within so many seconds: sockets, or the wakeup, with their events."""
+        """Wait up to `seconds`, and return the ready sockets with their events."""
         return self._poller.poll(ceil(seconds * 1000))
 
     def close(self) -> None:
@@ -77,12 +76,12 @@ class Polling:
 
 
 class ExactPolling(Polling):
-    """Waits as exactly as a rate of thousands a second needs. For programs with few open files."""
+    """Polling with sub-millisecond timeouts, for load generators. It uses `select`, so it needs few open files."""
 
     def _poll(self, seconds: float) -> list[tuple[Any, int]]:
         ready = self._poller.poll(int(seconds * 1000))
         if not ready and 0 < seconds < 0.001:
-            # ZeroMQ's clock ticks in milliseconds. The descriptors tell of what comes after the look just taken.
+            # ZeroMQ's timeouts are whole milliseconds. The descriptors signal whatever arrives after the poll above.
             select.select([int(handle.getsockopt(zmq.FD)) for handle in self.sockets.endpoint_of], [], [], seconds)
             ready = self._poller.poll(0)
         return ready

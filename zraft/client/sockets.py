@@ -1,4 +1,4 @@
-"""The sockets under a client core, whoever runs it."""
+"""The ZeroMQ sockets of a client core, used by both runners."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ from zraft.client.protocol.outbox import Outgoing
 from zraft.net.dealer import Dealer
 from zraft.net.options import Security
 
-POLLIN, POLLOUT = int(zmq.POLLIN), int(zmq.POLLOUT)  # to work with a zmq.PollEvent takes a microsecond
+POLLIN, POLLOUT = int(zmq.POLLIN), int(zmq.POLLOUT)  # an operation on a zmq.PollEvent costs a microsecond
 
-# Frames are bounded in size and requests in number, so this bounds memory; a full queue is refused, not waited for.
+# Frames have a maximum size, so this bounds memory use. A send to a full queue fails instead of blocking.
 _SEND_QUEUE_FRAMES = 64
 
 
 class Sockets:
-    """One DEALER per endpoint, opened when first sent to. `security`: with which key they connect; None: without one.
-    All calls come from one thread."""
+    """One DEALER per endpoint, opened on the first send. Not thread-safe. `security` holds any credentials."""
 
     def __init__(self, security: Security | None = None) -> None:
         self._security = security
@@ -27,7 +26,7 @@ class Sockets:
         self.endpoint_of: dict[zmq.Socket[bytes], str] = {}
 
     def send(self, core: ClientCore, outgoing: Outgoing, now: float) -> bool:
-        """Send one frame of the core's without blocking. Returns False where ZeroMQ refuses; the core is told that."""
+        """Send one frame without blocking. If ZeroMQ rejects it, notify the core and return False."""
         endpoint = outgoing.endpoint
         trouble, is_cut = "", False
         try:
@@ -40,14 +39,14 @@ class Sockets:
             sent = dealer.send(outgoing.frame)
             if not sent:
                 trouble, is_cut = dealer.trouble(), dealer.take_cut()
-        except zmq.ZMQError:  # an address that cannot be one
+        except zmq.ZMQError:  # the endpoint is invalid
             sent = False
         if not sent:
             core.on_send_failed(outgoing, now, trouble, is_cut)
         return sent
 
     def drop(self, endpoint: str) -> None:
-        """Close the connection to an endpoint, which there must be, and which nobody waits on any more."""
+        """Close the socket for `endpoint`. It must be open, and no longer registered with a poller."""
         del self.endpoint_of[self.by_endpoint.pop(endpoint)]
         self._dealers.pop(endpoint).close()
 

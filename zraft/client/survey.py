@@ -1,4 +1,4 @@
-"""Asking all nodes for their status at once, and what follows from their answers together."""
+"""Collects the status of all nodes concurrently, and derives the membership from their reports."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zraft.client.endpoints import is_endpoint
 from zraft.client.protocol.core import ClientCore
 from zraft.errors import Unavailable, ZraftError
 
-# A node that does not answer within this is listed without an answer.
+# A node that takes longer to respond is reported as unavailable.
 STATUS_SECONDS = 1.0
 
 STATUS_FIELDS = (
@@ -34,11 +34,10 @@ STATUS_FIELDS = (
 
 
 class StatusSurvey:
-    """One round of questions to every endpoint that `core` was given; with `all_members`, also to those that it has
-    learnt, and to those that the answers name.
+    """One round of status requests to the configured endpoints or, with `all_members`, to every discoverable member.
 
-    `on_done(reports)` gets one dict per node, in the order of the endpoints: what the node said, and the `endpoint`
-    that was asked. For an endpoint without an answer the fields are None, and `error` says why.
+    `on_done` receives one dict per node, in endpoint order, with the node's status and its `endpoint`. If a node does
+    not respond, its status fields are None and `error` gives the reason.
     """
 
     def __init__(
@@ -55,15 +54,15 @@ class StatusSurvey:
         endpoints = core.endpoints if all_members else core.given_endpoints
         self._reports: dict[str, dict[str, Any]] = dict.fromkeys(endpoints, {})
         self._missing = len(self._reports)
-        self._node_at: dict[str, Any] = {}  # of the endpoints that an answer named
+        self._node_at: dict[str, Any] = {}  # the node id for each endpoint discovered in a response
         for endpoint in endpoints:
             self._ask(endpoint)
 
     def _ask(self, endpoint: str) -> None:
-        self._core.submit(requests.status(), self._deadline, self._answer(endpoint), endpoint)
+        self._core.submit(requests.status(), self._deadline, self._callback(endpoint), endpoint)
 
-    def _answer(self, endpoint: str) -> Callable[[Any, ZraftError | None], None]:
-        def on_answer(report: Any, error: ZraftError | None) -> None:
+    def _callback(self, endpoint: str) -> Callable[[Any, ZraftError | None], None]:
+        def on_response(report: Any, error: ZraftError | None) -> None:
             if error is None:
                 self._reports[endpoint] = {**report, "endpoint": endpoint}
                 if self._all_members:
@@ -73,9 +72,9 @@ class StatusSurvey:
                 self._reports[endpoint] = {**nothing, "endpoint": endpoint, "error": str(error)}
             self._missing -= 1
             if not self._missing:
-                self._on_done(self._without_doubles())
+                self._on_done(self._deduplicated())
 
-        return on_answer
+        return on_response
 
     def _ask_members(self, report: Mapping[str, Any]) -> None:
         for member in report.get("members") or ():
@@ -86,14 +85,14 @@ class StatusSurvey:
                 self._missing += 1
                 self._ask(endpoint)
 
-    def _without_doubles(self) -> list[dict[str, Any]]:
-        # A node can be known by two names: one that the user gave and one that another node told.
-        answered = {report.get("node") for report in self._reports.values()} - {None}
+    def _deduplicated(self) -> list[dict[str, Any]]:
+        # A node can appear under two endpoints: the configured one and the advertised one.
+        responded = {report.get("node") for report in self._reports.values()} - {None}
         nodes: set[Any] = set()
         reports = []
         for endpoint, report in self._reports.items():
             node = report.get("node")
-            if node is None and self._node_at.get(endpoint) in answered:
+            if node is None and self._node_at.get(endpoint) in responded:
                 continue
             if node is None or node not in nodes:
                 reports.append(report)
@@ -102,15 +101,17 @@ class StatusSurvey:
 
 
 def who_knows_best(reports: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
-    """Of what `StatusSurvey` gathered, the report to believe about the members: the leader's (of two that believe they
-    lead, the later's), else that of the node which is furthest; None where nobody knows any."""
-    told = [report for report in reports if report.get("members")]
-    leaders = [report for report in told if report["role"] == "leader"]
-    return max(leaders or told, key=lambda report: (report["term"], report["commit_index"]), default=None)
+    """Return the most authoritative report of the membership, or None if no report has one.
+
+    Leaders come first, then the highest term, then the highest commit index.
+    """
+    candidates = [report for report in reports if report.get("members")]
+    leaders = [report for report in candidates if report["role"] == "leader"]
+    return max(leaders or candidates, key=lambda report: (report["term"], report["commit_index"]), default=None)
 
 
 def members_of(reports: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """The members as `who_knows_best` names them. Raises Unavailable where nobody knows any."""
+    """Return the members in the most authoritative report. Raises `Unavailable` if no report has any."""
     best = who_knows_best(reports)
     if best is None:
         raise Unavailable("members: no node that answers knows the members")

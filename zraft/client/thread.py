@@ -1,13 +1,12 @@
-"""The background thread of a `Client`, and how callers hand requests to it and wait for answers.
+"""The background thread of a `Client`, and the handoff of requests and responses between it and its callers.
 
-Calls come from everywhere in a program: from a forked process, in which the thread does not exist; from a signal
-handler that interrupted another call; from `__del__` and the callbacks of weak references, which Python runs in any
-thread, also in this one; from greenlets of gevent and eventlet. And an exception, such as a time limit by signal, can
-end a call between any two steps. Therefore:
+Calls can come from a forked process, where the thread does not exist; from a signal handler that interrupted another
+call; from finalizers, which Python runs in any thread, including this one; and from gevent or eventlet greenlets. An
+exception from a signal handler can also interrupt a call at any point. Therefore:
 
-- Callers take no lock, and every step of handing over a request may be skipped or done twice.
-- Every wait for the thread has a time limit.
-- Where the thread cannot serve a caller, a successor does, with its own connection and session.
+- Callers take no lock, and each step of the handoff is safe to skip or repeat.
+- Every wait for the thread has a timeout.
+- If the thread cannot serve a caller, a successor thread does, with its own connections and session.
 """
 
 from __future__ import annotations
@@ -37,29 +36,29 @@ from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.net.native_threads import native
 from zraft.net.options import Security
 
-# How long closing may take to end the session on the nodes, where it would expire by itself.
+# The timeout for closing the session. It is short because an unclosed session expires anyway.
 CLOSE_SECONDS = 0.2
 
-# The core answers every call at its deadline at the latest. Without an answer for so much longer, the thread hangs.
+# The core completes every call by its deadline. If a response is this much later, the thread is considered stuck.
 GRACE_SECONDS = 1.0
 
-FOREVER_SECONDS = threading.TIMEOUT_MAX / 2  # threads can wait no longer than twice that
+FOREVER_SECONDS = threading.TIMEOUT_MAX / 2  # safely below the longest timeout that locks accept
 
 Action = Callable[[ClientCore], object]
 
 _NEW, _RUNNING, _BLOCKED, _ENDED = range(4)
-"""States of a `ClientThread`. `_BLOCKED`: it runs a finalizer of the program that waits for an answer itself."""
+"""The states of a `ClientThread`. It is `_BLOCKED` while it runs a finalizer that itself calls the client."""
 
 _AWAKE = [True]
 
 
 def _is_patched() -> bool:
-    """Whether gevent or eventlet patched the standard library. Then to wait for a lock blocks all greenlets."""
+    """Return whether gevent or eventlet is active, in which case waiting on a native lock blocks all greenlets."""
     return _thread.start_new_thread.__module__ != "_thread" or select.select.__module__ != "select"
 
 
 class Answer:
-    """The answer to one request, which `thread` will give and one caller waits for."""
+    """A future for the response to one request. The client's thread completes it, and one caller waits for it."""
 
     __slots__ = ("_arrived", "_call", "_error", "_thread", "_value", "is_there")
 
@@ -107,11 +106,13 @@ class Answer:
             self._error = None  # breaks a reference cycle, which would keep the caller's variables alive
 
     def is_lost(self) -> bool:
-        """Whether it will never arrive, because its thread does not serve this caller (any more): after a fork."""
+        """Return whether the response can never arrive because its thread no longer serves this caller, as after a
+        fork.
+        """
         return not self.is_there and self._thread is not None and self._thread.serving() is not self._thread
 
     def give_up(self) -> None:
-        """Cancel the request, and wake the caller that waits for the answer."""
+        """Cancel the request, and wake the caller that waits for the response."""
         if self._thread is not None:
             self._thread.act(self.withdraw)
 
@@ -131,7 +132,7 @@ class Answer:
         self._call = core.submit(request, deadline, self, endpoint)
 
     def withdraw(self, core: ClientCore) -> None:
-        """Cancel the request in the core, if it is not answered yet. Only the client's thread calls this."""
+        """Cancel the request in the core if it is still pending. Only the client's thread calls this."""
         if not self.is_there:
             if self._call is not None:
                 core.cancel(self._call)
@@ -140,15 +141,14 @@ class Answer:
 
 
 class Wakeup:
-    """A pair of sockets by which other threads wake one that polls `receiver`.
+    """A socket pair through which other threads wake the thread that polls `receiver`.
 
-    They are closed when nothing refers to them any more. So no caller can write to a descriptor that was closed and has
-    become another file's. A forked process does not close them: a daemon closes all inherited descriptors at its start,
-    and uses the numbers again.
+    The sockets are closed only on garbage collection, so no caller can write to a descriptor that has been reused. A
+    forked process does not close them, because a daemon may already have closed and reused the inherited descriptors.
     """
 
     def __init__(self) -> None:
-        # `socket.socketpair` may be patched by gevent or eventlet. On Windows there is no other.
+        # Prefer the native function, which gevent and eventlet do not patch. Windows has only the one in `socket`.
         pair: tuple[_socket.socket, _socket.socket] = getattr(_socket, "socketpair", socket.socketpair)()
         self.receiver, self._sender = pair
         self.receiver.setblocking(False)
@@ -156,7 +156,7 @@ class Wakeup:
         self._pid = os.getpid()
 
     def __del__(self) -> None:
-        if "_pid" not in vars(self):  # too many files were open to make the pair
+        if "_pid" not in vars(self):  # the constructor failed because too many files were open
             return
         is_inherited = self._pid != os.getpid()
         for end in (self.receiver, self._sender):
@@ -171,7 +171,7 @@ class Wakeup:
 
 
 class _UnpatchedThread:
-    """In place of `threading.Thread` where gevent or eventlet have made greenlets of those."""
+    """A native replacement for `threading.Thread`, which gevent and eventlet turn into a greenlet."""
 
     def __init__(self, target: Callable[[], object], name: str, daemon: bool) -> None:
         self._target = target
@@ -193,13 +193,13 @@ class _UnpatchedThread:
 
 
 def new_thread(target: Callable[[], object], name: str) -> threading.Thread | _UnpatchedThread:
-    """A thread that does not keep the interpreter from exiting, also where gevent or eventlet patched those."""
+    """Create a native daemon thread, even if gevent or eventlet has patched `threading`."""
     kind = _UnpatchedThread if _is_patched() else threading.Thread
     return kind(target=target, name=name, daemon=True)
 
 
 def run_apart(function: Callable[[], object]) -> None:
-    """Call a function of the user in a thread of its own: it may do anything, and take its time."""
+    """Run a user callback in its own thread, where it is free to block or to call the client."""
     new_thread(function, "zraft-callback").start()
 
 
@@ -216,22 +216,25 @@ class ClientThread:
         self._actions: deque[Action] = deque()
         self._state = _NEW
         self._woken = _AWAKE
-        """Empty while the thread sleeps and nobody has woken it yet. Each sleep has its own list, so that a caller that
-        marks it late does not mark a later sleep."""
+        """Empty while the thread sleeps and has not been woken. Each sleep gets a new list, so that a slow caller
+        cannot mark a later sleep as woken.
+        """
         self._stopping = False
         self._pid = os.getpid()
         self._ident: int | None = None
         self._wakeup: Wakeup
         self._vacancy = [True]
-        """Whoever removes the item is the thread: several may have been started at the same time."""
+        """Callers may start several threads at once. Only the thread that pops this item keeps running."""
         self._threads: list[threading.Thread | _UnpatchedThread] = []
         self._successors: list[ClientThread] = []
 
     # ---- from any thread -----------------------------------------------------------------------------------------
 
     def serving(self) -> ClientThread:
-        """Return this object, or the successor that can serve the caller: in a forked process, after the thread has
-        failed, and where the caller runs in this thread or the thread waits for such a caller."""
+        """Return the `ClientThread` that can serve the caller.
+
+        That is a successor after a fork or a failure, and while this thread is itself calling the client.
+        """
         thread = self
         while thread._pid != os.getpid() or thread._state >= _BLOCKED or thread._ident == native.get_ident():
             if thread._ident == native.get_ident() and thread._state != _ENDED:
@@ -249,42 +252,42 @@ class ClientThread:
         return self._pid != os.getpid() or self._state == _ENDED
 
     def ask(self, request: Request, deadline: float, endpoint: str | None = None) -> Any:
-        answer = Answer()
+        response = Answer()
         try:
-            self.act(partial(answer.submit, request, deadline, endpoint))
-            return _result(answer, request, deadline)
+            self.act(partial(response.submit, request, deadline, endpoint))
+            return _result(response, request, deadline)
         finally:
-            if not answer.is_there:
-                self._actions.append(answer.withdraw)
+            if not response.is_there:
+                self._actions.append(response.withdraw)
 
     def ask_all(self, all_requests: Sequence[Request], deadline: float) -> list[Any]:
-        """The answers to several requests, which travel together. Raises the first error."""
-        answers = [(Answer(), request) for request in all_requests]
+        """Send several requests together and return their responses. Raises the first error."""
+        responses = [(Answer(), request) for request in all_requests]
 
         def submit(core: ClientCore) -> None:
-            for answer, request in answers:
-                answer.submit(request, deadline, None, core)
+            for response, request in responses:
+                response.submit(request, deadline, None, core)
 
         try:
             self.act(submit)
-            return [_result(answer, request, deadline) for answer, request in answers]
+            return [_result(response, request, deadline) for response, request in responses]
         finally:
-            self._actions.extend([answer.withdraw for answer, _ in answers if not answer.is_there])
+            self._actions.extend([response.withdraw for response, _ in responses if not response.is_there])
 
     def begin(self, request: Request) -> Answer:
-        answer = Answer(self)
-        self.act(partial(answer.submit, request, inf, None))
-        return answer
+        response = Answer(self)
+        self.act(partial(response.submit, request, inf, None))
+        return response
 
     def survey(self, deadline: float, all_members: bool) -> list[dict[str, Any]]:
         """Ask the nodes for their status. See `StatusSurvey`."""
-        answer = Answer()
-        self.act(lambda core: StatusSurvey(core, deadline, all_members, lambda reports: answer(reports, None)))
-        reports: list[dict[str, Any]] = _result(answer, requests.status(), deadline)
+        response = Answer()
+        self.act(lambda core: StatusSurvey(core, deadline, all_members, lambda reports: response(reports, None)))
+        reports: list[dict[str, Any]] = _result(response, requests.status(), deadline)
         return reports
 
     def request_stop(self) -> None:
-        """Have the thread and its successors end the session and themselves."""
+        """Ask the thread and its successors to close their sessions and exit."""
         self._stopping = True
         if self._state != _NEW and not self._is_gone():
             self.act(_nothing)  # wakes it
@@ -292,7 +295,7 @@ class ClientThread:
             successor.request_stop()
 
     def join(self) -> None:
-        """Wait a short time for the end of the thread and its successors."""
+        """Wait briefly for the thread and its successors to exit."""
         if self._pid == os.getpid() and self._ident != native.get_ident():
             for thread in self._threads:
                 thread.join(CLOSE_SECONDS + GRACE_SECONDS)
@@ -300,9 +303,9 @@ class ClientThread:
             successor.join()
 
     def act(self, action: Action) -> None:
-        """Have the thread call `action(core)`. Raises `Unavailable` if no thread can be started."""
+        """Schedule `action(core)` on the thread. Raises `Unavailable` if the thread cannot be started."""
         self._actions.append(action)
-        # The thread sets `_woken` and `_state` before it looks at the actions: so it sees this one, or is woken.
+        # The thread sets `_woken` and `_state` before it checks the queue, so it either sees this action or is woken.
         woken = self._woken
         if not woken:
             self._wakeup.send()
@@ -310,10 +313,10 @@ class ClientThread:
         elif self._state == _NEW:
             self._start()
         elif self._state == _ENDED:
-            self._do_actions()  # the core is closed, and refuses requests at once
+            self._do_actions()  # the core is closed, so requests fail immediately
 
     def _start(self) -> None:
-        # Several callers may do this at the same time. All threads but one end at once.
+        # Several callers may get here at once. All threads but one exit immediately.
         try:
             thread = new_thread(partial(self._run, Wakeup()), "zraft-client")
             thread.start()
@@ -346,7 +349,7 @@ class ClientThread:
 
         def on_closed() -> None:
             closed.append(True)
-            self._actions.append(_nothing)  # keeps the thread from sleeping: this may be called just before
+            self._actions.append(_nothing)  # the thread may be about to sleep; this keeps it awake
 
         try:
             while not self._stopping:
@@ -370,14 +373,14 @@ class ClientThread:
         while actions:
             try:
                 action = actions.popleft()
-            except IndexError:  # another thread took the last one: after the end of this one, callers do this
+            except IndexError:  # once the thread has exited, callers drain the queue concurrently
                 return
             action(self._core)
 
 
-def _result(answer: Answer, request: Request, deadline: float) -> Any:
-    if answer.wait(deadline - time.monotonic()) or answer.wait(GRACE_SECONDS):
-        return answer.take()
+def _result(response: Answer, request: Request, deadline: float) -> Any:
+    if response.wait(deadline - time.monotonic()) or response.wait(GRACE_SECONDS):
+        return response.take()
     raise failure(request, "no answer in time, not even from the client's own thread", True)
 
 

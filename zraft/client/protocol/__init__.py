@@ -1,8 +1,9 @@
-"""The protocol of a client: no sockets, no clock, no threads. Start at `core`, whose docstring says how it is run.
+"""The client protocol, without sockets, clocks or threads. Start with `core`, which explains how to drive it.
 
-`outbox` makes frames of calls, `route` says to which node they go, `link` has what is known of a call and of a
-connection, `calls` ends calls, `session` numbers writes. `carry_over` handles calls when the cluster is replaced.
+`outbox` packs calls into frames, and `route` chooses their destination. `link` holds the state of calls and
+connections, `calls` completes calls, and `session` numbers writes. `carry_over` handles pending calls when the cluster
+is replaced.
 
-What the core asks by itself: `cluster_check`, which cluster this is; `discovery`, who the members are; `term_check`, a
-second node's term, to read in the time of one exchange.
+The core also sends requests of its own: `cluster_check` identifies the cluster, `discovery` finds its members, and
+`term_check` fetches a second node's term so that a read takes a single round trip.
 """

@@ -1,7 +1,7 @@
-"""The calls that are not over yet, and what each is told in the end.
+"""Tracks pending calls, and chooses the error for those that fail.
 
-What a failed call may say follows from its copies: if each was refused by ZeroMQ or by a node that surely did not
-append it, `Unavailable`; else `OutcomeUnknown`. A read has no effect: always `Unavailable`.
+A failed write raises `Unavailable` if every attempt was rejected, by ZeroMQ or by a node, before it reached the log.
+Otherwise it raises `OutcomeUnknown`. A read has no effect, so it always raises `Unavailable`.
 """
 
 from __future__ import annotations
@@ -16,14 +16,19 @@ from zraft.wire import ReplyStatus
 CLOSED = "this client is closed"
 
 UNKNOWN_TO_OLD_NODES = ("no request of kind ", "unknown query ")
-"""How a node's refusal begins where a later version would answer."""
+"""The prefixes of the messages with which a node rejects a request from a newer version."""
 
-EXPIRY_SECONDS = 0.01  # deadlines are kept to this: looking over all calls for each one's instant would be quadratic
+EXPIRY_SECONDS = 0.01  # the resolution of deadlines; one scan per deadline would take quadratic time
 
 
 class Calls:
-    """`live`: the calls, in the order in which they came. `next_expiry`: before then no deadline passes. `closed`: why
-    no more are taken; "": they are."""
+    """The pending calls of one client.
+
+    Attributes:
+        live: The calls, in order of submission.
+        next_expiry: When to check for expired deadlines next.
+        closed: The reason why new calls are rejected, or "" while the client is open.
+    """
 
     def __init__(self) -> None:
         self.live: dict[Call, None] = {}
@@ -36,7 +41,7 @@ class Calls:
             self.next_expiry = call.deadline
 
     def end(self, call: Call) -> None:
-        """Forget a call and all its copies. Its number, if it has one, is settled: no copy will be sent any more."""
+        """Drop a call and all its attempts. It is never sent again, so its sequence number is settled."""
         call.done = True
         self.live.pop(call, None)
         if call.session is not None:
@@ -45,7 +50,7 @@ class Calls:
             call.withdraw()
 
     def refuse(self, call: Call, text: str, endpoint: str = "", status: int = ReplyStatus.INVALID) -> None:
-        """End a call that was refused for good: it is wrong, or the node at `endpoint`, or a member, is too old."""
+        """Fail a call that was rejected permanently as invalid, unauthorized or unsupported."""
         if status == ReplyStatus.FORBIDDEN:
             self._forbid(call, text)
             return
@@ -57,13 +62,13 @@ class Calls:
             return
         call.doubts -= 1
         if call.doubts and call.request.kind == COMMAND:
-            self.give_up(call, text)  # while an earlier copy may still take effect, with another leader
+            self.give_up(call, text)  # an earlier attempt may still take effect under another leader
             return
         self.end(call)
         call.on_done(None, Unsupported(f"{call.request.name}: {text}"))
 
     def _forbid(self, call: Call, text: str) -> None:
-        """End it: the client's key does not allow it (any more). This copy had no effect; an earlier one may have."""
+        """Fail a call that the credentials do not allow. This attempt had no effect, but an earlier one may have."""
         call.doubts -= 1
         error = self.failure(call, text)
         self.end(call)
@@ -77,7 +82,7 @@ class Calls:
         return failure(call.request, reason, call.doubts > 0, self.closed == CLOSED)
 
     def take_late(self, now: float) -> list[Call]:
-        """Those whose deadline has passed; the caller gives them up."""
+        """Return the calls whose deadline has passed. The caller must fail them."""
         late = [call for call in self.live if call.deadline <= now]
         earliest = min((call.deadline for call in self.live if call.deadline > now), default=inf)
         self.next_expiry = max(earliest, now + EXPIRY_SECONDS) if len(self.live) > len(late) else inf

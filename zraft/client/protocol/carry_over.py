@@ -21,7 +21,7 @@ REJECTION_SECONDS = 2.0
 
 
 class CarryOver:
-    """Holds calls until their outcome in the old cluster is known. `due_at`: when to call `settle` at the latest."""
+    """Holds calls until their outcome in the old cluster is known. `settle` must be called by `due_at`."""
 
     def __init__(self, calls: Calls, outbox: Outbox) -> None:
         self.waiting: list[Call] = []
@@ -60,7 +60,7 @@ class CarryOver:
 
 
 def _in_flight(call: Call) -> int:
-    """Count the copies of a call that may still be rejected. A node sends rejections at once, and so in order."""
+    """Count the attempts that may still be rejected. A node sends rejections immediately, and thus in order."""
     return sum(request_id in link.lost and request_id > link.reached_id for link, request_id in call.earlier)
 
 

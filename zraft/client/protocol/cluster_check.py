@@ -1,13 +1,12 @@
-"""Which cluster a client works with, and whether the endpoints that it was given agree on that.
+"""Identifies the client's cluster, and checks that all configured endpoints belong to it.
 
-Session ids, the numbers of a session's writes and revisions belong to one cluster. What a client keeps of one
-could mean something else in another that is set up at the same addresses. So each frame for the leader begins with the
-id of the cluster that it is for, and the nodes of another one refuse it.
+Session ids, sequence numbers and revisions are valid in one cluster only, and could be misread by another cluster that
+is later started at the same addresses. Every frame for the leader therefore begins with a cluster id, and nodes of any
+other cluster reject it.
 
-The nodes at the endpoints that the user gave tell that id. All are asked at once before the first call, and again when
-a node refused a frame or, asked in turn every so often, names another cluster. If all that answer belong to one, that
-is the client's from then on, just as for a client that is made now. If they belong to two, calls wait, and fail if that
-lasts. Members that were learnt have no say, but for the leader that serves the client.
+The client requests that id from all configured endpoints before the first call, and again if a node rejects a frame or
+a periodic check finds a different id. If all responses agree, the client adopts that cluster, as a new client would. If
+they disagree, calls wait and eventually fail. Discovered members are not consulted, except for the current leader.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ from zraft.errors import Compacted, ZraftError
 from zraft.wire import ReplyStatus, RequestKind, cluster_text, unpack_statement
 
 ASK_ONE_EVERY_SECONDS = 10.0
-ANSWER_SECONDS = 1.0
+RESPONSE_SECONDS = 1.0
 
-# Once a node has answered, the others have so many times as long as it took, and at least as long as it takes to find
-# that nobody is there.
-PATIENCE = 4
+# After the first response, wait this multiple of its round-trip time for the others, but at least as long as it takes
+# to detect an unreachable node.
+ROUND_TRIP_FACTOR = 4
 
-# While no node can say to which cluster it belongs, and between two rounds of questions in any case.
+# The minimum interval between rounds, and the retry interval while no node knows its cluster id.
 ASK_AGAIN_SECONDS = 0.03
 
-# Clusters that follow one another may overlap for a moment. Calls fail if there are two for so long.
+# A cluster and its replacement may overlap briefly, so calls fail only if the endpoints disagree for this long.
 DISPUTE_SECONDS = 1.0
 ASK_DISPUTED_SECONDS = 0.1
 
@@ -47,13 +46,18 @@ ASK_CLUSTER = Request("cluster", int(RequestKind.TERM), _to_cluster_id)
 
 
 class Round:
-    """The question to some endpoints, put at the same time. `clusters`: the answers, each with an endpoint that gave
-    it. `trouble`: that one cannot say, or "". `due_at`: until when answers are waited for."""
+    """One round of concurrent requests for the cluster id.
+
+    Attributes:
+        clusters: Maps each reported cluster id to an endpoint that reported it.
+        trouble: An error message if a node does not know its cluster id, otherwise "".
+        due_at: The deadline for responses.
+    """
 
     def __init__(self, links: Sequence[Link], calls: Calls, now: float) -> None:
         self.clusters: dict[int, str] = {}
         self.trouble = ""
-        self.due_at = now + ANSWER_SECONDS
+        self.due_at = now + RESPONSE_SECONDS
         self._calls = calls
         self._opened = [link for link in links if not link.connected]
         self._open = [self._ask(link) for link in links]
@@ -63,7 +67,7 @@ class Round:
             if cluster_id:
                 if not self.clusters:
                     took_seconds = link.heard_at - call.sent_at
-                    self.due_at = link.heard_at + max(REFUSED_GRACE_SECONDS, PATIENCE * took_seconds)
+                    self.due_at = link.heard_at + max(REFUSED_GRACE_SECONDS, ROUND_TRIP_FACTOR * took_seconds)
                 self.clusters.setdefault(cluster_id, link.endpoint)
             elif error is None:
                 self.trouble = trouble(link.endpoint, ReplyStatus.NOT_LEADER, "")
@@ -75,22 +79,29 @@ class Round:
         return call
 
     def is_over(self, now: float) -> bool:
-        """Whether all have answered, or were waited for long enough."""
+        """Return whether all nodes have responded or the deadline has passed."""
         self._open = [call for call in self._open if not call.done]
         return not self._open or now >= self.due_at
 
     def end(self, route: Route) -> None:
-        """Wait for no more answers, and close the links that were opened for this alone."""
+        """Stop waiting for responses, and close the links that were opened only for this round."""
         for call in self._open:
             self._calls.end(call)
-        for link in self._opened if self.clusters else ():  # else a connection may take longer
+        for link in self._opened if self.clusters else ():  # without any response, give slow connections more time
             route.close_spare(link)
 
 
 class ClusterCheck:
-    """`cluster_id`: 0 until it is known. `is_agreed`: calls may be sent. `trouble`: why not, if that is known.
-    `round`: the questions that are not answered yet. `ask_at`: when to `ask` next. `told_by`: the cluster that told the
-    caller a revision last."""
+    """Schedules the rounds, and evaluates their results.
+
+    Attributes:
+        cluster_id: The id of the client's cluster, or 0 until it is known.
+        is_agreed: Whether the endpoints agree on the id, so that calls may be sent.
+        trouble: The reason why calls cannot be sent, if it is known.
+        round: The round in progress.
+        ask_at: When to start the next round.
+        told_by: The cluster that last returned a revision to the caller.
+    """
 
     def __init__(self, route: Route, calls: Calls) -> None:
         self.cluster_id = 0
@@ -107,39 +118,39 @@ class ClusterCheck:
         self._turn = 0
         self._disputed_since = inf
 
-    def why_not(self) -> str:
-        """Why calls are not sent, also if some answers have not come yet; or ""."""
+    def blocked_reason(self) -> str:
+        """Return the reason why calls are held back, considering the round in progress, or "" if none is known."""
         return self.trouble or (self.round.trouble if self.round and not self.is_agreed else "")
 
-    def due_at(self, is_wanted: bool) -> float:
-        """When to `ask` or, while answers are awaited, to `settle` at the latest. is_wanted: calls wait."""
+    def due_at(self, has_waiting_calls: bool) -> float:
+        """Return when `ask` is due or, during a round, when `settle` is due."""
         if self.round is not None:
             return self.round.due_at
-        return self.ask_at if is_wanted or self.is_agreed else inf
+        return self.ask_at if has_waiting_calls or self.is_agreed else inf
 
     def doubt(self) -> None:
-        """There seems to be another cluster: ask all."""
+        """Schedule a check of all endpoints, because a node has reported a different cluster."""
         self._is_doubted = True
         self.ask_at = self._asked_at + ASK_AGAIN_SECONDS
 
-    def ask(self, is_wanted: bool, now: float) -> None:
-        """Put the question to those whose turn it is, unless answers are awaited. is_wanted: calls wait."""
+    def ask(self, has_waiting_calls: bool, now: float) -> None:
+        """Start a round unless one is in progress. It covers all endpoints when in doubt, otherwise the next one."""
         route = self._route
-        if self.round is not None or not (is_wanted or self.is_agreed):
+        if self.round is not None or not (has_waiting_calls or self.is_agreed):
             return
         self._asked_at, self.ask_at = now, now + ASK_ONE_EVERY_SECONDS
         self._asks_all = self._is_doubted
         if self._asks_all:
             endpoints = route.given if route.is_searching else [*route.given, route.target.endpoint]
         elif route.is_searching:
-            return  # a node that refuses a frame will tell
+            return  # the search reveals another cluster anyway, because its nodes reject the frames
         else:
             self._turn += 1
             endpoints = [route.given[self._turn % len(route.given)]]
         self.round = Round([route.link(endpoint) for endpoint in dict.fromkeys(endpoints)], self._calls, now)
 
     def settle(self, now: float) -> bool:
-        """Look at the answers that have come. Returns whether all were asked, and it is known now what follows."""
+        """Evaluate the round if it is over. Return whether a check of all endpoints has just concluded."""
         ended = self.round
         if ended is None or not ended.is_over(now):
             return False
@@ -170,14 +181,16 @@ class ClusterCheck:
             self.ask_at = now + ASK_AGAIN_SECONDS
         self._is_doubted = not self.is_agreed
 
-    def is_hopeless(self, now: float) -> bool:
+    def dispute_timed_out(self, now: float) -> bool:
         return now - self._disputed_since >= DISPUTE_SECONDS
 
     # ---- revisions -----------------------------------------------------------------------------------------------
 
-    def forgotten(self, origin: Origin) -> Compacted | None:
-        """The error of a watch whose revisions are of an earlier cluster; None: they are of this one. Revisions that
-        the caller names afterwards are taken for this one's."""
+    def watch_error(self, origin: Origin) -> Compacted | None:
+        """Return the error for a watch whose revisions refer to a previous cluster, or None if they are valid.
+
+        After that error, revisions from the caller are assumed to refer to the current cluster.
+        """
         if origin.cluster_id is None:
             origin.cluster_id = self.told_by
         if origin.cluster_id in (0, self.cluster_id):

@@ -1,23 +1,22 @@
-"""The client's protocol, pure: no sockets, no clock, no threads.
+"""The client's protocol state machine, without sockets, clocks or threads.
 
-Time is handed in as `now`, monotonic seconds. Whoever runs a core does, again and again:
+Time is passed in as `now`, in monotonic seconds. A runner drives the core with this loop:
 
-    for each frame that arrived:          core.on_frame(endpoint, frame, now)
-    core.tick(now)                        # after the frames: what has arrived must not count as silence
+    for each received frame:              core.on_frame(endpoint, frame, now)
+    core.tick(now)                        # after the frames, so that their senders do not appear silent
     for endpoint in core.dropped_endpoints():
-        close the DEALER there, if there is one
+        close its DEALER, if one is open
     for outgoing in core.frames_to_send(now):
-        send outgoing.frame on a DEALER connected to outgoing.endpoint (opened when first named), without blocking;
-        where ZeroMQ refuses:             core.on_send_failed(outgoing, now)
-    sleep until a socket has something, or until core.next_wakeup(now), of the same now: what came due since then
-        has not been looked at;
-        where one of core.refused_endpoints() became writable: core.on_writable(endpoint, now)
+        send outgoing.frame to outgoing.endpoint without blocking, opening a DEALER if necessary
+        if the send fails:                core.on_send_failed(outgoing, now)
+    poll until core.next_wakeup(now)      # the same `now`, or timers that became due since would be missed
+    if one of core.refused_endpoints() became writable: core.on_writable(endpoint, now)
 
-`submit` takes a request at any time between these; its `on_done(value, error)` is called exactly once, from within
-one of the methods here (or `submit` itself, on a closed core).
+`submit` may be called between any two steps. Its `on_done(value, error)` callback runs exactly once, from within a
+method of the core. On a closed core, `submit` itself runs it.
 
-Exactly once: a write keeps its session and its number however often it is sent, alone or with others in a batch, and a
-node applies the first copy and answers the others alike. Both mean something in one cluster only (`cluster_check`).
+Writes are applied exactly once: every attempt carries the same session and sequence number, and nodes apply the first
+and return its result for the duplicates. Sessions are valid in one cluster only; see `cluster_check`.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from zraft.client.protocol.cluster_check import ClusterCheck
 from zraft.client.protocol.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
 from zraft.client.protocol.outbox import Outbox, Outgoing, number, split_request_id, split_results
-from zraft.client.protocol.route import Random, Route, trouble, why_late
+from zraft.client.protocol.route import Random, Route, timeout_reason, trouble
 from zraft.client.protocol.session import Session
 from zraft.client.protocol.term_check import TermChecks
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
@@ -43,17 +42,17 @@ from zraft.errors import InvalidRequest, ZraftError
 from zraft.statemachine.codec import CodecError, ResultCode, decode_result, decode_revisions
 from zraft.wire import KINDS_WITH_RESULT, ReplyStatus, WireError, unpack_replies
 
-OPEN_SECONDS = 5.0  # opening a session is tried for so long at a time, as long as there are writes that need one
+OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
 
 _IN_TERM = int(ReplyStatus.IN_TERM)
 _OK, _OK_CODE = int(ReplyStatus.OK), int(ResultCode.OK)
 
 
 class ClientCore:
-    """One client: one session, any number of requests in flight.
+    """The protocol state of one client: one session and any number of requests in flight.
 
-    `endpoints`: at least one, asked in this order; more are learnt from redirects, and from the nodes, which are asked
-    for the members (`discovery`). `rng`: jitter for waiting.
+    `endpoints` must not be empty, and is tried in order. More endpoints are learned from redirects and through
+    `discovery`. `rng` supplies the jitter for retries.
     """
 
     def __init__(self, endpoints: Sequence[str], rng: Random) -> None:
@@ -69,27 +68,26 @@ class ClientCore:
         self.leases = KeptLeases(self.submit)
         self._opening = False
         self._probe: Call | None = None  # see _look_for_leader
-        self._trouble = ""  # the last one
+        self._trouble = ""  # the most recent failure, for error messages
 
     # ---- the caller's side ---------------------------------------------------------------------------------------
 
     @property
     def endpoints(self) -> list[str]:
-        """All endpoints known: those given, then those learnt."""
+        """All known endpoints: the configured ones, then the discovered ones."""
         return self._route.endpoints
 
     def submit(self, request: Request, deadline: float, on_done: OnDone, endpoint: str | None = None) -> Call:
-        """Take a request; the call returned is good for `cancel`.
+        """Queue a request for the leader, or for the node at `endpoint`. Return a handle for `cancel`.
 
-        `endpoint`: ask the node there and no other; None: the leader, wherever it is.
-        `on_done(value, None)` or `on_done(None, error)` is called once, at the latest shortly after `deadline`.
+        `on_done(value, None)` or `on_done(None, error)` is called once, no later than shortly after `deadline`.
         """
         call = Call(request, deadline, on_done, endpoint is not None)
         error: ZraftError | None = None
         if self._calls.closed:
             error = self._calls.failure(call, self._calls.closed)
         elif request.origin is not None:
-            error = self._cluster.forgotten(request.origin)
+            error = self._cluster.watch_error(request.origin)
         if error is not None:
             call.done = True
             on_done(None, error)
@@ -103,12 +101,12 @@ class ClientCore:
         return call
 
     def cancel(self, call: Call) -> None:
-        """Forget a call: nothing more is sent for it and its `on_done` is not called. It may have taken effect."""
+        """Drop a call without running its callback. It is not sent again, but may still take effect."""
         if not call.done:
             self._calls.end(call)
 
     def close(self, deadline: float, on_closed: Callable[[], None], why: str = CLOSED) -> None:
-        """Fail all calls, take no more, and end the session; `on_closed` is called when that is done or too late."""
+        """Fail all calls, reject new ones and close the session. `on_closed` runs afterwards, or at `deadline`."""
         self._calls.closed = why
         self.leases.close(why != CLOSED)
         for call in list(self._calls.live):
@@ -125,7 +123,7 @@ class ClientCore:
     # ---- the network's side: out ---------------------------------------------------------------------------------
 
     def frames_to_send(self, now: float) -> Iterator[Outgoing]:
-        """What to send now. A refusal must be reported (`on_send_failed`) before the next frame is taken."""
+        """Yield the frames that are due. Report a failed send with `on_send_failed` before taking the next frame."""
         route, outbox = self._route, self._outbox
         if route.all_failed:
             route.all_failed = False
@@ -167,8 +165,11 @@ class ClientCore:
                 yield outgoing
 
     def on_send_failed(self, outgoing: Outgoing, now: float, trouble: str = "", is_cut: bool = False) -> None:
-        """ZeroMQ did not accept this frame: none of its copies exists. `trouble`: see `Link`. `is_cut`: what it had
-        accepted for this endpoint is lost as well."""
+        """Requeue the calls of a frame that ZeroMQ did not accept.
+
+        `trouble` describes a failed handshake. `is_cut` means that frames accepted earlier for this endpoint are lost
+        too.
+        """
         link = self._route.links[outgoing.endpoint]
         self._outbox.unsend(link, outgoing.calls)
         link.refused_at, link.trouble = now, trouble
@@ -176,18 +177,18 @@ class ClientCore:
         if any(call.pinned for call in outgoing.calls):
             link.pinned_hold_until = now + REFUSED_GRACE_SECONDS
         if is_cut or not outgoing.calls or (link.connected and not link.pending):
-            # Silent, and now without connection; or it was connected and owes nothing: not a full queue, it is down.
-            self._lose(link, now)
+            # A failed ping, or a failed send on an idle link, means that the link is down and not merely congested.
+            self._fail_over(link, now)
         for call in outgoing.calls:
             if call.request is ASK_ENDPOINTS:
                 self._calls.give_up(call, f"{link.endpoint} cannot be reached")  # another link will do
 
     def refused_endpoints(self) -> list[str]:
-        """Endpoints where ZeroMQ refused the last send: worth knowing when they become writable."""
+        """Return the endpoints whose last send failed. The runner should report when they become writable."""
         return [link.endpoint for link in self._route.links.values() if link.refused_at is not None]
 
     def dropped_endpoints(self) -> set[str]:
-        """Endpoints that are not needed any more, since the last call: no members' now, and they owe nothing."""
+        """Return and clear the set of endpoints whose sockets should be closed."""
         dropped, self._route.dropped = self._route.dropped, set()
         return dropped
 
@@ -199,10 +200,10 @@ class ClientCore:
     # ---- the network's side: in ----------------------------------------------------------------------------------
 
     def on_frame(self, endpoint: str, frame: bytes, now: float) -> None:
-        """A frame arrived from this endpoint. After one that is no reply frame the connection is made anew."""
+        """Process a frame from `endpoint`. A malformed frame resets the connection."""
         link = self._route.links.get(endpoint)
         if link is None:
-            return  # a late answer of a node that was dropped
+            return  # a late response on a dropped link
         try:
             life, items = unpack_replies(frame)
         except WireError as error:
@@ -210,7 +211,7 @@ class ClientCore:
             self._route.hang_up(link)
             return
         if link.is_silent:
-            self._route.speaks_again(link)
+            self._route.on_silence_ended(link)
         link.heard(now)
         if self._discovery.due_at == inf and self._cluster.is_agreed:
             self._discovery.due_at = now
@@ -229,12 +230,12 @@ class ClientCore:
         if now >= self._checks.due_at:
             self._settle_checks(now)
         if life != link.life:
-            self._on_new_life(link, life)
+            self._on_frontend_restart(link, life)
         if self._cluster.round is not None:
             self._settle_cluster(now)
 
     def _on_sets(self, link: Link, first: int, bodies: Sequence[bytes], revisions: Sequence[int], now: float) -> None:
-        """A batch of sets was answered, whose first has this id. Like `_on_reply`, quicker for those sent once."""
+        """Complete a batch of sets with ids from `first` on: a fast path of `_on_reply` for first attempts."""
         pending, live = link.pending, self._calls.live
         if self._route.settled(link):
             self._on_leader_found(link, now)
@@ -252,7 +253,7 @@ class ClientCore:
         current = link.pending.pop(request_id, None) or link.watches.pop(request_id, None)
         call = current or link.lost.pop(request_id, None)
         if call is None:
-            return self._checks.on_statement(link, request_id, status, body)  # or a ping, or a call that is over
+            return self._checks.on_statement(link, request_id, status, body)  # or a ping or completed call
         if current is not None:
             call.link = None
         if request_id == call.in_term_id:
@@ -263,14 +264,14 @@ class ClientCore:
             self._on_refusal(call, link, status, body, current is not None, now)
 
     def _on_reply_in_term(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
-        """A copy that was sent as READ_IN_TERM was answered. Not `current`: a READ that follows it is under way."""
+        """Handle the response to a READ_IN_TERM. `current` is false if the call has been retried as a plain READ."""
         if status == _IN_TERM:
             if current and not self._checks.on_conditional(call, link, body, now):
                 self._outbox.put_back(call)
         elif status == _OK:
-            self._checks.pause(now)  # the leader prefers to ask the others by itself
+            self._checks.pause(now)  # the leader prefers to confirm its leadership itself
             self._on_ok(call, link, body, current, now)
-        elif status == ReplyStatus.INVALID:  # if that is not because it is of a version without, READ is refused, too
+        elif status == ReplyStatus.INVALID:  # probably an older node; a truly invalid query fails as a READ too
             self._checks.pause(now)
             if current:
                 self._outbox.put_back(call)
@@ -278,7 +279,7 @@ class ClientCore:
             self._on_refusal(call, link, status, body, current, now)
 
     def _settle_checks(self, now: float) -> None:
-        """Hand on conditional answers that are known to be valid. For the others the leader is asked again."""
+        """Deliver the conditional responses that were confirmed, and retry the other reads."""
         valid, refuted = self._checks.take_settled(now)
         for call, link, result in valid:
             self._on_ok(call, link, result, True, now)
@@ -307,7 +308,7 @@ class ClientCore:
         call.on_done(value, None)
 
     def _on_result(self, call: Call, endpoint: str, result: tuple[Any, ...], current: bool, now: float) -> None:
-        """A node applied, or did not apply, this copy with a result other than OK."""
+        """Handle a state machine result other than OK."""
         code = result[0]
         if code == ResultCode.BAD_COMMAND:
             text = str(result[1]) if len(result) > 1 else "not a command that the nodes know"
@@ -324,12 +325,12 @@ class ClientCore:
         elif (error := refusal(call.request, code, result[-1])) is not None:
             self._calls.end(call)
             call.on_done(None, error)
-        else:  # ALREADY_ANSWERED: never so for a number that is still in use; or a code of a later version
+        else:  # a code from a newer version, or ALREADY_ANSWERED, which is impossible for an unsettled number
             self._calls.give_up(call, f"answered with code {code}")
 
     def _on_session_unknown(self, call: Call) -> None:
-        # This copy had no effect, and no later one can have any. An earlier one may have had its effect while the
-        # session lived; only if there is none may the command become a new one in a new session.
+        # Neither this attempt nor a later one can take effect, but an earlier one may have before the session expired.
+        # The command may move to a new session only if there was no such attempt.
         if call.session is self._outbox.session:
             self._outbox.session = None
         if call.doubts or call.request is CLOSE_SESSION:
@@ -339,12 +340,12 @@ class ClientCore:
         self._outbox.add(call)
 
     def _on_refusal(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
-        """A copy was answered by anything but OK. Not `current`: another copy of the call is under way already."""
+        """Handle a reply status other than OK. `current` is false if the call has already been retried."""
         text = body.decode(errors="replace")
         if status in (ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.OTHER_CLUSTER):
             call.doubts -= 1
         elif status in (ReplyStatus.INVALID, ReplyStatus.REFUSED, ReplyStatus.FORBIDDEN):
-            self._route.refused(because_of_key=status == ReplyStatus.FORBIDDEN)
+            self._route.refused(is_forbidden=status == ReplyStatus.FORBIDDEN)
             return self._calls.refuse(call, text or "refused by the node", link.endpoint, status)
         elif status != ReplyStatus.UNKNOWN or not call.request.repeatable:
             return self._calls.give_up(call, f"{link.endpoint} cannot tell what became of it (status {status})")
@@ -367,16 +368,16 @@ class ClientCore:
         else:
             self._route.busy(link, now)
 
-    def _on_new_life(self, link: Link, life: int) -> None:
-        """The frontend there began anew: what an earlier life was asked is not answered any more."""
+    def _on_frontend_restart(self, link: Link, life: int) -> None:
+        """Retry the calls that were sent before the node's frontend restarted, because it has lost them."""
         link.life = life
         orphans = [call for call in link.calls() if call.sent_life is not None and call.sent_life != life]
-        self._repeat(link, orphans, "was restarted")
+        self._retry(link, orphans, "was restarted")
 
     # ---- time ----------------------------------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """Do what is due: calls past their deadline, pings, silent links, copies unanswered for long."""
+        """Run the timers for lease renewals, deadlines, pings, silent links and retries."""
         if now >= self.leases.due_at:
             self.leases.tick(now)
         if now >= self._calls.next_expiry:
@@ -384,7 +385,7 @@ class ClientCore:
         target = self._route.target
         unreachable = target.refused_at is not None and not target.pending and target.may_send(now)
         if unreachable and (self._outbox.ready or self._outbox.writes):
-            self._lose(target, now)
+            self._fail_over(target, now)
         if now >= self._checks.due_at:
             self._settle_checks(now)
         if self._cluster.round is not None:
@@ -393,11 +394,13 @@ class ClientCore:
             self._carry_over.settle(now)
         for link in list(self._route.links.values()):
             if link.pending or link.watches:
-                self._look_after(link, now)
+                self._check_link(link, now)
 
     def next_wakeup(self, now: float) -> float | None:
-        """When `tick` and `frames_to_send`, called last with this `now`, have something to do again if nothing happens
-        before; None: never."""
+        """Return when `tick` and `frames_to_send` must run next, or None if no timer is pending.
+
+        `now` must be the value that was last passed to them.
+        """
         wakeup = min(self._calls.next_expiry, self._checks.due_at, self.leases.due_at, self._carry_over.due_at)
         is_waiting = self._outbox.is_waiting()
         if not self._calls.closed:
@@ -405,18 +408,20 @@ class ClientCore:
         wakeup = min(wakeup, self._route.next_wakeup(is_waiting and self._cluster.is_agreed, now))
         return None if wakeup == inf else wakeup
 
-    def _look_after(self, link: Link, now: float) -> None:
+    def _check_link(self, link: Link, now: float) -> None:
         is_silent = link.ignores_ping(now)
         if is_silent or (link.is_silent and not self._route.is_searching):
-            self._lose(link, now, is_silent)
+            self._fail_over(link, now, is_silent)
         elif overdue := link.overdue(now):
-            self._repeat(link, overdue, "does not answer")
+            self._retry(link, overdue, "does not answer")
             self._route.not_leader(link, "", now)
 
-    def _lose(self, link: Link, now: float, is_silent: bool = False) -> None:
-        """Pass over a link that is down or silent. Its calls go elsewhere. Those of a silent link, where a large
-        message may be on its way, do so only when another node has proved to lead; the call that looks for one goes at
-        once."""
+    def _fail_over(self, link: Link, now: float, is_silent: bool = False) -> None:
+        """Fail over from a link that is down or silent.
+
+        A silent link may just be transferring a large message, so its calls move only after another node has proved to
+        be the leader. The leader probe moves immediately.
+        """
         why = link.trouble or ("does not answer" if link.connected else "cannot be reached")
         self._trouble = f"{link.endpoint} {why}"
         link.begin_waiting(now)
@@ -424,11 +429,11 @@ class ClientCore:
         may_wait = is_silent and (self._route.is_searching or link is self._route.target)
         movable = [call for call in calls if call is self._probe or not may_wait]
         link.is_silent = len(movable) < len(calls)
-        self._repeat(link, movable, why)
+        self._retry(link, movable, why)
         self._route.lost(link, now)
 
-    def _repeat(self, link: Link, calls: Sequence[Call], why: str) -> None:
-        """Send these calls, whose latest copy is on `link` and seems lost, once more; first those sent first."""
+    def _retry(self, link: Link, calls: Sequence[Call], why: str) -> None:
+        """Retry, in their original order, calls whose latest attempt on `link` appears to be lost."""
         for call in reversed(calls):
             if call.request.repeatable:
                 link.set_aside(call)
@@ -439,7 +444,9 @@ class ClientCore:
     def _expire(self, now: float) -> None:
         late = self._calls.take_late(now)
         for call in late:
-            self._calls.give_up(call, why_late(call, self._route, self._cluster.why_not() or self._trouble))
+            self._calls.give_up(
+                call, timeout_reason(call, self._route, self._cluster.blocked_reason() or self._trouble)
+            )
         if late:
             self._drop_done()
 
@@ -456,12 +463,12 @@ class ClientCore:
             return
         if cluster.cluster_id != before:
             self._switch_cluster(before, now)
-        elif cluster.is_hopeless(now):
+        elif cluster.dispute_timed_out(now):
             for call in self._outbox.take_all():
                 self._calls.give_up(call, cluster.trouble)
 
     def _switch_cluster(self, old_id: int, now: float) -> None:
-        """Start with the first cluster (`old_id` is 0) or another one, where sessions and revisions so far are void."""
+        """Adopt the first cluster (`old_id` is 0) or a replacement, which invalidates sessions and revisions."""
         new_id = self._cluster.cluster_id
         pending = [call for call in self._calls.live if not call.pinned]
         self._outbox.begin_anew(new_id)
@@ -472,7 +479,7 @@ class ClientCore:
             self._log.on_replaced(old_id, new_id)
         for call in pending:
             origin = call.request.origin
-            if origin is not None and not call.done and (error := self._cluster.forgotten(origin)) is not None:
+            if origin is not None and not call.done and (error := self._cluster.watch_error(origin)) is not None:
                 self._calls.end(call)
                 call.on_done(None, error)
             elif old_id:
@@ -484,14 +491,14 @@ class ClientCore:
         self._log.on_leader_found(link.endpoint, now)
 
     def _look_for_leader(self, now: float) -> None:
-        # A node that takes a watch may say nothing for long, so that it shows by another answer that it leads.
+        # A watch may get no response for seconds, so probe for the leader with a cheap read.
         if self._probe is None or self._probe.done:
             self._probe = self.submit(get_value(b""), now + OPEN_SECONDS, lambda value, error: None)
 
     # ---- sessions ------------------------------------------------------------------------------------------------
 
     def _open_session(self, now: float) -> None:
-        # Asked twice, it opens two: the one without commands expires. So it needs no session to be retried in.
+        # This is safe to retry without a session: a duplicate only opens a second session, which expires unused.
         self._opening = True
         call = Call(OPEN_SESSION, now + OPEN_SECONDS, self._on_session, False)
         self._calls.add(call)

@@ -1,12 +1,11 @@
-"""When a client asks whom for the members' endpoints, and what it makes of the answers.
+"""Discovers the endpoints of the cluster's members.
 
-It asks when it first reaches a node, whenever a search for the leader ended or went through all nodes in vain, and
-every so often while it lives, idle or not: so it goes on serving when every node that it was told of is replaced, one
-after the other or all at once.
+A client requests them on its first connection, after every successful or failed search for the leader, and
+periodically, even while idle. It therefore keeps working after all configured nodes have been replaced.
 
-Only who has just proved to lead, or to reach the leader, is taken at its word that others are no members any more. A
-node that was removed, or is cut off, still answers, and knows the members of its time: such answers only add. A
-question is overtaken by the next one, but for what an answer adds: in a search the next one may always come first.
+Only a node that has just proved to be the leader, or to reach it, can remove endpoints. A removed or partitioned node
+reports a stale membership, so any other response can only add endpoints. A superseded response still adds them, because
+during a search every response may arrive after the next request.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ from zraft.errors import ZraftError
 from zraft.wire import RequestKind
 
 ASK_EVERY_SECONDS = 10.0
-ANSWER_SECONDS = 1.0
-# After a question without an answer, or where the node asked knew of no members yet.
+RESPONSE_SECONDS = 1.0
+# The retry delay after a timeout or an empty response.
 ASK_AGAIN_SECONDS = 1.0
-# While a search for the leader is in vain.
+# The minimum interval between requests while no leader can be found.
 ASK_IN_SEARCH_SECONDS = 0.1
 
 
@@ -40,24 +39,23 @@ ASK_ENDPOINTS = Request("endpoints", int(RequestKind.ENDPOINTS), _to_endpoints)
 
 
 class Discovery:
-    """The questions of one client. `due_at`: when to ask next, the caller's monotonic seconds; inf: no node was reached
-    yet."""
+    """Schedules discovery requests. `due_at` is the time of the next one, or inf until a node has been reached."""
 
     def __init__(self, route: Route) -> None:
         self.due_at = inf
         self._route = route
         self._asked = 0
-        self._believed = 0  # the latest question to one who is taken at its word
+        self._last_authoritative = 0  # the number of the latest request to an authoritative node
         self._asked_at = -inf
         self._last_asked = ""
 
     def hurry(self, now: float) -> None:
-        """No node that is known leads, or knows who does."""
+        """Bring the next request forward, because a search for the leader has failed."""
         if self.due_at != inf:
             self.due_at = min(self.due_at, max(now, self._asked_at + ASK_IN_SEARCH_SECONDS))
 
     def ask(self, now: float) -> tuple[Link, Call]:
-        """A question, and the link that it goes to. Until it is answered it counts as answered well."""
+        """Return the next request with its link, and schedule the following one on the assumption that it succeeds."""
         route = self._route
         proven = route.take_proof()
         link = route.target if proven else route.next_known(self._last_asked, now)
@@ -67,19 +65,19 @@ class Discovery:
         self.due_at = now + ASK_EVERY_SECONDS
         number = self._asked
         if proven:
-            self._believed = number
+            self._last_authoritative = number
 
         def on_done(endpoints: Any, error: ZraftError | None) -> None:
             if number == self._asked:
-                self._on_answer(endpoints or [], proven, now)
-            elif number > self._believed:
+                self._on_response(endpoints or [], proven, now)
+            elif number > self._last_authoritative:
                 self._route.add_known(endpoints or [])
 
-        return link, Call(ASK_ENDPOINTS, now + ANSWER_SECONDS, on_done, True)
+        return link, Call(ASK_ENDPOINTS, now + RESPONSE_SECONDS, on_done, True)
 
-    def _on_answer(self, endpoints: list[str], proven: bool, asked_at: float) -> None:
+    def _on_response(self, endpoints: list[str], proven: bool, asked_at: float) -> None:
         if not endpoints:
-            self.due_at = asked_at + ASK_AGAIN_SECONDS + ANSWER_SECONDS
+            self.due_at = asked_at + ASK_AGAIN_SECONDS + RESPONSE_SECONDS
         elif proven:
             self._route.replace_known(endpoints)
         else:

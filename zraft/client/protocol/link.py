@@ -1,4 +1,4 @@
-"""What the client core remembers of one call, and of one connection to a node."""
+"""The state of one call (`Call`) and of one connection to a node (`Link`)."""
 
 from __future__ import annotations
 
@@ -14,35 +14,37 @@ from zraft.wire import WATCH_MS
 
 OnDone = Callable[[Any, ZraftError | None], None]
 
-# After a send that ZeroMQ refused: how long until the link is tried again, or given up for another.
+# How long to wait after a failed send before retrying the link or failing over.
 REFUSED_GRACE_SECONDS = 0.03
 
-# A link that owes answers and is silent for the first is asked for a sign of life; silent for the second, it is passed
-# over: its node may be dead, or a large message may be on its way.
+# A link with pending requests is pinged after the first interval of silence, and skipped after the second. Its node may
+# be down, or a large message may be in transit.
 PING_AFTER_SECONDS = 0.1
 SILENT_AFTER_PING_SECONDS = 0.3
 
-# A link can be alive and have lost a request all the same (a connection that broke and came back). If something that
-# was sent later is answered, a copy without an answer for so long is followed by another, a large one after longer. The
-# wait doubles with each, for the request may just be slow to commit. Copies that were refused, or lost with their link,
-# do not count: where nobody leads there are thousands.
+# A live link can lose a request when it reconnects. Once a later request has a response, an attempt is retried after
+# this delay, plus an allowance for its size. The delay doubles each time, because the request may just be slow to
+# commit. Retries after a rejection or a lost link do not double it, since there can be thousands without a leader.
 REPEAT_AFTER_SECONDS = 1.0
 REPEATED_BYTES_A_SECOND = 50_000
 MAX_PATIENCE = 8
-SCAN_EVERY_SECONDS = 0.25  # for copies that are overdue
+SCAN_EVERY_SECONDS = 0.25  # the interval between scans for overdue attempts
 
-# A watch is answered when there are changes, or after this time without. So its link may be silent for longer.
+# Without changes, a node holds a watch for this long, so a link with only watches is pinged less often.
 WATCH_SECONDS = WATCH_MS / 1000
 PING_WATCHED_AFTER_SECONDS = 1.0
 
 
 class Call:
-    """One request of the caller, until it is answered.
+    """A request from submission to completion.
 
-    Every sending of it is a *copy* with a request id of its own, so that each reply says what became of which copy.
-    `doubts` counts the copies that may have taken effect or still may: those that ZeroMQ accepted and no node refused.
-    `session` and `number` are set once and stay for every copy (exactly once). `size_bytes`: what it takes in a frame,
-    about.
+    Each *attempt* to send it has its own request id, so that every response identifies its attempt.
+
+    Attributes:
+        doubts: The number of attempts that may take effect or have done so: ZeroMQ accepted them, and no node has
+            rejected them.
+        number: The sequence number in `session`. It is the same for every attempt, so that nodes can deduplicate.
+        size_bytes: The approximate size in a frame.
     """
 
     __slots__ = (
@@ -69,34 +71,33 @@ class Call:
         self.deadline = deadline
         self.on_done = on_done
         self.pinned = pinned
-        """It is for one node and no other."""
+        """Whether the call is for one specific node rather than for the leader."""
         self.size_bytes = len(request.body)
         self.session: Session | None = None
         self.number = 0
         self.done = False
         self.doubts = 0
         self.patience = 1
-        """How many times the usual wait for an answer, as it may be slow."""
-        # The latest copy: where, until it is answered (of a pinned call also where to), under which id and life, and
-        # when it was sent.
+        """The multiplier of the retry delay, for exponential backoff."""
+        # These describe the latest attempt. For a pinned call, `link` is also set before it is sent.
         self.link: Link | None = None
         self.request_id = 0
         self.sent_life: int | None = None
         self.sent_at = 0.0
         self.in_term_id = 0
-        """The id of the one copy of a read that was sent as READ_IN_TERM, if there was one."""
-        # Copies given up for lost, whose answers still count should they come.
+        """The id of the attempt that was sent as READ_IN_TERM, or 0. A call has at most one."""
+        # Attempts that are presumed lost. Late responses to them are still accepted.
         self.earlier: tuple[tuple[Link, int], ...] = ()
 
     def is_overdue(self, now: float) -> bool:
-        """Whether the latest copy was sent so long ago that another should follow."""
+        """Return whether the latest attempt is old enough to be retried."""
         # A pinned call is retried when its frontend restarts. That goes unnoticed if the node had never responded.
-        is_free = self.request.repeatable and (not self.pinned or self.sent_life is None)
+        may_retry = self.request.repeatable and (not self.pinned or self.sent_life is None)
         wait = REPEAT_AFTER_SECONDS + self.size_bytes // REPEATED_BYTES_A_SECOND
-        return is_free and now - self.sent_at >= wait * self.patience
+        return may_retry and now - self.sent_at >= wait * self.patience
 
     def withdraw(self) -> None:
-        """Wait for no copy any more: an answer that comes all the same does not count."""
+        """Abandon all attempts, so that late responses are ignored."""
         if self.link is not None:
             self.link.forget(self)
         for link, request_id in self.earlier:
@@ -105,7 +106,7 @@ class Call:
 
 
 class Link:
-    """One endpoint, and what was heard from it. Times are the caller's monotonic seconds."""
+    """The state of the connection to one endpoint. Times are in monotonic seconds."""
 
     __slots__ = (
         "connected",
@@ -131,37 +132,38 @@ class Link:
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self.pending: dict[int, Call] = {}
-        """Request id -> the call that waits for this answer; in the order of sending."""
+        """The calls that await a response, by request id, in the order in which they were sent."""
         self.watches: dict[int, Call] = {}
-        """The same of watches, which are kept apart: they are not owed an answer soon, and take nobody's place."""
+        """The pending watches. They are separate because they are long polls, and exempt from the in-flight limit."""
         self.lost: dict[int, Call] = {}
-        """Copies that were sent again elsewhere or once more."""
+        """The calls whose attempt on this link is presumed lost, by request id."""
         self.pinned: deque[Call] = deque()
-        """Calls for this endpoint alone that wait to be sent."""
+        """The unsent calls for this specific endpoint."""
         self.pinned_hold_until = 0.0
-        """They wait at least until then: ZeroMQ refused one. The search for a leader, which may come back to this very
-        link at once, does not shorten this."""
+        """When pinned calls may be retried after a failed send. Unlike `refused_at`, a leader search does not
+        reset it.
+        """
         self.life: int | None = None
-        """The frontend's life as the last reply told it."""
+        """The incarnation of the node's frontend, according to its last response."""
         self.heard_at = -inf
         self.connected = False
-        """ZeroMQ had a connection at some time: a refused send then means that there is none now."""
+        """Whether a connection was ever established. If so, a failed send suggests that it has been lost."""
         self.refused_at: float | None = None
-        """When ZeroMQ refused a send; None once it would take one."""
+        """The time of the last failed send, or None once the socket is writable again."""
         self.trouble = ""
-        """What the node does that lets nobody connect, because of keys; "": nothing is known of that."""
+        """The reason why authentication with the node fails, or "" if no failure is known."""
         self.dead_until = 0.0
         self.quiet_since = 0.0
         self.ping_sent_at: float | None = None
         self.ping_due = False
         self.scan_at = 0.0
         self.is_silent = False
-        """It did not even answer a ping, and was passed over."""
+        """Whether the link was skipped after a missed ping, but still holds calls."""
         self.reached_id = 0
-        """Of a request that was answered: what was sent before it has arrived as well, or is lost."""
+        """The highest request id with a response. Every earlier request has either arrived or been lost."""
 
     def heard(self, now: float) -> None:
-        """Note a sign of life."""
+        """Record that a frame has arrived, which proves that the link works."""
         self.begin_waiting(now)
         self.heard_at = now
         self.dead_until = 0.0
@@ -172,20 +174,20 @@ class Link:
         self.is_silent = False
 
     def begin_waiting(self, now: float) -> None:
-        """It owed nothing until now, so its silence before says nothing."""
+        """Restart the silence timer, so that time without pending requests does not count."""
         self.quiet_since = now
         self.ping_sent_at = None
         self.ping_due = False
 
     def silence_ends_at(self) -> float:
-        """Of a link that owes answers: when it is time for a ping, or to pass it over."""
+        """Return when continued silence triggers a ping or, after a ping, a failover."""
         if self.ping_sent_at is None:
             is_urgent = self.pending and not self.is_silent
             return self.quiet_since + (PING_AFTER_SECONDS if is_urgent else PING_WATCHED_AFTER_SECONDS)
         return self.ping_sent_at + SILENT_AFTER_PING_SECONDS
 
     def ignores_ping(self, now: float) -> bool:
-        """Whether it owes answers and did not even answer a ping in time. Has one sent when it is time for that."""
+        """Return whether a ping has timed out. Schedule a ping if one is due."""
         if now < self.silence_ends_at():
             return False
         if self.ping_sent_at is not None:
@@ -195,31 +197,31 @@ class Link:
         return False
 
     def is_dead(self, now: float) -> bool:
-        """Whether it is not worth trying at the moment."""
+        """Return whether the link failed recently and should be skipped."""
         return now < self.dead_until
 
     def may_send(self, now: float) -> bool:
-        """Whether ZeroMQ may take a frame: it did not refuse one lately."""
+        """Return whether the backoff after the last failed send has elapsed."""
         return self.refused_at is None or now >= self.may_send_at()
 
     def may_send_at(self) -> float:
-        """From when on `may_send`."""
+        """Return the time at which `may_send` becomes true."""
         return 0.0 if self.refused_at is None else self.refused_at + REFUSED_GRACE_SECONDS
 
     def may_send_pinned_at(self) -> float:
-        """From when on a call for this endpoint alone may be sent."""
+        """Return the earliest time at which a pinned call may be sent."""
         return max(self.may_send_at(), self.pinned_hold_until)
 
-    def is_owed(self) -> bool:
-        """Whether calls wait to be sent there, or for an answer from there, be it a late one."""
+    def has_calls(self) -> bool:
+        """Return whether any call is queued for this link or could still get a response from it."""
         return bool(self.pending or self.pinned or self.lost or self.watches)
 
     def calls(self) -> list[Call]:
-        """All whose latest copy is here."""
+        """Return the calls whose latest attempt is pending on this link."""
         return [*self.pending.values(), *self.watches.values()]
 
     def overdue(self, now: float) -> list[Call]:
-        """Calls that waited for so long that another copy should follow; looked for now and then."""
+        """Return the calls that are due for a retry. Scans are rate-limited."""
         oldest = [next(iter(calls.values())).sent_at for calls in (self.pending, self.watches) if calls]
         if now - min(oldest) < REPEAT_AFTER_SECONDS or now < self.scan_at:
             return []
@@ -232,11 +234,11 @@ class Link:
         return overdue + [call for call in self.watches.values() if call.sent_at <= latest]
 
     def forget(self, call: Call) -> Call | None:
-        """Wait no more for the latest copy of `call`; None: nobody did."""
+        """Stop waiting for the latest attempt of `call`. Return the call, or None if it was not pending."""
         return self.pending.pop(call.request_id, None) or self.watches.pop(call.request_id, None)
 
     def set_aside(self, call: Call) -> None:
-        """Stop waiting for the latest copy of `call`; should its answer come all the same, it counts."""
+        """Presume that the latest attempt of `call` is lost, but still accept a late response."""
         if self.forget(call) is not None:
             self.lost[call.request_id] = call
             call.earlier += ((self, call.request_id),)

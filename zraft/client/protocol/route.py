@@ -1,4 +1,4 @@
-"""Which endpoint is believed to be the leader's, and when to try which other one."""
+"""Tracks the presumed leader, and chooses the next endpoint to try when it fails."""
 
 from __future__ import annotations
 
@@ -10,83 +10,82 @@ from zraft.client.endpoints import is_endpoint
 from zraft.client.protocol.link import REPEATED_BYTES_A_SECOND, Call, Link
 from zraft.wire import ReplyStatus
 
-# With nobody known to lead, or a node that has too much to do: how long to wait, with jitter against a herd.
+# The backoff when there is no leader or a node is overloaded. Jitter prevents a thundering herd.
 MIN_HOLD_SECONDS = 0.020
 MAX_HOLD_SECONDS = 0.050
 
-# A node that has had too much to do, or lost track of requests, for so long without an answer is passed over.
+# The client fails over from a node that has responded with only BUSY or UNKNOWN for this long.
 BUSY_SECONDS = 1.0
 
-# How long a link that is down or silent is passed over, unless it gives a sign of life before.
+# How long a failed link is skipped, unless a frame arrives on it first.
 DEAD_SECONDS = 1.0
 
-# After so long a search among the members it knows, a client asks at the endpoints that it was given, too.
+# A leader search that takes this long also tries the configured endpoints that are no longer members.
 LAST_RESORT_SECONDS = 1.0
 
-# While nobody has proved to lead, only so many requests are out at once: a whole window refused by each node in turn
-# would be sent over and over in vain. And in all: a node answers BUSY to more, so more would only be sent twice.
+# The limits on requests in flight. During a search the limit is low, because each follower would reject a full window
+# in turn. Otherwise it matches the node's own limit, above which it responds with BUSY.
 MAX_PROBES = 32
 MAX_IN_FLIGHT = 4096
 
-# A client lives with redirects to nodes that joined later; this many are more than a cluster has. To learn of one more
-# it forgets another, the one that it heard nothing of for longest.
+# The limit on known endpoints, well above any cluster size. Beyond it, the one that was silent longest is evicted.
 MAX_LINKS = 64
 
 
 class Random(Protocol):
-    """What the core needs of `random.Random`."""
+    """The part of `random.Random` that the core uses."""
 
     def uniform(self, a: float, b: float, /) -> float: ...
 
 
 class Route:
-    """The believed leader (`target`), and the rules that change it.
+    """The presumed leader (`target`), and the search for a new one.
 
-    A node that refuses, or cannot be reached, is *tried*; as long as there is an untried one, that comes next at once.
-    One that others say leads comes before, a second time after a moment, but no third time: they may know no better.
-    One that is busy for long is passed over as well. When all were tried, the client holds back for a moment and begins
-    anew. An answer from the target ends the search.
+    When the target rejects a request, is unreachable or stays busy, the client moves to the next untried node. A
+    redirect takes priority. A redirect to a node that was already tried is followed once more after a pause and then
+    ignored, because it may be stale. After trying all nodes, the client backs off and starts over. A successful
+    response from the target ends the search.
 
-    *Known* are the endpoints that are taken for members': at first those given, later those learnt. Given ones that are
-    not known any more come last, when none of the known is alive or the search takes long: they are tried, and asked
-    for the members, too.
+    The *known* endpoints are those of presumed members: at first the configured ones (`given`), later the discovered
+    ones. Configured endpoints that are no longer known are a last resort for the search and for discovery, used when
+    all known ones are down or the search takes too long.
     """
 
     def __init__(self, endpoints: Sequence[str], rng: Random) -> None:
         self.links = {endpoint: Link(endpoint) for endpoint in endpoints}
         self.target = self.links[endpoints[0]]
         self.hold_until = 0.0
-        """Nothing goes to the target before this time."""
+        """Nothing is sent to the target before this time."""
         self.given = list(endpoints)
         self.is_searching = True
-        """Whether the target has not shown yet that it leads, or reaches a leader, since that was last in doubt."""
+        """True until the target proves that it is the leader or can reach it."""
         self.all_failed = False
-        """A search went through all nodes in vain. Whoever acts on it sets it back."""
+        """Set when a search has tried all nodes without success. The core resets it."""
         self.dropped: set[str] = set()
-        """Endpoints the connections to which are not needed, or not wanted. Whoever closes them removes them here."""
+        """The endpoints whose sockets the runner should close."""
         self._known = dict.fromkeys(endpoints)
         self._rng = rng
         self._tried: set[str] = set()
-        self._tried_again: set[str] = set()  # because others named them
+        self._tried_again: set[str] = set()  # tried a second time because of a redirect
         self._searching_since = 0.0
         self._busy_since = inf
         self._proof = False
 
     def link(self, endpoint: str) -> Link:
-        """The link to `endpoint`, whoever is there."""
+        """Return the link to `endpoint`, creating it if necessary. The endpoint need not be a member."""
         if endpoint not in self.links:
             self.links[endpoint] = Link(endpoint)
         return self.links[endpoint]
 
     def room(self, link: Link) -> int:
-        """How many more requests may be sent to `link` now."""
+        """Return how many more requests may be sent to `link` now."""
         limit = MAX_PROBES if self.is_searching and link is self.target else MAX_IN_FLIGHT
         return max(0, limit - len(link.pending))
 
     # ---- the leader ----------------------------------------------------------------------------------------------
 
     def settled(self, link: Link) -> bool:
-        """`link` did what only a leader, or a node that reaches one, can do. Returns whether that ends a search."""
+        """Record a response that proves that `link` leads or reaches the leader. Return whether this ends a search."""
         if link is not self.target:
             return False
         self._proof = True
@@ -98,37 +97,36 @@ class Route:
         self._tried_again.clear()
         return True
 
-    def speaks_again(self, link: Link) -> None:
-        """`link` was silent. If that was because of a large message, and nobody else has proved to lead meanwhile, the
-        next one goes there, too: sending it to another node would be in vain."""
+    def on_silence_ended(self, link: Link) -> None:
+        """Make `link` the target again if a large message explains its silence and no other leader has been found."""
         if self.is_searching and any(call.size_bytes > REPEATED_BYTES_A_SECOND for call in link.pending.values()):
-            self._aim(link)
+            self._set_target(link)
 
     def not_leader(self, link: Link, hint: str, now: float) -> None:
-        """`link` says that it does not lead, and that `hint` (or "") does."""
+        """Handle a NOT_LEADER response from `link`. `hint` is the leader's endpoint, or "" if unknown."""
         if link is not self.target:
-            self.late_hint(hint)  # the answer to an older copy; the target knows better
+            self.late_hint(hint)  # a response to an earlier attempt must not override the target
             return
         self._fail(link, now)
         hinted = self._find(hint)
         if hinted is None or hinted is link or hinted.is_dead(now):
             self._try_next(now)
             return
-        if hinted.endpoint in self._tried:  # it may have become the leader since, or two nodes name each other
+        if hinted.endpoint in self._tried:  # it may have been elected since, or this is a redirect loop
             if hinted.endpoint in self._tried_again:
                 self._try_next(now)
                 return
             self._tried_again.add(hinted.endpoint)
             self._pause(now)
-        self._aim(hinted)
+        self._set_target(hinted)
 
     def late_hint(self, hint: str) -> None:
-        """A node other than the target says that `hint` (or "") leads: in a search for the leader, try that, too."""
+        """During a search, add the endpoint from a late redirect to the candidates."""
         if self.is_searching:
             self.add_known([hint])
 
     def busy(self, link: Link, now: float) -> None:
-        """`link` has too much to do, or lost track of a request: mostly so for a moment, and by the leader."""
+        """Handle a BUSY or UNKNOWN response. These are usually transient, so fail over only if they persist."""
         if link is not self.target:
             return
         self._busy_since = min(self._busy_since, now)
@@ -140,18 +138,18 @@ class Route:
         self._try_next(now)
 
     def is_lost(self, endpoint: str, now: float) -> bool:
-        """Whether there is a link to `endpoint` that is down or silent."""
+        """Return whether `endpoint` has a link that is down or silent."""
         return endpoint in self.links and self.links[endpoint].is_dead(now)
 
     def lost(self, link: Link, now: float) -> None:
-        """`link` is down or silent: pass it over for a while."""
+        """Skip `link` for a while, because it is down or silent."""
         link.dead_until = now + DEAD_SECONDS
         if link is self.target:
             self._fail(link, now)
             self._try_next(now)
 
     def writable(self, link: Link) -> None:
-        """ZeroMQ has a connection to `link`. If it has none to the target, `link` becomes the target."""
+        """Record that `link` is connected, and make it the target if the current target has never connected."""
         link.refused_at = None
         link.pinned_hold_until = 0.0
         link.dead_until = 0.0
@@ -161,14 +159,16 @@ class Route:
             self.target = link
 
     def hold(self, now: float) -> None:
-        """Send nothing to the target for a moment; afterwards every endpoint may be tried again."""
+        """Back off briefly, after which every endpoint may be tried again."""
         self._pause(now)
         self._tried.clear()
         self._tried_again.clear()
 
     def next_wakeup(self, is_waiting: bool, now: float) -> float:
-        """When something may be sent that cannot be now, or a link is to be looked after; inf: never. is_waiting: calls
-        for the leader wait to be sent."""
+        """Return when the next backoff or silence timer expires, or inf if there is none.
+
+        `is_waiting` says whether calls for the leader are queued.
+        """
         wakeup = inf
         if is_waiting:
             wakeup = _sooner(wakeup, self.hold_until, now)
@@ -203,22 +203,22 @@ class Route:
         alive += [link for link in last_resort if not link.is_dead(now)]
         for link in alive:
             if link.endpoint not in self._tried:
-                self._aim(link)
+                self._set_target(link)
                 return
         self.all_failed = True
         self.hold(now)
-        self._aim(alive[0] if alive else min(others, key=lambda link: link.dead_until))
+        self._set_target(alive[0] if alive else min(others, key=lambda link: link.dead_until))
 
-    def _aim(self, link: Link) -> None:
+    def _set_target(self, link: Link) -> None:
         self.target = link
-        link.refused_at = None  # a new target gets a new attempt, whatever ZeroMQ said before
+        link.refused_at = None  # always try a new target, even if its last send failed
 
     def known_links(self) -> list[Link]:
-        """The links to those that are taken for members, those after the target first."""
+        """Return the links to the known members in round-robin order, starting after the target."""
         return _after(self.target.endpoint, [self.links[known] for known in self._known])
 
     def begin_anew(self) -> None:
-        """There is another cluster at the given endpoints: no member of it is known yet, and none was tried."""
+        """Restart the search from the configured endpoints, because another cluster has replaced the previous one."""
         self._known = dict.fromkeys(self.given)
         for link in self.links.values():
             link.dead_until = 0.0
@@ -227,27 +227,27 @@ class Route:
         self._tried.clear()
         self._tried_again.clear()
         self.hold_until = 0.0
-        self._aim(next((link for link in self.known_links() if link.connected), self.links[self.given[0]]))
+        self._set_target(next((link for link in self.known_links() if link.connected), self.links[self.given[0]]))
 
     # ---- the members ---------------------------------------------------------------------------------------------
 
     @property
     def endpoints(self) -> list[str]:
-        """Those given, then those learnt."""
+        """The configured endpoints, followed by the discovered ones."""
         return list(dict.fromkeys((*self.given, *self._known)))
 
     def add_known(self, endpoints: Sequence[str]) -> None:
-        """Take these for endpoints of members, but for those that are no endpoints."""
+        """Add member endpoints, ignoring malformed ones."""
         for endpoint in endpoints:
             if endpoint in self._known or not is_endpoint(endpoint):
                 continue
-            if len(self._known) >= MAX_LINKS and not self._forget_one(endpoints):
+            if len(self._known) >= MAX_LINKS and not self._evict_one(endpoints):
                 return
             self._known[endpoint] = None
             self.link(endpoint)
 
     def replace_known(self, endpoints: Sequence[str]) -> None:
-        """Take these, and no others, for endpoints of members. Close the links to others that are not in use."""
+        """Replace the member endpoints, and close idle links to former members."""
         known, self._known = self._known, {}
         self.add_known(endpoints)
         if not self._known:
@@ -257,8 +257,8 @@ class Route:
             if link.endpoint not in self._known and not self._is_in_use(link):
                 self._close(link)
 
-    def _forget_one(self, spared: Sequence[str]) -> bool:
-        """Forget a known endpoint that is not in use and none of these. Returns whether there was one."""
+    def _evict_one(self, spared: Sequence[str]) -> bool:
+        """Evict an idle known endpoint that is not in `spared`. Return whether there was one."""
         needed = set(spared)
         links = [self.links[endpoint] for endpoint in self._known if endpoint not in needed]
         idle = [link for link in links if not self._is_in_use(link)]
@@ -270,12 +270,12 @@ class Route:
         return True
 
     def close_spare(self, link: Link) -> None:
-        """Close a link that was opened for one question, unless it is of use."""
+        """Close a link that was opened for a single request, unless it is now in use."""
         if self.links.get(link.endpoint) is link and not self._is_in_use(link):
             self._close(link)
 
     def _is_in_use(self, link: Link) -> bool:
-        return link is self.target or link.is_owed()
+        return link is self.target or link.has_calls()
 
     def _close(self, link: Link) -> None:
         del self.links[link.endpoint]
@@ -284,30 +284,31 @@ class Route:
             self.links[link.endpoint] = Link(link.endpoint)  # opened again when it is needed
 
     def hang_up(self, link: Link) -> None:
-        """End a connection, until it is needed: it leads to no node, but to another program or, where a node of this
-        machine is down, to itself."""
+        """Close the socket of `link`. The next send reopens it.
+
+        This recovers from a connection to another program, or from a TCP self-connection while a local node is down.
+        """
         self.dropped.add(link.endpoint)
 
-    def refused(self, because_of_key: bool) -> None:
-        """A node refuses a request for good. If that is because of the client's key, connect to all anew: its file may
-        have been replaced."""
-        for link in self.links.values() if because_of_key else ():
-            if not link.is_owed():
+    def refused(self, is_forbidden: bool) -> None:
+        """Handle a permanent rejection. If it was FORBIDDEN, reconnect idle links to pick up rotated credentials."""
+        for link in self.links.values() if is_forbidden else ():
+            if not link.has_calls():
                 self.hang_up(link)
 
     def take_proof(self) -> bool:
-        """Whether the target has shown, since the last call, that it leads or reaches a leader."""
+        """Return whether the target has proved, since the last call, that it leads or reaches the leader."""
         proof, self._proof = self._proof, False
         return proof
 
     def next_known(self, endpoint: str, now: float) -> Link:
-        """The link that comes after `endpoint` among the known and the last resort and is not dead, if there is one."""
+        """Return the next link after `endpoint` in round-robin order, preferring links that have not failed."""
         links = [self.links[known] for known in self._known] + self._last_resort(now)
         others = _after(endpoint, links)
         return next((link for link in others if not link.is_dead(now)), others[0])
 
     def _last_resort(self, now: float) -> list[Link]:
-        """Given ones that are not known, if now is the time for them."""
+        """Return the configured endpoints that are not members, if all members are down or the search is slow."""
         is_long = self.is_searching and now - self._searching_since >= LAST_RESORT_SECONDS
         if not is_long and not all(self.links[endpoint].is_dead(now) for endpoint in self._known):
             return []
@@ -315,12 +316,12 @@ class Route:
 
 
 def _sooner(wakeup: float, instant: float, now: float) -> float:
-    """`instant` if it is to come, and before `wakeup`."""
+    """Return `instant` if it lies between `now` and `wakeup`, otherwise `wakeup`."""
     return instant if now < instant < wakeup else wakeup
 
 
 def trouble(endpoint: str, status: int, text: str) -> str:
-    """What to say of a node that did not do what it was asked, with this `ReplyStatus` and text."""
+    """Describe a rejection with this `ReplyStatus` and body, for an error message."""
     if status == ReplyStatus.NOT_LEADER:
         missing = "knows no leader: a majority of the members is not there, or has not elected one yet"
         return f"{endpoint} {f'says that {text} leads' if text else missing}"
@@ -331,8 +332,8 @@ def trouble(endpoint: str, status: int, text: str) -> str:
     return f"{endpoint} lost track of it"
 
 
-def why_late(call: Call, route: Route, trouble: str) -> str:
-    """What to say of a call that was not answered in time. trouble: what went wrong last, or ""."""
+def timeout_reason(call: Call, route: Route, trouble: str) -> str:
+    """Describe why a call timed out. `trouble` is the most recent failure, if any."""
     if call.pinned and call.link is not None:
         reachable = call.link.connected and call.link.refused_at is None
         why = "does not answer" if reachable else call.link.trouble or "cannot be reached"
@@ -346,6 +347,6 @@ def why_late(call: Call, route: Route, trouble: str) -> str:
 
 
 def _after(endpoint: str, links: list[Link]) -> list[Link]:
-    """The same links, beginning after that of `endpoint` if it is among them."""
+    """Rotate `links` to start after `endpoint`, if it is among them."""
     start = next((position for position, link in enumerate(links, 1) if link.endpoint == endpoint), 0)
     return links[start:] + links[:start]

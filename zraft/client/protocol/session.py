@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-# Numbers beyond the low-water mark that may be in use at once. A node keeps an answer for each number above the mark
-# it was told last, at most 8,192 of them (`TOO_MANY_UNANSWERED`); every command of ours is within 4,096 of the mark it
-# carries, so no order of arrival can make a node keep more than that.
+# The window of sequence numbers above the low-water mark. A node caches at most 8,192 results above the last mark that
+# it received (`TOO_MANY_UNANSWERED`). Every command is within 4,096 of the mark that it carries, so no reordering can
+# exceed that limit.
 MAX_UNANSWERED = 4096
 
 
 class Session:
-    """Numbers a client's writes and knows up to where it needs no answer any more.
+    """Assigns sequence numbers to a client's writes, and tracks which results are no longer needed.
 
-    `id`: as the cluster assigned it. `low_water`: this number and all below it are settled: answered, or
-    given up for good. A node forgets the answers up to the mark that it is told, so a number that may still be sent
-    must be above it.
+    Attributes:
+        id: The session id assigned by the cluster.
+        low_water: All numbers up to and including this one are completed or abandoned. Nodes discard the cached results
+            up to this mark, so any number that may still be sent must be above it.
     """
 
     __slots__ = ("_last", "_settled", "id", "low_water")
@@ -25,16 +26,16 @@ class Session:
         self._settled: set[int] = set()
 
     def room(self) -> int:
-        """How many more numbers may be in use."""
+        """Return how many more sequence numbers fit in the window."""
         return MAX_UNANSWERED - (self._last - self.low_water)
 
     def next_number(self) -> int:
-        """A number that was not used before: 1, 2, 3.."""
+        """Allocate the next sequence number, starting at 1."""
         self._last += 1
         return self._last
 
     def settle(self, number: int) -> None:
-        """Note that no copy of `number` will be sent any more. Each number is settled once, in any order."""
+        """Record that `number` will never be sent again. Each number is settled once, in any order."""
         if number != self.low_water + 1:
             self._settled.add(number)
             return

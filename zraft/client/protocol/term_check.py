@@ -1,13 +1,12 @@
-"""Linearizable reads in the time of one exchange: while the leader is asked, another voter is asked for its term.
+"""Linearizable reads in one round trip: the client reads from the leader while it fetches another voter's term.
 
-The leader answers at once, under a condition: that a certain voter is still in its term (`zraft.wire.Condition`). If
-one that was asked after the read began says so, no newer leader had been elected when it began, so what the leader has
-committed is all that was answered to anybody by then. It is the round of ReadIndex (dissertation 6.4) with the client
-in the middle. A statement that was asked for before the read began, or by somebody else, proves nothing
-(read-joins-a-later-round).
+The leader responds immediately, on the condition that a specified voter is still in its term (`zraft.wire.Condition`).
+If that voter confirms this in response to a request sent after the read began, no newer leader existed at the start of
+the read, so the leader had every acknowledged write. This is ReadIndex (dissertation 6.4) with the client as the relay.
+A statement requested before the read began, or by another client, proves nothing (read-joins-a-later-round).
 
-Worth it for a caller who waits for each answer: many reads on their way share one round of the leader's. Whatever goes
-wrong here, a late statement or another term, costs that read a second copy, which the leader answers by itself.
+This pays off only for serial reads, since concurrent reads share one ReadIndex round. If the statement is late or has
+another term, the read is retried as an ordinary read.
 """
 
 from __future__ import annotations
@@ -21,23 +20,25 @@ from zraft.client.protocol.route import Route
 from zraft.client.requests import READ
 from zraft.wire import Condition, ReplyStatus, Statement, WireError, split_condition, unpack_statement
 
-# A second connection is opened for a client that has read so often with nothing else on its way.
+# The number of serial reads after which a second connection is worth opening.
 WORTHWHILE_READS = 16
 
-# In one check at most.
+# The maximum number of reads that share one check.
 MAX_CHECKED_READS = 16
 
-# Once the leader has answered, the statement is waited for no longer than this; then the leader is asked again.
+# How long to wait for the statement after the leader's response, before retrying the read.
 STATEMENT_SECONDS = 0.005
 
-# How long a node is passed over that was late, or is in another term, or none that the condition names; and all of them
-# where the leader prefers to ask by itself. Also how long it is at least between two attempts to reach one.
+# How long to skip a partner whose statement was late or failed the condition, and to pause all checks if the leader
+# declines them. It is also the minimum interval between attempts to connect to a partner.
 PASS_OVER_SECONDS = 1.0
 
 
 class TermCheck:
-    """A node (`partner`) that is asked for its term in a request of this id, and the leader's answers that wait for
-    what it says. The reads that are part of it have the ids that come next."""
+    """One term request to a `partner` node, and the leader's responses that are `held` until the partner replies.
+
+    The reads in this check have the request ids that follow `request_id`.
+    """
 
     __slots__ = ("held", "partner", "request_id", "said", "statement")
 
@@ -45,38 +46,39 @@ class TermCheck:
         self.partner = partner
         self.request_id = request_id
         self.said = False
-        """It said what it has to say, or is not waited for any more."""
+        """Whether the partner has responded, failed or timed out."""
         self.statement: Statement | None = None
         self.held: list[tuple[Call, Link, Condition, bytes]] = []
 
 
 class TermChecks:
-    """Decides which reads are checked and by whom, and which answers are valid.
+    """Chooses the reads and the partner for each term check, and validates the responses.
 
-    Only the latest check counts: a new one begins when nothing is on its way to the leader and nothing waits here.
+    Only the latest check counts. A new one starts only when no request to the leader is in flight and no response is
+    held.
     """
 
     def __init__(self, route: Route) -> None:
         self.due_at = inf
-        """When `take_settled` has something to do."""
+        """When to call `take_settled` next."""
         self._route = route
         self._current: TermCheck | None = None
-        self._lonely_reads = 0
+        self._serial_reads = 0
         self._partner: Link | None = None
-        self._passed_over: dict[Link, float] = {}  # until when
+        self._passed_over: dict[Link, float] = {}  # when each skipped partner may be used again
         self._paused_until = 0.0
         self._next_ping_at = 0.0
 
-    # ---- the questions -------------------------------------------------------------------------------------------
+    # ---- requests ------------------------------------------------------------------------------------------------
 
     def begin(self, ready: list[Call], new_request_id: Callable[[], int], now: float) -> TermCheck | None:
-        """A check for these calls, which are all that goes to the leader next; None: they go as they are."""
+        """Start a check for `ready`, the next calls for the leader. Return None if they should be sent normally."""
         if not ready or any(call.request.kind != READ or call.in_term_id for call in ready):
             return None
         if self._route.is_searching or self._route.target.pending or (self._current is not None and self._current.held):
             return None
-        self._lonely_reads += 1
-        if self._lonely_reads < WORTHWHILE_READS or now < self._paused_until:
+        self._serial_reads += 1
+        if self._serial_reads < WORTHWHILE_READS or now < self._paused_until:
             return None
         partner = self._partner
         if partner is None or not self._is_usable(partner, now):
@@ -85,14 +87,13 @@ class TermChecks:
         return self._current
 
     def pause(self, now: float) -> None:
-        """The leader prefers to ask by itself, or is of a version that knows no other way."""
+        """Suspend checks for a while, because the leader declines or does not support them."""
         self._paused_until = now + PASS_OVER_SECONDS
 
-    # ---- the answers ---------------------------------------------------------------------------------------------
+    # ---- responses -----------------------------------------------------------------------------------------------
 
     def on_conditional(self, call: Call, link: Link, body: bytes, now: float) -> bool:
-        """The leader, at `link`, answers under a condition. Returns False if nobody will know whether that holds: it
-        belongs to an older check, or is no condition."""
+        """Hold a conditional response from the leader. Return False if it is malformed or from an older check."""
         check = self._current
         if check is None or call.in_term_id < check.request_id:
             return False
@@ -105,7 +106,7 @@ class TermChecks:
         return True
 
     def on_statement(self, link: Link, request_id: int, status: int, body: bytes) -> None:
-        """An answer to no call from `link`: the partner's, maybe."""
+        """Handle a response that matches no call, and may therefore be the partner's statement."""
         check = self._current
         if check is None or request_id != check.request_id or link is not check.partner or check.said:
             return
@@ -117,12 +118,12 @@ class TermChecks:
                 check.statement = unpack_statement(body)
 
     def on_refused(self, link: Link) -> None:
-        """ZeroMQ takes nothing for `link`: it was not asked, or has no way to answer."""
+        """Stop waiting for a statement from `link`, because a send to it has failed."""
         if self._current is not None and self._current.partner is link:
             self._current.said = True
 
     def take_settled(self, now: float) -> tuple[list[tuple[Call, Link, bytes]], list[Call]]:
-        """(the valid answers, the reads that the leader must be asked again), of those that waited."""
+        """Finish the check. Return the confirmed responses, and the reads that must be retried."""
         check = self._current
         assert check is not None
         check.said = True
@@ -141,7 +142,7 @@ class TermChecks:
             self._passed_over[check.partner] = now + PASS_OVER_SECONDS
         return valid, refuted
 
-    # ---- whom to ask ---------------------------------------------------------------------------------------------
+    # ---- partners ------------------------------------------------------------------------------------------------
 
     def _is_usable(self, link: Link, now: float) -> bool:
         route = self._route
@@ -155,12 +156,12 @@ class TermChecks:
         )
 
     def _next_partner(self, now: float) -> Link | None:
-        """One that is connected; else one is asked for a sign of life, which makes it so."""
+        """Return a connected partner. If there is none, ping a node to open a connection, and return None."""
         self._passed_over = {link: until for link, until in self._passed_over.items() if now < until}
         others = [link for link in self._route.known_links() if link is not self._route.target]
         usable = next((link for link in others if self._is_usable(link, now)), None)
-        strangers = [link for link in others if not link.connected]
-        if usable is None and strangers and now >= self._next_ping_at:
-            min(strangers, key=lambda link: link.dead_until).ping_due = True
+        unconnected = [link for link in others if not link.connected]
+        if usable is None and unconnected and now >= self._next_ping_at:
+            min(unconnected, key=lambda link: link.dead_until).ping_due = True
             self._next_ping_at = now + PASS_OVER_SECONDS
         return usable
