@@ -143,10 +143,12 @@ def test_a_second_lock_is_refused_until_a_crash():
     disk.lock("/n1/lock")
 
 
-def test_a_flipped_bit_is_one_bit():
-    scheduler, disk = make()
-    durable_file(scheduler, disk)
+@pytest.mark.parametrize("seed", range(5))
+def test_a_flipped_bit_is_one_bit(seed):
+    original = b"x" * 128  # whole 64-byte blocks, so the random offset cannot fall beyond the end of the file
+    scheduler, disk = make(seed)
+    disk.write(durable_file(scheduler, disk), 0, [original])
+    wait(scheduler, disk)
     disk.crash(power=False)
-    assert disk.flip_bit(".wal") or stored(disk) == b"old"
-    flipped = int.from_bytes(stored(disk)[:3], "big") ^ int.from_bytes(b"old", "big")
-    assert flipped.bit_count() <= 1
+    assert disk.flip_bit(".wal")
+    assert sum((old ^ new).bit_count() for old, new in zip(original, stored(disk), strict=True)) == 1
