@@ -4,14 +4,13 @@ import time
 
 import pytest
 
-from zraft.sim.options import FAULTS
+from tests.simulation.seeds import SHORT_MS, SHORT_SEEDS
+from zraft.sim.options import FAULTS, draw_options, nodes_of
 from zraft.sim.runner import Plan, Result, run
 
 pytestmark = pytest.mark.slow
 
 BATCH = 5
-SHORT_SEEDS = range(100)
-SHORT_MS = 10_000
 
 
 def run_or_fail(plan: Plan) -> Result:
@@ -41,9 +40,7 @@ def test_no_invariant_is_violated_in_a_minute(first: int) -> None:
         run_or_fail(Plan(seed))
 
 
-def test_the_seeds_of_every_run_inject_every_kind_of_fault() -> None:
+def test_short_seeds_cover_every_kind_of_fault() -> None:
     """A kind of fault that is never drawn would test nothing. The summary of --seeds shows which faults took effect."""
-    from zraft.sim.options import draw_options, nodes_of
-
     drawn = {kind for seed in SHORT_SEEDS for kind in draw_options(seed, nodes_of(seed), SHORT_MS).faults}
     assert drawn == set(FAULTS)

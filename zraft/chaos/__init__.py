@@ -1,1 +1,1 @@
-"""Injects faults into a live cluster, records what clients see meanwhile, and checks whether that was right."""
+"""Chaos testing: injects faults into a live cluster, records what clients observe, and checks the history."""

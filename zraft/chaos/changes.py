@@ -1,10 +1,10 @@
-"""Watches all keys of a run, and judges what it was told."""
+"""Watches all keys of a chaos run and verifies the delivered changes."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from zraft.chaos.verdict import Final, Holds, Row
+from zraft.chaos.verdict import CheckResult, Final, Holds
 from zraft.checker.accounts import why_wrong
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
@@ -14,8 +14,7 @@ ABSENT = Final(None, 0)
 
 
 class ChangeWatch:
-    """Keeps the changes of all keys that begin with `prefix`, in the order in which they are told. `error`: what ended
-    the watch before the run did."""
+    """Collects the changes under `prefix` in delivery order. If the watch fails, `error` holds the reason."""
 
     def __init__(self, endpoints: Sequence[str], prefix: str) -> None:
         self.changes: list[Change] = []
@@ -24,7 +23,7 @@ class ChangeWatch:
         self._prefix = prefix
 
     async def run(self, since: int) -> None:
-        """Watch after revision `since` until this is cancelled."""
+        """Collect the changes after revision `since` until canceled."""
         async with AsyncClient(self._endpoints) as client:
             try:
                 async for change in await client.watch(self._prefix, prefix=True, since=since):
@@ -33,24 +32,32 @@ class ChangeWatch:
                 self.error = f"the watch ended: {error}"
 
     def is_at(self, revision: int, finals: Mapping[str, Final]) -> bool:
-        """Return whether it was told all changes up to the end of the run, or no more will come. `revision`: of the
-        store then, which other clients may have raised. `finals`: all keys then."""
+        """Return whether the watch has delivered every change of the run, or has failed.
+
+        `revision` and `finals` are the store's revision and the run's keys at the end. Either may match, because other
+        clients can advance the revision without changing these keys.
+        """
         last = self.changes[-1].revision if self.changes else 0
         return bool(self.error) or last >= revision or _last_of_each(self.changes) == finals
 
 
-def told_once(changes: Sequence[Change], finals: Mapping[str, Final], accounts: Sequence[str], error: str = "") -> Row:
-    """Judge whether a watch was told every change once, in order, and transactions as a whole.
+def delivered_once(
+    changes: Sequence[Change], finals: Mapping[str, Final], accounts: Sequence[str], error: str = ""
+) -> CheckResult:
+    """Check that a watch delivered every change exactly once and in order, and each transaction atomically.
 
-    `finals`: all keys at the end of the run. `accounts`: keys whose values have one sum after each transaction.
-    `error`: what ended the watch early.
+    Args:
+        changes: The changes that the watch delivered.
+        finals: The state of all keys at the end of the run.
+        accounts: Keys whose values must have the same sum after each transaction.
+        error: Why the watch failed, if it did.
     """
-    wrong = _first_mistake(changes, accounts) or error
+    wrong = _first_violation(changes, accounts) or error
     last = _last_of_each(changes)
     if not wrong and last != finals:
         key = min(key for key in {*last, *finals} if last.get(key) != finals.get(key))
-        wrong = f"{key!r} is {finals.get(key, ABSENT)}, and was told to be {last.get(key, ABSENT)}"
-    return Row(
+        wrong = f"{key!r} is {finals.get(key, ABSENT)}, but the watch delivered {last.get(key, ABSENT)}"
+    return CheckResult(
         "changes told", Holds.NO if wrong else Holds.YES, wrong or f"{len(changes):,} changes, each once, in order"
     )
 
@@ -62,8 +69,8 @@ def _last_of_each(changes: Sequence[Change]) -> dict[str, Final]:
     }
 
 
-def _first_mistake(changes: Sequence[Change], accounts: Sequence[str]) -> str:
-    """A key's version counts its changes since it was created, so it shows whether one is missing."""
+def _first_violation(changes: Sequence[Change], accounts: Sequence[str]) -> str:
+    """Describe the first violation, or return "". A gap in a key's versions reveals a missing change."""
     versions: dict[bytes, int] = {}
     balances: dict[bytes, bytes] = {}
     names = {account.encode() for account in accounts}
@@ -72,7 +79,7 @@ def _first_mistake(changes: Sequence[Change], accounts: Sequence[str]) -> str:
         if change.revision > revision and (why := why_wrong(balances.values())):
             return f"after revision {revision} {why}"
         if change.revision < revision:
-            return f"revision {change.revision} was told after {revision}"
+            return f"revision {change.revision} was delivered after {revision}"
         revision = change.revision
         before = versions.get(change.key, 0)
         if change.version != (0 if change.value is None else before + 1) or change.value is None and not before:

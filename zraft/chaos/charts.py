@@ -1,4 +1,4 @@
-"""The charts of a report, as SVG. All time axes of a whole run are at the same place."""
+"""The SVG charts of a report. Charts that cover the whole run share one time scale, so they line up."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zraft.chaos.injector import Injected
 from zraft.chaos.statistics import Second
 from zraft.chaos.watch import Sample
 from zraft.checker.history import Operation
-from zraft.checker.linearizability import Failure
+from zraft.checker.linearizability import Counterexample
 
 WIDTH, LEFT, RIGHT = 1080, 64, 1070
 AXIS = 22
@@ -18,19 +18,19 @@ LANE, ROW = 9, 36
 PLOT = 150
 LANES = {"actors": 0, "nodes": 1, "pauses": 1, "disk": 1, "stalls": 1, "partitions": 2, "delay": 2, "drop": 2}
 SHOWN_OPERATIONS = 40
-LEAST_OPERATIONS = 12
+MIN_OPERATIONS = 12
 
 Scale = Callable[[float], float]
 
 
 def scale(end_s: float, start_s: float = 0.0, left: int = LEFT) -> Scale:
-    """Return a function from seconds to x."""
+    """Return a function that maps a time in seconds to an x coordinate."""
     span = max(end_s - start_s, 1e-9)
     return lambda at_s: left + (RIGHT - left) * (min(max(at_s, start_s), end_s) - start_s) / span
 
 
 def timeline(faults: Sequence[Injected], nodes: Sequence[str], end_s: float) -> str:
-    """Draw the faults: for each node a lane for deaths of actors, one for process and disk, and one for links."""
+    """Draw the faults in three lanes per node: actor kills, process and disk faults, and network faults."""
     x = scale(end_s)
     parts = []
     for row, node in enumerate(nodes):
@@ -48,7 +48,7 @@ def timeline(faults: Sequence[Injected], nodes: Sequence[str], end_s: float) -> 
 
 
 def leaders(samples: Iterable[Sample], nodes: Sequence[str], end_s: float) -> str:
-    """Draw for each node when it led, in which term, and when it did not answer."""
+    """Draw when each node was the leader, in which term, and when it was unreachable."""
     x = scale(end_s)
     parts = []
     by_node: dict[str, list[Sample]] = {node: [] for node in nodes}
@@ -62,24 +62,24 @@ def leaders(samples: Iterable[Sample], nodes: Sequence[str], end_s: float) -> st
             if sample.at_s >= end_s or sample.role not in ("leader", "away"):
                 continue
             start, width = x(sample.at_s), max(x(end) - x(sample.at_s), 1.5)
-            colour = "var(--leader)" if sample.role == "leader" else "var(--fail)"
-            what = f"leads in term {sample.term}" if sample.role == "leader" else "does not answer"
-            parts.append(_rect(start, top, width, 18, "", colour, f"{sample.at_s:.1f} s: {node} {what}"))
+            color = "var(--leader)" if sample.role == "leader" else "var(--fail)"
+            what = f"leads in term {sample.term}" if sample.role == "leader" else "is unreachable"
+            parts.append(_rect(start, top, width, 18, "", color, f"{sample.at_s:.1f} s: {node} {what}"))
             if sample.role == "leader" and width > 14 + 6 * len(str(sample.term)):
                 parts.append(f'<text class="inside" x="{start + 5:.1f}" y="{top + 13}">{sample.term}</text>')
     return _svg(parts, len(nodes) * 26 + 4, end_s)
 
 
 def throughput(seconds: Sequence[Second], end_s: float) -> str:
-    """Draw a bar for each second: the operations that ended, by outcome."""
+    """Draw one stacked bar per second that counts the completed operations by outcome."""
     x = scale(end_s)
-    most = _round_up(max((second.ok + second.unknown + second.fail for second in seconds), default=1))
-    parts = _grid([(share * most, PLOT * (1 - share)) for share in (0, 0.5, 1)], "")
+    maximum = _round_up(max((second.ok + second.unknown + second.fail for second in seconds), default=1))
+    parts = _grid([(share * maximum, PLOT * (1 - share)) for share in (0, 0.5, 1)], "")
     for number, second in enumerate(seconds):
         left, width = x(number), max(x(number + 1) - x(number) - 1, 0.6)
         base = float(PLOT)
         for outcome in ("ok", "unknown", "fail"):
-            height = PLOT * getattr(second, outcome) / most
+            height = PLOT * getattr(second, outcome) / maximum
             if height:
                 base -= height
                 parts.append(_rect(left, base, width, height, "", f"var(--{outcome})"))
@@ -110,17 +110,19 @@ def latency(seconds: Sequence[Second], end_s: float) -> str:
     return _svg(parts, PLOT, end_s)
 
 
-def failing_history(failure: Failure) -> str:
-    """Draw a bar for each operation from its call to its return, by client. The one that no order explains is red. If
-    few operations were under way, earlier ones are drawn, too."""
+def failing_history(failure: Counterexample) -> str:
+    """Draw each operation as a bar from call to return, grouped by client.
+
+    The operation that cannot be linearized is red. If few were concurrent with it, earlier ones are added for context.
+    """
     culprit = failure.operation
     window = list(failure.window)
-    if len(window) < LEAST_OPERATIONS:
-        window += [each for each in failure.prefix[-LEAST_OPERATIONS:] if each not in window]
+    if len(window) < MIN_OPERATIONS:
+        window += [each for each in failure.prefix[-MIN_OPERATIONS:] if each not in window]
     end_s = culprit.ret if culprit.ret is not None else culprit.call
-    sure = [each for each in window if each.outcome == "ok" and each is not culprit]
+    succeeded = [each for each in window if each.outcome == "ok" and each is not culprit]
     open_ended = [each for each in window if each.outcome == "unknown" and each is not culprit]
-    shown = sorted([*sure[-SHOWN_OPERATIONS:], *open_ended[-8:], culprit], key=lambda each: each.call)
+    shown = sorted([*succeeded[-SHOWN_OPERATIONS:], *open_ended[-8:], culprit], key=lambda each: each.call)
     start_s = min(each.call for each in shown if each.outcome == "ok" or each is culprit)
     margin = (end_s - start_s) * 0.03 + 1e-6
     x = scale(end_s + margin, start_s - margin, left=LEFT + 20)
@@ -131,8 +133,8 @@ def failing_history(failure: Failure) -> str:
         for each in (each for each in shown if str(each.client) == client):
             left = x(each.call)
             right = x(end_s + margin if each.ret is None or each.outcome == "unknown" else each.ret)
-            colour = "var(--bad)" if each is culprit else f"var(--{each.outcome})"
-            parts.append(_rect(left, row * 20 + 4, max(right - left, 2.5), 14, "", colour, str(each)))
+            color = "var(--bad)" if each is culprit else f"var(--{each.outcome})"
+            parts.append(_rect(left, row * 20 + 4, max(right - left, 2.5), 14, "", color, str(each)))
             label = escape(_label(each))
             place = f'x="{right + 5:.1f}"' if right < 700 else f'x="{left - 5:.1f}" text-anchor="end"'
             parts.append(f'<text {place} y="{row * 20 + 15}">{label}</text>')
@@ -149,7 +151,7 @@ def _label(operation: Operation) -> str:
     return words if operation.op == "set" else f"{words} → {operation.result}"
 
 
-# --- parts
+# --- SVG elements
 
 
 def _svg(parts: Iterable[str], height: float, end_s: float) -> str:
@@ -176,9 +178,9 @@ def _step(span: float) -> float:
     return next(power * factor for factor in (1, 2, 5, 10) if power * factor >= raw)
 
 
-def _round_up(most: int) -> int:
-    power = 10 ** max(0, len(str(max(most, 1))) - 1)
-    return next(power * factor // 2 for factor in (2, 3, 4, 6, 8, 10, 15, 20) if power * factor // 2 >= most)
+def _round_up(maximum: int) -> int:
+    power = 10 ** max(0, len(str(max(maximum, 1))) - 1)
+    return next(power * factor // 2 for factor in (2, 3, 4, 6, 8, 10, 15, 20) if power * factor // 2 >= maximum)
 
 
 def _grid(lines: Iterable[tuple[float, float]], unit: str) -> list[str]:
@@ -193,7 +195,7 @@ def _name(name: str, y: float) -> str:
     return f'<text class="name" x="0" y="{y:.0f}">{escape(name)}</text>'
 
 
-def _rect(x: float, y: float, width: float, height: float, name: str, colour: str = "", title: str = "") -> str:
-    style = f'class="{name}"' if name else f'fill="{colour}"'
+def _rect(x: float, y: float, width: float, height: float, name: str, color: str = "", title: str = "") -> str:
+    style = f'class="{name}"' if name else f'fill="{color}"'
     inner = f"<title>{escape(title)}</title>" if title else ""
     return f'<rect {style} x="{x:.1f}" y="{y:.1f}" width="{width:.1f}" height="{height:.1f}" rx="1.5">{inner}</rect>'

@@ -1,3 +1,3 @@
-"""Faults to ask a node for: programs import them from here."""
+"""The public import path of the fault injection functions in `zraft.faults.inject`."""
 
 from zraft.faults.inject import *  # noqa: F403

@@ -1,4 +1,4 @@
-"""Carries out a schedule of faults, and undoes all of them at the end."""
+"""Executes a fault schedule and heals all faults at the end."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from zraft.chaos.schedule import LEAST_KILLS, Fault
+from zraft.chaos.schedule import MIN_KILLS, Fault
 from zraft.chaos.target import Target
 from zraft.chaos.watch import NodeWatch, leader_of
 from zraft.faults import topology as links
 from zraft.faults.topology import Edges
 
 LEADER_SECONDS = 2.0
-"""How long a fault for the leader waits for one. After that it hits a random node."""
-LOOK_SECONDS = 0.05
-MOST_LATE = 20
-"""How many missed kills of actors are made up for when a node is back. More would come too fast."""
+"""How long a fault that targets the leader waits for an election before it falls back to a random node."""
+POLL_SECONDS = 0.05
+MAX_DEFERRED_KILLS = 20
+"""Limits the actor kills that are deferred while a node is down, so that it is not flooded when it restarts."""
 
 
 @dataclass
 class Injected:
-    """A fault that was injected into these nodes, from `start_s` to `end_s` (None: it is still active)."""
+    """A fault that affected `nodes` from `start_s` to `end_s`. While it is active, `end_s` is None."""
 
     kind: str
     what: str
@@ -36,7 +36,7 @@ class Injected:
 
 
 class Injector:
-    """Injects the faults of a schedule. `watches`: by node. `clock`: returns seconds since the start of the run."""
+    """Injects the faults of a schedule. `watches` is keyed by node, and `clock` returns seconds since the run began."""
 
     def __init__(
         self, target: Target, watches: dict[str, NodeWatch], schedule: Sequence[Fault], clock: Callable[[], float]
@@ -47,18 +47,18 @@ class Injector:
         self._schedule = schedule
         self._clock = clock
         self._edges: dict[int, Edges] = {}
-        self._late: list[Fault] = []
-        self._mortal = {str(fault.parameters["actor"]) for fault in schedule if fault.kind == "actors"}
+        self._deferred_kills: list[Fault] = []
+        self._killable = {str(fault.parameters["actor"]) for fault in schedule if fault.kind == "actors"}
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
-    def in_force(self) -> list[Injected]:
+    def active(self) -> list[Injected]:
         return [fault for fault in self.injected if fault.end_s is None]
 
     async def run(self) -> None:
         for fault in self._schedule:
             await asyncio.sleep(max(0.0, fault.at_s - self._clock()))
-            self._tasks.append(asyncio.create_task(self._carry_out(fault)))
+            self._tasks.append(asyncio.create_task(self._inject(fault)))
             self._tasks = [task for task in self._tasks if not task.done() or task.result()]
         for task in self._tasks:
             await task
@@ -67,13 +67,13 @@ class Injector:
         """End all faults, and start or resume every node. Does not wait until the nodes are ready."""
         await self.cancel()
         self._edges.clear()
-        self._tell_links()
+        self._update_link_rules()
         for name, watch in self._watches.items():
             watch.disk = {}
             self._target.resume(name)
             self._target.start(name)
             self._set_stopped([name], False)
-        for fault in self.in_force:
+        for fault in self.active:
             fault.end_s = self._clock()
 
     async def cancel(self) -> None:
@@ -82,11 +82,11 @@ class Injector:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _carry_out(self, fault: Fault) -> None:
+    async def _inject(self, fault: Fault) -> None:
         if fault.kind == "actors":
             await self._kill_actor(fault)
             return
-        nodes = await self._whom(fault)
+        nodes = await self._select_nodes(fault)
         happened = Injected(fault.kind, fault.what, nodes, self._clock())
         self.injected.append(happened)
         if fault.kind == "nodes":
@@ -103,13 +103,13 @@ class Injector:
             await self._break_disks(fault, nodes)
         else:
             self._edges[id(happened)] = self._edges_of(fault, nodes)
-            self._tell_links()
+            self._update_link_rules()
             await asyncio.sleep(fault.for_s)
             del self._edges[id(happened)]
-            self._tell_links()
+            self._update_link_rules()
         happened.end_s = self._clock()
 
-    async def _whom(self, fault: Fault) -> tuple[str, ...]:
+    async def _select_nodes(self, fault: Fault) -> tuple[str, ...]:
         names = sorted(self._watches)
         rng = Random(fault.draw)
         if fault.whom == "all":
@@ -118,11 +118,11 @@ class Injector:
             return tuple(sorted(rng.sample(names, len(names) // 2 + 1)))
         drawn = rng.choice(names)
         if fault.whom == "leader":
-            for _ in range(int(LEADER_SECONDS / LOOK_SECONDS)):
+            for _ in range(int(LEADER_SECONDS / POLL_SECONDS)):
                 leader = leader_of(self._watches)
                 if leader is not None:
                     return (leader[0],)
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
         return (drawn,)
 
     # --- processes and disks
@@ -157,7 +157,8 @@ class Injector:
         await asyncio.sleep(fault.for_s)
         for name in nodes:
             self._watches[name].disk = {}
-            self._target.start(name)  # a failed fsync has ended it, or a full disk when its log was opened again
+            # The node may have exited after a failed fsync, or when it reopened its log on a full disk.
+            self._target.start(name)
 
     # --- links
 
@@ -183,7 +184,7 @@ class Injector:
             edges = links.drop(names, fault.parameters["share"])
         return edges if fault.whom == "all" else links.only_of(edges, one)
 
-    def _tell_links(self) -> None:
+    def _update_link_rules(self) -> None:
         edges = links.combine(self._edges.values())
         for name, watch in self._watches.items():
             watch.rules = links.rules_of(edges, name)
@@ -191,25 +192,24 @@ class Injector:
     # --- actors
 
     async def _kill_actor(self, fault: Fault) -> None:
-        """Kill an actor, and those whose kills were missed because their node was down."""
-        turns, self._late = [*self._late, fault], []
+        """Kill an actor, and retry the kills that were deferred because their node was down."""
+        turns, self._deferred_kills = [*self._deferred_kills, fault], []
         for turn in turns:
             watch = self._watches[turn.whom]
-            actor = choose_victim(str(turn.parameters["actor"]), self._mortal, watch.deaths)
+            actor = choose_victim(str(turn.parameters["actor"]), self._killable, watch.deaths)
             if watch.is_fresh and await watch.kill_actor(actor, int(turn.parameters["boundary"])):
                 now_s = self._clock()
                 self.injected.append(Injected("actors", actor, (turn.whom,), now_s, now_s))
-            elif len(self._late) < MOST_LATE:
-                self._late.append(turn)
+            elif len(self._deferred_kills) < MAX_DEFERRED_KILLS:
+                self._deferred_kills.append(turn)
 
 
-def choose_victim(actor: str, mortal: Collection[str], deaths: Mapping[str, int]) -> str:
-    """Return `actor`, or another actor of its node that has died less often than it must, if `actor` has died enough.
+def choose_victim(actor: str, killable: Collection[str], deaths: Mapping[str, int]) -> str:
+    """Return `actor`, or, if it has been killed often enough, another actor of the same node that has not.
 
-    `mortal`: all actors that can be killed. `deaths`: of that node's actors, as far as they are known: if a node dies
-    soon after one of its actors, it cannot report that.
+    `deaths` counts the confirmed kills on that node. A kill stays unconfirmed if the node crashes before reporting it.
     """
-    if deaths.get(actor, 0) < LEAST_KILLS:
+    if deaths.get(actor, 0) < MIN_KILLS:
         return actor
-    fewest = min(sorted(mortal), key=lambda name: deaths.get(name, 0), default=actor)
-    return fewest if deaths.get(fewest, 0) < LEAST_KILLS else actor
+    fewest = min(sorted(killable), key=lambda name: deaths.get(name, 0), default=actor)
+    return fewest if deaths.get(fewest, 0) < MIN_KILLS else actor

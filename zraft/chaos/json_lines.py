@@ -1,4 +1,4 @@
-"""A client for a node's port for JSON lines."""
+"""A client for a node's JSON lines port."""
 
 from __future__ import annotations
 
@@ -12,26 +12,28 @@ TIMEOUT_SECONDS = 2.0
 
 
 class JsonLines:
-    """Sends one request at a time. An error closes the connection, and the next call opens another. Raises Unavailable
-    (surely not applied) and OutcomeUnknown."""
+    """Sends one request at a time. An error closes the connection, and the next call reconnects.
+
+    Calls raise Unavailable if the request was definitely not applied, and OutcomeUnknown if it may have been.
+    """
 
     def __init__(self, host: str, port: int) -> None:
         self._address = (host, port)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def get(self, key: str) -> bytes | None:
-        value = (await self._ask({"op": "get", "key": key}))["value"]
+        value = (await self._request({"op": "get", "key": key}))["value"]
         return None if value is None else str(value).encode()
 
     async def set(self, key: str, value: str) -> int:
-        return int((await self._ask({"op": "set", "key": key, "value": value}))["revision"])
+        return int((await self._request({"op": "set", "key": key, "value": value}))["revision"])
 
     def close(self) -> None:
         if self._streams is not None:
             self._streams[1].close()
             self._streams = None
 
-    async def _ask(self, fields: dict[str, str]) -> dict[str, Any]:
+    async def _request(self, fields: dict[str, str]) -> dict[str, Any]:
         host, port = self._address
         try:
             if self._streams is None:
@@ -49,8 +51,8 @@ class JsonLines:
             if isinstance(error, OSError | asyncio.TimeoutError):
                 raise OutcomeUnknown(f"{host}:{port}: {error}") from error
             raise
-        answer: dict[str, Any] = json.loads(line)
-        if answer["ok"]:
-            return answer
-        text = str(answer.get("error"))
-        raise OutcomeUnknown(text) if answer.get("outcome") == "unknown" else Unavailable(text)
+        response: dict[str, Any] = json.loads(line)
+        if response["ok"]:
+            return response
+        text = str(response.get("error"))
+        raise OutcomeUnknown(text) if response.get("outcome") == "unknown" else Unavailable(text)

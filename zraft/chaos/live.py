@@ -8,25 +8,25 @@ import time
 
 import click
 
-from zraft.chaos.runner import Now
+from zraft.chaos.runner import RunProgress
 
 LINE_SECONDS = 5.0
 BAR = 30
 
 
 class LiveView:
-    """Writes to stderr, because stdout is for the verdict."""
+    """A progress display. It writes to stderr, because stdout is reserved for the verdict."""
 
     def __init__(self, duration_s: float) -> None:
         self._duration_s = duration_s
         self._in_place = sys.stderr.isatty()
         self._last = (time.monotonic(), 0)
         self._per_s = 0.0
-        self._said_s = -LINE_SECONDS
-        self._said_phase = ""
+        self._printed_s = -LINE_SECONDS
+        self._printed_phase = ""
         self._height = 0
 
-    def show(self, now: Now) -> None:
+    def show(self, now: RunProgress) -> None:
         at, count = self._last
         if time.monotonic() - at >= 1.0:
             ended = sum(now.outcomes.values())
@@ -34,25 +34,25 @@ class LiveView:
             self._last = (time.monotonic(), ended)
         if self._in_place:
             self._redraw(now)
-        elif now.at_s - self._said_s >= LINE_SECONDS or now.phase != self._said_phase:
-            self._said_s, self._said_phase = now.at_s, now.phase
+        elif now.at_s - self._printed_s >= LINE_SECONDS or now.phase != self._printed_phase:
+            self._printed_s, self._printed_phase = now.at_s, now.phase
             click.echo("  ".join(self._parts(now)), err=True)
 
-    def _parts(self, now: Now) -> list[str]:
-        leader = f"{now.leader[0]} leads in term {now.leader[1]}" if now.leader else "nobody leads"
+    def _parts(self, now: RunProgress) -> list[str]:
+        leader = f"{now.leader[0]} leads in term {now.leader[1]}" if now.leader else "no leader"
         faults = "; ".join(map(str, now.faults)) or "none"
         return [
             f"{min(now.at_s, self._duration_s):5.1f}/{self._duration_s:g} s {now.phase}",
             leader,
             f"{self._per_s:,.0f} ops/s ({now.outcomes.get('ok', 0):,} ok, {now.outcomes.get('unknown', 0):,} unknown)",
-            f"{now.injected} faults so far, in force: {faults}",
+            f"{now.injected} faults so far, active: {faults}",
         ]
 
-    def _redraw(self, now: Now) -> None:
+    def _redraw(self, now: RunProgress) -> None:
         width = shutil.get_terminal_size().columns
         done = min(BAR, int(BAR * now.at_s / self._duration_s))
         lines = [f"[{'#' * done:<{BAR}}]", *self._parts(now)]
         up = f"\x1b[{self._height}A" if self._height else ""
-        # Cut, because a wrapped line would make the view higher than `_height`.
+        # Truncate lines, because wrapping would make the display taller than `_height`.
         click.echo(up + "\n".join(f"{line[: width - 1]}\x1b[K" for line in lines), err=True)
         self._height = len(lines)

@@ -1,4 +1,4 @@
-"""The parts that all HTML reports have. A report is one file that needs no other file and no network."""
+"""Building blocks for HTML reports. Each report is one self-contained file."""
 
 from __future__ import annotations
 
@@ -9,13 +9,19 @@ from importlib.resources import files
 from typing import Any
 
 POLICY = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:"
-"""Forbids browsers to fetch anything, even if a mistake in the report asks for it."""
+"""A content security policy that blocks all network requests, even if the report makes one by mistake."""
 
 
 def page(title: str, body: Iterable[str], data: Mapping[str, Any]) -> str:
-    """Return the whole file. `body`: pieces of HTML; empty ones are left out. `data`: `seconds`, `timeline` and `end_s`
-    for the cursor in the charts, and anything else for programs that read the file."""
-    # Escape what could end the script element early.
+    """Return a complete HTML document.
+
+    Args:
+        title: The page title, as plain text.
+        body: HTML fragments. Empty ones are skipped.
+        data: Embedded as JSON for programs that read the report. The chart cursor needs `seconds`, `timeline` and
+            `end_s`.
+    """
+    # An unescaped "<" could close the script element early.
     embedded = json.dumps(data).replace("<", "\\u003c")
     return (
         '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
@@ -34,19 +40,19 @@ def _resource(name: str) -> str:
 
 
 def section(name: str, title: str, about: str, *parts: str) -> str:
-    """Return a section. `name`: its id. `parts`: HTML."""
+    """Return a section with the id `name` that contains the HTML fragments `parts`."""
     words = f"<p>{escape(about)}</p>" if about else ""
     return f'<section id="{name}"><h2>{title}</h2>{words}{"".join(parts)}</section>'
 
 
-def tiles(figures: Iterable[tuple[str, str]]) -> str:
-    """Return a row of large figures, each with its meaning."""
+def tiles(metrics: Iterable[tuple[str, str]]) -> str:
+    """Return a row of headline metrics from (value, label) pairs."""
     return '<div class="tiles">' + "".join(
-        f'<div class="tile"><b>{escape(number)}</b><span>{escape(what)}</span></div>' for number, what in figures
+        f'<div class="tile"><b>{escape(number)}</b><span>{escape(what)}</span></div>' for number, what in metrics
     ) + "</div>"  # fmt: skip
 
 
 def legend(entries: Iterable[tuple[str, str]]) -> str:
-    """Return the meaning of colours. `entries`: (variable of the style sheet, words)."""
-    items = [f'<span><i style="background:var(--{colour})"></i>{escape(name)}</span>' for colour, name in entries]
+    """Return a color legend from (CSS variable, label) pairs."""
+    items = [f'<span><i style="background:var(--{color})"></i>{escape(name)}</span>' for color, name in entries]
     return f'<div class="legend">{"".join(items)}</div>'

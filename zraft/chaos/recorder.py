@@ -12,7 +12,7 @@ from zraft.errors import OutcomeUnknown, Unavailable
 
 
 class Recorder:
-    """Keeps a history, and writes each operation to `file` when it ends. `clock`: seconds since the start."""
+    """Records a history and appends each completed operation to `file`. `clock` returns seconds since the run began."""
 
     def __init__(self, clock: Callable[[], float], file: TextIO) -> None:
         self._clock = clock
@@ -21,37 +21,39 @@ class Recorder:
         self.outcomes: Counter[str] = Counter()
 
     async def call(
-        self, client: int | str, op: str, key: str, args: tuple[Value, ...], answer: Awaitable[object]
+        self, client: int | str, op: str, key: str, args: tuple[Value, ...], response: Awaitable[object]
     ) -> Operation | None:
-        """Await the answer to an operation, and record it. Return the operation if it succeeded, else None. A cancelled
-        one is recorded, too, because it may have been applied."""
+        """Await and record an operation. Return it if it succeeded, and None otherwise.
+
+        A canceled operation is also recorded, because it may have been applied.
+        """
         call_s = self._clock()
         try:
-            result = _as_result(op, await answer)
+            result = _as_result(op, await response)
         except Unavailable:
-            self._note(Operation(client, op, key, args, None, call_s, self._clock(), "fail"))
+            self._record(Operation(client, op, key, args, None, call_s, self._clock(), "fail"))
             return None
         except (OutcomeUnknown, asyncio.CancelledError) as error:
-            # A read has no effect, so it surely failed.
+            # A read has no side effects, so it can be recorded as a definite failure.
             outcome = "fail" if op == "get" else "unknown"
-            self._note(Operation(client, op, key, args, None, call_s, None, outcome))
+            self._record(Operation(client, op, key, args, None, call_s, None, outcome))
             if isinstance(error, asyncio.CancelledError):
                 raise
             return None
         operation = Operation(client, op, key, args, result, call_s, self._clock(), "ok")
-        self._note(operation)
+        self._record(operation)
         return operation
 
-    def _note(self, operation: Operation) -> None:
+    def _record(self, operation: Operation) -> None:
         self.operations.append(operation)
         self.outcomes[operation.outcome] += 1
         self._file.write(to_line(operation) + "\n")
 
 
-def _as_result(op: str, answer: object) -> Value | bool:
-    """Return the result as histories have it: nothing for a set, text for a get."""
-    if op == "set" or answer is None:
+def _as_result(op: str, response: object) -> Value | bool:
+    """Convert a response to the history format: None for a set, text for a get, and otherwise a boolean."""
+    if op == "set" or response is None:
         return None
-    if isinstance(answer, bytes):
-        return answer.decode()
-    return bool(answer)
+    if isinstance(response, bytes):
+        return response.decode()
+    return bool(response)

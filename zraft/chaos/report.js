@@ -1,5 +1,5 @@
 "use strict";
-// A cursor through all charts at once, and what happened in the second below it.
+// Draws one cursor across all charts, with a tooltip for the second under the pointer.
 window.addEventListener("error", (event) => { document.documentElement.dataset.error = event.message; });
 (() => {
   const data = JSON.parse(document.getElementById("data").textContent);

@@ -11,7 +11,7 @@ from zraft.chaos.result import Result
 from zraft.chaos.verdict import Holds
 
 CLASSES = {Holds.YES: "holds", Holds.NO: "violated", Holds.UNKNOWN: "open"}
-WORDS = {Holds.YES: "All holds", Holds.NO: "Violated", Holds.UNKNOWN: "No verdict"}
+LABELS = {Holds.YES: "All checks passed", Holds.NO: "Violated", Holds.UNKNOWN: "No verdict"}
 
 
 def render(result: Result) -> str:
@@ -24,25 +24,25 @@ def render(result: Result) -> str:
         _tiles(result),
         _verdict(result),
         _failing(result),
-        section("timeline", "Faults", "By node: deaths of actors, then process and disk, then links.",
+        section("timeline", "Faults", "Three lanes per node: actor kills, process and disk faults, network faults.",
                  legend((kind, kind) for kind in kinds), charts.timeline(result.seen.injected, nodes, end_s)),
-        section("leaders", "Leaders", "Who led, in which term; grey where a node did not answer.",
+        section("leaders", "Leaders", "The leader of each term. Gray marks an unreachable node.",
                  charts.leaders(result.seen.samples, nodes, end_s)),
-        section("throughput", "Throughput", "Operations that ended in each second.",
-                 legend([("ok", "ok"), ("unknown", "outcome unknown"), ("fail", "surely not applied")]),
+        section("throughput", "Throughput", "Operations completed per second.",
+                 legend([("ok", "ok"), ("unknown", "outcome unknown"), ("fail", "not applied")]),
                  charts.throughput(seconds, end_s)),
-        section("latency", "Latency", "Of operations that succeeded, by second; logarithmic.",
-                 legend([("p50", "median"), ("p99", "99 %"), ("max", "longest")]), charts.latency(seconds, end_s)),
+        section("latency", "Latency", "Latency of successful operations, on a logarithmic scale.",
+                 legend([("p50", "median"), ("p99", "p99"), ("max", "maximum")]), charts.latency(seconds, end_s)),
         f'<div class="pair">{_operations(result)}{_faults(result)}</div>',
-        _again(result),
+        _rerun_hint(result),
     ]  # fmt: skip
-    return page(f"zraft-chaos: {WORDS[result.holds]}", body, {**result.as_json(), "end_s": end_s})
+    return page(f"zraft-chaos: {LABELS[result.holds]}", body, {**result.as_json(), "end_s": end_s})
 
 
 def _header(result: Result) -> str:
     plan = result.plan
     about = f"{len(result.nodes)} nodes, {plan.duration_s:g} s, seed {plan.seed}, faults: {', '.join(plan.kinds)}"
-    badge = f'<span class="badge {CLASSES[result.holds]}">{WORDS[result.holds]}</span>'
+    badge = f'<span class="badge {CLASSES[result.holds]}">{LABELS[result.holds]}</span>'
     return f"<header><h1>zraft-chaos</h1>{badge}<p>{escape(about)}</p></header>"
 
 
@@ -55,7 +55,7 @@ def _tiles(result: Result) -> str:
         (f"{succeeded / max(result.seen.healed_s, 1.0):,.0f}/s", "succeeded"),
         (f"{outcomes['unknown']:,}", "of unknown outcome"),
         (f"{len(result.seen.injected):,}", "faults"),
-        (f"{gap.seconds:.2f} s", f"longest without a write, from {gap.start_s:.1f} s on"),
+        (f"{gap.seconds:.2f} s", f"longest write outage, starting at {gap.start_s:.1f} s"),
     ])  # fmt: skip
 
 
@@ -74,9 +74,9 @@ def _failing(result: Result) -> str:
         return ""
     about = f"Key {failure.operation.key}: no order of its operations explains the red one."
     drawing = charts.failing_history(failure)
-    colours = legend([("bad", "fits nowhere"), ("ok", "ok"), ("unknown", "unknown: at any later time, or never")])
+    colors = legend([("bad", "not linearizable"), ("ok", "ok"), ("unknown", "may take effect later, or never")])
     text = f"<pre>{escape(chr(10).join(result.explanation))}</pre>"
-    return section("failing-history", "The failing history", about, colours, drawing, text)
+    return section("failing-history", "The failing history", about, colors, drawing, text)
 
 
 def _operations(result: Result) -> str:
@@ -97,10 +97,10 @@ def _faults(result: Result) -> str:
     return section("faults", "Faults by kind", "", f"<table>{''.join(rows)}</table>")
 
 
-def _again(result: Result) -> str:
+def _rerun_hint(result: Result) -> str:
     plan = result.plan
     command = (
         f"zraft-chaos run --duration {plan.duration_s:g} --seed {plan.seed} --faults {','.join(plan.kinds)} "
         f"--clients {plan.clients} --keys {plan.keys} --nodes {len(result.nodes)}"
     )
-    return f'<p class="note">The same faults again: <code>{escape(command)}</code></p>'
+    return f'<p class="note">To repeat this fault schedule: <code>{escape(command)}</code></p>'

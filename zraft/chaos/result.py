@@ -8,25 +8,25 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from zraft.chaos import statistics, verdict
-from zraft.chaos.changes import told_once
+from zraft.chaos.changes import delivered_once
 from zraft.chaos.runner import SERVE_SECONDS, Plan, Seen
-from zraft.chaos.verdict import Holds, Row
+from zraft.chaos.verdict import CheckResult, Holds
 from zraft.checker.history import Operation
 from zraft.checker.linearizability import Report, explain
 
 FULL_SECONDS = 60.0
-"""Shorter runs need not kill every actor of every node as often as LEAST_KILLS says."""
+"""Runs of at least this length must kill every actor of every node MIN_KILLS times."""
 
 
 @dataclass(frozen=True)
 class Result:
-    """Everything that is known about a run."""
+    """The plan, observations and check results of a chaos run."""
 
     plan: Plan
     nodes: tuple[str, ...]
     seen: Seen
     check: Report
-    rows: tuple[Row, ...]
+    rows: tuple[CheckResult, ...]
 
     @property
     def holds(self) -> Holds:
@@ -38,7 +38,7 @@ class Result:
 
     @property
     def seconds(self) -> list[statistics.Second]:
-        """What the clients saw during the faults, without the calm after them."""
+        """Per-second client statistics for the fault phase, excluding recovery."""
         end_s = max(self.seen.healed_s, 1.0)
         return statistics.by_second((operation for operation in self.operations if operation.call < end_s), end_s)
 
@@ -83,10 +83,10 @@ class Result:
 def make_result(plan: Plan, actors: Sequence[str], seen: Seen, check: Report, complaints: Sequence[str]) -> Result:
     operations = seen.recorder.operations
     once = verdict.exactly_once(operations, seen.tallies, seen.counters, seen.revision)
-    told = told_once(seen.changes, seen.finals, seen.accounts, seen.watch_error)
+    delivered = delivered_once(seen.changes, seen.finals, seen.accounts, seen.watch_error)
     if not seen.was_read:
-        told = Row(told.name, Holds.UNKNOWN, "the last read of all keys was not answered")
-        once = Row(once.name, Holds.UNKNOWN, "the last read of all keys was not answered")
+        delivered = CheckResult(delivered.name, Holds.UNKNOWN, "the final read of all keys got no response")
+        once = CheckResult(once.name, Holds.UNKNOWN, "the final read of all keys got no response")
     kills = []
     if "actors" in plan.kinds and plan.duration_s >= FULL_SECONDS:
         kills = [deaths.get(actor, 0) for deaths in seen.deaths.values() for actor in actors]
@@ -95,7 +95,7 @@ def make_result(plan: Plan, actors: Sequence[str], seen: Seen, check: Report, co
         verdict.linearizable(check),
         once,
         verdict.sum_holds(operations, seen.all_accounts),
-        told,
+        delivered,
         verdict.equal_states(seen.hashes, seen.ends),
         verdict.serves_again(seen.served_after_s, SERVE_SECONDS),
         verdict.no_complaints(complaints),

@@ -1,4 +1,4 @@
-"""One run: a workload with faults, then a calm phase, then the last reads of all keys."""
+"""A chaos run: a workload under faults, then a recovery phase, then a final read of all keys."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from zraft.chaos.statistics import first_write_after
 from zraft.chaos.target import Target
 from zraft.chaos.verdict import Final
 from zraft.chaos.watch import NodeWatch, Sample, leader_of
-from zraft.chaos.workload import TIMEOUT_SECONDS, JsonWorker, Keys, Reader, Worker, read_accounts
+from zraft.chaos.workload import TIMEOUT_SECONDS, JsonWorker, Keys, ReadWorker, Worker, read_accounts
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
 from zraft.errors import InvalidRequest, Unavailable, ZraftError
@@ -30,13 +30,15 @@ CONVERGE_SECONDS = 60.0
 """All nodes must have caught up within this time."""
 FINAL_READ_SECONDS = 15.0
 HEAL_SECONDS = 5.0
-"""How long nodes that were there before the run may take to end their faults, also after Ctrl-C."""
+"""How long to wait for an existing cluster to clear its faults, including after Ctrl-C."""
 TICK_SECONDS = 0.1
 CANCEL_AGAIN_SECONDS = 0.5
 
 
 class Plan(NamedTuple):
-    """What to run. `kinds`: of faults (`schedule.KINDS`). `prefix`: of the names of all keys."""
+    """The parameters of a chaos run. `kinds` is a subset of `schedule.KINDS`, and `prefix` is prepended to
+    every key.
+    """
 
     duration_s: float
     seed: int
@@ -48,7 +50,7 @@ class Plan(NamedTuple):
 
 @dataclass
 class Seen:
-    """What was seen in a run. Times are in seconds since its start."""
+    """The observations of a chaos run. Times are in seconds since it began."""
 
     recorder: Recorder
     injected: list[Injected]
@@ -60,23 +62,23 @@ class Seen:
     healed_s: float = 0.0
     served_after_s: float | None = None
     was_read: bool = False
-    """Whether the last reads of all keys were answered."""
+    """Whether the final read of all keys succeeded."""
     finals: dict[str, Final] = field(default_factory=dict)
-    """All keys of the run at its end."""
+    """The final state of every key that the run used."""
     changes: list[Change] = field(default_factory=list)
-    """What a watch of all keys was told."""
+    """The changes that a watch on all keys delivered."""
     watch_error: str = ""
-    """What ended that watch before the run did."""
+    """Why the watch failed, or empty if it did not."""
     accounts: list[str] = field(default_factory=list)
     all_accounts: str = ""
     tallies: dict[str, Final] = field(default_factory=dict)
     counters: dict[str, Final] = field(default_factory=dict)
     revision: int | None = None
-    """How many changes the store counted since the run began; None: other clients write, too."""
+    """How far the store's revision advanced during the run, or None if other clients may have written too."""
 
 
-class Now(NamedTuple):
-    """The present state of a run, for a live view."""
+class RunProgress(NamedTuple):
+    """The current progress of a run, for the live display."""
 
     at_s: float
     phase: str
@@ -87,11 +89,18 @@ class Now(NamedTuple):
 
 
 class Run:
-    """One run. `actors`: names of those that can be killed. `history`: every operation is written there. `show`: called
-    with the present state ten times a second."""
+    """Executes one chaos run.
+
+    Args:
+        plan: The parameters of the run.
+        target: The cluster under test.
+        actors: The names of the actors that can be killed.
+        history: The file to which every operation is written.
+        show: Called with the current progress ten times per second.
+    """
 
     def __init__(
-        self, plan: Plan, target: Target, actors: Sequence[str], history: TextIO, show: Callable[[Now], None]
+        self, plan: Plan, target: Target, actors: Sequence[str], history: TextIO, show: Callable[[RunProgress], None]
     ) -> None:
         self._plan = plan
         self._target = target
@@ -116,7 +125,7 @@ class Run:
             Worker(number, endpoints, self._keys, self._recorder, plan.seed) for number in range(1, plan.clients + 1)
         ]
         rest = count(plan.clients + 1)
-        workers += [Reader(next(rest), [endpoint], self._keys, self._recorder, plan.seed) for endpoint in endpoints]
+        workers += [ReadWorker(next(rest), [endpoint], self._keys, self._recorder, plan.seed) for endpoint in endpoints]
         workers += [
             JsonWorker(next(rest), host, port, self._keys, self._recorder, plan.seed)
             for host, port in self._target.json_addresses.values()
@@ -124,30 +133,30 @@ class Run:
         return workers
 
     async def run(self) -> Seen:
-        """Run everything. However it ends, all faults have ended then. Raises ZraftError if a node refuses faults."""
+        """Run all phases. No fault outlasts the run, even on error. Raises ZraftError if a node rejects faults."""
         for watch in self._watches.values():
-            await watch.check_willing()
+            await watch.check_accepts_faults()
         first_revision = await self._begin()
         self._start_s = time.monotonic()
         seen = Seen(self._recorder, self._injector.injected)
-        looking = _spawn([self._changes.run(first_revision), *(watch.run() for watch in self._watches.values())])
+        monitoring = _spawn([self._changes.run(first_revision), *(watch.run() for watch in self._watches.values())])
         working = _spawn(worker.run() for worker in self._workers)
         injecting = _spawn([self._injector.run()])
-        tasks = looking + working + injecting
+        tasks = monitoring + working + injecting
         try:
             await self._until(lambda: self._clock() >= self._plan.duration_s, self._plan.duration_s + 1, tasks)
-            self._phase = "heals"
+            self._phase = "healing"
             await _cancel(injecting)
             await self._injector.heal()
             seen.healed_s = self._clock()
             first_write = partial(first_write_after, self._recorder.operations, seen.healed_s)
-            await self._until(lambda: first_write() is not None, SERVE_SECONDS, looking + working)
+            await self._until(lambda: first_write() is not None, SERVE_SECONDS, monitoring + working)
             seen.served_after_s = first_write()
             for worker in self._workers:
                 worker.stop()
             await asyncio.wait(working, timeout=2 * TIMEOUT_SECONDS)
-            self._phase = "converges"
-            await self._until(self._has_converged, CONVERGE_SECONDS, looking)
+            self._phase = "converging"
+            await self._until(self._has_converged, CONVERGE_SECONDS, monitoring)
             await self._read_all(seen, first_revision)
         finally:
             if not self._target.is_own:  # the run's own nodes are stopped anyway
@@ -161,12 +170,15 @@ class Run:
         return seen
 
     async def _begin(self) -> int:
-        """Return the store's revision, after an empty transaction if the run uses any: the first one raises it."""
+        """Return the revision at which the run starts.
+
+        A cluster's first transaction advances the revision, so a run that uses transactions begins with an empty one.
+        """
         async with AsyncClient(list(self._target.endpoints.values()), FINAL_READ_SECONDS) as client:
             while self._keys.accounts:
                 try:
                     return (await client.txn([])).revision
-                except InvalidRequest:  # not all nodes have said yet which version they run
+                except InvalidRequest:  # some nodes have not reported their version yet
                     if self._clock() > FINAL_READ_SECONDS:
                         raise
                     await asyncio.sleep(TICK_SECONDS)
@@ -175,7 +187,7 @@ class Run:
     # --- phases
 
     async def _until(self, condition: Callable[[], bool], limit_s: float, tasks: Iterable[asyncio.Task[None]]) -> None:
-        """Wait until the condition holds, or `limit_s` have passed. Raises what one of the tasks raised."""
+        """Wait up to `limit_s` seconds for the condition. Exceptions from `tasks` are propagated."""
         deadline = time.monotonic() + limit_s
         while not condition() and time.monotonic() < deadline:
             for task in tasks:
@@ -184,13 +196,13 @@ class Run:
             self._show(self._now())
             await asyncio.sleep(TICK_SECONDS)
 
-    def _now(self) -> Now:
-        return Now(
+    def _now(self) -> RunProgress:
+        return RunProgress(
             self._clock(),
             self._phase,
             leader_of(self._watches),
             dict(self._recorder.outcomes),
-            self._injector.in_force,
+            self._injector.active,
             len(self._injector.injected),
         )
 
@@ -198,7 +210,7 @@ class Run:
         return None not in self._ends().values()
 
     def _ends(self) -> dict[str, int | None]:
-        """Return each node's last applied index; None if it is behind, does not answer, or still has a fault."""
+        """Return each node's last applied index, or None if it is lagging, unreachable or still faulty."""
         reports = [watch.report for watch in self._watches.values() if watch.report is not None]
         last = max((report.get("last_index") or 0 for report in reports), default=0)
         ends: dict[str, int | None] = {}

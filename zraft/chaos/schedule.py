@@ -1,8 +1,8 @@
-"""The schedule of faults, made from a seed before a run.
+"""Generates the fault schedule of a chaos run from a seed.
 
-Two sequences of faults run at the same time, each with calm between its faults: one for processes and disks, one for
-links. Their kinds take turns in random order, and so do the variants of a kind. A third sequence kills every actor of
-every node in turn. A fault is for the leader, any node, a majority, or all; the nodes are chosen when it begins.
+Three sequences run concurrently: process and disk faults, network faults, and actor kills. The first two cycle through
+their kinds and variants in random order, with a pause after each fault. The third kills every actor of every node in
+turn. A fault targets the leader, any node, a majority or all nodes; the actual nodes are selected when it starts.
 """
 
 from __future__ import annotations
@@ -58,29 +58,33 @@ VARIANTS: dict[str, tuple[tuple[str, str, float, float], ...]] = {
         ("drop", "leader", 2.0, 4.0),
     ),
 }
-"""Kind -> variants: (what, to whom, least and most seconds that it lasts)."""
+"""The variants of each kind of fault, as (name, target, minimum seconds, maximum seconds)."""
 
 STALLED_ACTORS = ("frontend", "transport", "consensus", "applier", "election_timer", "log_writer")
 
 CALM_SECONDS = (0.5, 2.0)
-"""Between two faults of a sequence."""
-SECONDS_A_KIND = 6.5
-"""Enough for the longest fault of any kind, and calm."""
-LEAST_KILLS = 3
+"""The minimum and maximum pause between two faults of a sequence."""
+SECONDS_PER_KIND = 6.5
+"""Time allowed per kind of fault: enough for its longest variant and a pause."""
+MIN_KILLS = 3
 """How often each actor of each node must be killed in a run of a minute or more."""
 MIN_KILL_EVERY_SECONDS = 0.4
-"""Faster kills would leave the cluster no time to serve. So a short run does not kill all actors."""
+"""More frequent kills would leave no time to serve requests, so a short run does not kill every actor."""
 MAX_KILL_EVERY_SECONDS = 1.0
-MAX_BOUNDARY = 6
-"""The most kill points that an actor may pass before it dies."""
+MAX_KILL_POINT = 6
+"""The maximum number of kill points that an actor passes before it is killed."""
 
 
 @dataclass(frozen=True)
 class Fault:
-    """One fault: `at_s` seconds after the start of the run, for `for_s` seconds.
+    """A fault that starts `at_s` seconds into the run and lasts `for_s` seconds.
 
-    `kind`: one of KINDS. `what`: its variant. `whom`: leader, any, majority, all, or the name of a node. `draw`: the
-    seed for what is decided when the fault begins. `parameters`: of this variant.
+    Attributes:
+        kind: One of KINDS.
+        what: The name of the variant.
+        whom: The target: "leader", "any", "majority", "all" or a node name.
+        draw: The seed for random choices that are made when the fault starts.
+        parameters: Settings that are specific to the variant.
     """
 
     at_s: float
@@ -95,53 +99,57 @@ class Fault:
 def make_schedule(
     seed: int, kinds: Iterable[str], nodes: Sequence[str], actors: Sequence[str], duration_s: float
 ) -> list[Fault]:
-    """Return all faults of a run in order of time; the last one ends before the run does. Equal arguments give equal
-    schedules, whatever PYTHONHASHSEED is."""
+    """Return the faults of a run in chronological order. All of them end within `duration_s`.
+
+    The schedule depends only on the arguments, and not on PYTHONHASHSEED.
+    """
     chosen = set(kinds)
-    faults = _actor_deaths(Random(f"{seed} actors"), nodes, actors, duration_s) if "actors" in chosen else []
-    for strand in (PROCESS_KINDS, LINK_KINDS):
-        names = [kind for kind in strand if kind in chosen]
+    faults = _actor_kills(Random(f"{seed} actors"), nodes, actors, duration_s) if "actors" in chosen else []
+    for group in (PROCESS_KINDS, LINK_KINDS):
+        names = [kind for kind in group if kind in chosen]
         if names:
-            faults += _strand(Random(f"{seed} {' '.join(names)}"), names, duration_s)
+            faults += _sequence(Random(f"{seed} {' '.join(names)}"), names, duration_s)
     return sorted(faults, key=lambda fault: fault.at_s)
 
 
-def _actor_deaths(rng: Random, nodes: Sequence[str], actors: Sequence[str], duration_s: float) -> list[Fault]:
+def _actor_kills(rng: Random, nodes: Sequence[str], actors: Sequence[str], duration_s: float) -> list[Fault]:
     """Return rounds in which every actor of every node is killed once, each in a random order."""
     pairs = [(node, actor) for node in nodes for actor in actors]
-    # Half a round more than necessary: some kills find their node down, and are made up for later.
-    every_s = duration_s / (len(pairs) * (LEAST_KILLS + 0.5))
+    # Allow half an extra round, because kills are deferred while their node is down.
+    every_s = duration_s / (len(pairs) * (MIN_KILLS + 0.5))
     every_s = min(max(every_s, MIN_KILL_EVERY_SECONDS), MAX_KILL_EVERY_SECONDS)
     faults: list[Fault] = []
     at_s = every_s
     while at_s < duration_s:
         for node, actor in rng.sample(pairs, len(pairs)):
-            boundary = rng.choice((0, 0, rng.randint(1, MAX_BOUNDARY)))
+            kill_point = rng.choice((0, 0, rng.randint(1, MAX_KILL_POINT)))
             if at_s < duration_s:
-                parameters = {"actor": actor, "boundary": boundary}
+                parameters = {"actor": actor, "boundary": kill_point}
                 faults.append(Fault(at_s, 0.0, "actors", "kill-actor", node, rng.getrandbits(32), parameters))
             at_s += every_s
     return faults
 
 
-def _strand(rng: Random, kinds: list[str], duration_s: float) -> list[Fault]:
+def _sequence(rng: Random, kinds: list[str], duration_s: float) -> list[Fault]:
     faults: list[Fault] = []
     order = cycle(rng.sample(kinds, len(kinds)))
-    variants = {kind: _turns(rng, VARIANTS[kind]) for kind in kinds}
+    variants = {kind: _shuffled_cycle(rng, VARIANTS[kind]) for kind in kinds}
     # In a short run all faults are shorter, so that every kind has a turn.
-    scale = min(1.0, duration_s / (SECONDS_A_KIND * len(kinds)))
+    scale = min(1.0, duration_s / (SECONDS_PER_KIND * len(kinds)))
     at_s = rng.uniform(*CALM_SECONDS) * scale
     while True:
         kind = next(order)
-        what, whom, least_s, most_s = next(variants[kind])
-        for_s = rng.uniform(least_s, most_s) * scale
+        what, whom, min_s, max_s = next(variants[kind])
+        for_s = rng.uniform(min_s, max_s) * scale
         if at_s + for_s > duration_s:
             return faults
         faults.append(Fault(at_s, for_s, kind, what, whom, rng.getrandbits(32), _parameters(rng, what)))
         at_s += for_s + rng.uniform(*CALM_SECONDS) * scale
 
 
-def _turns(rng: Random, variants: Sequence[tuple[str, str, float, float]]) -> Iterator[tuple[str, str, float, float]]:
+def _shuffled_cycle(
+    rng: Random, variants: Sequence[tuple[str, str, float, float]]
+) -> Iterator[tuple[str, str, float, float]]:
     while True:
         yield from rng.sample(variants, len(variants))
 
@@ -150,11 +158,11 @@ def _parameters(rng: Random, what: str) -> dict[str, Any]:
     if what == "stall":
         return {"actor": rng.choice(STALLED_ACTORS)}
     if what == "slow":
-        least = rng.randint(1, 20)
-        return {"ms": [least, least + rng.randint(5, 60)]}
+        min_ms = rng.randint(1, 20)
+        return {"ms": [min_ms, min_ms + rng.randint(5, 60)]}
     if what == "delay":
-        least = rng.choice((1, 5, 20))
-        return {"ms": [least, least + rng.choice((10, 40, 120))]}
+        min_ms = rng.choice((1, 5, 20))
+        return {"ms": [min_ms, min_ms + rng.choice((10, 40, 120))]}
     if what == "drop":
         return {"share": rng.choice((0.02, 0.1, 0.25))}
     return {}

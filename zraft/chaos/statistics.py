@@ -1,4 +1,4 @@
-"""Statistics of a history: throughput and latency by second, outcomes, the longest time without a write."""
+"""Statistics of a history: per-second throughput and latency, outcome counts, and the longest write outage."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Second(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """The longest time in which no write was acknowledged."""
+    """An interval in which no write was acknowledged."""
 
     start_s: float
     end_s: float
@@ -33,7 +33,7 @@ class Gap(NamedTuple):
 
 
 def by_second(operations: Iterable[Operation], duration_s: float) -> list[Second]:
-    """Return the statistics of each second. An operation without an answer counts at its call."""
+    """Return per-second statistics. An operation without a response is counted at the time of its call."""
     count = max(1, math.ceil(duration_s))
     outcomes: list[Counter[str]] = [Counter() for _ in range(count)]
     latencies: list[list[float]] = [[] for _ in range(count)]
@@ -46,12 +46,14 @@ def by_second(operations: Iterable[Operation], duration_s: float) -> list[Second
     seconds = []
     for counts, latency in zip(outcomes, latencies, strict=True):
         latency.sort()
-        three = (_at(latency, 0.5), _at(latency, 0.99), latency[-1]) if latency else (None, None, None)
-        seconds.append(Second(counts["ok"], counts["unknown"], counts["fail"], *three))
+        percentiles = (
+            (_percentile(latency, 0.5), _percentile(latency, 0.99), latency[-1]) if latency else (None, None, None)
+        )
+        seconds.append(Second(counts["ok"], counts["unknown"], counts["fail"], *percentiles))
     return seconds
 
 
-def _at(ordered: Sequence[float], share: float) -> float:
+def _percentile(ordered: Sequence[float], share: float) -> float:
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
@@ -76,8 +78,10 @@ def longest_write_gap(operations: Iterable[Operation], start_s: float, end_s: fl
 
 
 def first_write_after(operations: Sequence[Operation], start_s: float) -> float | None:
-    """Return how long after `start_s` the first write was acknowledged of those that began after it. `operations`: in
-    the order in which they ended."""
+    """Return the seconds from `start_s` until a write issued after that time was first acknowledged, or None.
+
+    `operations` must be in order of completion.
+    """
     after_s = None
     for operation in reversed(operations):
         if operation.ret is None:

@@ -9,27 +9,28 @@ from contextlib import suppress
 from typing import Any
 
 from zraft.errors import ZraftError
+from zraft.levels import LEVEL_1, LEVEL_2
 from zraft.local.cluster import Cluster
 
 _INJECTED = "by an injected fault"
-"""Stands in the last words of a node that was ended by a fault of its disk, as it should be."""
+"""Appears in the exit message of a node that stopped, as expected, because of an injected disk fault."""
 
 
 class OwnNodes:
-    """The nodes of a `zraft.testing.Cluster`, which the run has started: nobody else writes to them."""
+    """The nodes of a `zraft.testing.Cluster` that was started for the run and has no other clients."""
 
     is_own = True
     has_transactions = True
-    """Whether the run may use transactions. The first one in a cluster shuts out nodes of earlier versions for good."""
+    """Whether the run may use transactions. A cluster's first transaction permanently excludes older node versions."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._nodes = cluster.nodes
         self.surprises: list[str] = []
-        """Nodes that ended for no known reason, and how."""
+        """A description of each unexpected node exit."""
         self.endpoints = {name: node.endpoint for name, node in cluster.nodes.items()}
         """Node -> endpoint of its client port."""
         self.json_addresses = {name: ("127.0.0.1", node.json_port) for name, node in cluster.nodes.items()}
-        """Node -> address of its port for JSON lines."""
+        """Node -> address of its JSON lines port."""
 
     def kill(self, names: Iterable[str]) -> None:
         nodes = [self._nodes[name] for name in names if self._nodes[name].is_running]
@@ -39,12 +40,12 @@ class OwnNodes:
             node.wait()
 
     def start(self, name: str) -> None:
-        """Start the node if it does not run."""
+        """Start the node unless it is already running."""
         node = self._nodes[name]
         if not node.is_running:
             how = node.how_it_ended()
             if not node.ended_on_purpose and _INJECTED not in how:
-                self.surprises.append(f"{name} ended by itself: {how}")
+                self.surprises.append(f"{name} exited unexpectedly: {how}")
             node.start()
 
     def pause(self, name: str) -> None:
@@ -56,36 +57,38 @@ class OwnNodes:
 
 
 class RunningNodes:
-    """Nodes that were started by somebody else, from their statuses. They are never killed, because the run could not
-    start them again. `pids`: node -> process on this machine, of those that can be paused."""
+    """The nodes of an existing cluster. They are never killed, because the run could not restart them.
+
+    `reports` holds their statuses. `pids` maps the local nodes, which can be paused, to their process IDs.
+    """
 
     is_own = False
     json_addresses: dict[str, tuple[str, int]] = {}
 
     def __init__(self, reports: Sequence[Mapping[str, Any]], pids: Mapping[str, int]) -> None:
         self.endpoints = {report["node"]: report["endpoint"] for report in reports}
-        self.has_transactions = all(report.get("feature_level", 1) > 1 for report in reports)
+        self.has_transactions = all(report.get("feature_level", LEVEL_1) >= LEVEL_2 for report in reports)
         self._pids = pids
         self._paused: set[str] = set()
 
     def kill(self, names: Iterable[str]) -> None:
-        raise NotImplementedError("a cluster that runs already has its owner: no node of it is ended")
+        raise NotImplementedError("cannot kill the nodes of a cluster that this run did not start")
 
     def start(self, name: str) -> None:
-        """Do nothing: this class never ends a node."""
+        """Do nothing, because these nodes are never killed."""
 
     def pause(self, name: str) -> None:
         pid = self._pids[name]
         try:
             os.kill(pid, signal.SIGSTOP)
-        except OSError as error:  # it has ended, or belongs to another user
+        except OSError as error:  # the process has exited or belongs to another user
             raise ZraftError(f"{name} (process {pid}) cannot be paused: {error.strerror}") from error
         self._paused.add(name)
 
     def resume(self, name: str) -> None:
         if name in self._paused:
             self._paused.remove(name)
-            with suppress(ProcessLookupError):  # its owner has ended it meanwhile
+            with suppress(ProcessLookupError):  # the process was killed while it was paused
                 os.kill(self._pids[name], signal.SIGCONT)
 
 

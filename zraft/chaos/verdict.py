@@ -1,4 +1,4 @@
-"""The verdict on a run: one row for each thing that must hold."""
+"""The checks that make up the verdict on a chaos run. Scripts parse their names."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from zraft.chaos.schedule import LEAST_KILLS
+from zraft.chaos.schedule import MIN_KILLS
 from zraft.checker.accounts import why_wrong
 from zraft.checker.history import Operation
 from zraft.checker.linearizability import Report, Verdict
 
 
 class Holds(Enum):
-    """Whether a row, or all rows together, hold."""
+    """The outcome of one check, or of all checks combined."""
 
     YES = "holds"
     NO = "violated"
     UNKNOWN = "no verdict"
 
 
-class Row(NamedTuple):
-    """One thing that must hold, whether it does, and the details."""
+class CheckResult(NamedTuple):
+    """One row of the verdict table: the name, outcome and details of a check."""
 
     name: str
     holds: Holds
@@ -29,25 +29,25 @@ class Row(NamedTuple):
 
 
 class Final(NamedTuple):
-    """A key at the end of a run: its value, and how often it was written since it was created. Absent: None, 0."""
+    """The value and version of a key at the end of a run. An absent key is (None, 0)."""
 
     value: str | None
     version: int
 
 
-def overall(rows: Iterable[Row]) -> Holds:
-    """Return the verdict on all rows. One violation decides; otherwise one row without a verdict."""
+def overall(rows: Iterable[CheckResult]) -> Holds:
+    """Combine the outcomes of all checks. A violation takes precedence over an inconclusive check."""
     found = {row.holds for row in rows}
     return next((holds for holds in (Holds.NO, Holds.UNKNOWN) if holds in found), Holds.YES)
 
 
-def linearizable(report: Report) -> Row:
-    """Judge the history, which includes the last reads of all keys."""
+def linearizable(report: Report) -> CheckResult:
+    """Summarize the linearizability check of the history, which includes the final reads."""
     holds = {Verdict.LINEARIZABLE: Holds.YES, Verdict.NOT_LINEARIZABLE: Holds.NO, Verdict.NONE: Holds.UNKNOWN}
     detail = f"{report.operations:,} operations on {report.keys} keys"
     if report.failure is not None:
         detail = f"key {report.failure.operation.key!r}: {report.failure.operation}"
-    return Row("linearizable", holds[report.verdict], report.reason or detail)
+    return CheckResult("linearizable", holds[report.verdict], report.reason or detail)
 
 
 def exactly_once(
@@ -55,51 +55,52 @@ def exactly_once(
     tallies: Mapping[str, Final],
     counters: Mapping[str, Final],
     revision: int | None,
-) -> Row:
-    """Judge whether acknowledged changes were applied exactly once, those of unknown outcome at most once, and no
-    others.
+) -> CheckResult:
+    """Check that acknowledged writes were applied exactly once, indeterminate ones at most once, and no others.
 
-    `tallies`: keys that are only ever set, so that their version is the number of sets. `counters`: keys whose value is
-    the number of successful cas. `revision`: of the store, which each change raises by one; None: other clients write,
-    too.
+    Args:
+        operations: The recorded history.
+        tallies: Keys that are only ever set, so their version equals the number of sets.
+        counters: Keys whose value equals the number of successful compare-and-swap operations.
+        revision: How far the store's revision advanced, or None if other clients may have written too.
     """
     wrong: list[str] = []
     counted = 0
     found = [(key, "was written", final.version) for key, final in tallies.items()]
     found += [(key, "counts", int(final.value or "0")) for key, final in counters.items()]
     for key, what, number in found:
-        sure, perhaps = _changes(operation for operation in operations if operation.key == key)
-        counted += sure
-        wrong += _outside(f"{key!r} {what}", number, sure, perhaps)
+        acknowledged, unknown = _changes(operation for operation in operations if operation.key == key)
+        counted += acknowledged
+        wrong += _outside(f"{key!r} {what}", number, acknowledged, unknown)
     detail = f"{counted:,} increments counted"
     if revision is not None:
-        sure, perhaps = _changes(operations)
-        wrong += _outside("the store's revision is", revision, sure, perhaps)
-        detail += f"; revision {revision:,}, {sure:,} changes acknowledged and {perhaps:,} of unknown outcome"
-    return Row("exactly once", Holds.NO if wrong else Holds.YES, "; ".join(wrong) or detail)
+        acknowledged, unknown = _changes(operations)
+        wrong += _outside("the store's revision is", revision, acknowledged, unknown)
+        detail += f"; revision {revision:,}, {acknowledged:,} changes acknowledged and {unknown:,} of unknown outcome"
+    return CheckResult("exactly once", Holds.NO if wrong else Holds.YES, "; ".join(wrong) or detail)
 
 
 def _changes(operations: Iterable[Operation]) -> tuple[int, int]:
     """Return how many changes were acknowledged, and how many more may have been made."""
-    sure = perhaps = 0
+    acknowledged = unknown = 0
     for operation in operations:
         if operation.op == "get":
             continue
         if operation.outcome == "unknown":
-            perhaps += 1
+            unknown += 1
         elif operation.outcome == "ok" and operation.result is not False:
-            sure += 1
-    return sure, perhaps
+            acknowledged += 1
+    return acknowledged, unknown
 
 
-def _outside(what: str, number: int, sure: int, perhaps: int) -> list[str]:
-    if sure <= number <= sure + perhaps:
+def _outside(what: str, number: int, acknowledged: int, unknown: int) -> list[str]:
+    if acknowledged <= number <= acknowledged + unknown:
         return []
-    return [f"{what} {number}, of {sure} acknowledged and {perhaps} of unknown outcome"]
+    return [f"{what} {number}, of {acknowledged} acknowledged and {unknown} of unknown outcome"]
 
 
-def sum_holds(operations: Iterable[Operation], accounts: str) -> Row:
-    """Judge whether every read of all accounts shows the same sum. `accounts`: their key in the history."""
+def sum_holds(operations: Iterable[Operation], accounts: str) -> CheckResult:
+    """Check that every read of the accounts shows the same sum. `accounts` is their combined key in the history."""
     moved = reads = 0
     for operation in operations:
         if operation.key != accounts or operation.outcome != "ok":
@@ -109,19 +110,22 @@ def sum_holds(operations: Iterable[Operation], accounts: str) -> Row:
             continue
         reads += 1
         if why := why_wrong(str(operation.result or "").split()):
-            return Row("transfers", Holds.NO, f"{why}  {operation}")
+            return CheckResult("transfers", Holds.NO, f"{why}  {operation}")
     if not reads:
-        return Row(
+        return CheckResult(
             "transfers",
             Holds.YES,
             "not tried: the first transaction would raise the feature level of this cluster",
         )
-    return Row("transfers", Holds.YES, f"{moved:,} amounts moved, the same sum in {reads:,} reads")
+    return CheckResult("transfers", Holds.YES, f"{moved:,} amounts moved, the same sum in {reads:,} reads")
 
 
-def equal_states(hashes: Mapping[str, Mapping[int, str]], ends: Mapping[str, int | None]) -> Row:
-    """Judge whether all nodes have the same state at the same applied index. `hashes`: of each node's state at the
-    applied indexes that were seen. `ends`: the last applied index of each node; None: it did not catch up."""
+def equal_states(hashes: Mapping[str, Mapping[int, str]], ends: Mapping[str, int | None]) -> CheckResult:
+    """Check that all nodes have the same state at the same applied index.
+
+    `hashes` maps node and applied index to a state hash. `ends` maps each node to its final applied index, or to None
+    if it did not catch up.
+    """
     compared = 0
     first: dict[int, tuple[str, str]] = {}
     for node, seen in hashes.items():
@@ -130,36 +134,39 @@ def equal_states(hashes: Mapping[str, Mapping[int, str]], ends: Mapping[str, int
             compared += other != node
             if state != expected:
                 detail = f"after entry {index}, {other} has {expected} and {node} has {state}"
-                return Row("equal states", Holds.NO, detail)
+                return CheckResult("equal states", Holds.NO, detail)
     late = [node for node, end in ends.items() if end is None]
     if late:
-        return Row("equal states", Holds.NO, f"not caught up in time: {', '.join(late)}")
+        return CheckResult("equal states", Holds.NO, f"not caught up in time: {', '.join(late)}")
     detail = f"{len(ends)} nodes at entry {max(filter(None, ends.values()), default=0):,}; {compared:,} comparisons"
-    return Row("equal states", Holds.YES, detail)
+    return CheckResult("equal states", Holds.YES, detail)
 
 
-def serves_again(after_s: float | None, limit_s: float) -> Row:
-    """Judge whether a write was acknowledged after the faults. `after_s`: how soon; None: not within `limit_s`."""
+def serves_again(after_s: float | None, limit_s: float) -> CheckResult:
+    """Check that writes resumed after the faults. `after_s` is the recovery time, or None if it exceeded `limit_s`."""
     if after_s is None:
-        return Row("serves again", Holds.NO, f"no write was acknowledged within {limit_s:g} s after the faults")
-    return Row("serves again", Holds.YES, f"{after_s * 1000:.0f} ms after the faults")
+        return CheckResult("serves again", Holds.NO, f"no write was acknowledged within {limit_s:g} s after the faults")
+    return CheckResult("serves again", Holds.YES, f"{after_s * 1000:.0f} ms after the faults")
 
 
-def no_complaints(complaints: Sequence[str]) -> Row:
+def no_complaints(complaints: Sequence[str]) -> CheckResult:
     if complaints:
         more = f" (and {len(complaints) - 1} more)" if len(complaints) > 1 else ""
-        return Row("no bug met", Holds.NO, complaints[0] + more)
-    return Row("no bug met", Holds.YES, "no node ended by itself, no traceback in a log")
+        return CheckResult("no bug met", Holds.NO, complaints[0] + more)
+    return CheckResult("no bug met", Holds.YES, "no unexpected node exits, no tracebacks in the logs")
 
 
-def faults_happened(wanted: Iterable[str], counts: Mapping[str, int], kills: Sequence[int]) -> Row:
-    """Judge whether the intended faults took effect: a run without them proves nothing. `counts`: by kind. `kills`: how
-    often each actor of each node died; empty if they need not all have died."""
+def faults_happened(wanted: Iterable[str], counts: Mapping[str, int], kills: Sequence[int]) -> CheckResult:
+    """Check that the requested faults took effect, because a run without them proves nothing.
+
+    `counts` is the number of faults by kind. `kills` has a count for each actor of each node, or is empty if the run is
+    not required to kill them all.
+    """
     missing = [kind for kind in wanted if not counts.get(kind)]
     if missing:
-        return Row("faults took effect", Holds.UNKNOWN, f"there was none: {', '.join(missing)}")
+        return CheckResult("faults took effect", Holds.UNKNOWN, f"never injected: {', '.join(missing)}")
     detail = ", ".join(f"{kind} {count}" for kind, count in counts.items())
     if kills:
         detail += f"; each actor of each node died {min(kills)} times or more"
-    enough = min(kills, default=LEAST_KILLS) >= LEAST_KILLS
-    return Row("faults took effect", Holds.YES if enough else Holds.UNKNOWN, detail)
+    enough = min(kills, default=MIN_KILLS) >= MIN_KILLS
+    return CheckResult("faults took effect", Holds.YES if enough else Holds.UNKNOWN, detail)

@@ -1,4 +1,4 @@
-"""Watches the nodes of a run, and makes sure that each has the faults that it is to have."""
+"""Polls the nodes of a run and keeps their active faults in sync with the schedule."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.faults.inject import stall_fault
 
 POLL_SECONDS = 0.2
-"""Between two status requests."""
-LOOK_SECONDS = 0.02
-"""Between two checks of a node's faults."""
-ANSWER_SECONDS = 1.0
+"""The interval between status requests."""
+CHECK_SECONDS = 0.02
+"""The interval between checks of a node's active faults."""
+TIMEOUT_SECONDS = 1.0
 FRESH_SECONDS = 1.2
-"""An older status says nothing about the present."""
+"""A status that is older than this is considered stale."""
 
 
 class Sample(NamedTuple):
-    """A node took a role at `at_s`: leader, follower, candidate, starting, or away (it does not answer)."""
+    """A node's role change at `at_s`. The role is leader, follower, candidate, starting or away (unreachable)."""
 
     at_s: float
     node: str
@@ -29,17 +29,17 @@ class Sample(NamedTuple):
 
 
 class NodeWatch:
-    """Watches one node. `clock`: returns seconds since the start of the run."""
+    """Monitors one node. `clock` returns seconds since the run began."""
 
     def __init__(self, name: str, endpoint: str, clock: Callable[[], float]) -> None:
         self.name = name
         self.endpoint = endpoint
         self.is_stopped = False
-        """Whether it was killed or paused on purpose. It is sent no requests then."""
+        """Whether the node was deliberately killed or paused, in which case it is not polled."""
         self.rules: dict[str, Any] = {}
-        """The link faults that it is to have, in the form for its client port."""
+        """The node's desired link faults, in wire format."""
         self.disk: dict[str, Any] = {}
-        """The disk faults that it is to have, in the form for its client port."""
+        """The node's desired disk faults, in wire format."""
         self.samples: list[Sample] = []
         self.incarnations: dict[tuple[int, str], int] = {}
         """(process id, actor) -> the highest incarnation seen."""
@@ -48,52 +48,54 @@ class NodeWatch:
         self.report: dict[str, Any] | None = None
         self.answered_at_s = -1.0
         self._clock = clock
-        self._asked_at_s = -POLL_SECONDS
-        self._client = AsyncClient([endpoint], ANSWER_SECONDS)
-        self._in_force: object = None
+        self._polled_at_s = -POLL_SECONDS
+        self._client = AsyncClient([endpoint], TIMEOUT_SECONDS)
+        self._active: object = None
 
     async def run(self) -> None:
         try:
             while True:
                 if not self.is_stopped:
-                    if self._clock() - self._asked_at_s >= POLL_SECONDS:
-                        self._asked_at_s = self._clock()
-                        await self._ask()
+                    if self._clock() - self._polled_at_s >= POLL_SECONDS:
+                        self._polled_at_s = self._clock()
+                        await self._poll_status()
                     await self._enforce()
                 self._note_role()
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(CHECK_SECONDS)
         finally:
             await self._client.close()
 
-    async def check_willing(self) -> None:
-        """Raise InvalidRequest if the node refuses faults, Unavailable or OutcomeUnknown if it does not answer."""
+    async def check_accepts_faults(self) -> None:
+        """Raise InvalidRequest if the node rejects faults, and Unavailable or OutcomeUnknown if it is unreachable."""
         await self._inject({"op": "heal"})
 
     @property
     def is_fresh(self) -> bool:
-        """Whether the last status is recent enough to describe the present."""
+        """Whether the node is running and has reported its status recently."""
         return self.report is not None and not self.is_stopped and self._clock() - self.answered_at_s < FRESH_SECONDS
 
     @property
     def has_its_faults(self) -> bool:
-        """Whether exactly the faults that it is to have are active."""
-        return self.is_fresh and self.report is not None and self._in_force == self._wanted(self.report["pid"])
+        """Whether the node's active faults match the desired ones."""
+        return self.is_fresh and self.report is not None and self._active == self._wanted(self.report["pid"])
 
     @property
     def deaths(self) -> dict[str, int]:
-        """How often each of its actors died, by their incarnations."""
+        """The number of restarts of each actor, derived from incarnation numbers."""
         deaths: dict[str, int] = {}
         for (_, actor), incarnation in self.incarnations.items():
             deaths[actor] = deaths.get(actor, 0) + incarnation - 1
         return deaths
 
-    async def kill_actor(self, actor: str, boundary: int) -> bool:
-        """Ask the node to kill an actor. Return False if the request surely did not arrive. The answer may be lost with
-        the actor; `deaths` shows whether it died."""
-        return await self._try_inject({"op": "kill-actor", "actor": actor, "boundary": boundary})
+    async def kill_actor(self, actor: str, kill_point: int) -> bool:
+        """Ask the node to kill an actor. Return False if the request definitely had no effect.
+
+        The response may be lost with the actor, so only `deaths` confirms the kill.
+        """
+        return await self._try_inject({"op": "kill-actor", "actor": actor, "boundary": kill_point})
 
     async def stall_actor(self, actor: str, seconds: float) -> bool:
-        """Ask the node to stall an actor. Return False if it is down, or too old to know this fault."""
+        """Ask the node to stall an actor. Return False if the node is down or its version does not support stalls."""
         return await self._try_inject(stall_fault(actor, seconds))
 
     async def _try_inject(self, fault: dict[str, Any]) -> bool:
@@ -105,7 +107,7 @@ class NodeWatch:
             pass
         return True
 
-    async def _ask(self) -> None:
+    async def _poll_status(self) -> None:
         (report,) = await self._client.status()
         if report.get("error"):
             return
@@ -118,20 +120,20 @@ class NodeWatch:
             self.incarnations[key] = max(self.incarnations.get(key, 1), facts["incarnation"])
 
     async def _enforce(self) -> None:
-        """Send the node its faults if it lacks them. A new process has none, so it is sent them again."""
+        """Send the desired faults if they have changed, or if the node has restarted and lost them."""
         if self.report is None:
             return
         wanted = self._wanted(self.report["pid"])
-        if wanted == self._in_force or (self._in_force is None and not self.rules and not self.disk):
-            self._in_force = wanted
+        if wanted == self._active or (self._active is None and not self.rules and not self.disk):
+            self._active = wanted
             return
         try:
             await self._inject({"op": "links", "rules": self.rules})
             await self._inject({"op": "disk", **self.disk})
         except (Unavailable, OutcomeUnknown, InvalidRequest):
-            # A node that has just started refuses, because it knows no peers yet. The next check tries again.
+            # A starting node rejects link rules until it knows its peers. The next check retries.
             return
-        self._in_force = wanted
+        self._active = wanted
 
     def _wanted(self, pid: int) -> object:
         return (pid, self.rules, self.disk)
@@ -142,14 +144,14 @@ class NodeWatch:
     def _note_role(self) -> None:
         role, term = "away", 0
         if self.is_fresh and self.report is not None:
-            # A consensus that has just started knows neither yet.
+            # A consensus actor that has just started reports neither role nor term.
             role, term = self.report.get("role") or "starting", self.report.get("term") or 0
         if not self.samples or self.samples[-1][2:] != (role, term):
             self.samples.append(Sample(self._clock(), self.name, role, term))
 
 
 def leader_of(watches: dict[str, NodeWatch]) -> tuple[str, int] | None:
-    """Return the leader and its term. If two nodes claim to lead, the later term counts."""
+    """Return the leader and its term, or None. If several nodes claim leadership, the highest term wins."""
     found = [
         (int(watch.report["term"]), name)
         for name, watch in watches.items()

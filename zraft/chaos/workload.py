@@ -1,7 +1,7 @@
-"""The clients of a run: a few kinds of operations on few keys, all recorded.
+"""The workload of a chaos run: clients that record random operations on a small set of keys.
 
-Every write has a value of its own, so that a read shows which write it saw. After an unclear outcome a client is
-closed, and a new one with its own session and another first node takes its place, as if a program was restarted.
+Every written value is unique, so a read identifies the write that it observed. After an unknown outcome, a client is
+replaced by one with a new session and a new endpoint order, as if the application had restarted.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from zraft.checker.history import Value
 from zraft.client.aio import AsyncClient
 
 TIMEOUT_SECONDS = 2.0
-"""For one call."""
+"""The timeout of each call."""
 THINK_SECONDS = 0.012
-"""The most time between two calls of a client: enough to keep a cluster busy, without using the whole machine."""
-CALLS_OF_A_CLIENT = (50, 200)
-"""How many calls a client makes before another one takes its place."""
-READS_OF_A_READER = 5
+"""The maximum pause between a client's calls. It keeps the cluster busy without saturating the CPU."""
+CALLS_PER_CLIENT = (50, 200)
+"""The minimum and maximum number of calls before a client is replaced."""
+READS_PER_CLIENT = 5
 COUNTERS = 2
 ACCOUNTS = 3
 OPERATIONS = ("get", "set", "delete", "cas", "count", "tally", "transfer")
@@ -31,8 +31,7 @@ WEIGHTS = (40, 20, 5, 15, 10, 10, 10)
 
 
 class Keys:
-    """The names of the keys of a run. All begin with `prefix`. `transfers`: amounts move between accounts, in
-    transactions."""
+    """The key names of a run, all under `prefix`. Accounts exist only if `transfers` is set."""
 
     def __init__(self, prefix: str, count: int, transfers: bool) -> None:
         self.prefix = prefix
@@ -40,7 +39,7 @@ class Keys:
         self.counters = [f"{prefix}counter{number}" for number in range(1, COUNTERS + 1)]
         self.accounts = [f"{prefix}account{number}" for number in range(1, ACCOUNTS + 1)] if transfers else []
         self.all_accounts = f"{prefix}account"
-        """The name of all accounts together, in the history and as the beginning of their names."""
+        """The common prefix of the accounts, which also serves as their combined key in the history."""
 
     def tally(self, client: int) -> str:
         """Return a key that only `client` writes, and never deletes, so that its version counts the applied sets."""
@@ -48,7 +47,7 @@ class Keys:
 
 
 class Worker:
-    """Uses one client after the other, with one operation at a time, until it is stopped."""
+    """Runs one operation at a time until stopped, periodically replacing its client."""
 
     def __init__(self, number: int, endpoints: Sequence[str], keys: Keys, recorder: Recorder, seed: int) -> None:
         self.number = number
@@ -67,12 +66,12 @@ class Worker:
         while not self._stopping:
             self._rng.shuffle(self._endpoints)
             async with AsyncClient(self._endpoints, TIMEOUT_SECONDS) as client:
-                for _ in range(self._rng.randint(*CALLS_OF_A_CLIENT)):
-                    if self._stopping or not await self._one(client):
+                for _ in range(self._rng.randint(*CALLS_PER_CLIENT)):
+                    if self._stopping or not await self._run_operation(client):
                         break
                     await asyncio.sleep(self._rng.uniform(0.0, THINK_SECONDS))
 
-    async def _one(self, client: AsyncClient) -> bool:
+    async def _run_operation(self, client: AsyncClient) -> bool:
         """Run one operation. Return whether its outcome is known."""
         (what,) = self._rng.choices(OPERATIONS, WEIGHTS)
         key = self._rng.choice(self._keys.shared)
@@ -134,12 +133,12 @@ class Worker:
 
 
 async def read_accounts(client: AsyncClient, keys: Keys) -> bytes | None:
-    """Return the balances of all accounts, from one query; None: there are none yet."""
+    """Read all account balances atomically. Return None if the accounts do not exist yet."""
     return b" ".join(entry.value for entry in await client.range(keys.all_accounts)) or None
 
 
 async def _move(client: AsyncClient, keys: Keys, before: str | None, after: str) -> bool:
-    """Change the balances in one transaction if they are `before`; return whether they were."""
+    """Atomically change the balances from `before` to `after`. Return whether the comparison succeeded."""
     old = [None] * ACCOUNTS if before is None else before.split()
     compare = [
         txn.key(key).version == 0 if value is None else txn.key(key).value == value
@@ -150,20 +149,20 @@ async def _move(client: AsyncClient, keys: Keys, before: str | None, after: str)
     return done.succeeded
 
 
-class Reader(Worker):
-    """Only reads, always from the same node, and often with a new client. So a deposed leader is asked, too."""
+class ReadWorker(Worker):
+    """Reads from one fixed node and reconnects often, so that a deposed leader also receives reads."""
 
     async def run(self) -> None:
         while not self._stopping:
             async with AsyncClient(self._endpoints, TIMEOUT_SECONDS) as client:
-                for _ in range(READS_OF_A_READER):
+                for _ in range(READS_PER_CLIENT):
                     if self._stopping or not await self._get(client, self._rng.choice(self._keys.shared)):
                         break
                     await asyncio.sleep(self._rng.uniform(0.0, 4 * THINK_SECONDS))
 
 
 class JsonWorker(Worker):
-    """Gets and sets over a node's port for JSON lines."""
+    """Gets and sets keys through a node's JSON lines port."""
 
     def __init__(self, number: int, host: str, port: int, keys: Keys, recorder: Recorder, seed: int) -> None:
         super().__init__(number, (), keys, recorder, seed)

@@ -1,7 +1,7 @@
-"""Accounts: keys whose values always have the same sum, because amounts move between them in one transaction.
+"""The bank workload: transactions transfer amounts between accounts, so the total never changes.
 
-In a history all accounts together are one key, whose value is their balances in order. So the search for a linearizable
-order also finds a read that shows half a transaction.
+A history models all accounts as one key whose value lists the balances. The linearizability check therefore also
+detects a read that observes a partial transaction.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ TOTAL = 10_000
 
 
 def draw_balances(rng: Random, count: int, before: str | None) -> str:
-    """Move an amount from one account to another. None: there are no accounts yet, so share the sum out."""
+    """Return the balances after a random transfer, or random initial balances if `before` is None."""
     if before is None:
         borders = [0, *sorted(rng.randint(0, TOTAL) for _ in range(count - 1)), TOTAL]
         return " ".join(str(borders[place + 1] - borders[place]) for place in range(count))
     balances = [int(balance) for balance in before.split()]
-    giver, taker = rng.sample(range(count), 2)
-    amount = rng.randint(0, balances[giver])
-    balances[giver] -= amount
-    balances[taker] += amount
+    source, target = rng.sample(range(count), 2)
+    amount = rng.randint(0, balances[source])
+    balances[source] -= amount
+    balances[target] += amount
     return " ".join(map(str, balances))
 
 
 def why_wrong(balances: Iterable[str | bytes]) -> str:
-    """Return what is wrong with the values of all accounts; "": nothing."""
+    """Return an error message if the balances do not add up to TOTAL, and "" otherwise."""
     amounts = [int(balance) for balance in balances]
     if not amounts or sum(amounts) == TOTAL:
         return ""

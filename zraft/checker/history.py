@@ -10,8 +10,9 @@
 | cas    | expected, new   | true: swapped; an expected null means that the key is absent  |
 | append | suffix          | the new whole value; null: unknown. Absent counts as empty    |
 
-Outcomes: `ok`: it took effect once between `call` and `ret`, and gave `result`; `unknown`: it may have taken effect at
-any time after `call`, or never; `fail`: it surely had no effect. Fields that are not named here are ignored.
+The outcome `ok` means that the operation took effect once between `call` and `ret` and returned `result`. With
+`unknown` it may have taken effect at any time after `call`, or never. With `fail` it definitely had no effect.
+Other fields are ignored.
 """
 
 from __future__ import annotations
@@ -31,13 +32,16 @@ OUTCOMES = ("ok", "unknown", "fail")
 
 
 class HistoryError(ZraftError):
-    """A line that is not a valid operation. `str()` names the line, what is wrong, and what was expected."""
+    """A line of a history is invalid. The message gives the line number, the problem and what was expected."""
 
 
 @dataclass(frozen=True)
 class Operation:
-    """A client's call and its result. `call`, `ret`: seconds on one clock for the whole history; `ret` is None if no
-    answer came. `line`: its line in the file, counted from 1; 0: it is in none."""
+    """A client's call and its result.
+
+    `call` and `ret` are seconds on a clock shared by the whole history; `ret` is None if there was no response. `line`
+    is the 1-based line number in the history file, or 0 if the operation was not read from a file.
+    """
 
     client: int | str
     op: str
@@ -58,7 +62,7 @@ class Operation:
         else:
             answer = f" ({self.outcome})"
         text = f"{where}client {self.client} {self.op}{args}{answer}  [{self.call:.6g} .. {returned}]"
-        return text.encode("utf-8", "backslashreplace").decode()  # half a character cannot be printed
+        return text.encode("utf-8", "backslashreplace").decode()  # lone surrogates cannot be printed
 
 
 def to_line(operation: Operation) -> str:
@@ -84,7 +88,7 @@ def read_lines(lines: Iterable[str]) -> Iterator[Operation]:
 
 
 def parse_line(line: str, number: int = 0) -> Operation:
-    """Parse one line and check all its fields. Raises `HistoryError`, which names line `number`."""
+    """Parse and validate one line. Raises `HistoryError` with `number` as the line number."""
     try:
         fields = json.loads(line)
     except (ValueError, RecursionError) as error:
@@ -110,7 +114,7 @@ def _operation(fields: dict[str, Any], line: int) -> Operation:
         raise ValueError(f"key must be a string, not {key!r}")
     call, ret = _seconds(fields, "call"), _seconds(fields, "ret")
     if call is None or (outcome == "ok" and ret is None):
-        raise ValueError("call must be a time in seconds, and so must ret where the outcome is ok")
+        raise ValueError("call must be a time in seconds, and so must ret if the outcome is ok")
     if ret is not None and ret < call:
         raise ValueError(f"returned at {ret}, before its call at {call}")
     args = _arguments(op, fields.get("args", []))
@@ -123,7 +127,7 @@ def _seconds(fields: dict[str, Any], name: str) -> float | None:
     if seconds is None:
         return None
     is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
-    if not is_number or not abs(seconds) <= sys.float_info.max:  # which is also false for NaN
+    if not is_number or not abs(seconds) <= sys.float_info.max:  # also rejects NaN
         raise ValueError(f"{name} must be a time in seconds, not {seconds!r}")
     return seconds
 
@@ -136,7 +140,7 @@ def _arguments(op: str, args: object) -> tuple[Value, ...]:
         if op == "append" and not isinstance(argument, str):
             raise ValueError(f"{name} of {op} must be a string, not {argument!r}")
         if not _is_value(argument) or (argument is None and name != "expected"):
-            raise ValueError(f"{name} of {op} must be a string or a whole number, not {argument!r}")
+            raise ValueError(f"{name} of {op} must be a string or an integer, not {argument!r}")
     return tuple(args)
 
 
@@ -150,10 +154,10 @@ def _result(op: str, result: object) -> Any:
         if result is not None and not isinstance(result, str):
             raise ValueError(f"result of append must be a string or null, not {result!r}")
     elif not _is_value(result):
-        raise ValueError(f"result of {op} must be a string, a whole number or null, not {result!r}")
+        raise ValueError(f"result of {op} must be a string, an integer or null, not {result!r}")
     return result
 
 
 def _is_value(value: object) -> bool:
-    # Fractions, true and false are refused: to Python 1, 1.0 and true are equal, but not to clients.
+    # Reject floats and booleans: Python considers 1, 1.0 and True equal, but clients do not.
     return value is None or (isinstance(value, str | int) and not isinstance(value, bool))

@@ -1,8 +1,9 @@
 """Checks whether the history of a key-value store is linearizable, and explains what is wrong if it is not.
 
-In a linearizable history every operation can be given one moment between its call and its return, so that in this order
-all give the results that they gave. One of unknown outcome can have any moment after its call, or none. Keys are
-independent, so each is checked alone (Herlihy and Wing 1990, theorem 1: locality). Every key begins absent.
+A history is linearizable if each operation can be assigned an instant between its call and its return such that
+executing them in that order yields the observed results. An operation with an unknown outcome may take effect at any
+time after its call, or never. Keys are independent, so each is checked separately (Herlihy and Wing 1990, theorem 1:
+locality). Every key is initially absent.
 """
 
 from __future__ import annotations
@@ -12,15 +13,15 @@ from dataclasses import dataclass
 from enum import Enum
 
 from zraft.checker.history import Operation, Value
-from zraft.checker.moves import UNASKED
+from zraft.checker.moves import UNOBSERVED
 from zraft.checker.search import DeadEnd, KeySearch, LimitReached
 
-# The most operations in a list for a reader; `Failure` has all of them.
+# Printed lists are truncated to this many operations. `Counterexample` keeps all of them.
 _SHOWN_OPERATIONS = 20
 
 
 class Verdict(Enum):
-    """The result of a check. NONE: a limit of time or memory was reached."""
+    """The result of a check. NONE means that the time or memory limit was reached."""
 
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "not linearizable"
@@ -28,14 +29,16 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True)
-class Failure:
-    """Why a key's history is not linearizable.
+class Counterexample:
+    """A counterexample that shows why a key's history is not linearizable.
 
-    - `operation`: no order explains it, though there is one for everything that returned before it;
-    - `prefix`: the shortest failing history: all operations of the key that were called before `operation` returned;
-    - `since`, `values`: then (None: at the start) nothing of known outcome was under way, and these were possible;
-    - `window`: the part of `prefix` that was called after `since`, or is of unknown outcome;
-    - `order`: one order of operations since then that explains all that had returned before `operation` did.
+    Attributes:
+        operation: The first operation, in order of return, that cannot be linearized.
+        prefix: The shortest failing history: the key's operations that were called before `operation` returned.
+        since: The last time at which no operation with a known outcome was in progress, or None for the start.
+        values: The values that the key could have had at `since`.
+        window: The operations in `prefix` that were called after `since` or have an unknown outcome.
+        order: A valid linearization from `since` that covers everything that returned before `operation`.
     """
 
     operation: Operation
@@ -48,40 +51,40 @@ class Failure:
 
 @dataclass(frozen=True)
 class Report:
-    """The result for a whole history. `reason`: why there is no verdict. `failure`: set if it is not linearizable."""
+    """The result for a whole history. `reason` explains a missing verdict, and `failure` a negative one."""
 
     verdict: Verdict
     operations: int
     keys: int
     reason: str = ""
-    failure: Failure | None = None
+    failure: Counterexample | None = None
 
 
 def check(operations: Iterable[Operation], clock: Callable[[], float], limit_s: float) -> Report:
-    """Check every key's history, the shortest first, until one fails or all are explained.
+    """Check the history of each key, shortest first, and stop at the first violation.
 
-    `clock`: returns monotonic seconds; after `limit_s` of them the check ends without a verdict. Each key has an equal
-    share of the remaining time, so that a difficult one does not hide another's failure.
+    The check gives up after `limit_s` seconds on the monotonic `clock`. Each key gets an equal share of the remaining
+    time, so that an expensive key cannot hide a violation in another.
     """
     by_key: dict[str, list[Operation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
     count = sum(map(len, by_key.values()))
     end_s = clock() + limit_s
-    unsettled: list[str] = []
-    for place, key in enumerate(sorted(by_key, key=lambda key: (len(by_key[key]), key))):
+    undecided: list[str] = []
+    for index, key in enumerate(sorted(by_key, key=lambda key: (len(by_key[key]), key))):
         now_s = clock()
-        share_s = (end_s - now_s) / (len(by_key) - place)
+        share_s = (end_s - now_s) / (len(by_key) - index)
         try:
             dead_end = KeySearch(by_key[key], clock, now_s + share_s).run()
         except LimitReached as limit:
-            unsettled.append(f"key {key!r}: {limit}")
+            undecided.append(f"key {key!r}: {limit}")
             continue
         if dead_end is not None:
             return Report(Verdict.NOT_LINEARIZABLE, count, len(by_key), failure=_failure(by_key[key], dead_end))
-    if unsettled:
-        more = f" (and {len(unsettled) - 1} more keys)" if len(unsettled) > 1 else ""
-        return Report(Verdict.NONE, count, len(by_key), reason=unsettled[0] + more)
+    if undecided:
+        more = f" (and {len(undecided) - 1} more keys)" if len(undecided) > 1 else ""
+        return Report(Verdict.NONE, count, len(by_key), reason=undecided[0] + more)
     return Report(Verdict.LINEARIZABLE, count, len(by_key))
 
 
@@ -97,13 +100,13 @@ def explain(report: Report) -> list[str]:
     lines += [
         f"key {failure.operation.key!r}: no order of its operations explains this one:",
         f"  {failure.operation}",
-        f"without it, and what returned later, there is one; the shortest failing part has {len(failure.prefix)} "
+        f"the history is linearizable until it returns; the shortest failing prefix has {len(failure.prefix)} "
         f"of the key's operations",
         f"at the start the value was {values}" if failure.since is None
-        else f"at {failure.since:.6g} nothing of known outcome was under way, and the value was {values}",
+        else f"at {failure.since:.6g} no operation of known outcome was in progress, and the value was {values}",
         "called since then, or of unknown outcome:",
         *_listed(failure.window),
-        "an order that explains all that had returned before:",
+        "a valid order of the operations that returned earlier:",
         *_listed(failure.order),
     ]  # fmt: skip
     return lines
@@ -118,19 +121,19 @@ def _listed(operations: tuple[Operation, ...]) -> list[str]:
 
 
 def _shown(value: Value) -> str:
-    if value == UNASKED:
-        return "one that no operation asks for"
+    if value == UNOBSERVED:
+        return "one that no operation observes"
     return "absent" if value is None else repr(value)
 
 
-def _failure(operations: list[Operation], dead_end: DeadEnd) -> Failure:
+def _failure(operations: list[Operation], dead_end: DeadEnd) -> Counterexample:
     end, since = dead_end.operation.ret, dead_end.since
     prefix = tuple(sorted((each for each in operations if end is None or each.call <= end), key=lambda each: each.call))
     window = tuple(each for each in prefix if since is None or each.call > since or each.outcome == "unknown")
-    # Each step of the search ends with an operation that returned; so did the last one before `since`.
-    earlier = [place for place, each in enumerate(dead_end.order) if _had_returned(each, since)]
+    # Each search step ends with an operation that returned, so the order can be cut after the last one before `since`.
+    earlier = [index for index, each in enumerate(dead_end.order) if _had_returned(each, since)]
     order = dead_end.order[earlier[-1] + 1 :] if earlier else dead_end.order
-    return Failure(dead_end.operation, prefix, since, dead_end.values, window, tuple(order))
+    return Counterexample(dead_end.operation, prefix, since, dead_end.values, window, tuple(order))
 
 
 def _had_returned(operation: Operation, time_s: float | None) -> bool:

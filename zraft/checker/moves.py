@@ -1,4 +1,4 @@
-"""What an operation can do to the value of its key, as the search for a linearizable order needs it."""
+"""Models each operation as a transition of its key's value, for the linearizability search."""
 
 from __future__ import annotations
 
@@ -8,25 +8,27 @@ from typing import Any, Final
 from zraft.checker.history import Operation, Value
 
 ILLEGAL: Final[Any] = object()
-"""What `Move.step` returns if the operation cannot have had its result."""
+"""Returned by `Move.step` if the operation could not have produced its result from the given value."""
 
-UNASKED: Final = "\0 a value that no operation asks for"
-"""Stands for all values that no operation of the history can tell apart."""
+UNOBSERVED: Final = "\0 a value that no operation asks for"
+"""A placeholder for all values that no operation in the history can distinguish."""
 
 
 class Move:
-    """An operation that has to be, or may be, placed in an order.
+    """An operation that the search must, or may, place in the linearization.
 
-    - `step`: value before -> value after, or `ILLEGAL` if it cannot have given its result there;
-    - `effect`: equal for optional moves that do the same;
-    - `optional`: it is of unknown outcome, so it may take effect at any time or never;
-    - `observes`: it never changes the value, so it can take effect as soon as `step` allows it;
-    - `overwrites`: the value after it does not depend on the one before, and after a set it is always legal;
-    - `hides`: it is a set, which is always legal, so it may come unseen just before a move that overwrites;
-    - `wants`, `refuses`: values before it on which it is legal, and on which it is not;
-    - `wants_presence`: it is legal on all values except absence;
-    - `takes_anything`: the value after it contains the one before, whichever that is;
-    - `appends`: it extends the value.
+    Attributes:
+        step: Maps the old value to the new one, or to `ILLEGAL` if it contradicts the operation's result.
+        effect: Equal for optional moves that are interchangeable.
+        optional: The outcome is unknown, so the move may take effect at any time or never.
+        observes: The move never changes the value, so it can take effect as soon as it is legal.
+        overwrites: The new value does not depend on the old one, and the move is always legal after a set.
+        hides: The move is a set, so it may take effect unobserved just before a move that overwrites.
+        wants: Old values for which the move is legal.
+        refuses: Old values for which the move is illegal.
+        wants_presence: The move is legal whenever the key exists.
+        takes_anything: The move accepts any old value and includes it in the new one.
+        appends: The move extends the value.
     """
 
     __slots__ = (
@@ -47,47 +49,46 @@ class Move:
 
     @property
     def may_wait(self) -> bool:
-        """Whether the move can be left out if no other move uses the value that it leaves."""
+        """Whether the move can be postponed while no other move needs the value that it produces."""
         return self.optional or self.hides
 
 
 def make_moves(operations: Iterable[Operation]) -> list[Move]:
-    """Return the moves of a key's history. Failed operations and reads without an answer are left out."""
-    telling = [each for each in operations if each.outcome == "ok" or (each.outcome == "unknown" and each.op != "get")]
-    label = _Labels(telling).label
-    return [_MAKERS[operation.op](operation, label) for operation in telling]
+    """Return the moves of a key's history, omitting failed operations and reads without a response."""
+    relevant = [each for each in operations if each.outcome == "ok" or (each.outcome == "unknown" and each.op != "get")]
+    label = _Labels(relevant).label
+    return [_MAKERS[operation.op](operation, label) for operation in relevant]
 
 
 class _Labels:
-    """Replaces all values that no operation can tell apart by `UNASKED`. The search then treats them as one, and a
-    write of unknown outcome with one of them can stand for any other."""
+    """Maps indistinguishable values to `UNOBSERVED`, which makes indeterminate writes of them interchangeable."""
 
     def __init__(self, operations: Iterable[Operation]) -> None:
-        self._asked: set[Value] = set()
-        self._beginnings = False
+        self._observed: set[Value] = set()
+        self._has_appends = False
         for operation in operations:
             if operation.op == "cas":
-                self._asked.add(operation.args[0])
+                self._observed.add(operation.args[0])
             elif operation.op == "append":
-                self._beginnings = True
+                self._has_appends = True
             if operation.op in ("get", "append") and operation.outcome == "ok":
-                self._asked.add(operation.result)
+                self._observed.add(operation.result)
         self._labels: dict[Value, Value] = {}
 
     def label(self, value: Value) -> Value:
-        """Return the value if an operation can tell it, or what appends make of it, from others; else `UNASKED`."""
+        """Return `value` if some operation can observe it, directly or after appends, and `UNOBSERVED` otherwise."""
         label = self._labels.get(value)
         if label is None and value is not None:
-            label = self._labels[value] = value if self._is_asked(value) else UNASKED
+            label = self._labels[value] = value if self._is_observed(value) else UNOBSERVED
         return label
 
-    def _is_asked(self, value: Value) -> bool:
-        if value in self._asked:
+    def _is_observed(self, value: Value) -> bool:
+        if value in self._observed:
             return True
         return (
-            self._beginnings
+            self._has_appends
             and isinstance(value, str)
-            and any(isinstance(asked, str) and asked.startswith(value) for asked in self._asked)
+            and any(isinstance(observed, str) and observed.startswith(value) for observed in self._observed)
         )
 
 

@@ -1,19 +1,18 @@
-"""The search for an order of operations that explains the history of one key.
+"""Searches for a linearization of one key's history.
 
-This is Wing and Gong's algorithm (1993) in the form of Lowe's just-in-time linearization (2017). It goes through calls
-and returns in the order of time. *Configurations* explain what it has passed: a value of the key, and which of the
-operations under way have taken effect. An operation must have taken effect when it returns, so only then orders are
-tried, those that end with it. If no configuration gets past a return, the history up to it is the shortest prefix that
-fails. Four rules keep the configurations few:
+This is Wing and Gong's algorithm (1993) with Lowe's just-in-time linearization (2017). It processes calls and returns
+chronologically and maintains *configurations*: a possible value of the key, together with the pending operations that
+have already taken effect. An operation must take effect before it returns, so the search branches only at a return, and
+only into orders that end with that operation. If no configuration survives a return, the history up to that point is
+the shortest failing prefix. Four rules limit the number of configurations:
 
-- If one allows everything that another one allows, the other is dropped (`Frontier`).
-- A move that changes nothing, such as a get, takes effect as soon as the value is right for it.
-- A set that was under way when another move overwrote the value may have come just before, unseen.
-- A move is left for later if no other one can use the value that it leaves (`Wanted`).
+- A configuration is dropped if another *dominates* it, that is, allows everything that it allows (`Frontier`).
+- A read-only move, such as a get, takes effect as soon as the value matches.
+- A set that was pending when another move overwrote the value may have taken effect unobserved just before.
+- A move is postponed if no other move can use the value that it produces (`Wanted`).
 
-The search goes depth first, with a few configurations at a time, because most histories are linearizable, and then one
-order is enough. If many operations are under way, it goes on before one return is searched to its end: see
-`_LOT_STEPS`.
+The search is depth-first over a few configurations at a time, because most histories are linearizable and one valid
+order is enough. With many pending operations it advances before a return is fully explored; see `_BATCH_STEPS`.
 """
 
 from __future__ import annotations
@@ -25,28 +24,28 @@ from typing import NamedTuple
 from zraft.checker.history import Operation, Value
 from zraft.checker.moves import ILLEGAL, Move, make_moves
 
-# More configurations, of some 200 bytes each, could fill the memory before the time is up.
+# Bounds memory use. A configuration takes about 200 bytes.
 MAX_CONFIGURATIONS = 2_000_000
 
-# How many configurations go through a return together at first; twice as many after a dead end.
+# The initial number of configurations that are advanced together. It doubles after a dead end.
 _WIDTH = 32
 
-# After this many steps at one return, the configurations that got past it go on to the next. Doubled after a dead end.
-_LOT_STEPS = 512
+# After this many steps at one return, the surviving configurations advance. It doubles after a dead end.
+_BATCH_STEPS = 512
 
 # How many steps of the search pass between two checks of the clock.
-_STEPS_PER_LOOK = 256
+_STEPS_PER_CLOCK_CHECK = 256
 
 
 class LimitReached(Exception):
-    """A limit ended the search without a result. `str()` says which."""
+    """The search reached its time or memory limit without a result."""
 
 
 class DeadEnd(NamedTuple):
-    """No order gets past the return of `operation`.
+    """The point at which the search failed: no linearization includes the return of `operation`.
 
-    `order`: one that gets up to it. `since`: the last time before (None: the start) at which no operation of known
-    outcome was under way. `values`: those that the key can have had then.
+    `order` is valid up to that return. `since` is the last time at which no operation with a known outcome was pending,
+    or None for the start. `values` are the values that the key could have had at that time.
     """
 
     operation: Operation
@@ -55,33 +54,32 @@ class DeadEnd(NamedTuple):
     values: tuple[Value, ...]
 
 
-# The order in which moves took effect, the last first: (the path before, move, whether it was overwritten unseen).
+# A linked list of applied moves, newest first: (previous path, move, whether it was overwritten unobserved).
 Path = tuple["Path | None", Move, bool] | None
 
-# (value, done, bonus, path). Both masks have a bit for each move under way:
-#   done: a move that changes the value has taken effect;
-#   bonus: an advantage. A move that changes nothing has taken effect; an optional move has not been used; a set is
-#     *free*: it may take effect, but need not, because it can have been overwritten at once.
+# (value, done, bonus, path). Both masks have one bit per pending move. `done` marks writes that have taken effect.
+# `bonus` marks states that can only help the search: a read that has taken effect, an unused optional move, or a *free*
+# set, which need not take effect because it may have been overwritten immediately.
 Configuration = tuple[Value, int, int, Path]
 
 
 class Frontier:
-    """Configurations at one return, none of which allows everything that another one allows."""
+    """The configurations at one return, none of which dominates another."""
 
     def __init__(self) -> None:
         self._by_value: dict[Value, list[Configuration]] = {}
         self.size = 0
 
     def add(self, configuration: Configuration) -> bool:
-        """Add a configuration, and drop those that it replaces. Return False if another one replaces it."""
+        """Add a configuration and drop those that it dominates. Return False if it is dominated itself."""
         value, done, bonus, _ = configuration
         kept = self._by_value.get(value)
         if kept is None:
             self._by_value[value] = [configuration]
             self.size += 1
             return True
-        # A configuration replaces another if it has every bonus of the other, and they differ only in moves that are
-        # free in it: a free set can do what a pending one can, and what a done one can.
+        # A dominates B if A has every bonus of B and they differ only in moves that are free in A, because a free set
+        # can act as either pending or done.
         for _, other_done, other_bonus, _ in kept:
             if not bonus & ~other_bonus and not (done ^ other_done) & ~other_bonus:
                 return False
@@ -99,10 +97,10 @@ class Frontier:
 
 
 class Wanted:
-    """The values that the moves under way can use. A set, or an optional move, to any other value is useless now.
+    """The values that pending moves can use.
 
-    At this return, such a move matters only for the value that it leaves to the next move, and the values that other
-    moves need are known. It remains possible at the next return.
+    A set or an optional move matters at this return only if another move needs the value that it produces. Otherwise it
+    can be postponed to the next return.
     """
 
     def __init__(self, moves: Iterable[Move]) -> None:
@@ -117,7 +115,7 @@ class Wanted:
             self._appends |= move.appends
 
     def needs(self, before: Value, after: Value) -> bool:
-        """Return whether this change of the value can be of use to a move."""
+        """Return whether changing the value from `before` to `after` could enable a pending move."""
         if self._anything or after in self._values or before in self._unwanted or (self._presence and before is None):
             return True
         return (
@@ -128,11 +126,16 @@ class Wanted:
 
 
 class _Round(NamedTuple):
-    """What happens between two returns, the second one included.
+    """The events after one return, up to and including the next.
 
-    `called`: moves that were called. `changers`, `observers`: moves under way at the return. `called_optional`: how
-    many optional moves have been called so far. `sets`: mask of the sets under way. `quiet`: after the return only
-    optional moves are under way.
+    Attributes:
+        called: The moves that were called in this round.
+        returning: The move whose return ends the round.
+        changers: The writes that are pending at the return.
+        observers: The reads that are pending at the return.
+        sets: The bit mask of pending sets.
+        called_optional: The number of optional moves called so far.
+        quiet: Whether only optional moves remain pending after the return.
     """
 
     called: list[Move]
@@ -145,33 +148,36 @@ class _Round(NamedTuple):
 
 
 class _Branch:
-    """Configurations that have passed the same number of returns. `take` returns a few of them, and twice as many each
-    time. `lots`: yields them as the search finds them, each time with whether these are the last."""
+    """Configurations that have survived the same number of returns.
 
-    def __init__(self, passed: int, width: int, lots: Iterator[tuple[list[Configuration], bool]]) -> None:
+    `batches` lazily yields (configurations, is_last). Each call of `take` returns up to twice as many as the one
+    before.
+    """
+
+    def __init__(self, passed: int, width: int, batches: Iterator[tuple[list[Configuration], bool]]) -> None:
         self.passed = passed
         self.width = width
-        self._lots = lots
+        self._batches = batches
         self._waiting: list[Configuration] = []
         self._was_last = False
 
     @property
-    def is_over(self) -> bool:
+    def is_exhausted(self) -> bool:
         return self._was_last and not self._waiting
 
     def take(self) -> list[Configuration]:
-        """Return the next configurations; []: there are no more."""
+        """Return the next configurations, or an empty list if the branch is exhausted."""
         while not self._waiting and not self._was_last:
-            self._waiting, self._was_last = next(self._lots)
+            self._waiting, self._was_last = next(self._batches)
             if self._was_last:
-                self._lots = iter(())  # frees what the search at that return held
+                self._batches = iter(())  # release the generator's memory
         taken, self._waiting = self._waiting[: self.width], self._waiting[self.width :]
         self.width *= 2
         return taken
 
 
 class KeySearch:
-    """The search through the history of one key, which begins absent."""
+    """The linearizability search for one key, which is initially absent."""
 
     def __init__(self, operations: Iterable[Operation], clock: Callable[[], float], deadline_s: float) -> None:
         self._clock, self._deadline_s = clock, deadline_s
@@ -179,7 +185,7 @@ class KeySearch:
         self._kept = 0  # configurations in memory
         self._optional: list[Move] = []
         self._optional_by_bit: dict[int, Move] = {}
-        # Optional moves that do the same are interchangeable: the one that was called first is used first.
+        # Optional moves with the same effect are interchangeable, so they are used in call order.
         self._optional_masks: dict[object, int] = {}
         self._rounds = self._plan(operations)
         self._reached: dict[int, Frontier] = {}  # number of rounds passed -> configurations
@@ -187,7 +193,7 @@ class KeySearch:
         self._deepest = 0
 
     def run(self) -> DeadEnd | None:
-        """Return None if an order explains all operations, otherwise where the search ended. Raises `LimitReached`."""
+        """Return None if the history is linearizable, and the dead end otherwise. Raises `LimitReached`."""
         start: Configuration = (None, 0, 0, None)
         self._reached[0] = Frontier()
         self._reached[0].add(start)
@@ -197,7 +203,7 @@ class KeySearch:
             branch = stack[-1]
             passed, width = branch.passed, branch.width
             configurations = branch.take()
-            if branch.is_over:
+            if branch.is_exhausted:
                 stack.pop()
             if not configurations:
                 continue
@@ -212,7 +218,7 @@ class KeySearch:
         return self._dead_end()
 
     def _fresh(self, passed: int, configurations: list[Configuration]) -> Iterator[tuple[list[Configuration], bool]]:
-        """Take configurations through one more round. Yield those that others do not replace."""
+        """Advance configurations by one round, and yield those that are not dominated."""
         this = self._rounds[passed]
         frontier = self._reached.setdefault(passed + 1, Frontier())
         for found, is_last in self._pass(this, configurations):
@@ -233,7 +239,7 @@ class KeySearch:
         longest = max((order_of(path) for _, _, _, path in reached), key=len)
         return DeadEnd(self._rounds[self._deepest].returning.operation, longest, since, tuple(values))
 
-    # --- before the search: which moves are under way when
+    # --- preprocessing: the pending moves of each round
 
     def _plan(self, operations: Iterable[Operation]) -> list[_Round]:
         events: list[tuple[float, bool, Move]] = []
@@ -241,30 +247,30 @@ class KeySearch:
             events.append((move.operation.call, False, move))
             if not move.optional and move.operation.ret is not None:
                 events.append((move.operation.ret, True, move))
-        # At equal times calls come first, so that the two operations are concurrent, which the times do not exclude.
+        # On a tie, calls sort before returns, because the two operations may have been concurrent.
         events.sort(key=lambda event: event[:2])
-        self._give_bits(events)
+        self._assign_bits(events)
         rounds: list[_Round] = []
         called: list[Move] = []
-        under_way: list[Move] = []
+        pending: list[Move] = []
         for _, is_return, move in events:
             if not is_return:
                 called.append(move)
                 if move.optional:
                     self._optional.append(move)
                 else:
-                    under_way.append(move)
+                    pending.append(move)
                 continue
-            changers = [each for each in under_way if not each.observes]
-            observers = [each for each in under_way if each.observes]
-            sets = sum(each.bit for each in under_way if each.hides)
-            under_way.remove(move)
-            rounds.append(_Round(called, move, changers, observers, sets, len(self._optional), not under_way))
+            changers = [each for each in pending if not each.observes]
+            observers = [each for each in pending if each.observes]
+            sets = sum(each.bit for each in pending if each.hides)
+            pending.remove(move)
+            rounds.append(_Round(called, move, changers, observers, sets, len(self._optional), not pending))
             called = []
         return rounds
 
-    def _give_bits(self, events: list[tuple[float, bool, Move]]) -> None:
-        # A bit is used again when its move has returned. Optional moves never return, so theirs are above the others.
+    def _assign_bits(self, events: list[tuple[float, bool, Move]]) -> None:
+        # A bit is reused once its move has returned. Optional moves never return, so they get dedicated high bits.
         free: list[int] = []
         used = 0
         for _, is_return, move in events:
@@ -285,8 +291,10 @@ class KeySearch:
     # --- one round
 
     def _pass(self, this: _Round, configurations: list[Configuration]) -> Iterator[tuple[list[Configuration], bool]]:
-        """Yield the configurations after a round, in which its returning move takes effect last. They come in batches,
-        each of which includes the earlier ones, and with whether it is the last."""
+        """Yield the configurations that survive a round, with the returning move taking effect last.
+
+        Each item is (configurations, is_last) and includes the configurations of the earlier items.
+        """
         move, keep = this.returning, ~this.returning.bit
         bit = move.bit
         after, tried = Frontier(), Frontier()
@@ -296,21 +304,21 @@ class KeySearch:
             if done & bit or (bonus & bit and move.observes):
                 after.add((value, done & keep, bonus & keep, path))
                 continue
-            if bonus & bit:  # a free set: it was overwritten at once, or takes effect now, so that others see it
+            if bonus & bit:  # a free set was either overwritten immediately or takes effect now
                 after.add((value, done, bonus & keep, (path, move, True)))
             if tried.add((value, done, bonus, path)):
                 queue.append((value, done, bonus, path))
         wanted = Wanted((*this.changers, *this.observers, *self._optional[: this.called_optional])) if queue else None
-        lot_steps, steps, lot_size = _LOT_STEPS, 0, 0
+        batch_steps, steps, batch_size = _BATCH_STEPS, 0, 0
         while queue and wanted is not None:
             steps += 1
-            if steps > lot_steps and after.size > lot_size:
-                lot_steps, steps, lot_size = 2 * lot_steps, 0, after.size
-                size = lot_size + tried.size
+            if steps > batch_steps and after.size > batch_size:
+                batch_steps, steps, batch_size = 2 * batch_steps, 0, after.size
+                size = batch_size + tried.size
                 self._kept += size
                 yield after.configurations(), False
                 self._kept -= size
-            self._look_at_limits(self._kept + after.size + tried.size)
+            self._check_limits(self._kept + after.size + tried.size)
             value, done, bonus, path = queue.popleft()
             for candidate in self._candidates(this, done, bonus):
                 new = candidate.step(value)
@@ -333,9 +341,9 @@ class KeySearch:
                 candidates.append(self._optional_by_bit[unused & -unused])
         return candidates
 
-    def _look_at_limits(self, configurations: int) -> None:
+    def _check_limits(self, configurations: int) -> None:
         self._steps += 1
-        if self._steps % _STEPS_PER_LOOK == 1 and self._clock() > self._deadline_s:
+        if self._steps % _STEPS_PER_CLOCK_CHECK == 1 and self._clock() > self._deadline_s:
             raise LimitReached("the time limit was reached")
         if configurations > MAX_CONFIGURATIONS:
             raise LimitReached(f"more than {MAX_CONFIGURATIONS} configurations")
@@ -359,7 +367,7 @@ def _take(this: _Round, move: Move, value: Value, done: int, bonus: int, path: P
     if not move.optional:
         done |= move.bit
     if move.overwrites:
-        # Any set under way can have come just before, unseen.
+        # Any pending set may have taken effect unobserved just before this move.
         bonus |= this.sets & ~done
     for observer in this.observers:
         if not bonus & observer.bit and observer.step(value) is not ILLEGAL:
@@ -369,7 +377,7 @@ def _take(this: _Round, move: Move, value: Value, done: int, bonus: int, path: P
 
 
 def order_of(path: Path) -> list[Operation]:
-    """Return the operations of a path, the first one first. An unseen set comes before the move that overwrote it."""
+    """Return the operations of a path, oldest first. An unobserved set precedes the move that overwrote it."""
     backwards: list[Operation] = []
     hidden: list[Operation] = []
     while path is not None:

@@ -1,1 +1,1 @@
-"""Faults that a running node can inject into itself, and how to ask it for them."""
+"""Fault injection for running nodes: faulty disks and links, and the requests that control them."""

@@ -1,4 +1,4 @@
-"""A slow, full or failing disk, in place of the real one if the node's config has `chaos: true`."""
+"""A disk that can be made slow, full or failing. A node uses it if its config has `chaos: true`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from random import Random
 from zraft.faults.state import Faults
 from zraft.storage import RealDisk
 
-LOOK_MS = 20
+POLL_MS = 20
 """How often a slow operation checks whether the fault has been replaced."""
 
 
 class FaultyDisk(RealDisk):
-    """The real disk, with the faults of `DiskRule`. `sleep`: takes seconds, LOOK_MS at most."""
+    """A real disk that obeys the active `DiskRule`. `sleep` is called with a duration in seconds."""
 
     def __init__(self, faults: Faults, rng: Random, sleep: Callable[[float], None] = time.sleep) -> None:
         super().__init__()
@@ -40,14 +40,14 @@ class FaultyDisk(RealDisk):
         super().sync_directory(path)
 
     def _slow_down(self) -> None:
-        """Wait for as long as the rule says, or until it is replaced."""
+        """Sleep for the injected latency, or until the rule is replaced."""
         self._faults.refresh()
         rule = self._faults.disk
-        least_ms, most_ms = rule.slow_ms
-        left_ms = self._rng.uniform(least_ms, most_ms) if most_ms else 0
+        min_ms, max_ms = rule.slow_ms
+        left_ms = self._rng.uniform(min_ms, max_ms) if max_ms else 0
         while left_ms > 0 and self._faults.disk is rule:
-            self._sleep(min(left_ms, LOOK_MS) / 1000)
-            left_ms -= LOOK_MS
+            self._sleep(min(left_ms, POLL_MS) / 1000)
+            left_ms -= POLL_MS
             self._faults.refresh()
 
     def _fail_sync(self) -> None:

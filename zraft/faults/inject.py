@@ -1,8 +1,8 @@
-"""Injects faults of links and disks into nodes, from outside.
+"""Builds network and disk faults and sends them to running nodes.
 
-Rules are plain data, as they are sent (docs/PROTOCOL.md); those of links are peer -> "in" or "out" -> rule. A node
-takes the rules that it is sent in place of its active ones. To add faults, combine them with those in its `status`
-first, by `combine_links` or `combine_disk`.
+Rules are plain data in wire format (docs/PROTOCOL.md). Link rules have the form `{peer: {"in": rule, "out": rule}}`.
+New rules replace a node's active ones. To add a fault instead, first merge it with the rules in the node's status,
+using `combine_links` or `combine_disk`.
 """
 
 from __future__ import annotations
@@ -24,14 +24,18 @@ CUT: Rule = {"drop": 1}
 HEAL: Mapping[str, Any] = {"op": "heal"}
 
 SEND_SECONDS = 5.0
-SEND_AGAIN_SECONDS = 0.5
+RETRY_SECONDS = 0.5
 
 
 # --- links
 
 
 def partition(groups: Sequence[Sequence[str]]) -> dict[str, Links]:
-    """Return the link rules of each node that cut all links between the groups. Nodes in no group keep all links."""
+    """Return the link rules, by node, that partition the cluster.
+
+    Args:
+        groups: The node names on each side of the partition. Unlisted nodes keep all their links.
+    """
     return {
         node: {peer: dict.fromkeys(DIRECTIONS, CUT) for other in groups if other is not group for peer in other}
         for group in groups
@@ -40,27 +44,47 @@ def partition(groups: Sequence[Sequence[str]]) -> dict[str, Links]:
 
 
 def isolate() -> Links:
-    """Return link rules for a node that cut all its links."""
+    """Return link rules that disconnect a node from all its peers."""
     return {ANY_PEER: dict.fromkeys(DIRECTIONS, CUT)}
 
 
 def one_way(peer: str) -> Links:
-    """Return link rules for a node by which its frames to `peer` are lost. Those from `peer` arrive."""
+    """Return link rules that cut one link in the outgoing direction only.
+
+    Args:
+        peer: The peer that stops receiving the node's frames.
+    """
     return {peer: {"out": CUT}}
 
 
 def delay(least_ms: float, most_ms: float, directions: Sequence[str] = DIRECTIONS) -> Links:
-    """Return link rules for a node that delay its frames in these directions. 0, 0: no delay."""
+    """Return link rules that delay each of a node's peer frames by a random time.
+
+    Args:
+        least_ms: The minimum delay in milliseconds.
+        most_ms: The maximum delay in milliseconds. Zero disables the delay.
+        directions: The affected directions: "in", "out" or both.
+    """
     return {ANY_PEER: {direction: {"delay_ms": [least_ms, most_ms]} for direction in directions}}
 
 
 def drop(share: float, directions: Sequence[str] = DIRECTIONS) -> Links:
-    """Return link rules for a node that lose this share (0 to 1) of its frames in these directions."""
+    """Return link rules that randomly drop a node's peer frames.
+
+    Args:
+        share: The fraction of frames to drop, from 0 to 1.
+        directions: The affected directions: "in", "out" or both.
+    """
     return {ANY_PEER: {direction: {"drop": share} for direction in directions}}
 
 
 def combine_links(in_force: Links, added: Links) -> dict[str, Any]:
-    """Combine active and added link rules. `added` wins where both have a field, but a cut link stays cut."""
+    """Merge two sets of link rules and return the result.
+
+    Args:
+        in_force: The active rules.
+        added: The new rules. Their fields take precedence, except that a cut link stays cut.
+    """
     combined: dict[str, Any] = {}
     for peer in dict.fromkeys((*in_force, *added)):
         old, new = _of(in_force, peer), _of(added, peer)
@@ -81,7 +105,7 @@ def _combine_rules(old: Rule, new: Rule) -> dict[str, Any]:
 
 
 def is_cut(rule: Rule) -> bool:
-    """Return whether the rule cuts the link."""
+    """Return whether `rule` drops every frame."""
     return bool(rule.get("drop", 0) >= 1)
 
 
@@ -89,7 +113,12 @@ def is_cut(rule: Rule) -> bool:
 
 
 def combine_disk(in_force: Rule, added: Rule) -> dict[str, Any]:
-    """Combine an active and an added disk rule. If both have the same field, `added` wins."""
+    """Merge two disk rules and return the result.
+
+    Args:
+        in_force: The active rule.
+        added: The new rule, whose fields take precedence.
+    """
     return {**in_force, **added}
 
 
@@ -97,50 +126,79 @@ def combine_disk(in_force: Rule, added: Rule) -> dict[str, Any]:
 
 
 def links_fault(rules: Links) -> dict[str, Any]:
-    """Return the request that replaces a node's link rules."""
+    """Return the request that replaces a node's link rules with `rules`."""
     return {"op": "links", "rules": rules}
 
 
 def disk_fault(rule: Rule) -> dict[str, Any]:
-    """Return the request that replaces a node's disk rule."""
+    """Return the request that replaces a node's disk rule with `rule`."""
     return {"op": "disk", **rule}
 
 
 def stall_fault(actor: str, seconds: float) -> dict[str, Any]:
-    """Return the request that blocks an actor's thread. Raises InvalidRequest."""
+    """Return the request that blocks an actor's thread.
+
+    Args:
+        actor: The name of the actor.
+        seconds: The duration of the stall.
+
+    Raises:
+        InvalidRequest: `seconds` is not a number from 0 to 3600.
+    """
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds * 1000 <= MAX_STALL_MS:
         raise InvalidRequest(f"seconds: expected a number from 0 to {MAX_STALL_MS // 1000}, got {seconds!r}")
     return {"op": "stall-actor", "actor": actor, "ms": round(seconds * 1000)}
 
 
 def in_force(report: Mapping[str, Any], part: str) -> Mapping[str, Any]:
-    """Return the active faults of "links", "disk" or "stalls" from a node's status."""
+    """Return a node's active faults of one category.
+
+    Args:
+        report: The node's status.
+        part: The category: "links", "disk" or "stalls".
+    """
     return (report.get("faults") or {}).get(part) or {}
 
 
 def send(client: Client, endpoint: str, fault: Mapping[str, Any], timeout_seconds: float = SEND_SECONDS) -> None:
-    """Activate a fault of links or disk at the node at `endpoint`. It is active when this returns.
+    """Inject a link or disk fault, and wait until it is active.
 
-    If the answer is lost, for example because the frontend is killed, the request is repeated, which does no harm.
-    Raises InvalidRequest if the node refuses, OutcomeUnknown or Unavailable if it does not answer in time.
+    The request is idempotent, so it is retried if the response is lost.
+
+    Args:
+        client: The client that sends the request.
+        endpoint: The client endpoint of the target node.
+        fault: A request from `links_fault` or `disk_fault`, or `HEAL`.
+        timeout_seconds: How long to keep retrying.
+
+    Raises:
+        InvalidRequest: The node rejected the fault.
+        Unavailable: The node was unreachable, and the fault was not injected.
+        OutcomeUnknown: The node did not respond in time, and the fault may be active.
     """
     deadline = time.monotonic() + timeout_seconds
     in_doubt = False  # whether an attempt may have activated it
     while True:
         try:
-            client.inject_fault(endpoint, fault, timeout=min(SEND_AGAIN_SECONDS, timeout_seconds))
+            client.inject_fault(endpoint, fault, timeout=min(RETRY_SECONDS, timeout_seconds))
             return
         except (OutcomeUnknown, Unavailable) as error:
             in_doubt = in_doubt or isinstance(error, OutcomeUnknown)
             if time.monotonic() >= deadline:
                 if in_doubt and isinstance(error, Unavailable):
-                    raise OutcomeUnknown(f"{endpoint} does not answer any more; the fault may be in force") from error
+                    raise OutcomeUnknown(f"{endpoint} stopped responding; the fault may be active") from error
                 raise
 
 
 def survey(endpoints: Sequence[str]) -> dict[str, dict[str, Any]]:
-    """Return the status of each node by name: of those at `endpoints`, and of all members that they know. A node that
-    does not answer has an `error`, and its `endpoint`."""
+    """Fetch the status of every cluster member.
+
+    Args:
+        endpoints: The nodes to query first. The other members are discovered through them.
+
+    Returns:
+        The statuses by node name. The status of an unreachable node has the fields `error` and `endpoint`.
+    """
     # pyzmq is slow to import, and --help and usage errors do not need it.
     from zraft.client.sync import Client
 
@@ -149,7 +207,7 @@ def survey(endpoints: Sequence[str]) -> dict[str, dict[str, Any]]:
 
 
 def by_name(reports: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Return the statuses of nodes by their names, as far as these are known."""
+    """Index the statuses in `reports` by node name, omitting nodes whose name is unknown."""
     names = {member["client"]: member["id"] for report in reports for member in report.get("members") or ()}
     nodes = {report["node"] or names.get(report["endpoint"], ""): report for report in reports}
     return {name: {**nodes[name], "node": name} for name in sorted(nodes) if name}

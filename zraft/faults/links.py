@@ -1,4 +1,4 @@
-"""Links that lose and delay frames. They wrap a node's port to its peers if its config has `chaos: true`."""
+"""Links that drop and delay frames. They wrap a node's peer port if its config has `chaos: true`."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ if TYPE_CHECKING:
 
 MAX_HELD_FRAMES = 20_000
 MAX_HELD_BYTES = 64 * 1024 * 1024
-"""Limits of the delayed frames. Any more are lost, as in a router with a full queue."""
+"""Delayed frames beyond these limits are dropped, as in a router with a full queue."""
 
 CUT = 1.0
 
 
 class FaultyPeerPort:
-    """A PeerPort with the faults of `faults`. It keeps delayed frames while transport is restarted.
+    """A PeerPort that applies the active link faults. Delayed frames survive a restart of the transport actor.
 
-    Its user calls `take_due` at `due_ms` or later. A delayed frame is lost if its link is cut meanwhile. `now_ms`:
-    returns monotonic time.
+    The caller must call `take_due` once the monotonic clock `now_ms` reaches `due_ms`. A delayed frame is dropped if
+    its link has been cut in the meantime.
     """
 
     def __init__(self, port: PeerPort, faults: Faults, rng: Random, now_ms: Callable[[], int]) -> None:
@@ -60,7 +60,7 @@ class FaultyPeerPort:
 
     @property
     def due_ms(self) -> int | None:
-        """The monotonic time at which the next delayed frame is due; None: there is none."""
+        """The monotonic time at which the next delayed frame is due, or None if no frame is delayed."""
         return math.ceil(self._held[0][0]) if self._held else None
 
     def set_peers(self, addresses: dict[str, str]) -> None:
@@ -75,7 +75,7 @@ class FaultyPeerPort:
         return [frame for frame in frames if self._passes("in", _sender(frame), frame)]
 
     def send(self, peer: str, frame: bytes, bulky: bool = False) -> bool:
-        """Send a frame. Return True also if a fault loses it on the way."""
+        """Send a frame. A frame that an injected fault drops is still reported as sent."""
         self._faults.refresh()
         if self._faults.any_link and not self._passes("out", peer, frame, bulky):
             return True
@@ -98,16 +98,16 @@ class FaultyPeerPort:
         return frames
 
     def _passes(self, direction: str, peer: str, frame: bytes, bulky: bool = False) -> bool:
-        """Return whether the frame passes at once. Otherwise it is lost or delayed."""
-        drop, (least_ms, most_ms) = self._faults.link(peer, direction)
+        """Return True if the frame may pass immediately. Otherwise drop or delay it."""
+        drop, (min_ms, max_ms) = self._faults.link(peer, direction)
         if drop and self._rng.random() < drop:
             return False
-        if not most_ms:
+        if not max_ms:
             return True
         if len(self._held) < MAX_HELD_FRAMES and self._held_bytes + len(frame) <= MAX_HELD_BYTES:
             self._last_number += 1
             self._held_bytes += len(frame)
-            due_ms = self._now_ms() + self._rng.uniform(least_ms, most_ms)
+            due_ms = self._now_ms() + self._rng.uniform(min_ms, max_ms)
             heapq.heappush(self._held, (due_ms, self._last_number, direction, peer, frame, bulky))
         return False
 
@@ -116,7 +116,7 @@ def _sender(frame: bytes) -> str:
     try:
         return unpack_peer_frame(frame).sender
     except WireError:
-        return ""  # no frame of a peer: transport drops and counts it
+        return ""  # malformed; the transport actor drops and counts it
 
 
 class FaultyTransport(Transport):
@@ -127,7 +127,7 @@ class FaultyTransport(Transport):
         self.faulty_port: FaultyPeerPort = context.ports["peers"]
 
     def on_start(self) -> None:
-        self.wakeup_ms = self.faulty_port.due_ms  # of frames that were delayed before a restart
+        self.wakeup_ms = self.faulty_port.due_ms  # frames may have been delayed before a restart
 
     def connect(self) -> None:
         super().connect()
@@ -139,8 +139,10 @@ class FaultyTransport(Transport):
             self.receive_frames("peers", frames)
 
     def goes_in_parts(self, peer: str, bodies: list[bytes]) -> bool:
-        """A fault meets whole messages. TCP loses no part between others, nor lets one overtake another: if a fault did
-        so, hardly any message of many parts would arrive."""
+        """Disable fragmentation while link faults are active, so that they apply to whole messages.
+
+        TCP neither drops nor reorders individual fragments. If a fault did, large messages would almost never arrive.
+        """
         return not self.faulty_port.has_faults and super().goes_in_parts(peer, bodies)
 
     def end_batch(self) -> None:

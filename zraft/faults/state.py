@@ -1,4 +1,4 @@
-"""The faults that can be injected into a node: how clients ask for them, and which are active.
+"""Parses fault injection requests and tracks a node's active faults.
 
 A node imports this only if its config has `chaos: true`. docs/PROTOCOL.md describes the JSON.
 """
@@ -14,28 +14,34 @@ from zraft.bus.delivery import Envelope
 from zraft.errors import InvalidRequest
 from zraft.messages import FaultRequest, KillRequest, SetFaults, StallRequest
 
-MAX_BOUNDARY = 1_000_000  # the most kill points that an actor may pass before an injected kill
+MAX_BOUNDARY = 1_000_000  # the maximum number of kill points that an actor may pass before it is killed
 MAX_DELAY_MS = 60_000
 MAX_STALL_MS = 3_600_000
 ANY_PEER = "*"
-"""Stands for every peer without a rule of its own."""
+"""A wildcard that matches every peer without a rule of its own."""
 DIRECTIONS = ("in", "out")
 """The direction of frames, as seen by the node that has the rule."""
 
 NO_TOKEN = 0
-"""The token in requests from `parse_fault`. The frontend replaces it by the token of the client's request."""
+"""A placeholder in requests from `parse_fault`. The frontend replaces it with the token of the client's request."""
 
 
 class LinkRule(NamedTuple):
-    """The faults of frames in one direction between this node and a peer. `drop`: the share that is lost; 1: the link
-    is cut. `delay_ms`: (least, most); each frame is held back for a random time between them."""
+    """The faults on one direction of the link to a peer.
+
+    `drop` is the fraction of frames to drop; 1 cuts the link. `delay_ms` is the (min, max) random delay of each frame.
+    """
 
     drop: float
     delay_ms: tuple[float, float]
 
 
 class DiskRule(NamedTuple):
-    """`slow_ms`: (least, most) extra time of a write or sync. `full`: writes find no space. `fail_sync`: syncs fail."""
+    """The active disk faults.
+
+    `slow_ms` is the (min, max) latency added to each write and sync. `full` makes writes fail with ENOSPC, and
+    `fail_sync` makes syncs fail with EIO.
+    """
 
     slow_ms: tuple[float, float]
     full: bool
@@ -47,14 +53,16 @@ HEALTHY_DISK = DiskRule((0, 0), False, False)
 
 
 def parse_fault(body: bytes) -> FaultRequest:
-    """Return the request that a client's JSON stands for, without fields that have no effect. Raises InvalidRequest,
-    with one line that names the field and what was expected."""
+    """Parse a client's JSON fault request, omitting fields that have no effect.
+
+    Raises InvalidRequest with a one-line message that names the invalid field and the expected value.
+    """
     try:
         fault = json.loads(body)
     except (ValueError, RecursionError):
-        raise InvalidRequest("a fault is a JSON object in UTF-8") from None
+        raise InvalidRequest("a fault must be a JSON object in UTF-8") from None
     if not isinstance(fault, dict):
-        raise InvalidRequest(f"a fault is a JSON object, not {_shown(fault)}")
+        raise InvalidRequest(f"a fault must be a JSON object, not {_shown(fault)}")
     op = fault.get("op")
     if op == "kill-actor":
         return _kill(_only("a fault", fault, "op", "actor", "boundary"))
@@ -73,7 +81,7 @@ def parse_fault(body: bytes) -> FaultRequest:
 def _kill(fault: Mapping[str, Any]) -> KillRequest:
     actor, boundary = fault.get("actor"), fault.get("boundary", 0)
     if type(boundary) is not int or not 0 <= boundary <= MAX_BOUNDARY:
-        raise InvalidRequest(f"boundary: expected a whole number of 0 to {MAX_BOUNDARY}, got {_shown(boundary)}")
+        raise InvalidRequest(f"boundary: expected an integer from 0 to {MAX_BOUNDARY}, got {_shown(boundary)}")
     return KillRequest(NO_TOKEN, _name("actor", actor), boundary)
 
 
@@ -94,7 +102,7 @@ def _links(rules: object) -> dict[str, Any]:
                 rule[direction] = effect
         found[peer] = rule
     if found.get(ANY_PEER):
-        return found  # next to a rule for ANY_PEER, an empty rule means that this peer has no faults
+        return found  # an empty rule exempts its peer from the ANY_PEER rule
     return {peer: rule for peer, rule in found.items() if rule}
 
 
@@ -103,7 +111,7 @@ def _link_rule(where: str, rule: object) -> dict[str, Any]:
     found: dict[str, Any] = {}
     drop = fields.get("drop", 0)
     if not _is_number(drop) or not 0 <= drop <= 1:
-        raise InvalidRequest(f"{where}.drop: expected a number of 0 to 1, got {_shown(drop)}")
+        raise InvalidRequest(f"{where}.drop: expected a number from 0 to 1, got {_shown(drop)}")
     if drop:
         found["drop"] = drop
     if (delay_ms := _span(f"{where}.delay_ms", fields.get("delay_ms", [0, 0]))) != [0, 0]:
@@ -125,7 +133,7 @@ def _disk(fault: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _only(where: str, fields: Mapping[str, Any], *known: str) -> Mapping[str, Any]:
-    """Refuse unknown fields. Otherwise a misspelt fault would seem to be active."""
+    """Reject unknown fields, so that a misspelled fault is not silently ignored."""
     for name in fields:
         if name not in known:
             raise InvalidRequest(f"{where}: unknown field {_shown(name)}; expected {', '.join(known)}")
@@ -140,7 +148,7 @@ def _object(where: str, value: object) -> Mapping[str, Any]:
 
 def _name(where: str, value: object) -> str:
     try:
-        if isinstance(value, str) and 0 < len(value.encode()) <= 64:  # JSON can hold half of a surrogate pair
+        if isinstance(value, str) and 0 < len(value.encode()) <= 64:  # JSON can contain lone surrogates
             return value
     except UnicodeEncodeError:
         pass
@@ -148,16 +156,16 @@ def _name(where: str, value: object) -> str:
 
 
 def _span(where: str, value: object) -> list[float]:
-    """Return [least, most] milliseconds."""
+    """Validate and return a [min, max] range of milliseconds."""
     if isinstance(value, list) and len(value) == 2 and all(map(_is_number, value)):
-        least, most = value
-        if 0 <= least <= most <= MAX_DELAY_MS:
-            return [least, most]
-    raise InvalidRequest(f"{where}: expected [least, most] milliseconds of 0 to {MAX_DELAY_MS}, got {_shown(value)}")
+        min_ms, max_ms = value
+        if 0 <= min_ms <= max_ms <= MAX_DELAY_MS:
+            return [min_ms, max_ms]
+    raise InvalidRequest(f"{where}: expected [min, max] milliseconds from 0 to {MAX_DELAY_MS}, got {_shown(value)}")
 
 
 def _is_number(value: object) -> bool:
-    return type(value) in (int, float)  # true and false do not count; NaN does, but is in no range
+    return type(value) in (int, float)  # excludes booleans; NaN fails the callers' range checks
 
 
 def _shown(value: object) -> str:
@@ -182,7 +190,7 @@ class Faults:
         self._shown: dict[str, Any] = {}
 
     def set(self, faults: Mapping[str, Any]) -> str:
-        """Replace the active faults by what `parse_fault` returned. Return why they are refused, or ""."""
+        """Activate faults from `parse_fault`, replacing the previous ones. Return a rejection reason, or ""."""
         if "links" in faults:
             rules = faults["links"]
             # A rule for a peer that has left does no harm.

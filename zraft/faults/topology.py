@@ -1,6 +1,6 @@
-"""Faults of links between nodes, as data: which frames from node to node are lost or delayed.
+"""Describes network faults as rules on the directed links between nodes.
 
-`rules_of` returns what a node must be sent for them. Frames between clients and nodes are never affected.
+`rules_of` converts them to the rules for one node. Client traffic is never affected.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ def partition(*groups: Iterable[str]) -> Edges:
 
 
 def one_way(sender: str, receiver: str) -> Edges:
-    """Lose the frames from `sender` to `receiver`."""
+    """Drop all frames from `sender` to `receiver`."""
     return {(sender, receiver): CUT}
 
 
-def delay(nodes: Iterable[str], least_ms: int, most_ms: int) -> Edges:
+def delay(nodes: Iterable[str], min_ms: int, max_ms: int) -> Edges:
     """Delay all frames between these nodes."""
-    return dict.fromkeys(permutations(nodes, 2), {"delay_ms": [least_ms, most_ms]})
+    return dict.fromkeys(permutations(nodes, 2), {"delay_ms": [min_ms, max_ms]})
 
 
 def drop(nodes: Iterable[str], share: float) -> Edges:
-    """Lose this share of the frames between these nodes."""
+    """Drop the fraction `share` of the frames between these nodes."""
     return dict.fromkeys(permutations(nodes, 2), {"drop": share})
 
 
@@ -47,7 +47,7 @@ def only_of(edges: Edges, node: str) -> Edges:
 
 
 def combine(faults: Iterable[Edges]) -> Edges:
-    """Combine faults: each link has the highest loss and the longest delay of all."""
+    """Merge faults, giving each link the highest loss rate and the longest delay among them."""
     combined: Edges = {}
     for edges in faults:
         for edge, rule in edges.items():
@@ -57,8 +57,11 @@ def combine(faults: Iterable[Edges]) -> Edges:
 
 
 def rules_of(edges: Edges, node: str) -> dict[str, dict[str, Rule]]:
-    """Return the rules for `node`: {peer: {"in": rule, "out": rule}}. A link is cut at both ends, so that it stays cut
-    while one of them does not answer. Loss and delay are applied only by the sender, so that they do not add up."""
+    """Return the rules for `node`, as {peer: {"in": rule, "out": rule}}.
+
+    A link is cut at both ends, so that it stays cut while one end is unreachable. Only the sender applies loss and
+    delay, so that they are not applied twice.
+    """
     rules: dict[str, dict[str, Rule]] = {}
     for (sender, receiver), rule in edges.items():
         if node == sender:

@@ -1,11 +1,14 @@
-"""The deterministic simulator: whole clusters of the shipped actors in one thread, in virtual time, from one seed.
+"""A deterministic simulator that runs whole clusters of production actors in one thread, in virtual time.
 
-Start with `cluster`, which puts one run together; `runner` runs many. `options` are drawn from the seed, and `shared`
-is what all parts of a run take. `clients` read and write, with `accounts`, `leases` and `watching`. `programs` run the
-shipped locks and queues in an `event_loop` of virtual time, as `coordination` says. `faults` injects faults, with
-`link_faults` and `member_faults`. `invariants` checks what must hold at every step, with `configurations`,
-`availability`, `durable` and `reference`. `mutants` has deliberate bugs that a run must find, and `naive` replication
-without Raft, which loses a write.
+Start with `cluster`, which assembles a run, and `runner`, which executes a seed and checks the result.
 
-Nothing here imports ZeroMQ, starts a thread or reads a clock. Time is in whole microseconds since a run began.
+- Setup: `options` are derived from the seed, and `shared` holds the state that all components use.
+- Workload: `clients` read and write, helped by `accounts`, `leases` and `watching`. `coordination` runs the lock and
+  queue recipes in `programs`, on a virtual-time `event_loop`.
+- Fault injection: `faults`, `link_faults` and `member_faults`.
+- Checks: `invariants`, with `configurations`, `availability`, `durable` and `reference`.
+- Self-tests: `mutants` are deliberate bugs that the checks must detect. `naive` shows how replication without Raft
+  loses a write.
+
+Nothing here imports ZeroMQ, starts a thread or reads a clock. Time is an integer count of microseconds.
 """

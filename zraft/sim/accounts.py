@@ -1,4 +1,4 @@
-"""What the clients of a run ask of accounts (`zraft.checker.accounts`), which are one key, `ACCOUNTS`, to a history."""
+"""Requests for the bank workload (`zraft.checker.accounts`). Histories record them under the key `ACCOUNTS`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ALL = txn.prefix("a")
 
 
 def read_all() -> Request:
-    """Read all accounts in one query; answered by their balances, or None if there are none."""
+    """Build a query whose result is the balances of all accounts, or None if there are no accounts."""
     return query("read accounts", lambda result: _balances(result[1]), Query.READ, 0, MAX_BYTES, *read(_ALL))
 
 
@@ -27,10 +27,10 @@ def set_all(balances: str) -> Request:
 
 
 def move(before: str | None, after: str) -> Request:
-    """Change the balances if they are `before`; answered by whether they were.
+    """Build a transaction that swaps the balances from `before` to `after` and reports whether it succeeded.
 
-    The first put comes before a nested comparison of the same account, which must still see the value from before the
-    transaction.
+    The first put precedes a nested comparison of the same account, to verify that comparisons see the state from before
+    the transaction.
     """
     if before is None:
         return _request([_ALL.count == 0], _puts(None, after))
@@ -40,13 +40,12 @@ def move(before: str | None, after: str) -> Request:
 
 
 def delete_all() -> Request:
-    """Delete the range of all accounts; answered by whether there were any."""
+    """Build a transaction that deletes all accounts and reports whether any existed."""
     return _request([_ALL.count > 0], [txn.delete(_ALL)])
 
 
 def _request(compare: Iterable[txn.Comparison], then: Iterable[txn.Operation]) -> Request:
-    """Return the request for a transaction that reads all accounts at its end; answered by whether the comparisons
-    held."""
+    """Build a transaction that also reads and verifies the balances. Its result is whether the comparisons held."""
     request = transaction(txn.txn(compare, [*then, txn.range(_ALL)], [txn.range(_ALL)]))
 
     def convert(result: tuple[Any, ...]) -> bool:

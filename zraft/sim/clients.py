@@ -1,4 +1,4 @@
-"""Clients of a run: the shipped protocol core, a random workload, and the history of calls and answers."""
+"""Simulated clients, which run a random workload on the production protocol core and record its history."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
 from zraft.sim.watching import SimWatch
 
-ACCOUNTS_SHARE = 0.4  # of the operations, where there are accounts
+ACCOUNTS_SHARE = 0.4  # the fraction of operations that use the accounts, if enabled
 
 
-class Asked(NamedTuple):
-    """An operation as it began. `committed`: how many entries were committed then. `calls`: the core's call for it."""
+class PendingOperation(NamedTuple):
+    """An operation in progress. `committed` is the commit index at its start; `calls` holds its protocol call."""
 
     op: str
     key: str
@@ -38,8 +38,10 @@ class Asked(NamedTuple):
 
 
 class SimClient:
-    """A client. `history`: operations that have ended; `open_operations` counts the others. `watches`: all keys.
-    `holds_leases`: at times."""
+    """A simulated client that reads and writes, and optionally watches all keys and holds leases.
+
+    `history` lists its completed operations, and `open_operations` counts those in progress.
+    """
 
     def __init__(self, shared: Shared, network: Network, name: str, watches: bool, holds_leases: bool) -> None:
         self.name = name
@@ -58,17 +60,17 @@ class SimClient:
         self._rng.shuffle(endpoints)
         self._core = ClientCore(endpoints, self._rng)
         self._inbox: deque[tuple[str, bytes]] = deque()
-        self._ready_us: list[int] = []  # when each idle part of the window begins its next operation
+        self._ready_us: list[int] = []  # when each idle slot of the window starts its next operation
         self._next_run_us = NEVER_US
         self._written = 0
-        self._seen: dict[str, str | None] = {}  # key -> a value that it once had
+        self._seen: dict[str, str | None] = {}  # the last observed value of each key
         for _ in range(self._options.client_window):
-            self._rest()
+            self._schedule_next()
         self._run_at(self._ready_us[0])
         self.watch = SimWatch(shared, name, self._core) if watches else None
         self._lease = SimLease(shared, name, self._core) if holds_leases else None
 
-    def _rest(self) -> None:
+    def _schedule_next(self) -> None:
         pause_us = int(self._options.think_ms * 2000 * self._rng.random())
         heapq.heappush(self._ready_us, self._scheduler.now_us + 1 + pause_us)
 
@@ -77,11 +79,11 @@ class SimClient:
         self._run_at(self._scheduler.now_us)
 
     def known_nodes(self) -> list[str]:
-        """Return the nodes whose addresses the client was given or has learnt."""
+        """Return the nodes that the client was configured with or has discovered."""
         return [self._node_at[endpoint] for endpoint in self._core.endpoints]
 
     def move(self, shared: Shared, network: Network) -> None:
-        """Go on with another cluster, which was founded at the same addresses after the former one had stopped."""
+        """Switch to a new cluster that was bootstrapped at the addresses of the previous one."""
         self._shared, self._network, self._scheduler = shared, network, shared.scheduler
         self.running = True
         self.history, self.acknowledged = [], 0
@@ -95,7 +97,7 @@ class SimClient:
         self._run_at(self._scheduler.now_us)
 
     def stop(self) -> None:
-        """Begin no more operations. The open ones go on until their deadlines."""
+        """Stop issuing operations. Those in progress continue until they complete or time out."""
         self.running = False
 
     def _run_at(self, time_us: int) -> None:
@@ -105,7 +107,7 @@ class SimClient:
 
     def _run(self, planned_us: int) -> None:
         if planned_us != self._next_run_us:
-            return  # outdated: the client was woken for another time
+            return  # this wakeup has been superseded
         self._next_run_us = NEVER_US
         now_us = self._scheduler.now_us
         now = now_us / 1_000_000
@@ -117,7 +119,7 @@ class SimClient:
             heapq.heappop(self._ready_us)
             burst = [self._options.burst]
             for _ in range(self._options.burst):
-                self._ask(now, burst)
+                self._start_operation(now, burst)
         if self._lease is not None:
             self._lease.run(not self.running)
         core.tick(now)
@@ -134,12 +136,12 @@ class SimClient:
 
     # --- operations
 
-    def _ask(self, now: float, burst: list[int]) -> None:
-        """Begin an operation. `burst`: how many of the operations that began with it are not answered yet."""
+    def _start_operation(self, now: float, burst: list[int]) -> None:
+        """Start an operation. `burst` is a shared counter of the unfinished operations in its burst."""
         rng = self._rng
         key = f"k{rng.randrange(self._options.keys)}"
-        least_ms, most_ms = self._options.client_timeout_ms
-        deadline = now + rng.randint(least_ms, most_ms) / 1000
+        min_ms, max_ms = self._options.client_timeout_ms
+        deadline = now + rng.randint(min_ms, max_ms) / 1000
         reads, dice = rng.random() < self._reads, rng.random()
         self._written += 1
         value = f"{self.name}:{self._written}"
@@ -157,12 +159,12 @@ class SimClient:
         else:
             op, request = "delete", requests.delete_key(key)
         self.open_operations += 1
-        asked = Asked(op, key, args, self._scheduler.now_us, len(self._shared.invariants.committed), [])
-        call = self._core.submit(request, deadline, partial(self._on_done, asked, burst))
-        asked.calls.append(call)
+        pending = PendingOperation(op, key, args, self._scheduler.now_us, len(self._shared.invariants.committed), [])
+        call = self._core.submit(request, deadline, partial(self._on_done, pending, burst))
+        pending.calls.append(call)
 
     def _draw_for_accounts(self, reads: bool, dice: float) -> tuple[str, tuple[str | None, ...], Request]:
-        """Return an operation on all accounts, as histories have it, and the request for it."""
+        """Return the name, arguments and request of a random operation on the accounts."""
         known = self._seen.get(ACCOUNTS)
         if reads:
             return "get", (), accounts.read_all()
@@ -174,11 +176,11 @@ class SimClient:
         balances = draw_balances(self._rng, self._options.accounts, known)
         request = accounts.move(known, balances)
         if dice < 0.25:
-            request = request._replace(kind=WRITE)  # to be refused, unless another command has raised the level
+            request = request._replace(kind=WRITE)  # must be rejected unless the feature level is already raised
         return "cas", (known, balances), request
 
-    def _on_done(self, asked: Asked, burst: list[int], value: Any, error: Exception | None) -> None:
-        op, key, args, called_us, committed, calls = asked
+    def _on_done(self, pending: PendingOperation, burst: list[int], value: Any, error: Exception | None) -> None:
+        op, key, args, called_us, committed, calls = pending
         self.open_operations -= 1
         outcome, result = "ok", None
         if isinstance(error, OutcomeUnknown):
@@ -204,4 +206,4 @@ class SimClient:
         self._shared.trace.event(now_us, f"{self.name} {op} {key} {args} -> {outcome} {result}")
         burst[0] -= 1
         if not burst[0]:
-            self._rest()
+            self._schedule_next()

@@ -1,4 +1,4 @@
-"""One run: machines, network, clients, faults and invariants of one seed, from the first event to the verdict."""
+"""A simulated cluster: the machines, network, clients, faults and invariants of one seed."""
 
 from __future__ import annotations
 
@@ -19,32 +19,32 @@ from zraft.sim.clients import SimClient
 from zraft.sim.coordination import Coordination
 from zraft.sim.disk import SimDisk
 from zraft.sim.durable import WatchedLog, WatchedSnapshots, terms_of
-from zraft.sim.faults import Faults
+from zraft.sim.faults import SimFaults
 from zraft.sim.leases import LATEST_US, TTL_MS
 from zraft.sim.network import Network
-from zraft.sim.node import Machine, Process
-from zraft.sim.operators import OPERATORS, Operator
+from zraft.sim.node import SimMachine, SimProcess
+from zraft.sim.operators import OPERATORS, SimOperator
 from zraft.sim.options import Options
 from zraft.sim.shared import Shared
-from zraft.sim.slot import Port
+from zraft.sim.slot import SimPort
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
 from zraft.sim.watching import SimWatch
 from zraft.storage import HardState, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
 
-PEER_INBOX = 100  # frames that may wait at transport's port; any more are lost
+PEER_INBOX = 100  # capacity of the peer port in frames; excess frames are dropped
 CLIENT_INBOX = 200
 START_UNIX_US = 1_800_000_000_000_000  # the wall clock when a run starts
 SLICE_US = 50_000
-CHANGE_US = 2_000_000  # a change of members that takes longer after the faults is cancelled by an operator
+CHANGE_US = 2_000_000  # an operator cancels a membership change that takes longer than this after the faults
 CANCEL_US = 1_000_000
 
 
-class Opener:
-    """Opens log and snapshots for each incarnation of the actors that own them, and checks what these find."""
+class CheckedStorageOpener:
+    """Opens the log and the snapshot store whenever their actors start, and verifies the recovered data."""
 
-    def __init__(self, shared: Shared, machine: Machine) -> None:
+    def __init__(self, shared: Shared, machine: SimMachine) -> None:
         self._shared = shared
         self._machine = machine
         self._log: WriteAheadLog | None = None
@@ -87,8 +87,11 @@ class Opener:
 
 
 class EagerPolicy(SnapshotPolicy):
-    """Makes a snapshot due after the drawn number of entries. SnapshotPolicy would wait until the log has half the size
-    of the last snapshot: the states in a run are small, but their sessions are not."""
+    """Triggers a snapshot based on the number of entries alone.
+
+    SnapshotPolicy also waits until the log reaches half the size of the last snapshot. That would make snapshots rare
+    here, because the session table is large compared with simulated entries.
+    """
 
     def is_due(
         self, entries: int, log_bytes: int, snapshot_bytes: int, jitter: float = 1.0, is_cooling_down: bool = False
@@ -97,7 +100,7 @@ class EagerPolicy(SnapshotPolicy):
 
 
 class Cluster:
-    """One simulated run. `run` raises Violation. `classes`: of the actors."""
+    """One simulated cluster. Tests can override `classes` to substitute actor implementations."""
 
     classes = Classes()
 
@@ -107,44 +110,44 @@ class Cluster:
         self.counts, self.invariants = shared.counts, shared.invariants
         self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
         self.clients: dict[str, SimClient] = {}
-        self.operators: dict[str, Operator] = {}
-        self.network = Network(shared, self._answer, lambda: self.availability.unsettle())
+        self.operators: dict[str, SimOperator] = {}
+        self.network = Network(shared, self._deliver_response, lambda: self.availability.unsettle())
         self.machines = self.network.machines
         self.availability = Availability(shared, self.network)
         self.coordination = Coordination(shared, self.network)
         for name in shared.founding.voters:
             self.add_machine(name, joins=False)
         for name in OPERATORS:
-            self.operators[name] = Operator(shared, self.network, name)
+            self.operators[name] = SimOperator(shared, self.network, name)
         callers = ChainMap[str, Any](self.clients, self.coordination.programs)
-        self.faults = Faults(shared, self.network, self.availability, callers, self.operators, self.add_machine)
+        self.faults = SimFaults(shared, self.network, self.availability, callers, self.operators, self.add_machine)
 
-    def add_machine(self, name: str, joins: bool) -> Machine:
-        """Add a machine, switched off."""
+    def add_machine(self, name: str, joins: bool) -> SimMachine:
+        """Add a machine without starting it."""
         shared = self.shared
         disk = SimDisk(shared.scheduler, Random(f"disk {shared.seed} {name}"), shared.options.sync_us, shared.counts)
         shared.names.append(name)
-        machine = self.machines[name] = Machine(shared, self, self._specs_for, name, disk, joins)
+        machine = self.machines[name] = SimMachine(shared, self, self._specs_for, name, disk, joins)
         self.invariants.add(name)
         self.availability.add(name)
         return machine
 
     def take_clients(self, former: Cluster) -> None:
-        """Go on where a cluster stopped that was at the same addresses: at that time, with its clients."""
+        """Take over the clients and the virtual time of a stopped cluster that used the same addresses."""
         self.scheduler.now_us = former.scheduler.now_us
         self.clients.update(former.clients)
         for client in self.clients.values():
             client.move(self.shared, self.network)
 
-    def _answer(self, asker: str, node: str, frame: bytes) -> None:
-        """Hand a frame from a node to the client, program or operator that frontends know by this name."""
-        caller = self.operators.get(asker) or self.clients.get(asker) or self.coordination.programs.get(asker)
+    def _deliver_response(self, receiver: str, node: str, frame: bytes) -> None:
+        """Deliver a node's frame to the client, program or operator called `receiver`."""
+        caller = self.operators.get(receiver) or self.clients.get(receiver) or self.coordination.programs.get(receiver)
         if caller is not None:  # a program may have been killed
             caller.take(node, frame)
 
-    def _specs_for(self, machine: Machine) -> list[ActorSpec]:
+    def _specs_for(self, machine: SimMachine) -> list[ActorSpec]:
         shared, name, own = self.shared, machine.name, self.shared.addresses[machine.name]
-        opener = Opener(shared, machine)
+        opener = CheckedStorageOpener(shared, machine)
         return actor_specs(
             Parts(
                 node=name,
@@ -155,8 +158,8 @@ class Cluster:
                 snapshot_policy=EagerPolicy(self.options.snapshot_entries),
                 open_log=opener.open_log,
                 open_snapshots=opener.open_snapshots,
-                peers=Port(partial(self._from_transport, name), PEER_INBOX),
-                clients=Port(partial(self._from_frontend, name), CLIENT_INBOX),
+                peers=SimPort(partial(self._from_transport, name), PEER_INBOX),
+                clients=SimPort(partial(self._from_frontend, name), CLIENT_INBOX),
                 unix_us=lambda: START_UNIX_US + self.scheduler.now_us,
                 classes=self.classes,
             )
@@ -176,8 +179,8 @@ class Cluster:
 
     # --- called by processes
 
-    def after_run(self, process: Process, actor: Any) -> None:
-        """Check the invariants after a consensus or an applier has handled a batch."""
+    def after_run(self, process: SimProcess, actor: Any) -> None:
+        """Check the invariants after the consensus or applier actor has handled a batch."""
         name, now_us = process.machine.name, self.scheduler.now_us
         if isinstance(actor, Applier):
             self.invariants.after_applier(name, actor.machine, now_us)
@@ -185,27 +188,27 @@ class Cluster:
             self.invariants.after_consensus(name, actor.raft, now_us)
             self.availability.after_consensus(process.machine, actor.raft)
 
-    def on_actor_died(self, process: Process, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
-        """Record the death of an actor. It is a bug unless it was requested, or follows from an injected fault."""
+    def on_actor_died(self, process: SimProcess, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
+        """Record an actor's crash. It is a violation unless an injected fault caused it."""
         machine = process.machine
         self.availability.disturbed(machine.name)
         self.trace.event(self.scheduler.now_us, f"{machine.name}: {death.actor} died: {death.reason}")
         if death.killed:
             self.counts["actor-deaths"] += 1
         elif not death.fatal:
-            raise Violation("no actor dies of an error", f"{death.actor} of {machine.name}: {''.join(traceback())}")
+            raise Violation("no unexpected actor crash", f"{death.actor} of {machine.name}: {''.join(traceback())}")
 
-    def on_process_ended(self, machine: Machine, status: int, reason: str) -> None:
+    def on_process_ended(self, machine: SimMachine, status: int, reason: str) -> None:
         """Record that the supervisor has stopped the node."""
         now_us = self.scheduler.now_us
-        self.trace.event(now_us, f"{machine.name} ended with status {status}: {reason}")
+        self.trace.event(now_us, f"{machine.name} exited with status {status}: {reason}")
         self.invariants.on_crash(machine.name, now_us)
         self.faults.on_process_ended(machine, status, reason)
 
     # --- the run
 
     def run(self) -> None:
-        """Run the phase with faults, then the calm phase. Raises Violation."""
+        """Run the fault phase and then the recovery phase. Raises Violation."""
         try:
             self.begin()
             end_us = self.scheduler.now_us + self.options.faults_ms * 1000
@@ -227,20 +230,23 @@ class Cluster:
         self.faults.begin()
 
     def advance(self, duration_us: int) -> None:
-        """Let virtual time pass, at most `SLICE_US`."""
+        """Advance virtual time by `duration_us`, which should not exceed `SLICE_US`."""
         self.scheduler.run_until(self.scheduler.now_us + duration_us)
-        self.availability.look()
-        self.coordination.look()
+        self.availability.poll()
+        self.coordination.poll()
 
     def finish(self) -> None:
-        """End all faults, and check that the cluster elects, commits and converges, and serves every client. A change
-        of members that is under way must end, or be cancelled."""
+        """Heal all faults and check liveness.
+
+        The cluster must elect a leader, serve every client and converge. A pending membership change must complete or
+        be canceled.
+        """
         self.faults.end()
-        self.availability.look()
-        self.trace.event(self.scheduler.now_us, "calm begins")
+        self.availability.poll()
+        self.trace.event(self.scheduler.now_us, "all faults are healed")
         if self.faults.is_majority_lost():
             self.counts["majority-lost"] += 1
-            self.trace.event(self.scheduler.now_us, "no majority is whole: nothing can be expected")
+            self.trace.event(self.scheduler.now_us, "no quorum has intact data; skipping the liveness checks")
             return
         self.coordination.calm()
         deadline_us = self.scheduler.now_us + self.options.calm_ms * 1000
@@ -250,24 +256,24 @@ class Cluster:
         for client in self.clients.values():
             client.stop()
         while any(client.open_operations for client in self.clients.values()):
-            self._wait("every call ends", deadline_us)
+            self._wait("every call completes", deadline_us)
         cancel_us = self.scheduler.now_us + CHANGE_US
         while self._is_changing():
             if self.scheduler.now_us >= cancel_us:
                 self.faults.cancel_change()
                 cancel_us += CANCEL_US
-            self._wait("a change of members ends", deadline_us)
+            self._wait("the membership change completes", deadline_us)
         while self.coordination.items:
-            self._wait("every item of the queue is confirmed", deadline_us)
+            self._wait("every queue item is acknowledged", deadline_us)
         self.coordination.end()
         leases_end_us = self.scheduler.now_us + 1_000 * TTL_MS[1] + LATEST_US
         while self.invariants.reference.leases:
-            self._wait("every lease ends", leases_end_us)
+            self._wait("every lease expires", leases_end_us)
         deadline_us = max(deadline_us, leases_end_us)
         while not self._is_converged():
             self._wait("all nodes converge", deadline_us)
-        while any(watch.told < len(self.invariants.reference.changes) for watch in self._watches()):
-            self._wait("who watches is told of all", deadline_us)
+        while any(watch.delivered < len(self.invariants.reference.changes) for watch in self._watches()):
+            self._wait("every watch catches up", deadline_us)
         self.trace.event(self.scheduler.now_us, f"converged at {len(self.invariants.committed)} entries")
 
     def _watches(self) -> list[SimWatch]:
@@ -275,11 +281,13 @@ class Cluster:
 
     def _wait(self, what: str, deadline_us: int) -> None:
         if self.scheduler.now_us >= deadline_us:
-            raise Violation("liveness", f"not within {self.options.calm_ms} ms of calm: {what}; {self.describe()}")
+            raise Violation(
+                "liveness", f"expected within {self.options.calm_ms} ms of healing: {what}; {self.describe()}"
+            )
         self.advance(SLICE_US)
 
     def _is_changing(self) -> bool:
-        """Return whether a change of members is under way, or there is no leader."""
+        """Return whether a membership change is in progress or there is no leader."""
         leader = leader_of(self.machines.values())
         if leader is None or not leader.is_voter:
             return True
@@ -307,7 +315,7 @@ class Cluster:
                 continue
             raft, applier = raft_of(machine), process.actor("applier")
             if raft is None:
-                texts.append(f"{name} recovers")
+                texts.append(f"{name} is recovering")
                 continue
             applied = None if applier is None else applier.machine.last_applied
             texts.append(

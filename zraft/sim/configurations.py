@@ -1,8 +1,7 @@
-"""Every configuration that any log held, and the invariants of changes of members.
+"""Tracks every configuration that appears in any log, and checks the invariants of membership changes.
 
-They are read from the logs, and majorities are counted by code of its own, not by the code that is judged. A member is
-a data directory (a *store*), not a name: a wiped or removed member's successor cannot keep what the former one
-promised.
+Quorums are computed independently of the code under test. A member is identified by its data directory (*store*) rather
+than by its name, because a wiped replacement cannot keep its predecessor's promises.
 """
 
 from __future__ import annotations
@@ -17,10 +16,12 @@ from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
 
 MAX_LATE_TERMS = 3
-"""Terms that a node may raise after it was removed, because of replies that were already on their way."""
-ANSWER_US = 1_500 * ADMISSION_MS
-"""The greatest age, on a clock that runs too fast or too slowly, of the answer by which a node is added. Since it
-answered, the node may have joined and been removed again."""
+"""How often a removed node may still increment its term, because of responses that were already in flight."""
+MAX_ADMISSION_AGE_US = 1_500 * ADMISSION_MS
+"""The maximum age, allowing for clock drift, of the identity response on which a node's admission is based.
+
+Within this window the node may have joined and been removed again.
+"""
 
 
 def is_majority(nodes: Collection[str], agreeing: Collection[str]) -> bool:
@@ -28,28 +29,27 @@ def is_majority(nodes: Collection[str], agreeing: Collection[str]) -> bool:
 
 
 def decide(config: Membership, agreeing: Collection[str]) -> bool:
-    """Return whether these can elect and commit. A joint configuration needs a majority of both sets
-    (majorities-of-voters)."""
+    """Return whether `agreeing` is a quorum, of both voter sets if `config` is joint (majorities-of-voters)."""
     return is_majority(config.voters, agreeing) and (not config.outgoing or is_majority(config.outgoing, agreeing))
 
 
 class Configurations:
-    """All known configurations. `committed`: (index, members) of the committed ones, ascending."""
+    """All configurations seen so far. `committed` lists the committed ones as (index, members), in log order."""
 
     def __init__(
         self, founding: Membership, entries: list[Entry], disk_models: dict[str, DiskModel], counts: Counter[str]
     ) -> None:
         self.founding = founding
         self.committed: list[tuple[int, Membership]] = [(0, founding)]
-        self.former: dict[tuple[str, int], DiskModel] = {}  # (name, store id) -> what a wiped data directory held
+        self.former: dict[tuple[str, int], DiskModel] = {}  # the contents of wiped stores, by (name, store ID)
         self._entries = entries
         self._disk_models = disk_models
         self._counts = counts
         self._known: list[tuple[int, int, Membership]] = []  # (index, term, members), ascending
         self._member_stores: set[tuple[str, int]] = set()  # (name, store id) of all members in any configuration
-        self._retired_us: dict[tuple[str, int], int] = {}  # members that were removed -> since when
+        self._retired_us: dict[tuple[str, int], int] = {}  # when each former member was removed
         self._grown: dict[str, deque[tuple[int, int]]] = {}  # leader -> (its time, the last index of its log then)
-        self._raised: Counter[str] = Counter()  # how often nodes without a vote have raised their term
+        self._raised: Counter[str] = Counter()  # term increments by non-voters
 
     # --- lookup
 
@@ -65,7 +65,7 @@ class Configurations:
 
     @property
     def known(self) -> int:
-        """How many configurations there are in all logs."""
+        """The number of distinct configuration entries across all logs."""
         return len(self._known)
 
     def held(self) -> list[Membership]:
@@ -76,15 +76,17 @@ class Configurations:
         return [members for index, members in found if members is not None and index > newest_at]
 
     def saw(self, index: int, term: int, entry: Entry) -> None:
-        """Note a CONFIG entry that is in a log."""
+        """Record a CONFIG entry that has appeared in a log."""
         members = Membership.decode(entry.data)
         self._known.append((index, term, members))
         self._known.sort(key=lambda known: known[:2])
         self._member_stores.update(members.stores.items())
 
     def latest_in(self, terms: list[int], through: int | None = None) -> tuple[int, Membership | None]:
-        """Return (index, members) of the latest configuration in a log with these terms; members is None if there is
-        none. `through`: look only at the entries up to this index."""
+        """Return the latest (index, members) in a log with these entry terms, or (0, None) if it has no configuration.
+
+        Entries after the index `through` are ignored.
+        """
         last = len(terms) if through is None else through
         for index, term, members in reversed(self._known):
             if index <= last and terms[index - 1] == term:
@@ -99,7 +101,7 @@ class Configurations:
         return self.committed[0][1]
 
     def disk_of(self, name: str, config: Membership) -> DiskModel | None:
-        """Return what that member's data directory holds, or held when it was wiped; None: it never existed."""
+        """Return the model of a member's store, even if it has since been wiped, or None if it never existed."""
         disk_model, store = self._disk_models.get(name), config.stores.get(name, 0)
         if disk_model is None or not store or disk_model.store_id == store:
             return disk_model
@@ -115,7 +117,7 @@ class Configurations:
         """Check a new configuration of the leader's own term, at `index` in its log."""
         uncommitted = [at for at, term, _ in self._known if committed < at <= len(terms) and terms[at - 1] == term]
         if len(uncommitted) > 1:
-            raise Violation("one change at a time", f"{name}'s log holds {uncommitted}, committed are {committed}")
+            raise Violation("one change at a time", f"{name} has changes at {uncommitted}, commit index {committed}")
         first = terms.index(raft.current_term) + 1
         if index > 1 and raft.commit_index < first:
             raise Violation(
@@ -125,11 +127,11 @@ class Configurations:
         _, before = self.latest_in(terms, index - 1)
         _, after = self.latest_in(terms, index)
         if before is not None and after is not None:
-            self._judge_step(name, before, after, now_us)
+            self._check_transition(name, before, after, now_us)
             for node in sorted(after.voters.keys() - before.electorate.keys()):
-                self._judge_promotion(raft, node, after, now_us)
+                self._check_promotion(raft, node, after, now_us)
 
-    def _judge_step(self, name: str, before: Membership, after: Membership, now_us: int) -> None:
+    def _check_transition(self, name: str, before: Membership, after: Membership, now_us: int) -> None:
         joint = after.outgoing and not before.outgoing
         if before.outgoing and (after.outgoing or after.voters.keys() != before.voters.keys()):
             raise Violation("one change at a time", f"{name}: from {before.describe()} to {after.describe()}")
@@ -140,14 +142,20 @@ class Configurations:
         for node in sorted(after.members.keys() - before.members.keys()):
             disk = self.disk_of(node, after)
             retired_us = self._retired_us.get((node, after.stores.get(node, 0)), now_us)
-            if retired_us < now_us - ANSWER_US and disk is not None and disk.held():
-                raise Violation("who was removed stays out", f"{name} adds {node} with the data of its former life")
+            if retired_us < now_us - MAX_ADMISSION_AGE_US and disk is not None and disk.held():
+                raise Violation(
+                    "a removed store cannot rejoin", f"{name} adds {node} with data from before its removal"
+                )
             if disk is None:
-                raise Violation("a joiner is who was meant", f"{name} adds {node}, whose data directory it is not")
+                raise Violation(
+                    "a joining node has the expected identity", f"{name} adds {node} with another node's store ID"
+                )
 
-    def _judge_promotion(self, raft: Raft, node: str, after: Membership, now_us: int) -> None:
-        """Check that a new voter holds what its leader had in its log two election timeouts ago (learner-before-voter).
-        A round of catching up takes one timeout at most, and the next round has not run for longer."""
+    def _check_promotion(self, raft: Raft, node: str, after: Membership, now_us: int) -> None:
+        """Check that a new voter has every entry that the leader had two election timeouts ago (learner-before-voter).
+
+        The last completed catch-up round and the current one each take at most one timeout.
+        """
         then_ms = raft.now_ms - 2 * raft.settings.election_timeout_ms[0] - raft.settings.heartbeat_ms
         known = max([index for at_ms, index in self._grown.get(raft.id, ()) if at_ms <= then_ms], default=0)
         disk = self.disk_of(node, after)
@@ -156,8 +164,8 @@ class Configurations:
         held = 0 if disk is None else len(disk.held())
         if held < known:
             raise Violation(
-                "a new voter is close",
-                f"{raft.id} makes {node} a voter, which holds {held}; itself held {known} a while ago",
+                "a new voter is caught up",
+                f"{raft.id} promoted {node} with only {held} entries; expected at least {known}",
             )
 
     def on_leader_log(self, raft: Raft) -> None:
@@ -171,7 +179,7 @@ class Configurations:
         self._grown.pop(name, None)
 
     def on_committed(self, index: int, entry: Entry, now_us: int) -> None:
-        """Note a CONFIG entry that is known to be committed."""
+        """Record that a CONFIG entry has been committed."""
         members, before = Membership.decode(entry.data), self.newest
         self._retired_us |= dict.fromkeys(sorted(before.stores.items() - members.stores.items()), now_us)
         self.committed.append((index, members))
@@ -186,7 +194,7 @@ class Configurations:
             self._raised.pop(node, None)
 
     def on_raised(self, name: str, raft: Raft) -> None:
-        """Check a node that has raised its term to campaign, without being asked to take over."""
+        """Check a node that has incremented its term to start an election, other than for a leadership transfer."""
         store = self._disk_models[name].store_id
         for members in (self.newest, *self.pending()):
             if name in members.electorate and members.stores.get(name, store) == store:
@@ -194,6 +202,6 @@ class Configurations:
         self._raised[name] += 1
         if self._raised[name] > MAX_LATE_TERMS:
             raise Violation(
-                "who has no vote raises no term",
-                f"{name}, no voter of {self.newest.describe()}, raised it again, now {raft.current_term}",
+                "a non-voter starts no election",
+                f"{name} raised its term to {raft.current_term} but is not a voter in {self.newest.describe()}",
             )

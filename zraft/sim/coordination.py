@@ -1,8 +1,7 @@
-"""Programs that share a lock and a queue by `zraft.recipes`, and what must hold for those.
+"""A workload for the lock and queue recipes, and their invariants.
 
-A program does one thing after the other: it takes the lock and writes with it as a fence, adds an item to the queue, or
-takes one and confirms it. At any time it may be paused for longer than its leases last, or killed; then another one
-takes its place.
+Each program repeatedly picks one action: acquire the lock and make fenced writes, add an item to the queue, or take and
+acknowledge an item. A program may be paused until its leases expire, or be killed and replaced.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ import asyncio
 from random import Random
 
 from zraft.errors import LockLost, OutcomeUnknown, Unavailable, Unsupported
+from zraft.levels import LEVEL_2
 from zraft.recipes import AsyncLock, AsyncQueue
 from zraft.sim.network import Network
 from zraft.sim.programs import Program
@@ -18,18 +18,18 @@ from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
 TTL_S = 1.0
-WAIT_S = 1.0  # the longest that a program waits for the lock or for an item
-STEP_S = 0.2  # the most between two steps
-PAUSES = 0.3  # how often a program is paused while it has the lock or an item
-FAILURES = 0.2  # how often a program gives an item back
+WAIT_S = 1.0  # timeout for acquiring the lock or taking an item
+STEP_S = 0.2  # maximum pause between two steps
+PAUSE_PROBABILITY = 0.3  # while a program holds the lock or an item
+GIVE_BACK_PROBABILITY = 0.2
 LIFE_US = (1_000_000, 10_000_000)
 PAUSE_US = (100_000, 3_000_000)
-MOST_ITEMS = 10
+MAX_ITEMS = 10
 GUARDED, ITEMS, CLAIMS = b"guarded", b"jobs/items/", b"jobs/claims/"
 
 
 class Coordination:
-    """The programs of a run. `programs`: those that run, by name. `items`: those in the queue."""
+    """Runs and checks the recipe workload. `programs` holds the running programs, and `items` mirrors the queue."""
 
     def __init__(self, shared: Shared, network: Network) -> None:
         self.programs: dict[str, Program] = {}
@@ -40,11 +40,11 @@ class Coordination:
         self._started = 0
         self._is_calm = False
         self._checked = 0  # how many changes of the store were checked
-        self._token = 0  # that of the last write with a fence
+        self._token = 0  # the token of the last fenced write
         self._numbered = 0
         self._added: set[bytes] = set()
-        self._confirming: set[bytes] = set()  # items that a program has asked to confirm
-        self._confirmed: dict[bytes, str] = {}  # item -> the program that was told that it has confirmed it
+        self._confirming: set[bytes] = set()  # items that a program has tried to acknowledge
+        self._confirmed: dict[bytes, str] = {}  # item -> the program whose acknowledgment succeeded
 
     # --- programs
 
@@ -54,7 +54,7 @@ class Coordination:
             self._start()
 
     def calm(self) -> None:
-        """Kill all programs. Others confirm what is left in the queue, and are not disturbed."""
+        """Replace all programs with new ones that drain the queue without being paused or killed."""
         self._is_calm = True
         self.end()
         self.begin()
@@ -73,14 +73,14 @@ class Coordination:
 
     def _kill(self, program: Program) -> None:
         if not program.is_killed:
-            self._note(program, "is killed")
+            self._trace(program, "is killed")
             self.programs.pop(program.name).kill()
             self._start()
 
-    def _note(self, program: Program, what: str) -> None:
+    def _trace(self, program: Program, what: str) -> None:
         self._shared.trace.event(self._shared.scheduler.now_us, f"{program.name} {what}")
 
-    # --- what they do
+    # --- workload
 
     async def _run(self, program: Program) -> None:
         lock = AsyncLock(program.client, "lock", ttl=TTL_S)
@@ -96,66 +96,67 @@ class Coordination:
                 else:
                     await self._confirm(program, queue)
             except (Unavailable, OutcomeUnknown, Unsupported) as error:
-                self._note(program, f"-> {error}")
+                self._trace(program, f"-> {error}")
 
     async def _work(self, program: Program) -> None:
-        """Let time pass while the program has the lock or an item."""
+        """Simulate work, and possibly a process pause, while the program holds the lock or an item."""
         await asyncio.sleep(program.rng.random() * STEP_S)
-        if not self._is_calm and program.rng.random() < PAUSES:
+        if not self._is_calm and program.rng.random() < PAUSE_PROBABILITY:
             pause_us = program.rng.randint(*PAUSE_US)
-            self._note(program, f"is paused for {pause_us} us")
+            self._trace(program, f"is paused for {pause_us} us")
             await program.pause(pause_us)
 
     async def _hold(self, program: Program, lock: AsyncLock) -> None:
         if not await lock.acquire(WAIT_S):
             return
-        self._note(program, f"has the lock with token {lock.token}")
+        self._trace(program, f"has the lock with token {lock.token}")
         try:
             for _ in range(program.rng.randint(1, 5)):
                 await self._work(program)
                 await program.client.set(GUARDED, b"%d" % lock.token, fence=lock)
                 self._shared.counts["fenced-writes"] += 1
         except LockLost:
-            self._note(program, f"has lost the lock with token {lock.token}")
+            self._trace(program, f"has lost the lock with token {lock.token}")
             self._shared.counts["fenced-writes-refused"] += 1
         finally:
             await lock.release()
 
     async def _add(self, program: Program, queue: AsyncQueue) -> None:
-        is_usable = self._shared.invariants.reference.level > 1  # else a member that is gone may keep all from claiming
-        if is_usable and len(self.items) < MOST_ITEMS:
+        # At feature level 1, a lost member could block the upgrade that claiming an item requires.
+        is_usable = self._shared.invariants.reference.level >= LEVEL_2
+        if is_usable and len(self.items) < MAX_ITEMS:
             self._numbered += 1
             item = b"%d" % self._numbered
             await queue.put(item)
-            self.look()
+            self.poll()
             if item not in self._added:
-                raise Violation("no item of the queue is lost", f"{program.name} has added {item.decode()} in vain")
+                raise Violation("no queue item is lost", f"item {item.decode()} from {program.name} was not stored")
 
     async def _confirm(self, program: Program, queue: AsyncQueue) -> None:
         item = await queue.take(WAIT_S)
         if item is None:
             return
-        self._note(program, f"has item {item.value.decode()}")
+        self._trace(program, f"has item {item.value.decode()}")
         await self._work(program)
-        if not self._is_calm and program.rng.random() < FAILURES:
-            self._note(program, f"gives back item {item.value.decode()}")
+        if not self._is_calm and program.rng.random() < GIVE_BACK_PROBABILITY:
+            self._trace(program, f"gives back item {item.value.decode()}")
             await item.give_back()
             return
         self._confirming.add(item.value)
         if not await item.done():
-            self._note(program, f"has lost item {item.value.decode()}")
+            self._trace(program, f"has lost item {item.value.decode()}")
             self._shared.counts["items-taken-over"] += 1
             return
         if item.value in self._confirmed:
-            what = f"{self._confirmed[item.value]} and {program.name} have confirmed item {item.value.decode()}"
-            raise Violation("one worker confirms an item of the queue", what)
+            what = f"{self._confirmed[item.value]} and {program.name} both acknowledged item {item.value.decode()}"
+            raise Violation("a queue item is acknowledged once", what)
         self._confirmed[item.value] = program.name
         self._shared.counts["items-confirmed"] += 1
 
-    # --- what must hold
+    # --- invariants
 
-    def look(self) -> None:
-        """Check what has changed in the store since the last look."""
+    def poll(self) -> None:
+        """Check the store's changes since the previous call."""
         changes = self._shared.invariants.reference.changes
         unchecked = changes[self._checked :] if self._shared.options.programs else []
         # A retry moves an item to another key within one revision.
@@ -164,18 +165,18 @@ class Coordination:
             if key == GUARDED and value is not None:
                 token = int(value)
                 if token < self._token:
-                    what = f"revision {revision} is of token {token}, after one of token {self._token}"
+                    what = f"revision {revision} used token {token} after a write with token {self._token}"
                     raise Violation("no write with an older token follows one with a newer token", what)
                 self._token = token
             elif key.startswith(CLAIMS) and value is not None and before is not None:
-                what = f"revision {revision} gives {key.decode()} away while a worker has it"
-                raise Violation("an item of the queue has one worker at a time", what)
+                what = f"revision {revision} overwrote the active claim {key.decode()}"
+                raise Violation("a queue item has one worker at a time", what)
             elif key.startswith(ITEMS) and value is not None:
                 self.items.add(value)
                 self._added.add(value)
             elif key.startswith(ITEMS) and before is not None and (revision, before) not in written:
                 self.items.remove(before)
                 if before not in self._confirming:
-                    what = f"revision {revision} removes item {before.decode()}, which nobody has confirmed"
-                    raise Violation("no item of the queue is lost", what)
+                    what = f"revision {revision} removed the unacknowledged item {before.decode()}"
+                    raise Violation("no queue item is lost", what)
         self._checked = len(changes)

@@ -1,9 +1,9 @@
-"""A simulated disk in virtual time: what is durable when, and what a crash at any moment leaves.
+"""A simulated disk that models latency, durability and crashes in virtual time.
 
-A write is visible at once, and durable when a sync of its file that was issued after it has completed. Operations take
-time, and each is noted with the time of its issue. A crash at time T undoes what was issued after T. If only the
-process died, everything else stays, as in a page cache. If power failed, each 512-byte sector without a completed sync
-is kept or lost on its own, and some of the names without a completed directory sync are lost.
+A write is visible immediately and becomes durable when a later sync of its file completes. Each operation is stamped
+with the time at which it is issued, so a crash at time T undoes those issued after T. After a process crash everything
+else survives, as in a page cache. After a power failure each unsynced 512-byte sector is independently kept or lost,
+and unsynced directory entries may be lost too.
 """
 
 from __future__ import annotations
@@ -20,9 +20,12 @@ SECTOR_BYTES = 512
 WRITE_US = 10
 
 
-class File:
-    """A file. `view`: its contents as they are read. `durable`: what a power failure leaves at least. `pending`: writes
-    that are not in `durable` yet, as [issued_us, durable_us or None, offset, data]."""
+class SimFile:
+    """A simulated file.
+
+    Reads see `view`, while only `durable` is guaranteed to survive a power failure. `pending` lists the writes that are
+    not yet in `durable`, as (issued_us, durable_us or None, offset, data).
+    """
 
     def __init__(self) -> None:
         self.durable = bytearray()
@@ -41,7 +44,7 @@ class File:
             del self.pending[:count]
 
     def crash(self, now_us: int, power: bool, rng: Random) -> None:
-        """Reduce the contents to what a crash of the process, or (power) of the machine, leaves."""
+        """Discard the data that a process crash would lose, or a power failure if `power` is set."""
         writes = [write for write in self.pending if write[0] <= now_us]
         if power:
             chance = rng.choice((0.0, 1.0, 0.5))
@@ -63,14 +66,14 @@ class File:
 
 
 def put(target: bytearray, offset: int, data: bytes) -> None:
-    """Write into the bytes of a file. A gap before them is filled with zeros."""
+    """Write `data` at `offset`, filling any gap with zeros."""
     if len(target) < offset:
         target.extend(bytes(offset - len(target)))
     target[offset : offset + len(data)] = data
 
 
 def sectors(offset: int, data: bytes) -> list[tuple[int, bytes]]:
-    """Split a write at the borders of sectors."""
+    """Split a write at sector boundaries."""
     parts = []
     begin = 0
     while begin < len(data):
@@ -81,27 +84,27 @@ def sectors(offset: int, data: bytes) -> list[tuple[int, bytes]]:
 
 
 class SimDisk:
-    """The `storage.Disk` of one machine. `faults` sets its attributes; `counts` says which faults took effect."""
+    """One machine's `storage.Disk`. Faults are injected by setting attributes, and tallied in `counts` if they hit."""
 
     def __init__(self, scheduler: Scheduler, rng: Random, sync_us: int, counts: Counter[str]) -> None:
-        self.elapsed_us = 0  # spent by the present handler of an actor; its host sets this to 0 first
+        self.elapsed_us = 0  # disk time used by the current actor handler; the host resets it
         self.factor = 1  # how many times slower than usual
         self.stalled_until_us = 0
         self.full_until_us = 0
-        self.full_for_overwrites = False  # also where a file need not grow, as on a copy-on-write file system
+        self.full_for_overwrites = False  # overwrites fail too, as on a copy-on-write file system
         self.failing_syncs = 0  # how many of the next syncs fail
         self._scheduler = scheduler
         self._rng = rng
         self._sync_us = sync_us
         self._counts = counts
         self._next_handle = 3
-        self._forget_all()
+        self._reset()
 
-    def _forget_all(self) -> None:
-        self._names: dict[str, File] = {}
-        self._durable_names: dict[str, File] = {}
-        self._name_changes: list[tuple[int, int | None, str, str, File | None]] = []
-        self._handles: dict[int, File] = {}
+    def _reset(self) -> None:
+        self._names: dict[str, SimFile] = {}
+        self._durable_names: dict[str, SimFile] = {}
+        self._name_changes: list[tuple[int, int | None, str, str, SimFile | None]] = []
+        self._handles: dict[int, SimFile] = {}
         self._locked: dict[int, int] = {}  # id of a File -> handle
 
     # --- time and faults
@@ -214,17 +217,17 @@ class SimDisk:
             raise FileNotFoundError(errno.ENOENT, "no such file", path)
         self._change_name(path, "", None)
 
-    def _open(self, file: File) -> int:
+    def _open(self, file: SimFile) -> int:
         self._next_handle += 1
         self._handles[self._next_handle] = file
         return self._next_handle
 
-    def _new(self, path: str) -> File:
-        file = File()
+    def _new(self, path: str) -> SimFile:
+        file = SimFile()
         self._change_name(path, "", file)
         return file
 
-    def _change_name(self, path: str, source: str, file: File | None) -> None:
+    def _change_name(self, path: str, source: str, file: SimFile | None) -> None:
         self._name_changes.append((self.now_us, None, path, source, file))
         apply_name(self._names, path, source, file)
 
@@ -238,14 +241,14 @@ class SimDisk:
         del self._name_changes[:count]
 
     def contents(self, path: str) -> bytes | None:
-        """Return what a file holds, without taking time; None: there is none."""
+        """Return a file's contents, or None if it does not exist. This takes no virtual time."""
         file = self._names.get(path)
         return None if file is None else bytes(file.view)
 
     # --- faults
 
     def crash(self, power: bool) -> None:
-        """Leave what a crash of the process, or (power) of the machine, leaves. Handles and locks are gone."""
+        """Simulate a process crash, or a power failure if `power` is set. All handles and locks are released."""
         now_us, rng = self._scheduler.now_us, self._rng
         files = {id(file): file for file in self._durable_names.values()}
         names = dict(self._durable_names)
@@ -275,14 +278,16 @@ class SimDisk:
         self._locked = {}
 
     def flip_bit(self, kind: str) -> bool:
-        """Flip one bit in a log segment (kind ".wal") or in the newest snapshot (".snapshot"), where it has contents.
-        Return False if there is none. The process must not be running."""
+        """Flip a random bit in a nonzero block of a log segment (".wal") or of the newest snapshot (".snapshot").
+
+        Return False if there is no such file or the random offset is beyond its end. The process must not be running.
+        """
         paths = sorted(path for path, file in self._names.items() if path.endswith(kind) and any(file.view))
         if not paths:
             return False
         file = self._names[self._rng.choice(paths) if kind == ".wal" else paths[-1]]
-        places = [start for start in range(0, len(file.view), 64) if any(file.view[start : start + 64])]
-        offset = self._rng.choice(places) + self._rng.randrange(64)
+        blocks = [start for start in range(0, len(file.view), 64) if any(file.view[start : start + 64])]
+        offset = self._rng.choice(blocks) + self._rng.randrange(64)
         if offset >= len(file.view):
             return False
         flipped = bytes([file.view[offset] ^ (1 << self._rng.randrange(8))])
@@ -292,10 +297,10 @@ class SimDisk:
 
     def wipe(self) -> None:
         """Replace the disk by an empty one. The process must not be running."""
-        self._forget_all()
+        self._reset()
 
 
-def apply_name(names: dict[str, File], path: str, source: str, file: File | None) -> None:
+def apply_name(names: dict[str, SimFile], path: str, source: str, file: SimFile | None) -> None:
     """Create a name, remove it (file is None), or rename `source` to it."""
     if source:
         names.pop(source, None)

@@ -1,9 +1,9 @@
-"""The model of what a machine's disk must hold. Every log and snapshot found at a start is compared with it.
+"""A model of what each disk must contain. Every recovered log and snapshot is compared with it.
 
-An append is in doubt from its start until it returns, in virtual time. If it never returns (a crash, a kill, a full
-disk), it is in doubt until the next one succeeds. A log found at a start must be what was certain, or that with a
-prefix of an append in doubt. The same goes for the newest snapshot, which stands for the committed entries that it
-covers.
+An append is *in doubt* from its start until it returns. If it never returns, because of a crash, a kill or a full disk,
+it stays in doubt until the next append succeeds. A recovered log must contain everything that was certainly durable,
+optionally followed by a prefix of an in-doubt append. The same applies to the newest snapshot, which represents the
+committed entries that it covers.
 """
 
 from __future__ import annotations
@@ -12,35 +12,40 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from zraft.levels import LEVEL_1
 from zraft.messages import Entry
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
 from zraft.storage import BatchFields, HardState, SnapshotInfo, SnapshotStore, WriteAheadLog
 from zraft.storage.snapshots.store import Kind
 
-# of an append: a HardState, (first index, count, term) of a batch, or (index,): the log starts again after it
+# The records of an append: a HardState, a batch as (first index, count, term), or a log reset as (index,).
 Items = list[Any]
 
 
 class DiskModel:
-    """What a data directory certainly held at the last `settle`, and what is in doubt. `terms`: of the entries from 1
-    on, those before the beginning of the log included. `snapshot_index`: of the newest snapshot. `committed`: all
-    entries that are known to be committed."""
+    """The durable and in-doubt contents of a data directory, as of the last `settle`.
+
+    Attributes:
+        terms: The term of each entry from index 1, including compacted entries.
+        snapshot_index: The index of the newest snapshot.
+        committed: All entries that are known to be committed in the cluster.
+    """
 
     def __init__(self, committed: list[Entry]) -> None:
         self.committed = committed
-        self.store_id = 0  # of the data directory; 0: it was never opened
+        self.store_id = 0  # 0 until the data directory is first opened
         self.terms: list[int] = []
         self.hard_state = HardState(0, None)
         self.snapshot_index = 0
-        # appends: (when it completes, or None if it never did; its items)
+        # In-doubt appends, as (completion time or None, records).
         self._doubts: list[tuple[int | None, Items]] = []
         self._found: tuple[list[int], HardState] | None = None
         self._found_us = 0
         self._snapshot_doubts: list[tuple[int, int]] = []  # snapshots: (when it completes, index)
 
     def settle(self, now_us: int) -> None:
-        """Count as certain what has completed by now."""
+        """Mark every write that has completed by `now_us` as durable."""
         if self._found is not None and self._found_us <= now_us:
             self.terms, self.hard_state = self._found
             self._found = None
@@ -56,11 +61,11 @@ class DiskModel:
             self._snapshot_doubts = [doubt for doubt in self._snapshot_doubts if doubt[1] > self.snapshot_index]
 
     def prefix(self, index: int) -> list[int]:
-        """Return the terms of the entries up to `index`, which a snapshot at that index stands for."""
+        """Return the terms of the entries that a snapshot at `index` covers."""
         return [entry.term for entry in self.committed[:index]]
 
     def held(self, snapshot: int | None = None) -> list[int]:
-        """Return the terms of what log and snapshot hold together. `snapshot`: an index, if the newest is not meant."""
+        """Return the terms of all entries in the log and in the snapshot at index `snapshot` (default: the newest)."""
         index = self.snapshot_index if snapshot is None else snapshot
         terms = self.terms
         if index and (len(terms) < index or terms[index - 1] != self.committed[index - 1].term):
@@ -81,16 +86,16 @@ class DiskModel:
                 self.terms += [term] * count
 
     def begin(self, now_us: int, items: Items) -> None:
-        """Note that an append starts."""
+        """Record the start of an append."""
         self.settle(now_us)
         self._doubts.append((None, items))
 
     def complete(self, done_us: int) -> None:
-        """Note that the last append returns at `done_us`."""
+        """Record that the last append completes at `done_us`."""
         self._doubts[-1] = (done_us, self._doubts[-1][1])
 
     def crash(self, now_us: int) -> None:
-        """Note a crash: an append that has not completed by now never will."""
+        """Record a crash, which leaves unfinished writes in doubt."""
         self.settle(now_us)
         self._doubts = [(None, items) for _, items in self._doubts]
         if self._found is not None:
@@ -99,7 +104,7 @@ class DiskModel:
         self._snapshot_doubts = [(NEVER_US, index) for _, index in self._snapshot_doubts]
 
     def possible(self) -> list[tuple[list[int], HardState]]:
-        """Return every state of the log that a start may find now."""
+        """Return every log state that recovery could legitimately find now."""
         states = [(self.terms, self.hard_state)]
         for _, items in self._doubts:
             if items and type(items[0]) is tuple and type(items[0][0]) is list:
@@ -113,7 +118,7 @@ class DiskModel:
         return states
 
     def on_found(self, terms: list[int], hard_state: HardState, now_us: int, done_us: int) -> bool:
-        """Take the log that a start found, and made durable at `done_us`. Return False if the disk cannot hold it."""
+        """Record a recovered log, which becomes durable at `done_us`. Return False if the model rules it out."""
         self.settle(now_us)
         if (terms, hard_state) not in self.possible():
             return False
@@ -123,20 +128,22 @@ class DiskModel:
     # --- snapshots
 
     def begin_snapshot(self, index: int) -> None:
-        """Note that a snapshot file is about to get its name."""
+        """Record that a snapshot file is about to be renamed into place."""
         self._snapshot_doubts.append((NEVER_US, index))
 
     def complete_snapshot(self, done_us: int) -> None:
-        """Note that the snapshot is complete, named and durable at `done_us`."""
+        """Record that the snapshot and its directory entry become durable at `done_us`."""
         self._snapshot_doubts[-1] = (done_us, self._snapshot_doubts[-1][1])
 
     def possible_snapshots(self) -> set[int]:
-        """Return every index that the newest snapshot may have at a start now."""
+        """Return every snapshot index that recovery could legitimately find now."""
         return {self.snapshot_index, *(index for _, index in self._snapshot_doubts)}
 
     def on_snapshot_found(self, index: int, is_damaged: bool, now_us: int, done_us: int) -> bool:
-        """Take the newest undamaged snapshot that a start found; its name is durable at `done_us`. Return False if this
-        cannot be the newest: an older one is right only if a newer one is damaged."""
+        """Record a recovered snapshot, which becomes durable at `done_us`. Return False if the model rules it out.
+
+        Falling back to an older snapshot is allowed only if a newer one is corrupt.
+        """
         self.settle(now_us)
         if index not in self.possible_snapshots() and not (is_damaged and index < self.snapshot_index):
             return False
@@ -146,13 +153,13 @@ class DiskModel:
 
 
 class WatchedLog(WriteAheadLog):
-    """The shipped log. It notes in a `DiskModel` what it promises."""
+    """The production log, instrumented to record its appends in a `DiskModel`."""
 
     disk_model: DiskModel
     sim_disk: SimDisk
 
     def watch(self, disk_model: DiskModel, disk: SimDisk) -> None:
-        """Note what is appended from now on."""
+        """Start recording appends in `disk_model`."""
         self.disk_model, self.sim_disk = disk_model, disk
 
     def append(
@@ -160,7 +167,7 @@ class WatchedLog(WriteAheadLog):
         batches: Sequence[BatchFields],
         hard_state: HardState | None,
         reset: tuple[int, int] | None = None,
-        level: int = 1,
+        level: int = LEVEL_1,
     ) -> None:
         items: Items = [] if hard_state is None else [hard_state]
         items += [] if reset is None else [(reset[0],)]
@@ -171,7 +178,7 @@ class WatchedLog(WriteAheadLog):
 
 
 class WatchedSnapshots(SnapshotStore):
-    """The shipped snapshots. They note in a `DiskModel` what they promise."""
+    """The production snapshot store, instrumented to record its snapshots in a `DiskModel`."""
 
     disk_model: DiskModel
     sim_disk: SimDisk
@@ -181,7 +188,7 @@ class WatchedSnapshots(SnapshotStore):
     def watch(
         self, disk_model: DiskModel, disk: SimDisk, counts: Counter[str], on_saved: Callable[[int, bytes], None]
     ) -> None:
-        """Note what is saved from now on. `on_saved`: called with the index and the contents of each snapshot."""
+        """Start recording snapshots. `on_saved` is called with the index and contents of each one."""
         self.disk_model, self.sim_disk, self.counts, self.on_saved = disk_model, disk, counts, on_saved
 
     def finish(self, kind: Kind) -> SnapshotInfo:
@@ -190,13 +197,13 @@ class WatchedSnapshots(SnapshotStore):
         self.disk_model.complete_snapshot(self.sim_disk.now_us)
         self.counts[f"snapshots-{kind}"] += 1
         contents = self.sim_disk.contents(self._path(info.header.index))
-        if contents is not None:  # it was not removed at once, as there are two newer ones
+        if contents is not None:  # the file is deleted immediately if two newer snapshots exist
             self.on_saved(info.header.index, contents)
         return info
 
 
 def terms_of(log: WriteAheadLog, disk_model: DiskModel) -> list[int]:
-    """Return the term of each entry of a log, and of the committed entries before its beginning."""
+    """Return the term of each entry in a log, including its compacted prefix."""
     base_index, base_term = log.base
     terms = disk_model.prefix(base_index)
     if base_index and (len(terms) < base_index or terms[-1] != base_term):

@@ -1,4 +1,4 @@
-"""An event loop for asyncio in virtual time, in which `zraft.recipes` run as they are."""
+"""An asyncio event loop in virtual time that runs `zraft.recipes` unmodified."""
 
 from __future__ import annotations
 
@@ -15,20 +15,22 @@ from zraft.recipes import queue, queue_search, waiting
 from zraft.sim.replaced import replaced
 from zraft.sim.scheduler import Scheduler
 
-TICK_US = 1_000  # timers of real event loops are as coarse
+TICK_US = 1_000  # matches the timer resolution of real event loops
 
 
 class SimLoop:
-    """The event loop of one program, with the methods that asyncio and the client call. `paused_until_us`: until then
-    it runs nothing. `rng`: for what the program draws."""
+    """The event loop of one program. It implements only the methods that asyncio and the client call.
+
+    No callback runs before `paused_until_us`. `rng` is the program's source of randomness.
+    """
 
     def __init__(self, scheduler: Scheduler, rng: Random) -> None:
         self.rng = rng
         self.paused_until_us = 0
-        self._self: Any = self  # for asyncio, whose loops have many more methods
+        self._self: Any = self  # untyped, because this class implements only part of AbstractEventLoop
         self._scheduler = scheduler
         self._ready: deque[asyncio.Handle] = deque()
-        self._runs = False
+        self._running = False
 
     def time(self) -> float:
         return self._scheduler.now_us / 1_000_000
@@ -52,11 +54,11 @@ class SimLoop:
 
     def _add(self, handle: asyncio.Handle) -> None:
         self._ready.append(handle)
-        if len(self._ready) == 1 and not self._runs:
+        if len(self._ready) == 1 and not self._running:
             self._scheduler.at(self.paused_until_us, self.run_ready, None)
 
     def run_ready(self, _argument: None = None) -> None:
-        self._runs = True
+        self._running = True
         asyncio._set_running_loop(self._self)
         try:
             while self._ready and self._scheduler.now_us >= self.paused_until_us:
@@ -65,7 +67,7 @@ class SimLoop:
                     handle._run()
         finally:
             asyncio._set_running_loop(None)
-            self._runs = False
+            self._running = False
         if self._ready:
             self._scheduler.at(self.paused_until_us, self.run_ready, None)
 
@@ -73,7 +75,7 @@ class SimLoop:
         return asyncio.Future(loop=self._self)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Let an exception end the run."""
+        """Re-raise an unhandled exception, so that it fails the run."""
         if "exception" in context:
             raise context["exception"]
 
@@ -81,7 +83,7 @@ class SimLoop:
         return False
 
     def is_running(self) -> bool:
-        return self._runs
+        return self._running
 
     def is_closed(self) -> bool:
         return False
@@ -96,7 +98,7 @@ def _loop() -> SimLoop:
 
 
 def recipes_in_virtual_time() -> AbstractContextManager[None]:
-    """Give the recipes the time and the randomness of the `SimLoop` that runs them, not those of the computer."""
+    """Patch the recipes to use the clock and random generator of the running `SimLoop`."""
     clock = SimpleNamespace(monotonic=lambda: _loop().time(), time_ns=lambda: int(_loop().time() * 1_000_000) * 1_000)
     drawn = SimpleNamespace(token_hex=lambda size: _loop().rng.randbytes(size).hex())
     chosen = SimpleNamespace(choice=lambda names: _loop().rng.choice(names))

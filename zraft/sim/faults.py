@@ -1,7 +1,7 @@
-"""The faults of a run: a random schedule, in which each fault ends by itself.
+"""Injects temporary faults into a simulated cluster on a random schedule.
 
-Faults that destroy data on a disk (a flipped bit, a wiped disk) are limited to so few nodes that a majority stays
-intact, because otherwise nothing can be guaranteed. All others may hit all nodes at once.
+Faults that destroy data (bit flips and wiped disks) always leave a quorum intact, because Raft guarantees nothing
+otherwise. All other faults may hit every node at once.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from zraft.bus.watchdog import MIN_STALL_MS
 from zraft.sim.availability import raft_of
 from zraft.sim.link_faults import both_ways
 from zraft.sim.member_faults import MemberFaults
-from zraft.sim.node import Machine, Process
+from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS
 from zraft.sim.options import FAULTS
 from zraft.sim.violation import Violation
@@ -27,21 +27,21 @@ COUNTED_LATER = (  # counted when they take effect, not when they are injected
     "stalled-disk", "slow-disk", "full-disk", "failing-sync", "kill-in-write", "crash-in-snapshot", "cut-with-tail",
     "rejoin", "crash-in-change",
 )  # fmt: skip
-# Parts of the reasons for which a damaged node does not start, or stops.
+# Substrings of the error messages with which a node reports corrupt data.
 DAMAGE = ("corrupt", "version", "what lies between was damaged", "the disk lost what was written")
 KILLABLE = ("frontend", "transport", "consensus", "log_writer", "snapshot_writer", "applier", "election_timer")
 
 
-class Faults(MemberFaults):
-    """Injects the faults. `begin` starts the nodes and the schedule; `end` ends all faults."""
+class SimFaults(MemberFaults):
+    """The simulator's fault injector. `begin` starts the nodes and the schedule, and `end` heals all faults."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._kinds = self._shared.options.faults
-        self._actions: dict[str, Callable[[Machine], str]] = {
+        self._actions: dict[str, Callable[[SimMachine], str]] = {
             kind: getattr(self, "_" + kind.replace("-", "_")) for kind in FAULTS
         }
-        self._wiped_founders: set[str] = set()
+        self._wiped_initial_members: set[str] = set()
 
     # --- the schedule
 
@@ -50,15 +50,15 @@ class Faults(MemberFaults):
         self._active = True
         for machine in self._network.machines.values():
             self._scheduler.at(self._rng.randrange(300_000), self._start, machine)
-        self._plan()
+        self._schedule_next()
         if self._shared.options.finalizes_upgrade:
             self._scheduler.at(self._shared.options.faults_ms * 1000 // 3, self._finalize_upgrade, None)
 
-    def _plan(self) -> None:
+    def _schedule_next(self) -> None:
         mean_us = self._shared.options.fault_interval_ms * 1000
-        self._scheduler.at(self._scheduler.now_us + int(self._rng.expovariate(1 / mean_us)), self._strike, None)
+        self._scheduler.at(self._scheduler.now_us + int(self._rng.expovariate(1 / mean_us)), self._inject_next, None)
 
-    def _strike(self, _argument: None) -> None:
+    def _inject_next(self, _argument: None) -> None:
         if not self._active:
             return
         kind = self._rng.choice(self._kinds)
@@ -67,10 +67,10 @@ class Faults(MemberFaults):
         if done:
             self._shared.counts[kind] += kind not in COUNTED_LATER
             self._shared.trace.event(self._scheduler.now_us, f"fault: {kind}: {done}")
-        self._plan()
+        self._schedule_next()
 
-    def _pick(self) -> Machine:
-        """Draw the machine to hit: any, but the leader more often."""
+    def _pick(self) -> SimMachine:
+        """Pick a random target machine, with a bias toward the leader."""
         shared = self._shared
         leader = max(shared.invariants.leader_of.items(), default=(0, ""))[1]
         name = leader if leader and self._rng.random() < 0.35 else self._rng.choice(shared.names)
@@ -90,23 +90,23 @@ class Faults(MemberFaults):
             self._heal_disk(machine)
             self._start(machine)
 
-    def _later(self, action: Callable[[Machine], None], machine: Machine, least_us: int, most_us: int) -> int:
-        delay_us = self._rng.randint(least_us, most_us)
+    def _later(self, action: Callable[[SimMachine], None], machine: SimMachine, min_us: int, max_us: int) -> int:
+        delay_us = self._rng.randint(min_us, max_us)
         self._scheduler.at(self._scheduler.now_us + delay_us, action, machine)
         return delay_us
 
     # --- processes
 
-    def _start(self, machine: Machine) -> None:
+    def _start(self, machine: SimMachine) -> None:
         if machine.process is None and not machine.given_up:
             self._shared.trace.event(self._scheduler.now_us, f"{machine.name} starts")
             self._availability.disturbed(machine.name)
             machine.start()
 
-    def on_process_ended(self, machine: Machine, status: int, reason: str) -> None:
-        """Judge the end of a process. If a fault explains it, start the node again, unless its data is lost."""
+    def on_process_ended(self, machine: SimMachine, status: int, reason: str) -> None:
+        """Check that an injected fault explains a process exit, and restart the node unless its data is lost."""
         invariants = self._shared.invariants
-        if status and not machine.joins and "data was lost" in reason and machine.name in self._wiped_founders:
+        if status and not machine.joins and "data was lost" in reason and machine.name in self._wiped_initial_members:
             machine.given_up = reason
             return
         if status and machine.name in invariants.damaged and any(text in reason for text in DAMAGE):
@@ -115,46 +115,46 @@ class Faults(MemberFaults):
             return
         expected = ("input/output error", "no space", "takes no more calls")
         if status and not any(text in reason for text in expected):
-            raise Violation("no node ends by itself", f"{machine.name}: {reason}")
+            raise Violation("no unexpected node exit", f"{machine.name}: {reason}")
         if self._active:
             self._later(self._start, machine, 100_000, 1_500_000)
         else:
             self._scheduler.at(self._scheduler.now_us + 100_000, self._start, machine)
 
-    def _crash(self, machine: Machine, power: bool) -> str:
+    def _crash(self, machine: SimMachine, power: bool) -> str:
         if machine.process is None:
             return ""
         machine.crash(power)
         down_us = self._later(self._start, machine, *DOWN_US)
         return f"{machine.name} for {down_us} us"
 
-    def _crash_process(self, machine: Machine) -> str:
+    def _crash_process(self, machine: SimMachine) -> str:
         return self._crash(machine, power=False)
 
-    def _crash_power(self, machine: Machine) -> str:
+    def _crash_power(self, machine: SimMachine) -> str:
         return self._crash(machine, power=True)
 
-    def _crash_all(self, machine: Machine) -> str:
+    def _crash_all(self, machine: SimMachine) -> str:
         machines = self._network.machines.values()
         return ", ".join(self._crash(each, power=True) or f"{each.name} was down" for each in machines)
 
-    def _clean_stop(self, machine: Machine) -> str:
+    def _clean_stop(self, machine: SimMachine) -> str:
         if machine.process is None:
             return ""
         self._availability.unsettle()
         machine.process.stop("a simulated SIGTERM")
         return machine.name
 
-    def _transfer(self, machine: Machine) -> str:
+    def _transfer(self, machine: SimMachine) -> str:
         self._availability.unsettle()
         target = self._rng.choice(["", *self._shared.names])
         frame = pack_requests([(0, int(RequestKind.TRANSFER), target.encode())])
-        self._network.hand_in(machine.name, "frontend", "clients", (OPERATORS[0].encode(), frame))
-        return f"{machine.name} is asked to hand over to {target or 'anybody'}"
+        self._network.deliver(machine.name, "frontend", "clients", (OPERATORS[0].encode(), frame))
+        return f"{machine.name} is asked to transfer leadership to {target or 'any node'}"
 
     # --- actors
 
-    def _kill_actor(self, machine: Machine) -> str:
+    def _kill_actor(self, machine: SimMachine) -> str:
         process = machine.process
         if process is None:
             return ""
@@ -165,19 +165,21 @@ class Faults(MemberFaults):
         process.ask_kill(actor, kill_points)
         return f"{actor} of {machine.name} after {kill_points} kill points"
 
-    def _kill_in_write(self, machine: Machine) -> str:
-        """Kill consensus while its disk is busy and another of its Appends waits. That Append has votes and
-        acknowledgements, which must not take effect after its successor was told what is durable (the fence of
-        Recover)."""
+    def _kill_in_write(self, machine: SimMachine) -> str:
+        """Kill consensus while the disk is busy and another Append is queued.
+
+        The votes and acknowledgments in that Append must not take effect after the restarted actor has learned what is
+        durable (recover-is-a-fence).
+        """
         process = machine.process
         if process is None:
             return ""
         machine.disk.factor = self._rng.choice([20, 100])
         self._later(self._heal_disk, machine, SEEK_FOR_US, 2 * SEEK_FOR_US)
         self._seek_write((process, self._scheduler.now_us + SEEK_FOR_US))
-        return f"consensus of {machine.name}, its disk slow by {machine.disk.factor}"
+        return f"consensus of {machine.name}, with a {machine.disk.factor}x slower disk"
 
-    def _seek_write(self, sought: tuple[Process, int]) -> None:
+    def _seek_write(self, sought: tuple[SimProcess, int]) -> None:
         process, end_us = sought
         if not (self._active and process.alive):
             return
@@ -189,14 +191,14 @@ class Faults(MemberFaults):
         elif now_us < end_us:
             self._scheduler.at(now_us + SEEK_US, self._seek_write, sought)
 
-    def _crash_in_snapshot(self, machine: Machine) -> str:
-        """Kill something while a snapshot is taken, sent, stored, adopted or loaded (snapshot-survives-a-crash)."""
+    def _crash_in_snapshot(self, machine: SimMachine) -> str:
+        """Crash an actor or a node that is creating or installing a snapshot (snapshot-survives-a-crash)."""
         if machine.process is None:
             return ""
         self._seek_snapshot((machine.process, self._scheduler.now_us + 4 * SEEK_FOR_US))
         return machine.name
 
-    def _seek_snapshot(self, sought: tuple[Process, int]) -> None:
+    def _seek_snapshot(self, sought: tuple[SimProcess, int]) -> None:
         process, end_us = sought
         if not (self._active and process.alive):
             return
@@ -204,35 +206,35 @@ class Faults(MemberFaults):
         applier, writer = process.actor("applier"), process.actor("snapshot_writer")
         busy = applier is not None and (applier.taker.taking is not None or applier.loader.loading is not None)
         if busy or (writer is not None and writer.unfinished):
-            self._scheduler.at(now_us + self._rng.randrange(20_000), self._strike_snapshot, process)
+            self._scheduler.at(now_us + self._rng.randrange(20_000), self._interrupt_snapshot, process)
         elif now_us < end_us:
             self._scheduler.at(now_us + SEEK_US, self._seek_snapshot, sought)
 
-    def _strike_snapshot(self, process: Process) -> None:
+    def _interrupt_snapshot(self, process: SimProcess) -> None:
         if not (self._active and process.alive):
             return
         self._shared.counts["crash-in-snapshot"] += 1
         what = self._rng.choice(["power", "process", "snapshot_writer", "applier", "consensus", "log_writer"])
-        self._shared.trace.event(self._scheduler.now_us, f"fault: amid a snapshot: {process.machine.name}: {what}")
+        self._shared.trace.event(self._scheduler.now_us, f"fault: during a snapshot: {process.machine.name}: {what}")
         if what in ("power", "process"):
             self._crash(process.machine, power=what == "power")
         else:
             self._availability.disturbed(process.machine.name)
             process.ask_kill(what, self._rng.randrange(MAX_KILL_POINTS))
 
-    def _thread_death(self, machine: Machine) -> str:
+    def _thread_death(self, machine: SimMachine) -> str:
         process = machine.process
         if process is None or not process.supervisor.up:
             return ""
         deaths = process.supervisor.deaths
         actor = self._rng.choice(KILLABLE)
         if len(deaths.get(f"host of {actor}", ())) > 2:
-            return ""  # one more would rightly stop the node
+            return ""  # another crash would exceed the restart limit and stop the node
         self._availability.disturbed(machine.name)
         process.end_thread(actor)
         return f"{actor} of {machine.name}"
 
-    def _pause_node(self, machine: Machine) -> str:
+    def _pause_node(self, machine: SimMachine) -> str:
         if machine.process is None:
             return ""
         self._availability.disturbed(machine.name)
@@ -241,7 +243,7 @@ class Faults(MemberFaults):
         self._scheduler.at(machine.process.paused_until_us, self._note_resumed, machine)
         return f"{machine.name} for {pause_us} us"
 
-    def _pause_actor(self, machine: Machine) -> str:
+    def _pause_actor(self, machine: SimMachine) -> str:
         if machine.process is None:
             return ""
         actor = self._rng.choice(KILLABLE)
@@ -254,68 +256,72 @@ class Faults(MemberFaults):
             actor += " and election_timer"
         return f"{actor} of {machine.name} for {pause_us} us"
 
-    def _pause_slot(self, machine: Machine, actor: str, pause_us: int) -> None:
+    def _pause_slot(self, machine: SimMachine, actor: str, pause_us: int) -> None:
         assert machine.process is not None
         self._availability.disturbed(machine.name)
         slot = machine.process.slots[actor]
         slot.paused_until_us = max(slot.paused_until_us, self._scheduler.now_us + pause_us)
         self._scheduler.at(slot.paused_until_us, self._note_resumed, machine)
 
-    def _note_resumed(self, machine: Machine) -> None:
+    def _note_resumed(self, machine: SimMachine) -> None:
         self._availability.disturbed(machine.name)
 
-    def _clock_drift(self, machine: Machine) -> str:
+    def _clock_drift(self, machine: SimMachine) -> str:
         ppm = self._rng.randint(800_000, 1_250_000)
         machine.set_clock_speed(ppm)
         return f"{machine.name} at {ppm / 1_000_000}"
 
     # --- disks
 
-    def _slow_disk(self, machine: Machine) -> str:
+    def _slow_disk(self, machine: SimMachine) -> str:
         machine.disk.factor = self._rng.choice([5, 20, 100])
         self._later(self._heal_disk, machine, 100_000, 3_000_000)
         return f"{machine.name} by {machine.disk.factor}"
 
-    def _stalled_disk(self, machine: Machine) -> str:
+    def _stalled_disk(self, machine: SimMachine) -> str:
         stall_us = self._rng.randint(100_000, 6_000_000)
         machine.disk.stalled_until_us = self._scheduler.now_us + stall_us
         return f"{machine.name} for {stall_us} us"
 
-    def _stall_and_cut(self, machine: Machine) -> str:
-        """Cut a node off with a stalled disk, which goes on stalling for a while after the node is back. What a leader
-        was writing is overwritten by its successor's entries before the write completes
-        (overwritten-append-proves-nothing)."""
+    def _stall_and_cut(self, machine: SimMachine) -> str:
+        """Isolate a node and stall its disk until shortly after it reconnects.
+
+        The entries that a leader was writing are thus replaced by its successor's before the write completes
+        (overwritten-append-proves-nothing).
+        """
         cut_us = self._rng.randint(300_000, 1_200_000)
         stall_us = cut_us + self._rng.randint(20_000, 600_000)
         machine.disk.stalled_until_us = self._scheduler.now_us + stall_us
         self._cut(both_ways(machine.name, self._others(machine)), False, cut_us)
         return f"{machine.name} is cut off for {cut_us} us, its disk stalled for {stall_us} us"
 
-    def _full_disk(self, machine: Machine) -> str:
+    def _full_disk(self, machine: SimMachine) -> str:
         full_us = self._rng.randint(200_000, 6_000_000)
         machine.disk.full_until_us = self._scheduler.now_us + full_us
         machine.disk.full_for_overwrites = self._rng.random() < 0.7
         return f"{machine.name} for {full_us} us"
 
-    def _failing_sync(self, machine: Machine) -> str:
+    def _failing_sync(self, machine: SimMachine) -> str:
         machine.disk.failing_syncs = 1
         return machine.name
 
-    def _heal_disk(self, machine: Machine) -> None:
+    def _heal_disk(self, machine: SimMachine) -> None:
         disk = machine.disk
         disk.factor = 1
         if not self._active:
             disk.failing_syncs = disk.full_until_us = disk.stalled_until_us = 0
 
-    def _may_lose(self, machine: Machine) -> bool:
-        """Return whether a machine's data may be destroyed. It may not before the first election, which needs all nodes
-        (wiped-disk-does-not-vote), nor if too few voters would be left for a majority, now or after a change that is
-        under way. A machine that is no member may lose anything."""
+    def _may_lose(self, machine: SimMachine) -> bool:
+        """Return whether a machine's data may be destroyed now.
+
+        This is ruled out before the first election, which needs all nodes (wiped-disk-does-not-vote), and if it would
+        leave the current or a pending configuration without an intact quorum.
+        """
         if self._rng.random() >= 0.6 or not self._shared.invariants.committed or self._members_may_change():
             return False
-        return self.stays_electable(self._configurations.newest, but=machine.name)
+        return self.stays_electable(self._configurations.newest, excluding=machine.name)
 
-    def _bit_flip(self, machine: Machine) -> str:
+    def _bit_flip(self, machine: SimMachine) -> str:
         if machine.process is None or not self._may_lose(machine):
             return ""
         machine.crash(power=False)
@@ -325,8 +331,8 @@ class Faults(MemberFaults):
         self._shared.invariants.damaged.add(machine.name)
         return machine.name
 
-    def _snapshot_flip(self, machine: Machine) -> str:
-        """Damage the newest snapshot. The node then uses the one before it, if the log still reaches back to that."""
+    def _snapshot_flip(self, machine: SimMachine) -> str:
+        """Corrupt the newest snapshot. The node falls back to the previous one if it still has the log from there."""
         if machine.process is None or machine.name in self._shared.invariants.flipped or not self._may_lose(machine):
             return ""
         raft = raft_of(machine)
@@ -339,9 +345,9 @@ class Faults(MemberFaults):
             return ""
         invariants = self._shared.invariants
         (invariants.flipped if replaceable else invariants.damaged).add(machine.name)
-        return f"{machine.name}, {'there is an older one' if replaceable else 'its only one'}"
+        return f"{machine.name}, {'with' if replaceable else 'without'} a fallback snapshot"
 
-    def _wiped_disk(self, machine: Machine) -> str:
+    def _wiped_disk(self, machine: SimMachine) -> str:
         if machine.process is None or not self._may_lose(machine):
             return ""
         machine.crash(power=True)
@@ -350,11 +356,11 @@ class Faults(MemberFaults):
         invariants.on_wiped(machine.name, self._scheduler.now_us)
         if machine.name in self._configurations.newest.members:
             invariants.lost.add(machine.name)
-        # Its config may still list it as an initial member. That must not be so for a majority of them, because they
-        # would found another cluster.
-        founds = not machine.joins and 2 * (len(self._wiped_founders) + 1) < self._shared.options.nodes
-        machine.joins = not founds or self._rng.random() < 0.5
+        # The node may still be configured as an initial member. Only a minority of wiped nodes may be, because a
+        # majority would bootstrap a second cluster.
+        bootstraps = not machine.joins and 2 * (len(self._wiped_initial_members) + 1) < self._shared.options.nodes
+        machine.joins = not bootstraps or self._rng.random() < 0.5
         if not machine.joins:
-            self._wiped_founders.add(machine.name)
+            self._wiped_initial_members.add(machine.name)
         self._later(self._start, machine, *DOWN_US)
         return f"{machine.name}{', which waits to be added' if machine.joins else ''}"

@@ -1,7 +1,8 @@
 """A random series of bootstraps, restores and forced new clusters at the same addresses.
 
-Faults hit each founding, nodes are restored late, and survivors of the previous history keep running. Each history must
-hold exactly its acknowledged writes, and accept no number of another (new-history-new-numbers, restores-do-not-mix).
+Each one starts a new history under faults, while some nodes are restored late and others still run the previous
+history. A history must contain exactly its acknowledged writes, and must reject the IDs and revisions of every other
+(new-history-new-numbers, restores-do-not-mix).
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class Backup(NamedTuple):
 
 
 class Histories:
-    """One run. `run` raises Violation."""
+    """One run of the `histories` scenario. `run` raises Violation if a check fails."""
 
     def __init__(self, seed: int, nodes: int, trace: Trace) -> None:
         rng = self._rng = Random(f"histories {seed}")
@@ -52,7 +53,7 @@ class Histories:
         self._names = list(self.site.machines)
         self._members = self._names
         self._backups: list[Backup] = []
-        self._tokens: dict[bytes, int] = {}  # of the locks that the present history must have
+        self._tokens: dict[bytes, int] = {}  # fencing tokens of the locks that the current history must contain
         self._last_token = 0  # since the last bootstrap
         self._ids: set[tuple[str, int]] = set()
 
@@ -71,34 +72,35 @@ class Histories:
             self.site.wipe(name)
         self.site.advance(1_000_000)  # an empty node stops if a frame of the old cluster still reaches it
         self._tokens, self._last_token = {}, 0
-        self._found(self._names)
+        self._start_history(self._names)
 
     def _force(self) -> None:
         self.site.shared.counts["forced-clusters"] += 1
         name = self._rng.choice(self._members)
         self.site.force_new_cluster(name)
-        self._found([name])
+        self._start_history([name])
 
     def _restore(self) -> None:
         site, rng = self.site, self._rng
         site.shared.counts["restores"] += 1
         backup = rng.choice(self._backups)
-        if rng.random() < 0.3:  # the operator starts over, so survivors may not know whether their founding committed
+        # The operator starts over, so surviving nodes may not know whether their first entry committed.
+        if rng.random() < 0.3:
             self._start(self._restore_majority(backup))
             site.advance(rng.randrange(3_000))
         self._tokens = dict(backup.tokens)
-        self._found(self._restore_majority(backup))
+        self._start_history(self._restore_majority(backup))
         for name in sorted(set(self._names) - set(self._members)):
             site.machines[name].crash(power=False)
             site.advance(1_000_000)
-            # A survivor that never served may have been admitted as it is.
+            # A surviving node that never served clients may have been admitted without a restore.
             rafts = [raft_of(site.machines[member]) for member in self._members]
             if all(raft and raft.membership.stores[name] == VACANT for raft in rafts):
                 site.shared.counts["late-restores"] += 1
                 site.restore(name, backup.state)
             self._members = [*self._members, name]
             self._start([name])
-            self._disturb()
+            self._inject_faults()
 
     def _restore_majority(self, backup: Backup) -> list[str]:
         count = len(self._names)
@@ -109,16 +111,16 @@ class Histories:
             self.site.restore(name, backup.state)
         return names
 
-    def _found(self, members: list[str]) -> None:
+    def _start_history(self, members: list[str]) -> None:
         self._members = members
         self._start(members)
-        self._disturb()
+        self._inject_faults()
         self._check_new("cluster", self.site.cluster_id(members[0]))
-        self._use()
+        self._run_workload()
         self._converge()
 
     def _start(self, names: list[str]) -> None:
-        """Start nodes at different times. Returns as soon as one has a new entry: the best moment for a fault."""
+        """Start nodes at staggered times, and return at the first new log entry, when a fault is most dangerous."""
         site = self.site
         for name in names:
             site.advance(self._rng.randrange(200_000))
@@ -130,7 +132,7 @@ class Histories:
 
         site.wait("a leader is elected", has_entry, step_us=200)
 
-    def _disturb(self) -> None:
+    def _inject_faults(self) -> None:
         site, rng = self.site, self._rng
         for _ in range(rng.randrange(4)):
             site.advance(rng.randrange(3_000))
@@ -170,12 +172,12 @@ class Histories:
             raise Violation(NEW_NUMBERS, f"the {kind} id {number} was assigned twice")
         self._ids.add((kind, number))
 
-    def _use(self) -> None:
-        """Take locks, and present the numbers of earlier histories through a client that does not know their origin."""
+    def _run_workload(self) -> None:
+        """Take locks, and try tokens and revisions of earlier histories through a client that never saw those."""
         site, newcomer = self.site, f"client {len(self.locks)}"
         for name in self._names:
             for client in (VETERAN, newcomer) if site.cluster_id(name) != site.cluster_id(self._members[0]) else ():
-                site.network.cut_link(client, name, hold=False)  # clients refuse endpoints of two clusters
+                site.network.cut_link(client, name, hold=False)  # clients reject endpoints from different clusters
         self._check_new("session", site.call(newcomer, requests.OPEN_SESSION))
         position = self._last_token
         for client in (newcomer, VETERAN, newcomer, VETERAN):
@@ -183,7 +185,9 @@ class Histories:
         for key, token in self.locks:
             holds = site.call(newcomer, txn.transaction(txn.txn([txn.key(key).create_revision == token], []))).succeeded
             if holds != (self._tokens.get(key) == token):
-                raise Violation("a history holds its own writes", f"the fence {key!r}, {token} holds: {holds}")
+                raise Violation(
+                    "a history holds its own writes", f"the fence on {key!r} with token {token} returned {holds}"
+                )
         if position:
             with suppress(Compacted):
                 site.call(newcomer, WatchPosition(b"", True, position).question())

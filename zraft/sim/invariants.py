@@ -1,7 +1,7 @@
 """The invariants of Raft (paper, figure 3), checked at every step with a view of all nodes and all disks.
 
-Each check looks only at what has changed on a node since the last one. `configurations` has the checks that concern
-members, `frames` those of what nodes say.
+Checks are incremental: each examines only what has changed on a node since the previous one. See `configurations`
+for the invariants of membership, and `frames` for those of messages.
 """
 
 from __future__ import annotations
@@ -15,56 +15,56 @@ from zraft.messages import Entry, EntryKind
 from zraft.raft import Membership, Raft, Role
 from zraft.sim.configurations import Configurations, decide
 from zraft.sim.durable import DiskModel
-from zraft.sim.frames import Frames
+from zraft.sim.frames import FrameChecker
 from zraft.sim.reference import Reference
 from zraft.sim.violation import Violation
 
 _CONFIG = int(EntryKind.CONFIG)
 
 
-class Seen:
+class CheckedState:
     """The state of one incarnation of consensus when it was last checked."""
 
     def __init__(self, raft: Raft) -> None:
         self.raft = raft
         # applying and commit index, term, role, ends of the log, snapshot, configuration
         self.state: tuple[Any, ...] = ()
-        self.terms: list[int] = []  # of the entries in its log
+        self.terms: list[int] = []  # the term of each log entry
         self.base_index = 0
         self.last = (-1, -1)  # (last index, last term)
         self.commit_index = 0
         self.current_term = 0
         self.durable_index = 0
-        self.led_term = 0  # the last term that it led, if it led then
+        self.led_term = 0  # its term if it was the leader, otherwise 0
         self.snapshot_index = 0
         # (index, members) of the latest configuration in its log
         self.config: tuple[int, Membership | None] = (0, None)
         self.known = -1  # how many configurations were known then
-        self.membership: Membership | None = None  # the active configuration, as its core has it
+        self.membership: Membership | None = None  # the active configuration according to the Raft core
 
 
 class Invariants:
-    """Checks the invariants. `committed`: every entry that was ever known to be committed, in order."""
+    """Checks Raft's safety invariants. `committed` lists every entry that any node has committed, in log order."""
 
     def __init__(self, founding: Membership, counts: Counter[str]) -> None:
-        self.lost: set[str] = set()  # nodes whose disk was wiped or refused
+        self.lost: set[str] = set()  # nodes whose data was wiped, or rejected as corrupt
         self.damaged: set[str] = set()  # nodes whose log, or only snapshot, has a flipped bit
         self.flipped: set[str] = set()  # nodes whose newest snapshot has a flipped bit; they have an older one
         self.committed: list[Entry] = []
         self.disk_models: dict[str, DiskModel] = {}
         self.configurations = Configurations(founding, self.committed, self.disk_models, counts)
         self.committed_in: list[int] = []  # the term in which each entry was first known to be committed
-        self.committed_us: list[int] = []  # and when that was
+        self.committed_us: list[int] = []  # the time at which each entry was first known to be committed
         self.leader_of: dict[int, str] = {}
         self.reference = Reference()
         self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}  # (index, term) -> (entry, term of the one before)
         self._leader_runs: dict[int, tuple[list[int], list[int], int]] = {}  # term -> its leader's log at its election
-        self.frames = Frames(self.disk_models, self.configurations, self.leader_of)
+        self.frames = FrameChecker(self.disk_models, self.configurations, self.leader_of)
         self._hash_at: dict[int, str] = {}
         self._snapshot_at: dict[int, tuple[str, bytes]] = {}  # index -> (the first node that saved one, its hash)
         # node -> (its state machine, the applied index) at the last check
         self._applied: dict[str, tuple[Any, int]] = {}
-        self._seen: dict[str, Seen] = {}
+        self._seen: dict[str, CheckedState] = {}
 
     def add(self, name: str) -> None:
         """Add a machine with an empty disk."""
@@ -75,8 +75,8 @@ class Invariants:
     def after_consensus(self, name: str, raft: Raft, now_us: int) -> None:
         seen = self._seen.get(name)
         if seen is None or seen.raft is not raft:
-            self._begins_with_its_disk(name, raft, now_us)
-            seen = self._seen[name] = Seen(raft)
+            self._check_recovered_state(name, raft, now_us)
+            seen = self._seen[name] = CheckedState(raft)
         log = raft.log
         state = (
             raft.applying.handed_index, raft.commit_index, raft.current_term, raft.role, log.last_index,
@@ -107,7 +107,7 @@ class Invariants:
             if role is Role.LEADER:
                 self.configurations.on_leader_log(raft)
         if durable != seen.durable_index:
-            self._believed_durable(name, raft, seen, now_us)
+            self._check_durable_index(name, raft, seen, now_us)
         leads = role is Role.LEADER
         if leads and self.leader_of.get(term) != name:
             self._election_safety(name, raft, seen, now_us)
@@ -116,25 +116,27 @@ class Invariants:
             seen.config = self.configurations.latest_in(seen.terms)
         if commit != seen.commit_index:
             self._state_machine_safety(name, raft, seen, before, now_us)
-        self._members(name, raft, seen, before, now_us)
+        self._check_membership(name, raft, seen, before, now_us)
         seen.led_term = term if leads else 0
 
-    def _on_term(self, name: str, raft: Raft, seen: Seen) -> None:
+    def _on_term(self, name: str, raft: Raft, seen: CheckedState) -> None:
         if raft.current_term < seen.current_term:
-            raise Violation("term goes back", f"{name}: {raft.current_term} < {seen.current_term}")
+            raise Violation("terms never decrease", f"{name}: {raft.current_term} < {seen.current_term}")
         if seen.current_term and raft.voted_for == name and not (raft.election and raft.election.is_transfer):
             self.configurations.on_raised(name, raft)
         seen.current_term = raft.current_term
 
-    def _members(self, name: str, raft: Raft, seen: Seen, before: tuple[int, Membership | None], now_us: int) -> None:
+    def _check_membership(
+        self, name: str, raft: Raft, seen: CheckedState, before: tuple[int, Membership | None], now_us: int
+    ) -> None:
         """Check that the latest configuration in the log is the active one, whether committed or not
         (one-change-at-a-time, snapshot-names-members)."""
         index, config = seen.config
         if seen.config is not before and seen.config != before or raft.membership is not seen.membership:
             if config is not None and raft.membership != config:
                 raise Violation(
-                    "the latest configuration in the log is in force",
-                    f"{name} goes by {raft.membership.describe()}; its log says at {index}: {config.describe()}",
+                    "the latest configuration in the log is active",
+                    f"{name} uses {raft.membership.describe()}, but entry {index} contains {config.describe()}",
                 )
             seen.membership = raft.membership
         if raft.role is Role.LEADER and index > before[0] and seen.terms[index - 1] == raft.current_term:
@@ -145,30 +147,30 @@ class Invariants:
             if Membership.decode(snapshot.config) != self.configurations.at(snapshot.index):
                 raise Violation(
                     "a snapshot names its members",
-                    f"{name}'s, of {snapshot.index}: {Membership.decode(snapshot.config).describe()}, those are "
+                    f"{name}'s snapshot {snapshot.index} has {Membership.decode(snapshot.config).describe()}; expected "
                     f"{self.configurations.at(snapshot.index).describe()}",
                 )
 
-    def _begins_with_its_disk(self, name: str, raft: Raft, now_us: int) -> None:
-        """Check that a new consensus knows all terms, votes and entries that its node promised (fence of Recover)."""
+    def _check_recovered_state(self, name: str, raft: Raft, now_us: int) -> None:
+        """Check that a restarted consensus actor knows every durable term, vote and entry (recover-is-a-fence)."""
         disk_model = self._settled(name, now_us)
         term, voted_for = disk_model.hard_state
         same_vote = raft.current_term > term or raft.voted_for == voted_for or raft.voted_for and not voted_for
         if raft.current_term < term or not same_vote:
             raise Violation(
-                "begins with what is on disk",
+                "recovered state matches the disk",
                 f"{name}: term {raft.current_term}, vote {raft.voted_for}; on disk {disk_model.hard_state}",
             )
         log, held = raft.log, disk_model.held(raft.snapshot.index)
         durable = log.durable_index
         knows = durable <= len(held) and (not durable or log.term(durable) == held[durable - 1])
-        # If the disk holds more, a leader's entries may have replaced that in the same batch.
+        # Extra entries on disk are allowed if a leader has overwritten them in the same batch.
         if knows and durable < len(held):
             knows = durable < log.last_index and log.term(durable + 1) != held[durable]
         if not knows:
-            raise Violation("begins with what is on disk", f"{name}: {durable} entries; on disk {len(held)}")
+            raise Violation("recovered state matches the disk", f"{name}: {durable} entries; on disk {len(held)}")
 
-    def _log_matching(self, name: str, raft: Raft, seen: Seen) -> None:
+    def _log_matching(self, name: str, raft: Raft, seen: CheckedState) -> None:
         """Check that entries with the same index and term are equal, and by induction all entries before them."""
         log, terms, base = raft.log, seen.terms, raft.log.base_index
         if base and (base > len(self.committed) or log.term(base) != self.committed[base - 1].term):
@@ -178,7 +180,7 @@ class Invariants:
         elif base > max(seen.base_index, raft.snapshot.older_index):
             raise Violation(
                 "a damaged snapshot can be replaced",
-                f"{name}: log after {base}, the snapshot before the last one reaches to {raft.snapshot.older_index}",
+                f"{name}: log compacted through {base}, but the previous snapshot ends at {raft.snapshot.older_index}",
             )
         seen.base_index = base
         agreed = min(log.last_index, len(terms))
@@ -205,21 +207,23 @@ class Invariants:
             before = term
         seen.last = (log.last_index, log.last_term)
 
-    def _believed_durable(self, name: str, raft: Raft, seen: Seen, now_us: int) -> None:
-        """Check that what the core takes for durable is on the disk (durable-before-said,
-        overwritten-append-proves-nothing)."""
+    def _check_durable_index(self, name: str, raft: Raft, seen: CheckedState, now_us: int) -> None:
+        """Check that every entry that the core considers durable is really on disk.
+
+        This covers the rules durable-before-said and overwritten-append-proves-nothing.
+        """
         durable = seen.durable_index = raft.log.durable_index
         terms, last = self._settled(name, now_us).held(), raft.log.last_index
         if durable > min(last, len(terms)) or (durable and terms[durable - 1] != raft.log.term(durable)):
-            found = f"{durable} of {last} for durable; on disk {len(terms)}: {terms[-5:]}"
-            raise Violation("durable is on disk", f"{name} takes {found}")
+            found = f"{durable} of {last} entries durable; on disk {len(terms)}: {terms[-5:]}"
+            raise Violation("durable is on disk", f"{name} considers {found}")
 
     def _settled(self, name: str, now_us: int) -> DiskModel:
         disk_model = self.disk_models[name]
         disk_model.settle(now_us)
         return disk_model
 
-    def _election_safety(self, name: str, raft: Raft, seen: Seen, now_us: int) -> None:
+    def _election_safety(self, name: str, raft: Raft, seen: CheckedState, now_us: int) -> None:
         """Check that a term has one leader, whose log has all committed entries, and whose own vote is on its disk."""
         term = raft.current_term
         other = self.leader_of.setdefault(term, name)
@@ -227,8 +231,8 @@ class Invariants:
             raise Violation("election safety", f"{other} and {name} lead in term {term}")
         disk_model = self._settled(name, now_us)
         if disk_model.hard_state != (term, name):
-            raise Violation("durable before said", f"{name} leads term {term}, on disk {disk_model.hard_state}")
-        self._elected(name, raft, seen)
+            raise Violation("durable before sent", f"{name} leads term {term}, on disk {disk_model.hard_state}")
+        self._check_votes(name, raft, seen)
         self.configurations.on_led(name)
         log = self._leader_runs[term] = [*raft.log._run_first], [*raft.log._run_term], raft.log.last_index
         for index in range(len(self.committed), 0, -1):
@@ -236,9 +240,8 @@ class Invariants:
                 self._leader_completeness(term, log, index)
                 return  # it has this entry, so by log matching also all before it
 
-    def _elected(self, name: str, raft: Raft, seen: Seen) -> None:
-        """Check that a majority elected the leader: of the configuration under which it campaigned (in a joint one, of
-        both sets), and of the data directories that are its members."""
+    def _check_votes(self, name: str, raft: Raft, seen: CheckedState) -> None:
+        """Check that a quorum of the leader's configuration voted for it. Only votes from member stores count."""
         _, config = self.configurations.latest_in(seen.terms)
         config = config or self.configurations.founding
         stores = {node: config.stores.get(node, 0) or self.disk_models[node].store_id for node in config.electorate}
@@ -256,31 +259,33 @@ class Invariants:
         if index < first[0]:
             return
         if index > last_index or terms[run] != self.committed[index - 1].term:
-            raise Violation("leader completeness", f"{self.leader_of[term]} leads {term} without committed {index}")
+            raise Violation("leader completeness", f"{self.leader_of[term]} leads term {term} without entry {index}")
 
     def _state_machine_safety(
-        self, name: str, raft: Raft, seen: Seen, before: tuple[int, Membership | None], now_us: int
+        self, name: str, raft: Raft, seen: CheckedState, before: tuple[int, Membership | None], now_us: int
     ) -> None:
         """Check that committed entries never change, on any node."""
         if raft.commit_index < seen.commit_index:
-            raise Violation("commit goes back", f"{name}: {raft.commit_index} < {seen.commit_index}")
+            raise Violation("the commit index never decreases", f"{name}: {raft.commit_index} < {seen.commit_index}")
         committed, log = self.committed, raft.log
         by_snapshot = raft.commit_index == raft.snapshot.index  # a snapshot of an older leader may have arrived late
         led = seen.led_term == raft.current_term and not by_snapshot
         if led and log.term(raft.commit_index) != raft.current_term:
             raise Violation(
-                "commits by its own term",
+                "a leader commits only entries of its term",
                 f"{name}, leader of {raft.current_term}, commits {raft.commit_index} of {log.term(raft.commit_index)}",
             )
         known = min(raft.commit_index, len(committed))
         if known and log.term(known) != committed[known - 1].term:
             was = committed[known - 1].term
-            raise Violation("committed changes", f"{name}: entry {known} has term {log.term(known)}, not {was}")
+            raise Violation(
+                "committed entries never change", f"{name}: entry {known} has term {log.term(known)}, not {was}"
+            )
         if raft.commit_index > len(committed):
-            # The commit may let the leader append the next configuration of a change at once. That one does not count
-            # yet.
+            # A commit may make the leader append the next configuration immediately, but the quorum for this commit
+            # comes from the previous one.
             begun = raft.role is Role.LEADER and seen.config[0] > before[0] and before[1] is not None
-            self._on_quorum(name, raft, (before if begun else seen.config)[1], now_us)
+            self._check_commit_quorum(name, raft, (before if begun else seen.config)[1], now_us)
             for index in range(len(committed) + 1, raft.commit_index + 1):
                 entry = self._entries[index, log.term(index)][0]
                 committed.append(entry)
@@ -294,9 +299,8 @@ class Invariants:
                     self._leader_completeness(term, leader_log, raft.commit_index)
         seen.commit_index = raft.commit_index
 
-    def _on_quorum(self, name: str, raft: Raft, config: Membership | None, now_us: int) -> None:
-        """Check that entries that are first known to be committed are on the disks of a majority. It is counted by the
-        active configuration, in a joint one of both sets. `config`: None for the initial one."""
+    def _check_commit_quorum(self, name: str, raft: Raft, config: Membership | None, now_us: int) -> None:
+        """Check that newly committed entries are durable on a quorum of `config`, or of the initial members if None."""
         index = raft.commit_index
         term = raft.log.term(index)
         config = config or self.configurations.founding
@@ -313,10 +317,10 @@ class Invariants:
             where = f"durable only on {holders}; {config.describe()}"
             raise Violation("committed is on a quorum", f"{name} commits {index} of {term}, {where}")
         for node, progress in (raft.leader.progress if raft.leader else {}).items():
-            self._counted(name, raft, node, progress.match_index, now_us)
+            self._check_match_index(name, raft, node, progress.match_index, now_us)
 
-    def _counted(self, name: str, raft: Raft, node: str, match_index: int, now_us: int) -> None:
-        """Check that a member's data directory holds what the leader takes it to hold (new-disk-is-a-new-node)."""
+    def _check_match_index(self, name: str, raft: Raft, node: str, match_index: int, now_us: int) -> None:
+        """Check that a member's store holds all entries up to the leader's match index (new-disk-is-a-new-node)."""
         disk = self.configurations.disk_of(node, raft.membership)
         if disk is not None:
             disk.settle(now_us)
@@ -327,7 +331,7 @@ class Invariants:
         if len(terms) < match_index or known and terms[match_index - 1] != raft.log.term(match_index):
             raise Violation(
                 "a leader counts what is durable",
-                f"{name} takes {node} to hold {match_index}; on its disk {len(terms)}: {terms[-5:]}",
+                f"{name} has match index {match_index} for {node}, which stores {len(terms)} entries: {terms[-5:]}",
             )
 
     # --- applier
@@ -351,38 +355,38 @@ class Invariants:
                 f"{name} at {index}: revision {machine.revision}, must be {self.reference.revision_at[index]}",
             )
 
-    # --- starts
+    # --- recovery
 
     def on_found(self, name: str, terms: list[int], hard_state: Any, done_us: int, now_us: int) -> None:
-        """Check the log that a new log_writer has found."""
+        """Check the log that a starting log_writer has recovered."""
         disk_model = self.disk_models[name]
         if name not in self.lost and not disk_model.on_found(terms, hard_state, now_us, done_us):
             possible = [(len(each), each[-3:], state) for each, state in disk_model.possible()]
             raise Violation(
-                "what was durable is found",
+                "durable data is recovered",
                 f"{name} found {len(terms)} entries {terms[-3:]}, {hard_state}; possible {possible}",
             )
 
     def on_snapshot_found(self, name: str, index: int, done_us: int, now_us: int) -> None:
-        """Check the newest snapshot that a new snapshot_writer has found."""
+        """Check the snapshot that a starting snapshot_writer has recovered."""
         disk_model = self.disk_models[name]
         is_damaged = name in self.damaged or name in self.flipped
         if name not in self.lost and not disk_model.on_snapshot_found(index, is_damaged, now_us, done_us):
             possible = sorted(disk_model.possible_snapshots())
-            raise Violation("what was durable is found", f"{name} found snapshot {index}; possible {possible}")
+            raise Violation("durable data is recovered", f"{name} found snapshot {index}; possible {possible}")
 
     def on_snapshot_saved(self, name: str, index: int, contents: bytes) -> None:
-        """Check that all snapshots of an index are equal, byte by byte: they follow from the log alone."""
+        """Check that all snapshots at the same index are byte-identical, since they depend only on the log."""
         other, first = self._snapshot_at.setdefault(index, (name, blake2b(contents).digest()))
         if blake2b(contents).digest() != first:
             raise Violation("equal snapshots", f"{name}'s snapshot of {index} entries differs from that of {other}")
 
     def on_crash(self, name: str, now_us: int) -> None:
-        """Note a crash: writes that were under way are in doubt."""
+        """Record a crash, which leaves the node's unfinished writes in doubt."""
         self.disk_models[name].crash(now_us)
 
     def on_wiped(self, name: str, now_us: int) -> None:
-        """Note that the disk was wiped."""
+        """Archive the model of a wiped disk and start an empty one."""
         disk_model = self._settled(name, now_us)
         self.configurations.former[name, disk_model.store_id] = disk_model
         self.add(name)

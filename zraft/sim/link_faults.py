@@ -1,4 +1,4 @@
-"""Faults of links between nodes, clients and operators: cut in one direction or both, slow, lossy, or flapping."""
+"""Simulated network faults: partitions, one-way links, lag, loss and flapping."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from zraft.raft import Role
 from zraft.sim.availability import Availability, raft_of
 from zraft.sim.clients import SimClient
 from zraft.sim.network import Network
-from zraft.sim.node import Machine
-from zraft.sim.operators import Operator
+from zraft.sim.node import SimMachine
+from zraft.sim.operators import SimOperator
 from zraft.sim.options import MAX_LAG_US
 from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
@@ -23,7 +23,7 @@ Pairs = list[tuple[str, str]]  # each is (sender, receiver)
 
 
 class LinkFaults:
-    """Each `_kind` injects that fault for a random time, and describes it; it returns "" if it did nothing."""
+    """Injects network faults. Each fault has a method of its name that returns a description, or "" if skipped."""
 
     def __init__(
         self,
@@ -31,8 +31,8 @@ class LinkFaults:
         network: Network,
         availability: Availability,
         clients: Mapping[str, SimClient | Program],
-        operators: dict[str, Operator],
-        add_machine: Callable[[str, bool], Machine],
+        operators: dict[str, SimOperator],
+        add_machine: Callable[[str, bool], SimMachine],
     ) -> None:
         self._shared = shared
         self._network = network
@@ -44,14 +44,14 @@ class LinkFaults:
         self._rng = Random(f"faults {shared.seed}")
         self._active = False
 
-    def _pause_slot(self, machine: Machine, actor: str, pause_us: int) -> None:
+    def _pause_slot(self, machine: SimMachine, actor: str, pause_us: int) -> None:
         raise NotImplementedError
 
-    def _others(self, machine: Machine) -> list[str]:
+    def _others(self, machine: SimMachine) -> list[str]:
         return [name for name in self._shared.names if name != machine.name]
 
-    def _cut_for(self, pairs: Pairs, what: str, paused: Machine | None = None) -> str:
-        """Cut links for a random time. `paused`: its clock stands still meanwhile, so that it does not notice."""
+    def _cut_for(self, pairs: Pairs, what: str, paused: SimMachine | None = None) -> str:
+        """Cut links for a random time. The election timer of `paused` is suspended, so that it does not notice."""
         hold = self._rng.random() < 0.4
         cut_us = self._rng.choice([self._rng.randint(50_000, 2_000_000), self._rng.randint(2_000_000, 8_000_000)])
         self._cut(pairs, hold, cut_us)
@@ -68,44 +68,44 @@ class LinkFaults:
         for sender, receiver in pairs:
             self._network.heal_link(sender, receiver)
 
-    def _partition(self, machine: Machine) -> str:
-        everybody = [*self._shared.names, *self._clients, *self._operators]
-        side = {name for name in everybody if self._rng.random() < 0.5}
-        pairs = [(one, two) for one in everybody for two in everybody if (one in side) != (two in side)]
-        return self._cut_for(pairs, f"{' '.join(name for name in everybody if name in side)} from the rest")
+    def _partition(self, machine: SimMachine) -> str:
+        participants = [*self._shared.names, *self._clients, *self._operators]
+        side = {name for name in participants if self._rng.random() < 0.5}
+        pairs = [(one, two) for one in participants for two in participants if (one in side) != (two in side)]
+        return self._cut_for(pairs, f"{' '.join(name for name in participants if name in side)} from the rest")
 
-    def _isolate(self, machine: Machine) -> str:
+    def _isolate(self, machine: SimMachine) -> str:
         """Cut a node off from the other nodes. Clients may still reach it."""
         others = self._others(machine)
         if self._rng.random() < 0.3:
             others += [*self._clients, *self._operators]
         paused = machine if self._rng.random() < 0.5 else None
-        what = f"{machine.name}{' asleep' if paused else ''} from {' '.join(others)}"
+        what = f"{machine.name}{' (timer paused)' if paused else ''} from {' '.join(others)}"
         return self._cut_for(both_ways(machine.name, others), what, paused)
 
-    def _one_way(self, machine: Machine) -> str:
+    def _one_way(self, machine: SimMachine) -> str:
         pairs = [(machine.name, other) for other in self._others(machine)]
         if self._rng.random() < 0.5:
             pairs = [(other, name) for name, other in pairs]
-        return self._cut_for(pairs, shown(pairs))
+        return self._cut_for(pairs, format_pairs(pairs))
 
-    def _one_link(self, machine: Machine) -> str:
-        """Cut the link between two nodes, of which one may lead. All others reach both of them (check-quorum)."""
+    def _one_link(self, machine: SimMachine) -> str:
+        """Cut the link between two nodes, which both stay reachable from all others (check-quorum)."""
         others = self._others(machine)
         if not others:
             return ""
         both = both_ways(machine.name, [self._rng.choice(others)])
         pairs = self._rng.choice([both, both[:1], both[1:]])
-        return self._cut_for(pairs, shown(pairs))
+        return self._cut_for(pairs, format_pairs(pairs))
 
-    def _partial(self, machine: Machine) -> str:
+    def _partial(self, machine: SimMachine) -> str:
         """Cut the links between some pairs of nodes that both reach other nodes (as at Cloudflare in 2020)."""
         names = self._shared.names
         pairs = [(one, two) for one in names for two in names if one < two and self._rng.random() < 0.4]
         both = pairs + [(two, one) for one, two in pairs]
         return self._cut_for(both, " ".join(f"{one}|{two}" for one, two in pairs)) if pairs else ""
 
-    def _flap(self, machine: Machine) -> str:
+    def _flap(self, machine: SimMachine) -> str:
         others = self._others(machine)
         if not others:
             return ""
@@ -123,7 +123,7 @@ class LinkFaults:
             for sender, receiver in pairs:
                 self._network.cut_link(sender, receiver, hold=False)
 
-    def _lag(self, machine: Machine) -> str:
+    def _lag(self, machine: SimMachine) -> str:
         """Delay all frames to a node, or from it, so that nodes act on outdated information
         (read-joins-a-later-round)."""
         pairs = [(other, machine.name) for other in self._others(machine)]
@@ -134,15 +134,18 @@ class LinkFaults:
         for pair in pairs:
             self._network.lag_us[pair] = lag_us
         self._scheduler.at(end_us, self._end_lag, pairs)
-        return f"{shown(pairs)} by {lag_us} us" if pairs else ""
+        return f"{format_pairs(pairs)} by {lag_us} us" if pairs else ""
 
     def _end_lag(self, pairs: Pairs) -> None:
         for pair in pairs:
             self._network.lag_us.pop(pair, None)
 
-    def _cut_with_tail(self, machine: Machine) -> str:
-        """Cut the leader off, with its clock stopped, while clients fill its log. It is linked again when its successor
-        has a snapshot that conflicts with its log, and no log from before that (no-snapshot-of-the-past)."""
+    def _cut_with_tail(self, machine: SimMachine) -> str:
+        """Isolate the leader and suspend its election timer while clients fill its log.
+
+        It is reconnected once its successor has compacted the log and must send a conflicting snapshot
+        (no-snapshot-of-the-past).
+        """
         rafts = {name: raft_of(each) for name, each in self._network.machines.items()}
         leading = [name for name, raft in rafts.items() if raft is not None and raft.role is Role.LEADER]
         if not leading or len(rafts) == 1:
@@ -154,7 +157,7 @@ class LinkFaults:
         self._seek_conflict((leader, pairs, self._scheduler.now_us + CUT_WITH_TAIL_US))
         return leader.name
 
-    def _seek_conflict(self, sought: tuple[Machine, Pairs, int]) -> None:
+    def _seek_conflict(self, sought: tuple[SimMachine, Pairs, int]) -> None:
         machine, pairs, end_us = sought
         now_us, raft = self._scheduler.now_us, raft_of(machine)
         if not self._active or raft is None or now_us >= end_us:
@@ -169,7 +172,7 @@ class LinkFaults:
                 return
         self._scheduler.at(now_us + SEEK_CONFLICT_US, self._seek_conflict, sought)
 
-    def _loss_burst(self, machine: Machine) -> str:
+    def _loss_burst(self, machine: SimMachine) -> str:
         network, options = self._network, self._shared.options
         network.loss, network.duplication = self._rng.uniform(0, 0.3), self._rng.uniform(0, 0.5)
         network.long_delay = 0.1
@@ -189,5 +192,5 @@ def both_ways(name: str, others: list[str]) -> Pairs:
     return [(name, other) for other in others] + [(other, name) for other in others]
 
 
-def shown(pairs: Pairs) -> str:
+def format_pairs(pairs: Pairs) -> str:
     return " ".join(f"{sender}>{receiver}" for sender, receiver in pairs)

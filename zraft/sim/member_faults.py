@@ -1,7 +1,7 @@
-"""Random changes of members: at any time, several at once, sensible or not.
+"""Random membership changes, including concurrent and invalid ones.
 
-Mostly operators follow docs/OPERATIONS.md: a node joins with an empty data directory, and a former member is wiped
-before it joins again. Sometimes they do not; then the change must be refused, or do no harm.
+Operators usually follow docs/OPERATIONS.md: a node joins with an empty data directory, and a former member is wiped
+before it rejoins. When they do not, the change must be rejected or be harmless.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from zraft.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.sim.availability import leader_of, raft_of
 from zraft.sim.link_faults import LinkFaults, both_ways
-from zraft.sim.node import Machine
+from zraft.sim.node import SimMachine
 from zraft.sim.operators import OPERATORS, MemberChange, as_json
 
 MAX_VOTERS = 7
@@ -26,16 +26,16 @@ FINALIZE_RETRY_US = 1_000_000
 
 
 class MemberFaults(LinkFaults):
-    """Changes of members as faults. Each `_kind` describes what it did, as in LinkFaults."""
+    """Injects membership changes. As in LinkFaults, each fault's method returns a description of what it did."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._configurations = self._shared.invariants.configurations
 
-    def _start(self, machine: Machine) -> None:
+    def _start(self, machine: SimMachine) -> None:
         raise NotImplementedError
 
-    def _crash(self, machine: Machine, power: bool) -> str:
+    def _crash(self, machine: SimMachine, power: bool) -> str:
         raise NotImplementedError
 
     # --- the state of the members
@@ -45,37 +45,37 @@ class MemberFaults(LinkFaults):
         configs = (self._configurations.newest, *self._configurations.pending())
         return {node for members in configs for node in members.members}
 
-    def is_whole(self, name: str, members: Membership) -> bool:
-        """Return whether a member has all the data that it ever held, and will keep it."""
+    def is_intact(self, name: str, members: Membership) -> bool:
+        """Return whether a member's data has been neither wiped nor corrupted."""
         invariants = self._shared.invariants
         if name not in self._network.machines or name in invariants.lost or name in invariants.damaged:
             return False
         store = members.stores.get(name, 0)
         return not store or store == invariants.disk_models[name].store_id
 
-    def stays_electable(self, members: Membership, but: str = "") -> bool:
-        """Return whether a majority has its data, without `but`, now and after the change that is under way."""
+    def stays_electable(self, members: Membership, excluding: str = "") -> bool:
+        """Return whether the current and the target voters each have an intact quorum, not counting `excluding`."""
         target = set(members.target) & members.members.keys()
         for voters in (members.voters, members.outgoing, target):
-            whole = [name for name in voters if name != but and self.is_whole(name, members)]
-            if voters and 2 * len(whole) <= len(voters):
+            intact = [name for name in voters if name != excluding and self.is_intact(name, members)]
+            if voters and 2 * len(intact) <= len(voters):
                 return False
         return True
 
     def is_majority_lost(self) -> bool:
-        """Return whether too few members have their data for a majority, because of changes and damage together."""
+        """Return whether membership changes and data loss together have left no quorum with intact data."""
         configurations = self._configurations
         return not all(self.stays_electable(members) for members in (configurations.newest, *configurations.held()))
 
     def _members_may_change(self) -> bool:
-        """Return whether a change of members is under way, or may be."""
+        """Return whether a membership change may be in progress."""
         idle = all(operator.is_idle for operator in self._operators.values())
         return not idle or self._configurations.newest.is_changing or bool(self._configurations.pending())
 
     # --- machines that join
 
     def _ready_joiner(self) -> str:
-        """Return a machine that waits to be added, a new one if necessary; "": there is none."""
+        """Prepare an empty machine to join the cluster. Return its name, or "" if none is available."""
         members = self._possible_members()
         names = [name for name in self._shared.addresses if name not in members]
         if not names:
@@ -89,8 +89,10 @@ class MemberFaults(LinkFaults):
         return name
 
     def _is_last_known_member(self, name: str) -> bool:
-        """Return whether a client knows no other member than this node, which was one. Before such a node is wiped, the
-        clients must have asked again who the members are (docs/OPERATIONS.md)."""
+        """Return whether some client knows no current member other than this node.
+
+        Such a node must not be wiped until the clients have refreshed their member lists (docs/OPERATIONS.md).
+        """
         configurations = self._configurations
         known = [client.known_nodes() for client in self._clients.values()]
         for members in (configurations.newest, *configurations.held()):
@@ -99,12 +101,12 @@ class MemberFaults(LinkFaults):
                 return True
         return False
 
-    def _is_empty(self, machine: Machine) -> bool:
+    def _is_empty(self, machine: SimMachine) -> bool:
         disk_model = self._shared.invariants.disk_models[machine.name]
         return machine.joins and not disk_model.terms and not disk_model.snapshot_index
 
-    def _wipe_to_join(self, machine: Machine) -> None:
-        """Wipe a machine that is no member, as operators are told to, and start it so that it waits to be added."""
+    def _wipe_to_join(self, machine: SimMachine) -> None:
+        """Wipe a non-member, as the manual instructs, and start it in join mode."""
         if machine.processes:
             machine.crash(power=True)
             machine.disk.wipe()
@@ -149,7 +151,7 @@ class MemberFaults(LinkFaults):
         joiners = {self._ready_joiner() for _ in range(self._rng.choice([0, 0, 1, 1, 2, 3]))} - {""}
         joining = sorted(joiners)[: MAX_VOTERS - len(kept)]
         if len(kept) > 1 and joining and self._rng.random() < 0.5:
-            kept = kept[len(joining) :]  # so that any set may follow any other, even with no node in common
+            kept = kept[len(joining) :]  # also covers disjoint voter sets
         return self._set(kept, joining)
 
     def _set(self, kept: list[str], joining: list[str]) -> MemberChange:
@@ -169,18 +171,18 @@ class MemberFaults(LinkFaults):
         return f"{name} asks {node} to {change.what}"
 
     def _finalize_upgrade(self, _argument: None) -> None:
-        """Ask for the highest feature level until the cluster has it: that is refused while a member is down."""
+        """Request the highest feature level, and keep retrying, because it is rejected while a member is down."""
         if self._active and self._configurations.newest.level < HIGHEST_LEVEL:
             change = MemberChange(as_json(op="finalize-upgrade"), "finalize the upgrade")
             self._ask(change, self._rng.choice(self._shared.names))
             self._scheduler.at(self._scheduler.now_us + FINALIZE_RETRY_US, self._finalize_upgrade, None)
 
-    def _members(self, machine: Machine) -> str:
+    def _members(self, machine: SimMachine) -> str:
         change = self._draw_change()
         return self._ask(change, machine.name) if change else ""
 
-    def _members_at_once(self, machine: Machine) -> str:
-        """Ask for several conflicting changes at once, at several nodes, which may be cut off from each other."""
+    def _members_at_once(self, machine: SimMachine) -> str:
+        """Send conflicting changes to several nodes concurrently, possibly across a partition."""
         changes = [change for change in (self._draw_change() for _ in range(self._rng.randint(2, 4))) if change]
         if self._rng.random() < 0.5:
             self._cut(both_ways(machine.name, self._others(machine)), self._rng.random() < 0.4, 1_000_000)
@@ -193,8 +195,8 @@ class MemberFaults(LinkFaults):
     def _ask_later(self, asked: tuple[MemberChange, str]) -> None:
         self._ask(*asked)
 
-    def _unfit_joiner(self, machine: Machine) -> str:
-        """Ask to add a node that is down, another than was meant, one with old data, or one at a member's address."""
+    def _unfit_joiner(self, machine: SimMachine) -> str:
+        """Try to add a node that is down, has the wrong identity, holds stale data, or uses a member's address."""
         shared, members = self._shared, self._possible_members()
         others = [name for name in shared.names if name not in members]
         at = shared.addresses[machine.name]
@@ -203,7 +205,9 @@ class MemberFaults(LinkFaults):
             name = f"x{machine.name}"
             client = at.client if self._rng.random() < 0.5 else "tcp://127.0.0.1:9999"
             body = as_json(op="add", id=name, peer=at.peer, client=client, learner=False)
-            return self._ask(MemberChange(body, f"add {name} where {machine.name} is", must_fail=True), machine.name)
+            return self._ask(
+                MemberChange(body, f"add {name} at {machine.name}'s address", must_fail=True), machine.name
+            )
         other = self._network.machines[self._rng.choice(others)]
         if what == "dead":
             other.crash(power=False)
@@ -213,10 +217,10 @@ class MemberFaults(LinkFaults):
         store = shared.invariants.disk_models[other.name].store_id
         former = self._configurations.is_member_store(other.name, store)
         change = self._add(other.name, False)
-        return self._ask(change._replace(what=f"{change.what}{', as it is' if former else ''}"), machine.name)
+        return self._ask(change._replace(what=f"{change.what}{' without wiping it' if former else ''}"), machine.name)
 
-    def _rejoin(self, machine: Machine) -> str:
-        """Remove, wipe and add a member again. What it had sent before arrives only then (new-disk-is-a-new-node)."""
+    def _rejoin(self, machine: SimMachine) -> str:
+        """Remove, wipe and re-add a member, then deliver its delayed earlier messages (new-disk-is-a-new-node)."""
         leader, name = self._leader(), machine.name
         if leader is None or leader.name == name or name not in self._configurations.newest.voters:
             return ""
@@ -227,7 +231,7 @@ class MemberFaults(LinkFaults):
         self._seek_removal((machine, leader, self._scheduler.now_us + SEEK_FOR_US))
         return name
 
-    def _seek_removal(self, sought: tuple[Machine, Machine, int]) -> None:
+    def _seek_removal(self, sought: tuple[SimMachine, SimMachine, int]) -> None:
         machine, leader, end_us = sought
         now_us = self._scheduler.now_us
         if not self._active or now_us >= end_us:
@@ -240,7 +244,7 @@ class MemberFaults(LinkFaults):
             self._ask(self._add(machine.name, self._rng.random() < 0.3), leader.name)
             self._seek_return((machine, leader, frames, now_us + SEEK_FOR_US))
 
-    def _seek_return(self, sought: tuple[Machine, Machine, list[bytes], int]) -> None:
+    def _seek_return(self, sought: tuple[SimMachine, SimMachine, list[bytes], int]) -> None:
         machine, leader, frames, end_us = sought
         now_us, raft = self._scheduler.now_us, raft_of(leader)
         if not self._active or now_us >= end_us:
@@ -251,8 +255,8 @@ class MemberFaults(LinkFaults):
             self._shared.counts["rejoin"] += 1
             self._network.arrive_late(leader.name, frames)
 
-    def _crash_in_change(self, machine: Machine) -> str:
-        """Crash the leader, or a future voter, or cut one of them off, while a configuration is not committed yet."""
+    def _crash_in_change(self, machine: SimMachine) -> str:
+        """Crash or isolate the leader or a future voter while a configuration is uncommitted."""
         if self._rng.random() < 0.4:
             return self._promote_unheard()
         asked = self._members(machine)
@@ -260,8 +264,9 @@ class MemberFaults(LinkFaults):
         return asked
 
     def _promote_unheard(self) -> str:
-        """Make a learner a needed voter, and crash the leader before the learner hears of it
-        (learners-answer-candidates)."""
+        """Promote a learner whose vote will be needed, and crash the leader before the learner finds out
+        (learners-answer-candidates).
+        """
         leader, members = self._leader(), self._configurations.newest
         if leader is None or members.is_changing or leader.name not in members.voters:
             return ""
@@ -273,9 +278,9 @@ class MemberFaults(LinkFaults):
         self._operators[OPERATORS[0]].ask(self._set([node, other], []), leader.name, at_once=True)
         self._cut([(leader.name, node)], False, self._rng.randint(*CUT_US))
         self._seek_joint((leader, self._scheduler.now_us + UNHEARD_US))
-        return f"{leader.name} is asked to set {node} {other}, and not heard by {node}"
+        return f"{leader.name} is asked to set {node} {other} while cut off from {node}"
 
-    def _seek_joint(self, sought: tuple[Machine, int]) -> None:
+    def _seek_joint(self, sought: tuple[SimMachine, int]) -> None:
         leader, end_us = sought
         now_us, raft = self._scheduler.now_us, raft_of(leader)
         if not self._active or raft is None or now_us >= end_us:
@@ -294,9 +299,9 @@ class MemberFaults(LinkFaults):
         if raft is None or raft.config_index <= max(raft.commit_index, 1):
             self._scheduler.at(now_us + SEEK_US, self._seek_change, end_us)
         else:
-            self._scheduler.at(now_us + self._rng.randrange(15_000), self._strike_change, leader)
+            self._scheduler.at(now_us + self._rng.randrange(15_000), self._interrupt_change, leader)
 
-    def _strike_change(self, leader: Machine) -> None:
+    def _interrupt_change(self, leader: SimMachine) -> None:
         raft = raft_of(leader)
         if not self._active or raft is None:
             return
@@ -306,7 +311,7 @@ class MemberFaults(LinkFaults):
         newest = [name for name in others if name not in self._configurations.newest.voters]
         victim = self._network.machines[self._rng.choice([leader.name, leader.name, *newest[:1], *others[-1:]])]
         what = self._rng.choice(["power", "process", "cut", "cut", "consensus"])
-        self._shared.trace.event(self._scheduler.now_us, f"fault: amid a change of members: {victim.name}: {what}")
+        self._shared.trace.event(self._scheduler.now_us, f"fault: during a membership change: {victim.name}: {what}")
         if what == "cut":
             cut_us = self._rng.randint(*CUT_US)
             self._cut(both_ways(victim.name, self._others(victim)), self._rng.random() < 0.4, cut_us)
@@ -318,7 +323,7 @@ class MemberFaults(LinkFaults):
         if self._rng.random() < 0.5:
             self._seek_new_leader((leader, self._scheduler.now_us + SEEK_FOR_US))
 
-    def _seek_new_leader(self, sought: tuple[Machine, int]) -> None:
+    def _seek_new_leader(self, sought: tuple[SimMachine, int]) -> None:
         """Ask the next leader for a change before it knows what is committed (own-commit-first)."""
         former, end_us = sought
         now_us, leader = self._scheduler.now_us, self._leader()
@@ -331,16 +336,16 @@ class MemberFaults(LinkFaults):
         change = self._remove(self._rng.choice(list(raft.membership.members)))
         self._availability.unsettle()
         self._operators[OPERATORS[0]].ask(change, leader.name, at_once=True)
-        self._shared.trace.event(now_us, f"fault: {leader.name}, which has just begun, is asked to {change.what}")
+        self._shared.trace.event(now_us, f"fault: the newly elected {leader.name} is asked to {change.what}")
 
-    def _leader(self) -> Machine | None:
+    def _leader(self) -> SimMachine | None:
         raft = leader_of(self._network.machines.values())
         return None if raft is None else self._network.machines[raft.id]
 
-    # --- the calm phase
+    # --- recovery phase
 
     def cancel_change(self) -> None:
-        """Cancel a change that does not end: remove the node that does not catch up."""
+        """Cancel a stuck membership change by removing the learner that is not catching up."""
         leader, members = self._leader(), self._configurations.newest
         if leader is None:
             return

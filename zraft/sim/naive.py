@@ -20,7 +20,7 @@ SECOND_US = 1_000_000
 
 
 class NaiveCluster:
-    """The five nodes and their one client. `lines`: the transcript. `history`: the client's calls and answers."""
+    """Five nodes and one client. `lines` is the transcript, and `history` lists the client's operations."""
 
     def __init__(self, seed: int) -> None:
         self.lines: list[str] = []
@@ -30,14 +30,14 @@ class NaiveCluster:
         self._values: dict[str, str | None] = dict.fromkeys(NAMES)
         self._cut_off: set[str] = set()
         self._leader = NAMES[0]
-        self._answers: dict[str, set[str]] = {}
+        self._acks: dict[str, set[str]] = {}
         self._called_us: dict[str, int] = {}
 
-    def _say(self, text: str) -> None:
+    def _log(self, text: str) -> None:
         self.lines.append(f"{self._scheduler.now_us / SECOND_US:9.6f}  {text}")
 
     def run(self) -> None:
-        """Run three writes, a partition in the middle, a crash of the leader, and a read."""
+        """Run two writes with a partition between them, then crash the leader and read."""
         at = self._scheduler.at
         at(100_000, self._write, "a")
         at(200_000, self._cut, None)
@@ -54,52 +54,52 @@ class NaiveCluster:
     def _write(self, value: str) -> None:
         leader = self._leader
         self._called_us[value] = self._scheduler.now_us
-        self._say(f"client -> {leader}: set x = {value}")
+        self._log(f"client -> {leader}: set x = {value}")
         self._values[leader] = value
-        self._answers[value] = {leader}
+        self._acks[value] = {leader}
         for node in NAMES:
             if node != leader:
-                self._say(f"{leader} -> {node}: store x = {value}{' (lost)' if node in self._cut_off else ''}")
+                self._log(f"{leader} -> {node}: store x = {value}{' (lost)' if node in self._cut_off else ''}")
                 if node not in self._cut_off:
                     self._later(self._store, node, value)
 
     def _store(self, delivery: tuple[str, str]) -> None:
         node, value = delivery
         self._values[node] = value
-        self._say(f"{node} has x = {value}, and says so to {self._leader}")
-        self._later(self._take_answer, node, value)
+        self._log(f"{node} stores x = {value} and replies to {self._leader}")
+        self._later(self._on_ack, node, value)
 
-    def _take_answer(self, answer: tuple[str, str]) -> None:
-        node, value = answer
-        answers = self._answers[value]
-        answers.add(node)
-        if len(answers) == 1 + len(NAMES) // 2:
-            self._say(f"{self._leader} has {len(answers)} of {len(NAMES)}: {', '.join(sorted(answers))}")
-            self._say(f"{self._leader} -> client: x = {value} is ACKNOWLEDGED")
-            self._note("set", (value,), None, self._called_us[value])
+    def _on_ack(self, ack: tuple[str, str]) -> None:
+        node, value = ack
+        acks = self._acks[value]
+        acks.add(node)
+        if len(acks) == 1 + len(NAMES) // 2:
+            self._log(f"{self._leader} has {len(acks)} of {len(NAMES)}: {', '.join(sorted(acks))}")
+            self._log(f"{self._leader} -> client: x = {value} is ACKNOWLEDGED")
+            self._record("set", (value,), None, self._called_us[value])
 
     def _cut(self, _argument: None) -> None:
         others = [NAMES[1], self._rng.choice(NAMES[2:])]
         self._cut_off = set(others)
-        self._say(f"fault: {' and '.join(sorted(others))} are cut off; a majority remains")
+        self._log(f"fault: {' and '.join(sorted(others))} are cut off; a majority remains")
 
     def _crash_leader(self, _argument: None) -> None:
-        self._say(f"fault: {self._leader} crashes")
+        self._log(f"fault: {self._leader} crashes")
         self._leader = NAMES[1]
 
     def _heal(self, _argument: None) -> None:
         self._cut_off = set()
-        self._say(f"the network is whole; {self._leader} is next in the list and takes over, as it is")
+        self._log(f"the network heals; {self._leader} is next in the list and takes over without catching up")
 
     def _read(self, _argument: None) -> None:
         value = self._values[self._leader]
         called_us = self._scheduler.now_us
-        self._say(f"client -> {self._leader}: get x")
+        self._log(f"client -> {self._leader}: get x")
         self._scheduler.now_us += 1_000
-        self._say(f"{self._leader} -> client: x = {value}")
-        self._note("get", (), value, called_us)
+        self._log(f"{self._leader} -> client: x = {value}")
+        self._record("get", (), value, called_us)
 
-    def _note(self, op: str, args: tuple[str, ...], result: str | None, called_us: int) -> None:
+    def _record(self, op: str, args: tuple[str, ...], result: str | None, called_us: int) -> None:
         times = (called_us / SECOND_US, self._scheduler.now_us / SECOND_US)
         self.history.append(Operation("client", op, "x", args, result, *times, "ok", len(self.history) + 1))
 

@@ -10,36 +10,38 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from zraft.sim.node import Machine
+from zraft.sim.node import SimMachine
 from zraft.sim.shared import Shared
 from zraft.wire.peers import peek_bodies
 
-LONG_DELAY = 100  # the most times that a long delay is longer than the usual one
-HELD_FRAMES = 50  # a cut link that holds frames back keeps this many; later ones are lost
+LONG_DELAY = 100  # the maximum factor by which a long delay exceeds the usual one
+HELD_FRAMES = 50  # the buffer size of a cut link that holds frames; excess frames are dropped
 
 
 class Network:
-    """Carries frames between machines, clients and operators, which it knows by their names. `answer`: hands a frame
-    from a node (its name comes second) to a client or operator. `on_late_frames`: called before a link that heals
-    delivers what it held back."""
+    """Carries frames between named machines, clients and operators.
+
+    `deliver_response(client, node, frame)` passes a node's frame to a client or operator. `on_late_frames` is called
+    before a healed link delivers the frames that it held.
+    """
 
     def __init__(
-        self, shared: Shared, answer: Callable[[str, str, bytes], None], on_late_frames: Callable[[], None]
+        self, shared: Shared, deliver_response: Callable[[str, str, bytes], None], on_late_frames: Callable[[], None]
     ) -> None:
         options = shared.options
-        self.machines: dict[str, Machine] = {}
+        self.machines: dict[str, SimMachine] = {}
         # (sender, receiver) -> whether frames are held back until the link heals, not lost
         self.cut: dict[tuple[str, str], bool] = {}
         self.loss = options.loss
         self.duplication = options.duplication
         self.long_delay = options.long_delay
-        self._bulky_bytes_a_second = options.bulky_bytes_a_second
-        self._keeps_order = options.large_bytes > 0  # of bulky frames: parts come in order, over one connection
+        self._bulk_bytes_per_second = options.bulky_bytes_a_second
+        self._keeps_order = options.large_bytes > 0  # fragments share one connection, so they arrive in order
         self._free_us: dict[tuple[str, str], int] = {}  # pair -> when the link has carried all the bulky frames so far
-        self._queued: list[list[tuple[str, bytes]]] = []  # (receiver, frame) on narrow links; emptied as each arrives
-        self._least_us = options.delay_us[0]
+        self._queued: list[list[tuple[str, bytes]]] = []  # frames on throttled links; each is emptied on arrival
+        self._min_delay_us = options.delay_us[0]
         self._spread_us = options.delay_us[1] - options.delay_us[0]
-        self._answer = answer
+        self._deliver_response = deliver_response
         self._on_late_frames = on_late_frames
         self._trace = shared.trace
         self._scheduler = shared.scheduler
@@ -52,7 +54,7 @@ class Network:
     # --- links
 
     def cut_link(self, sender: str, receiver: str, hold: bool) -> None:
-        """Cut one direction of a link. `hold`: its frames are held back until it heals, as by TCP."""
+        """Cut one direction of a link. With `hold`, frames are buffered until it heals, as TCP would do."""
         self.cut[sender, receiver] = hold
 
     def heal_link(self, sender: str, receiver: str) -> None:
@@ -82,7 +84,7 @@ class Network:
 
     def heal(self) -> None:
         self.lag_us.clear()
-        self._bulky_bytes_a_second = 0
+        self._bulk_bytes_per_second = 0
         self._latest |= dict.fromkeys(self._free_us, self._scheduler.now_us)
         for queued in self._queued:
             self._scheduler.at(self._scheduler.now_us, self._arrive_from_queue, queued)
@@ -93,7 +95,7 @@ class Network:
         """Return whether a link is cut in at least one direction."""
         return (one, other) in self.cut or (other, one) in self.cut
 
-    def is_well(self, one: str, other: str) -> bool:
+    def is_healthy(self, one: str, other: str) -> bool:
         """Return whether frames pass in both directions without extra delay."""
         pairs = (one, other), (other, one)
         return not any(pair in self.cut or pair in self.lag_us for pair in pairs)
@@ -101,7 +103,7 @@ class Network:
     # --- frames
 
     def _draw_usual_us(self) -> int:
-        return self._least_us + int(self._random() * self._spread_us)
+        return self._min_delay_us + int(self._random() * self._spread_us)
 
     def _draw_delay_us(self) -> int:
         delay_us = self._draw_usual_us()
@@ -110,8 +112,7 @@ class Network:
         return delay_us
 
     def send_peer(self, sender: str, receiver: str, frame: bytes, bulky: bool = False) -> bool:
-        """Send a frame from node to node. Return False if there is no connection. bulky: over the one for what may be
-        large."""
+        """Send a peer frame, over the bulk connection if `bulky` is set. Return False if there is no connection."""
         pair = (sender, receiver)
         if pair in self.cut:
             self._counts["cut-frames"] += 1
@@ -135,19 +136,19 @@ class Network:
     def _carry(self, pair: tuple[str, str], frame: bytes, bulky: bool) -> None:
         scheduler = self._scheduler
         arrival_us = scheduler.now_us + self._draw_delay_us() + self.lag_us.get(pair, 0)
-        if bulky and self._bulky_bytes_a_second:
+        if bulky and self._bulk_bytes_per_second:
             begin_us = max(scheduler.now_us, self._free_us.get(pair, 0))
-            self._free_us[pair] = begin_us + len(frame) * 1_000_000 // self._bulky_bytes_a_second
+            self._free_us[pair] = begin_us + len(frame) * 1_000_000 // self._bulk_bytes_per_second
             arrival_us += self._free_us[pair] - scheduler.now_us
             self._counts["slow-frames"] += 1
             self._queued.append([(pair[1], frame)])
-        if bulky and (self._keeps_order or not peek_bodies(frame)):  # without bodies it is a part
+        if bulky and (self._keeps_order or not peek_bodies(frame)):  # a frame without bodies is a fragment
             arrival_us = max(arrival_us, self._latest.get(pair, 0))
         if arrival_us < self._latest.get(pair, 0):
             self._counts["reordered-frames"] += 1
         else:
             self._latest[pair] = arrival_us
-        if bulky and self._bulky_bytes_a_second:
+        if bulky and self._bulk_bytes_per_second:
             scheduler.at(arrival_us, self._arrive_from_queue, self._queued[-1])
         else:
             scheduler.at(arrival_us, self._arrive_at_peer, (pair[1], frame))
@@ -158,7 +159,7 @@ class Network:
 
     def _arrive_at_peer(self, arrival: tuple[str, bytes]) -> None:
         receiver, frame = arrival
-        self.hand_in(receiver, "transport", "peers", frame)
+        self.deliver(receiver, "transport", "peers", frame)
 
     def send_client(self, sender: str, receiver: str, frame: bytes, answer: bool) -> bool:
         """Send a frame from a client to a node, or back (`answer`). Return False if there is no connection."""
@@ -173,14 +174,14 @@ class Network:
     def _arrive_at_client(self, arrival: tuple[tuple[str, str], bytes]) -> None:
         (sender, receiver), frame = arrival
         if (sender, receiver) not in self.cut:
-            self._answer(receiver, sender, frame)
+            self._deliver_response(receiver, sender, frame)
 
     def _arrive_from_client(self, arrival: tuple[tuple[str, str], Any]) -> None:
         (sender, receiver), frame = arrival
         if (sender, receiver) not in self.cut:
-            self.hand_in(receiver, "frontend", "clients", (sender.encode(), frame))
+            self.deliver(receiver, "frontend", "clients", (sender.encode(), frame))
 
-    def hand_in(self, name: str, actor: str, port_name: str, frame: Any) -> None:
+    def deliver(self, name: str, actor: str, port_name: str, frame: Any) -> None:
         """Put a frame into the inbox of a port. It is lost if the node is down or the inbox is full."""
         process = self.machines[name].process
         if process is None:

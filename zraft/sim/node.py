@@ -1,9 +1,8 @@
-"""One machine of a run, and the process on it, which runs the shipped actors by the rules of `bus.thread`.
+"""A simulated machine and its process, which schedules the production actors like `bus.thread`.
 
-Each actor has a host of its own. No setting of a real node guarantees less: messages stay in order from each sender,
-but not between senders. An actor with something to do runs after a random delay, handles its mailbox in batches, and is
-then busy for as long as its disk operations took. The messages that it sent meanwhile are delivered when these are
-done.
+Each actor has its own host, which gives the weakest guarantees of any real thread layout: messages are ordered per
+sender, but not across senders. An actor with pending work runs after a random delay, handles its mailbox in batches,
+and stays busy for the duration of its disk operations. Its outgoing messages are delivered when those complete.
 """
 
 from __future__ import annotations
@@ -36,10 +35,10 @@ from zraft.messages import (
     StopRequest,
 )
 from zraft.sim.disk import SimDisk
-from zraft.sim.read_watch import ReadWatch
+from zraft.sim.read_watch import ReadChecker
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
-from zraft.sim.slot import Port, SimContext, Slot
+from zraft.sim.slot import SimContext, SimPort, SimSlot
 
 CONTROL_US = 30
 WATCHED = ("consensus", "applier")  # the invariants are checked after these have run
@@ -47,23 +46,23 @@ DISK_OWNERS = ("log_writer", "snapshot_writer")
 
 
 class Observer(Protocol):
-    """Is told what happens in the processes of a run."""
+    """Receives events from simulated processes."""
 
-    def after_run(self, process: Process, actor: Any) -> None:
-        """A consensus or an applier has handled a batch."""
+    def after_run(self, process: SimProcess, actor: Any) -> None:
+        """Called after the consensus or applier actor has handled a batch."""
 
-    def on_actor_died(self, process: Process, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
-        """An actor has died, of an error or because a fault killed it."""
+    def on_actor_died(self, process: SimProcess, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
+        """Called when an actor has raised an exception or been killed."""
 
-    def on_process_ended(self, machine: Machine, status: int, reason: str) -> None:
-        """The supervisor has stopped the node."""
+    def on_process_ended(self, machine: SimMachine, status: int, reason: str) -> None:
+        """Called when the supervisor has stopped the node."""
 
 
-class Process:
-    """One process of a node, from its start until it crashes or stops. `specs`: its actors, in order."""
+class SimProcess:
+    """A node's process, from its start until it crashes or stops. `specs` lists its actors in start order."""
 
     def __init__(
-        self, machine: Machine, shared: Shared, observer: Observer, specs: list[ActorSpec], number: int
+        self, machine: SimMachine, shared: Shared, observer: Observer, specs: list[ActorSpec], number: int
     ) -> None:
         self.machine = machine
         self.scheduler = shared.scheduler
@@ -71,19 +70,19 @@ class Process:
         self.alive = True
         self.paused_until_us = 0
         self.broken_hosts: set[str] = set()
-        self._deferred_control: list[tuple[Slot, Any]] = []  # for hosts that are busy or paused
+        self._deferred_control: list[tuple[SimSlot, Any]] = []  # for hosts that are busy or paused
         self._shared = shared
         self._observer = observer
-        self._reads = ReadWatch(machine.name)
+        self._reads = ReadChecker(machine.name)
         self._trace = shared.trace
         self._rng = shared.actor_rng
         self._random = self._rng.random
-        self._run_slot = self._run  # a bound method, made once because it is used often
+        self._run_slot = self._run  # cache the bound method for the hot path
         self._delay_us = shared.options.actor_delay_us
-        self.slots: dict[str, Slot] = {}
+        self.slots: dict[str, SimSlot] = {}
         for spec in specs:
             disk = machine.disk if spec.name in DISK_OWNERS else None
-            self.slots[spec.name] = Slot(machine.name, spec, disk, spec.name in WATCHED)
+            self.slots[spec.name] = SimSlot(machine.name, spec, disk, spec.name in WATCHED)
         host_of = {name: f"host of {name}" for name in self.slots}
         self._hosts = {host: name for name, host in host_of.items()}
         names = list(self.slots)
@@ -91,7 +90,7 @@ class Process:
         def make_supervisor(context: Any) -> Actor:
             return Supervisor(context, names, host_of, self.start_thread)
 
-        self.slots["supervisor"] = Slot(machine.name, ActorSpec("supervisor", make_supervisor), None, False)
+        self.slots["supervisor"] = SimSlot(machine.name, ActorSpec("supervisor", make_supervisor), None, False)
         self._start_actor(self.slots["supervisor"], StartActor("supervisor", 1, {}))
         supervisor = self.slots["supervisor"].actor
         assert isinstance(supervisor, Supervisor)
@@ -136,7 +135,7 @@ class Process:
             for to, envelope in outbox:
                 self.deliver(to, envelope)
 
-    def tell_supervisor(self, slot: Slot, message: Any) -> None:
+    def notify_supervisor(self, slot: SimSlot, message: Any) -> None:
         """Send a message to the supervisor, as the host of this actor does."""
         envelope = (f"host of {slot.name}", 1, 1, message)
         if slot.outbox is not None:
@@ -146,23 +145,23 @@ class Process:
 
     # --- running
 
-    def wake(self, slot: Slot) -> None:
-        """Let an actor run soon, because something waits for it."""
+    def wake(self, slot: SimSlot) -> None:
+        """Schedule an actor that has pending work to run after a random delay."""
         scheduler = self.scheduler
         time_us = scheduler.now_us + 10 + int(self._random() * self._delay_us)
         if time_us < slot.next_run_us:
             slot.next_run_us = time_us
             heappush(scheduler.queue, (time_us, next(scheduler.numbers), self._run_slot, slot))
 
-    def _run_at(self, slot: Slot, time_us: int) -> None:
+    def _run_at(self, slot: SimSlot, time_us: int) -> None:
         if time_us < slot.next_run_us:
             slot.next_run_us = time_us
             self.scheduler.at(time_us, self._run, slot)
 
-    def _run(self, slot: Slot) -> None:
+    def _run(self, slot: SimSlot) -> None:
         now_us = self.scheduler.now_us
         if slot.next_run_us != now_us:
-            return  # outdated: the actor was woken for another time
+            return  # this wakeup has been superseded
         slot.next_run_us = NEVER_US
         actor = slot.actor  # kept because the invariants are checked even if the actor dies in this batch
         if not self.alive or actor is None:
@@ -187,30 +186,30 @@ class Process:
                     actor.wakeup_ms = None
                     actor.on_wakeup(now_ms)
                     actor.end_batch()
-        except (Exception, ActorKilled) as error:  # as in bus.thread, it ends only this actor
+        except (Exception, ActorKilled) as error:  # as in bus.thread, only this actor crashes
             self._died(slot, error)
         if disk is not None:
             self._end_work(slot)
         if slot.waiting or actor.wakeup_ms is not None or (slot.port is not None and slot.port.inbox):
-            self._look_again(slot)
+            self._reschedule(slot)
         if slot.watched:
             self._observer.after_run(self, actor)
 
-    def _begin_work(self, slot: Slot) -> None:
+    def _begin_work(self, slot: SimSlot) -> None:
         assert slot.disk is not None
         slot.disk.elapsed_us = 0
         slot.began_us = self.scheduler.now_us
         slot.outbox = []
 
-    def _end_work(self, slot: Slot) -> None:
-        """Deliver the messages that were sent during the disk operations when these are done."""
+    def _end_work(self, slot: SimSlot) -> None:
+        """Schedule the actor's outgoing messages for delivery when its disk operations complete."""
         assert slot.disk is not None
         outbox, slot.outbox = slot.outbox, None
         slot.busy_until_us = self.scheduler.now_us + slot.disk.elapsed_us
         if outbox:
             self.scheduler.at(slot.busy_until_us, self._deliver_late, outbox)
 
-    def _look_again(self, slot: Slot) -> None:
+    def _reschedule(self, slot: SimSlot) -> None:
         actor = slot.actor
         if actor is None:
             return
@@ -219,7 +218,7 @@ class Process:
         if actor.wakeup_ms is not None:
             self._run_at(slot, max(self.scheduler.now_us + 1, self.machine.time_of_us(actor.wakeup_ms)))
 
-    def _read_mailbox(self, slot: Slot, actor: Actor) -> None:
+    def _read_mailbox(self, slot: SimSlot, actor: Actor) -> None:
         context = slot.context
         assert context is not None
         if slot.waiting == 1 == len(slot.latest):  # the usual case
@@ -237,16 +236,16 @@ class Process:
             slot.waiting -= 1
             context.deliver(actor, envelope)
 
-    def _read_port(self, slot: Slot, actor: Actor, port: Port) -> None:
+    def _read_port(self, slot: SimSlot, actor: Actor, port: SimPort) -> None:
         context = slot.context
         assert context is not None
         if context.kill_points_left is not None:
             context.kill_point()
         actor.receive_frames(slot.port_name, port.drain(MAX_BATCH))
 
-    # --- starts and ends of actors
+    # --- actor lifecycle
 
-    def _on_control(self, control: tuple[Slot, Any]) -> None:
+    def _on_control(self, control: tuple[SimSlot, Any]) -> None:
         slot, message = control
         if not self.alive:
             return
@@ -261,21 +260,21 @@ class Process:
         if type(message) is StartActor:
             self._start_actor(slot, message)
         elif type(message) is Probe:
-            self.tell_supervisor(slot, ProbeReply({slot.name: slot.waiting}, {}))
+            self.notify_supervisor(slot, ProbeReply({slot.name: slot.waiting}, {}))
         elif type(message) is KillActor:
             self.kill(slot.name, message.boundary)
         elif type(message) is StopHost:
             if slot.actor is not None:
                 slot.actor.on_stop()
             slot.actor = slot.context = None
-            self.tell_supervisor(slot, HostStopped(f"host of {slot.name}"))
+            self.notify_supervisor(slot, HostStopped(f"host of {slot.name}"))
 
     def _retry_control(self, _argument: None) -> None:
         deferred, self._deferred_control = self._deferred_control, []
         for control in deferred:
             self._on_control(control)
 
-    def _start_actor(self, slot: Slot, message: StartActor) -> None:
+    def _start_actor(self, slot: SimSlot, message: StartActor) -> None:
         now_ms = self.machine.now_ms
         slot.context = SimContext(slot, self.slots, message, self.seed, self.deliver, self.watch_reads, now_ms)
         kill_at = self.machine.kill_at_start.pop(slot.name, None)
@@ -289,40 +288,39 @@ class Process:
         except (Exception, ActorKilled) as error:
             self._died(slot, error)
         else:
-            self.tell_supervisor(slot, ActorStarted(slot.name, message.incarnation))
+            self.notify_supervisor(slot, ActorStarted(slot.name, message.incarnation))
         if slot.disk is not None:
             self._end_work(slot)
-        self._look_again(slot)
+        self._reschedule(slot)
 
     def ask_kill(self, name: str, kill_points: int) -> None:
         """Ask an actor's host to kill it, as the supervisor does on a KillRequest."""
         self.deliver(f"host of {name}", ("supervisor", 1, 1, KillActor(name, kill_points)))
 
     def kill(self, name: str, kill_points: int) -> None:
-        """Kill an actor now (kill_points 0), or after it has passed this many more kill points."""
+        """Kill an actor after `kill_points` more kill points, or immediately if that is 0."""
         slot = self.slots[name]
         if slot.context is not None and kill_points:
             slot.context.kill(kill_points)
         elif slot.context is not None:
             self._died(slot, ActorKilled())
 
-    def _died(self, slot: Slot, error: BaseException) -> None:
+    def _died(self, slot: SimSlot, error: BaseException) -> None:
         assert slot.context is not None
         death = slot.context.died(error)
         slot.actor = slot.context = None
         self._observer.on_actor_died(self, death, partial(traceback.format_exception, error))
-        self.tell_supervisor(slot, death)
+        self.notify_supervisor(slot, death)
 
     def end_thread(self, name: str) -> None:
-        """End the thread of an actor's host, as a bug would. Nothing runs there until the supervisor starts another
-        thread."""
+        """Crash an actor's host thread. The actor cannot run until the supervisor starts a new thread."""
         slot = self.slots[name]
         self.broken_hosts.add(name)
         slot.paused_until_us = NEVER_US
-        self.tell_supervisor(slot, HostDied(f"host of {name}", "a simulated end of the thread"))
+        self.notify_supervisor(slot, HostDied(f"host of {name}", "a simulated thread crash"))
 
     def start_thread(self, host: str) -> None:
-        """Start a new thread for a host. An actor that was alive in the old one is dead."""
+        """Start a new thread for a host, and report the actor of the old thread as killed."""
         slot = self.slots[self._hosts[host]]
         self.broken_hosts.discard(slot.name)
         slot.paused_until_us = 0
@@ -354,19 +352,18 @@ class Process:
             self._observer.on_process_ended(self.machine, self.supervisor.exit_status or 0, self.supervisor.exit_reason)
 
     def actor(self, name: str) -> Any:
-        """Return the present incarnation of an actor; None while it is dead."""
+        """Return the current incarnation of an actor, or None if it is not running."""
         return self.slots[name].actor
 
 
-class Machine:
-    """A machine: disk, clock, name and config, which stay when the process ends. `specs_for`: returns the actors of a
-    node on it, in the order of their start."""
+class SimMachine:
+    """The disk, clock and config of a node, which outlive its process. `specs_for` lists the actors to start."""
 
     def __init__(
         self,
         shared: Shared,
         observer: Observer,
-        specs_for: Callable[[Machine], list[ActorSpec]],
+        specs_for: Callable[[SimMachine], list[ActorSpec]],
         name: str,
         disk: SimDisk,
         joins: bool,
@@ -374,9 +371,9 @@ class Machine:
         self.name = name
         self.joins = joins  # its config has `join: true`: it waits to be added to a cluster
         self.disk = disk
-        self.process: Process | None = None
+        self.process: SimProcess | None = None
         self.processes = 0
-        self.given_up = ""  # why it is not started again; "": it may be
+        self.given_up = ""  # if not empty, the reason why the node cannot be restarted
         self.kill_at_start: dict[str, int] = {}  # actor -> kill point at which its next incarnation dies
         self._shared = shared
         self._observer = observer
@@ -396,7 +393,7 @@ class Machine:
         base_us, own_us = self._clock_base
         return base_us - (own_us - own_ms * 1000) * 1_000_000 // self._clock_ppm
 
-    def is_clock_right(self) -> bool:
+    def has_accurate_clock(self) -> bool:
         return self._clock_ppm == 1_000_000
 
     def set_clock_speed(self, ppm: int) -> None:
@@ -408,10 +405,10 @@ class Machine:
     def start(self) -> None:
         assert self.process is None
         self.processes += 1
-        self.process = Process(self, self._shared, self._observer, self._specs_for(self), self.processes)
+        self.process = SimProcess(self, self._shared, self._observer, self._specs_for(self), self.processes)
 
     def crash(self, power: bool) -> None:
-        """Kill the process. With `power`, what no sync had completed may be lost."""
+        """Kill the process. With `power`, simulate a power failure, which may lose unsynced writes."""
         if self.process is not None:
             self.process.alive = False
             self.process = None

@@ -1,7 +1,7 @@
-"""Operators of a run: they ask for changes of members, in the same way as clients send requests.
+"""Simulated operators, which request membership changes through the client port.
 
-An operator asks one node. If that does not accept the request, it follows the hint to the leader or asks another node,
-and after a while it gives up. Several operators may ask for different changes at once, on any side of a partition.
+If a node does not accept a request, the operator follows the leader hint or tries another node, and eventually gives
+up. Several operators may request different changes concurrently, on either side of a partition.
 """
 
 from __future__ import annotations
@@ -16,112 +16,111 @@ from zraft.sim.violation import Violation
 from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 OPERATORS = ("a1", "a2", "a3")
-MAX_COPIES = 4
-ASK_AGAIN_US = (10_000, 300_000)
+MAX_ATTEMPTS = 4
+RETRY_US = (10_000, 300_000)
 GIVE_UP_US = (500_000, 5_000_000)
-FOLLOWS_HINTS = 0.7
+FOLLOW_HINT_PROBABILITY = 0.7
 
 
 class MemberChange(NamedTuple):
-    """A change to ask for. `body`: of the request. `what`: a description. `must_fail`: it is a mistake that has to be
-    refused."""
+    """A membership change, with its request `body` and description `what`. `must_fail` marks an invalid one."""
 
     body: bytes
     what: str
     must_fail: bool = False
 
 
-class Asked:
-    """A request for a change that is under way."""
+class PendingChange:
+    """A membership request in progress."""
 
     def __init__(self, change: MemberChange, deadline_us: int) -> None:
         self.change = change
         self.deadline_us = deadline_us
-        self.copies = 0
+        self.attempts = 0
 
 
-class Operator:
-    """Asks for changes. `unclear_until_us`: until then, requests without a clear answer may still take effect."""
+class SimOperator:
+    """Requests membership changes. Those with an unknown outcome may take effect until `in_doubt_until_us`."""
 
     def __init__(self, shared: Shared, network: Network, name: str) -> None:
         self.name = name
-        self.unclear_until_us = 0
+        self.in_doubt_until_us = 0
         self._shared = shared
         self._network = network
         self._scheduler = shared.scheduler
         self._rng = Random(f"operator {shared.seed} {name}")
-        self._asked: dict[int, Asked] = {}
+        self._pending: dict[int, PendingChange] = {}
         self._requests = 0
 
     @property
     def is_idle(self) -> bool:
         """Whether none of its requests can take effect any more."""
-        return not self._asked and self._scheduler.now_us >= self.unclear_until_us
+        return not self._pending and self._scheduler.now_us >= self.in_doubt_until_us
 
     def ask(self, change: MemberChange, node: str, at_once: bool = False) -> None:
-        """Ask a node first. `at_once`: the request arrives now, as if it had been sent earlier."""
+        """Request a change, trying `node` first. With `at_once`, the request arrives without network delay."""
         give_up_us = self._rng.randint(*GIVE_UP_US)
-        self._send(Asked(change, self._scheduler.now_us + give_up_us), node, at_once)
+        self._send(PendingChange(change, self._scheduler.now_us + give_up_us), node, at_once)
 
-    def _send(self, asked: Asked, node: str, at_once: bool = False) -> None:
+    def _send(self, pending: PendingChange, node: str, at_once: bool = False) -> None:
         self._requests += 1
-        asked.copies += 1
-        self._asked[self._requests] = asked
-        frame = pack_requests([(self._requests, int(RequestKind.MEMBERS), asked.change.body)])
+        pending.attempts += 1
+        self._pending[self._requests] = pending
+        frame = pack_requests([(self._requests, int(RequestKind.MEMBERS), pending.change.body)])
         if at_once:
-            self._network.hand_in(node, "frontend", "clients", (self.name.encode(), frame))
+            self._network.deliver(node, "frontend", "clients", (self.name.encode(), frame))
         elif not self._network.send_client(self.name, node, frame, answer=False):
-            del self._asked[self._requests]
-            self._try_elsewhere(asked, "")
+            del self._pending[self._requests]
+            self._try_elsewhere(pending, "")
             return
-        self._scheduler.at(asked.deadline_us, self._give_up, self._requests)
+        self._scheduler.at(pending.deadline_us, self._give_up, self._requests)
 
-    def _try_elsewhere(self, asked: Asked, hint: str) -> None:
-        """Ask again, after a request that had no effect."""
+    def _try_elsewhere(self, pending: PendingChange, hint: str) -> None:
+        """Retry a request that had no effect."""
         now_us = self._scheduler.now_us
-        if asked.copies >= MAX_COPIES or now_us >= asked.deadline_us:
-            self._end(asked, "nobody took it", False)
+        if pending.attempts >= MAX_ATTEMPTS or now_us >= pending.deadline_us:
+            self._end(pending, "no node accepted it", False)
             return
         hinted = self._shared.node_at.get(hint, "")
-        if hinted in self._network.machines and self._rng.random() < FOLLOWS_HINTS:
+        if hinted in self._network.machines and self._rng.random() < FOLLOW_HINT_PROBABILITY:
             node, wait_us = hinted, 0
         else:
-            node, wait_us = self._rng.choice(self._shared.names), self._rng.randint(*ASK_AGAIN_US)
-        self._scheduler.at(now_us + wait_us, self._ask_again, (asked, node))
+            node, wait_us = self._rng.choice(self._shared.names), self._rng.randint(*RETRY_US)
+        self._scheduler.at(now_us + wait_us, self._retry, (pending, node))
 
-    def _ask_again(self, again: tuple[Asked, str]) -> None:
+    def _retry(self, again: tuple[PendingChange, str]) -> None:
         self._send(*again)
 
     def take(self, node: str, frame: bytes) -> None:
         for request, status, body in unpack_replies(frame).items:
-            asked = self._asked.pop(request, None)
-            if asked is None:
+            pending = self._pending.pop(request, None)
+            if pending is None:
                 continue
             if status in (ReplyStatus.NOT_LEADER, ReplyStatus.BUSY):
-                self._try_elsewhere(asked, body.decode())
+                self._try_elsewhere(pending, body.decode())
             elif status == ReplyStatus.OK:
-                self._end(asked, f"done, entry {json.loads(body)['index']}", True)
+                self._end(pending, f"done, entry {json.loads(body)['index']}", True)
             elif status == ReplyStatus.UNKNOWN:
-                self._note_unclear()
-                self._end(asked, "unknown", False)
+                self._mark_in_doubt()
+                self._end(pending, "unknown", False)
             else:
                 self._shared.counts["changes-refused"] += 1
-                self._end(asked, f"refused by {node}: {body.decode()}", False)
+                self._end(pending, f"rejected by {node}: {body.decode()}", False)
 
     def _give_up(self, request: int) -> None:
-        asked = self._asked.pop(request, None)
-        if asked is not None:
-            self._note_unclear()
-            self._end(asked, "no answer", False)
+        pending = self._pending.pop(request, None)
+        if pending is not None:
+            self._mark_in_doubt()
+            self._end(pending, "no response", False)
 
-    def _note_unclear(self) -> None:
-        self.unclear_until_us = self._scheduler.now_us + GIVE_UP_US[1]
+    def _mark_in_doubt(self) -> None:
+        self.in_doubt_until_us = self._scheduler.now_us + GIVE_UP_US[1]
 
-    def _end(self, asked: Asked, how: str, granted: bool) -> None:
-        change = asked.change
+    def _end(self, pending: PendingChange, how: str, granted: bool) -> None:
+        change = pending.change
         self._shared.trace.event(self._scheduler.now_us, f"{self.name} {change.what} -> {how}")
         if granted and change.must_fail:
-            raise Violation("a mistaken change is refused", f"{self.name} {change.what} -> {how}")
+            raise Violation("an invalid change is rejected", f"{self.name} {change.what} -> {how}")
 
 
 def as_json(**fields: Any) -> bytes:

@@ -48,7 +48,7 @@ injected so that faults coincide with them."""
 
 
 LATE = ("isolate", "lag")
-"""Shows what late acknowledgements do to reads. It needs many reads, and leaders that are cut off again and again."""
+"""Exposes stale reads caused by late acknowledgments. It needs many reads and frequently isolated leaders."""
 
 
 COMBINATIONS = (
@@ -67,7 +67,7 @@ COMBINATIONS = (
     ("stall-and-cut", "slow-disk"),
     ("cut-with-tail",),
 )
-"""Faults that find more together, or alone, than among many others. Each was chosen for a classic mistake."""
+"""Small sets of faults that each target a classic bug, which a mix of many faults would rarely trigger."""
 
 
 MEMBERS = (
@@ -82,7 +82,7 @@ MEMBERS = (
     ("crash-in-change", "crash-in-snapshot", "isolate"),
     ("crash-in-change",),
 )
-"""Combinations of faults with changes of members."""
+"""Combinations of faults and membership changes."""
 
 
 TAIL = ("cut-with-tail",)
@@ -93,38 +93,38 @@ QUIET: tuple[tuple[str, ...], ...] = (("one-link",), ("partial",))
 frame is lost."""
 
 MAX_LAG_US = 500_000
-"""The most that the fault `lag` adds to the delay of a frame."""
+"""The maximum delay that the `lag` fault adds to a frame."""
 
 READ_PARTS = (0.2, 0.4, 1.0)
-HARDLY_A_WRITE = (0.98,)
+MOSTLY_READS = (0.98,)
 
 
 SHORT_MS = 20_000
-"""In longer runs clients ask less often: what these need is more time, and more coincidences of faults."""
+"""Runs longer than this use a lower request rate, because their purpose is to cover more fault combinations."""
 
 NO_SNAPSHOTS = 1_000_000_000
 
 
 class Options(NamedTuple):
-    """The options of one run. Times are virtual: `_us` microseconds, `_ms` milliseconds."""
+    """The options of one run. All durations are in virtual time."""
 
     nodes: int = 3  # initial members of the cluster
     spares: int = 3  # machines that may join it later
     bootstrap_level: int = HIGHEST_LEVEL  # the feature level that the cluster starts at
-    finalizes_upgrade: bool = False  # whether an operator raises it to the highest, among the faults
+    finalizes_upgrade: bool = False  # whether an operator raises it to the highest during the faults
     clients: int = 4
     watchers: int = 0  # how many of the clients also watch all keys
-    accounts: int = 0  # between which the clients also move amounts, in transactions; 0: none
+    accounts: int = 0  # number of accounts in the bank workload; 0 disables it
     lease_holders: int = 0  # how many of the clients also hold leases
     programs: int = 0  # how many programs share a lock and a queue
-    client_window: int = 2  # operations that a client has under way at once, or bursts of them
+    client_window: int = 2  # concurrent operations, or bursts, per client
     burst: int = 1  # operations that a client begins at once; the writes among them are sent as one batch
     think_ms: int = 60  # mean pause of a client between two operations
     read_parts: tuple[float, ...] = READ_PARTS  # each client draws one: the share of reads among its operations
     client_timeout_ms: tuple[int, int] = (1_000, 6_000)
     keys: int = 4
     faults_ms: int = 60_000  # how long faults are injected
-    former_ms: int = 0  # how long the clients used another cluster at the same addresses before this one was founded
+    former_ms: int = 0  # how long the clients first use an earlier cluster at the same addresses
     calm_ms: int = 10_000  # after the faults, the cluster must elect, commit and converge within this time
     max_events: int = 0  # end the faults early after this many events; 0: no limit
     election_timeout_ms: tuple[int, int] = (150, 300)
@@ -132,23 +132,23 @@ class Options(NamedTuple):
     # the network between nodes
     delay_us: tuple[int, int] = (50, 1_000)
     long_delay: float = 0.0  # probability that a frame takes up to 100 times as long
-    bulky_bytes_a_second: int = 0  # of log entries and snapshots, while there are faults; 0: no bound
-    large_bytes: int = 0  # larger messages between nodes go in parts; 0: only those that do so in real clusters
+    bulky_bytes_a_second: int = 0  # bandwidth for entries and snapshots during the faults; 0 is unlimited
+    large_bytes: int = 0  # larger peer messages are fragmented; 0 keeps the production threshold
     loss: float = 0.0
     duplication: float = 0.0
     # inside a node
-    actor_delay_us: int = 100  # the most until an actor runs that has something to do
+    actor_delay_us: int = 100  # maximum scheduling delay of an actor
     segment_bytes: int = 64 * 1024
-    sync_us: int = 300  # mean of an fsync
+    sync_us: int = 300  # mean fsync latency
     snapshot_entries: int = NO_SNAPSHOTS  # entries after which a snapshot is due
     snapshot_keep: int = 0  # entries that stay in the log behind a snapshot
-    piece_bytes: int = 128 * 1024  # size of a piece in which a snapshot is sent
+    piece_bytes: int = 128 * 1024  # snapshot chunk size
     faults: tuple[str, ...] = ()
     fault_interval_ms: int = 1_000  # mean
 
 
 def nodes_of(seed: int) -> int:
-    """Return 3 and 5 in turn, and 1 for every twentieth seed."""
+    """Return the cluster size for a seed: alternately 3 and 5, and 1 for every twentieth seed."""
     if seed % 20 == 19:
         return 1
     return 3 if seed % 2 == 0 else 5
@@ -158,10 +158,10 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
     """Draw the options of a seed. Some runs lose frames, some have only one or two kinds of faults, some have all."""
     rng = Random(f"options {seed}")
 
-    def apart(name: str) -> Random:  # so that the other options of a seed stay the same
+    def rng_for(name: str) -> Random:  # a separate generator leaves the seed's other options unchanged
         return Random(f"{name} {seed}")
 
-    burst, bandwidth = apart("burst"), apart("bandwidth")
+    burst, bandwidth = rng_for("burst"), rng_for("bandwidth")
     faults = _draw_faults(rng)
     is_quiet = faults in QUIET and rng.random() < 0.7
     is_noisy = not is_quiet and rng.random() < 0.6
@@ -170,7 +170,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         clients=rng.randint(2, 6),
         client_window=rng.randint(1, 3),
         think_ms=rng.choice([20, 60, 120, 500] if faults_ms <= SHORT_MS else [60, 120, 250, 500]),
-        read_parts=HARDLY_A_WRITE if rng.random() < (0.8 if is_quiet else 0.2) else READ_PARTS,
+        read_parts=MOSTLY_READS if rng.random() < (0.8 if is_quiet else 0.2) else READ_PARTS,
         client_timeout_ms=rng.choice([(300, 1_000), (1_000, 6_000), (5_000, 10_000)]),
         keys=rng.randint(1, 6),
         faults_ms=faults_ms,
@@ -188,15 +188,15 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         fault_interval_ms=rng.choice([800, 1_500, 3_000] if is_quiet else [150, 500, 1_500, 4_000]),
         spares=rng.choice([1, 2, 3]),
         burst=burst.choice([2, 3, 5]) if burst.random() < 0.2 else 1,
-        bootstrap_level=apart("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_3]),
-        finalizes_upgrade=apart("upgrade").random() < 0.4,
-        watchers=apart("watchers").choice([0, 0, 1, 2]),
-        accounts=apart("accounts").choice([0, 0, 2, 4]),
-        lease_holders=apart("leases").choice([0, 0, 0, 2]),
-        programs=apart("programs").choice([0, 0, 0, 0, 3]),
-        former_ms=apart("former").choice([0, 0, 0, 0, 500]),
+        bootstrap_level=rng_for("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_3]),
+        finalizes_upgrade=rng_for("upgrade").random() < 0.4,
+        watchers=rng_for("watchers").choice([0, 0, 1, 2]),
+        accounts=rng_for("accounts").choice([0, 0, 2, 4]),
+        lease_holders=rng_for("leases").choice([0, 0, 0, 2]),
+        programs=rng_for("programs").choice([0, 0, 0, 0, 3]),
+        former_ms=rng_for("former").choice([0, 0, 0, 0, 500]),
         bulky_bytes_a_second=bandwidth.choice([2_000, 10_000, 50_000]) if bandwidth.random() < 0.15 else 0,
-        large_bytes=apart("parts").choice([0, 0, 0, 0, 0, 0, 0, 0, 50, 200]),
+        large_bytes=rng_for("parts").choice([0, 0, 0, 0, 0, 0, 0, 0, 50, 200]),
     )
     if faults == LATE:
         return drawn._replace(
@@ -213,8 +213,11 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
 
 
 def _draw_faults(rng: Random) -> tuple[str, ...]:
-    """Draw the kinds of faults of a run. Many kinds at once hide what one finds over a longer time, and one alone
-    misses what only several find, so there are runs of both sorts."""
+    """Choose the kinds of faults for a run.
+
+    Some bugs need one fault to recur undisturbed and others need several to coincide, so both small and large sets are
+    used.
+    """
     if rng.random() < 0.3:
         return rng.choice(MEMBERS)
     dice = rng.random()
@@ -226,5 +229,5 @@ def _draw_faults(rng: Random) -> tuple[str, ...]:
         return FAULTS
     kinds = [kind for kind in FAULTS if rng.random() < 0.5]
     if dice < 0.75:
-        kinds += ["kill-actor"] * (1 + len(kinds))  # at least every other one
+        kinds += ["kill-actor"] * (1 + len(kinds))  # at least half of all faults
     return tuple(kinds) or ("kill-actor",)

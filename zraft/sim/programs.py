@@ -1,4 +1,4 @@
-"""Programs with the shipped `AsyncClient`, each in a simulated process that can be paused and killed."""
+"""Simulated applications that use the production `AsyncClient` and can be paused or killed."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from zraft.sim.network import Network
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
-TIMEOUT_S = 2.0  # of a call
+TIMEOUT_S = 2.0  # per call
 
 
 class Program:
-    """One process with one client. `main`: what it does until it is killed."""
+    """A simulated process with one client. It runs the coroutine `main` until it is killed."""
 
     def __init__(
         self, shared: Shared, network: Network, name: str, main: Callable[[Program], Coroutine[Any, Any, None]]
@@ -42,7 +42,7 @@ class Program:
         self._task.add_done_callback(self._on_end)
 
     def known_nodes(self) -> list[str]:
-        """Return the nodes whose addresses its client was given or has learnt."""
+        """Return the nodes that the client was configured with or has discovered."""
         return [self._shared.node_at[endpoint] for endpoint in self._core.endpoints]
 
     def take(self, node: str, frame: bytes) -> None:
@@ -59,17 +59,17 @@ class Program:
             raise error
         if error is not None:
             what = f"{self.name}: {''.join(traceback.format_exception(error))}"
-            raise Violation("a recipe raises only what it promises", what)
+            raise Violation("no unexpected recipe error", what)
 
     async def pause(self, pause_us: int) -> None:
-        """Run nothing for so long, not even what renews leases."""
+        """Suspend the whole process, including lease renewal, for `pause_us` microseconds."""
         self.loop.paused_until_us = self._shared.scheduler.now_us + pause_us
         await asyncio.sleep(0)
 
     def kill(self) -> None:
-        """End it without another word to the cluster."""
+        """Stop the process abruptly, without notifying the cluster."""
         self.is_killed = True
-        self.client._closed = True  # so what its coroutines ask at their end fails at once
+        self.client._closed = True  # makes requests from cleanup code fail immediately
         self._runner.abandon()
         self._task.cancel()
         self.loop.paused_until_us = 0
@@ -77,7 +77,7 @@ class Program:
 
 
 class SimSockets:
-    """Takes the place of `Sockets` between a client and the network. What arrives is handed to the core directly."""
+    """Replaces the client's `Sockets` with the simulated network. Incoming frames go directly to the core."""
 
     def __init__(self, shared: Shared, network: Network, name: str) -> None:
         self.by_endpoint: dict[str, Any] = {}

@@ -1,7 +1,7 @@
-"""A second, simple state machine that gets each entry once, when it is first known to be committed.
+"""A simple reference state machine that applies each entry when it is first known to be committed.
 
-It shares only the decoders with the shipped one. It has no expiry of sessions, because runs are shorter than that
-takes, and knows only those parts of transactions that the clients of a run use.
+It shares only the decoders with the production one. It omits session expiry, which no run is long enough to reach, and
+supports only the transaction features that simulated clients use.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
-from zraft.levels import LEVEL_3
+from zraft.levels import LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.messages import Entry, EntryKind
 from zraft.raft.membership import epoch_of, level_of
 from zraft.statemachine.codec import CodecError, Op, decode_command
@@ -18,11 +18,11 @@ from zraft.statemachine.limits import MAX_BATCH_COMMANDS
 from zraft.statemachine.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
 
 Changed = dict[bytes, tuple[bytes, int] | None]
-"""Key -> (its new value, the lease that it belongs to; 0: none); None: it is deleted."""
+"""Maps each changed key to (new value, lease ID or 0), or to None if it is deleted."""
 
 
-class Kept(NamedTuple):
-    """A key. `created`: the revision that created it. `version`: how often it was written since."""
+class KeyState(NamedTuple):
+    """The state of a key. `created` is its create revision, and `version` counts the writes since then."""
 
     value: bytes | None = None
     lease: int = 0
@@ -30,7 +30,7 @@ class Kept(NamedTuple):
     version: int = 0
 
 
-ABSENT = Kept()
+ABSENT = KeyState()
 
 _COMMANDS_OF_LEVEL_1 = (Op.SET, Op.DELETE, Op.CAS)
 _OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
@@ -43,11 +43,14 @@ _ATTRIBUTES: dict[int, str] = {Field.CREATE_REVISION: "created", Field.VERSION: 
 
 
 class Reference:
-    """Executes each (session, number) once.
+    """The reference state machine. It executes each (session, sequence number) exactly once.
 
-    `level`: the feature level. `revision_at[i]`: the store's revision after entry i. `changes`: each as (revision, key,
-    value, value before); that of an absent key is None. `leases`: id -> (duration, log time at which it ends).
-    `ended_leases`: id -> the entry that ended it.
+    Attributes:
+        level: The feature level.
+        revision_at: The store's revision after each log index.
+        changes: Every change as (revision, key, value, previous value). An absent key has the value None.
+        leases: The TTL and the expiry in log time, by lease ID.
+        ended_leases: The log index at which each lease expired or was revoked.
     """
 
     def __init__(self) -> None:
@@ -58,10 +61,10 @@ class Reference:
         self._revision = 0
         self._index = 0
         self._last_id = 0
-        self.level = 1
+        self.level = LEVEL_1
         self._now_ms = 0
-        self._values: dict[bytes, Kept] = {}
-        self._auto_revoked: set[int] = set()  # leases that end with their last key
+        self._values: dict[bytes, KeyState] = {}
+        self._auto_revoked: set[int] = set()  # leases that are revoked when their last key is removed
         self._detached: set[int] = set()  # leases that lost a key in this entry
         self._sessions: dict[int, set[int]] = {}
         self._marks: dict[int, int] = {}
@@ -80,7 +83,7 @@ class Reference:
             if self._revision or self.level < LEVEL_3:
                 self._revision += 1
         for lease in sorted(self._detached & self._auto_revoked):
-            if all(kept.lease != lease for kept in self._values.values()):
+            if all(state.lease != lease for state in self._values.values()):
                 self._end_lease(lease)
         self._detached.clear()
         if index == 1:
@@ -109,7 +112,7 @@ class Reference:
                 del self._sessions[session]
                 return
             done.add(one)
-            if what in _COMMANDS_OF_LEVEL_1 or self.level > 1:
+            if what in _COMMANDS_OF_LEVEL_1 or self.level >= LEVEL_2:
                 self._execute(what, rest)
         self._marks[session] = max(self._marks[session], acknowledged)
 
@@ -153,14 +156,14 @@ class Reference:
             old = self._values.pop(key, ABSENT)
             self._detached.add(old.lease)
             if new is not None:
-                self._values[key] = Kept(*new, old.created or self._revision, old.version + 1)
+                self._values[key] = KeyState(*new, old.created or self._revision, old.version + 1)
             self.changes.append((self._revision, key, None if new is None else new[0], old.value))
 
     def _end_lease(self, ended: int) -> None:
         del self.leases[ended]
         self._auto_revoked.discard(ended)
         self.ended_leases[ended] = self._index
-        self._change(dict.fromkeys(sorted(key for key, kept in self._values.items() if kept.lease == ended)))
+        self._change(dict.fromkeys(sorted(key for key, state in self._values.items() if state.lease == ended)))
 
     def _transact(self, transaction: Transaction) -> None:
         changed: Changed = {}
@@ -170,7 +173,7 @@ class Reference:
             self._revision = self._revision or 1
 
     def _run(self, transaction: Transaction, changed: Changed) -> bool:
-        """Note what the operations change. Return False if one of them fails, so that all are without effect."""
+        """Collect a transaction's writes in `changed`. Return False if an operation fails, which aborts all of them."""
         comparisons, then, otherwise = transaction
         for operation in then if all(map(self._holds, comparisons)) else otherwise:
             if isinstance(operation, Put):
@@ -194,7 +197,7 @@ class Reference:
         if field == Field.VALUE:
             return bool(keys) and all(_OPERATORS[operator](self._values[key].value, operand) for key in keys)
         found = [self._values[key] for key in keys] or [ABSENT]
-        return all(_OPERATORS[operator](getattr(kept, _ATTRIBUTES[field]), operand) for kept in found)
+        return all(_OPERATORS[operator](getattr(state, _ATTRIBUTES[field]), operand) for state in found)
 
     def _keys(self, start: bytes, end: bytes | None) -> list[bytes]:
         return sorted(key for key in self._values if start <= key and (end is None or key < end))

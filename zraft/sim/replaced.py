@@ -1,4 +1,4 @@
-"""Other values for constants, functions and methods of shipped code, while a block runs."""
+"""Temporary monkeypatching of production code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 @contextmanager
 def replaced(*changes: tuple[Any, str, Any]) -> Iterator[None]:
-    """`changes`: each as (module or class, name, value)."""
+    """Apply each (module or class, attribute name, value) for the duration of the block."""
     saved = [(owner, name, vars(owner)[name]) for owner, name, _ in changes]
     for change in changes:
         setattr(*change)

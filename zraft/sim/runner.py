@@ -1,4 +1,4 @@
-"""Runs seeds, and judges the histories of their clients."""
+"""Runs one seed and checks the resulting client history for linearizability."""
 
 from __future__ import annotations
 
@@ -27,15 +27,18 @@ from zraft.sim.transcript import NotesHandler, Trace
 from zraft.sim.violation import Violation
 from zraft.wire import parts
 
-JUDGE_SECONDS = 60.0  # the most time for judging a history, by the clock that is handed in
+CHECK_SECONDS = 60.0  # time limit of the linearizability check
 DEFAULT_FAULTS_MS = 60_000
 NEVER_MS = 1_000_000_000
 FORMER = -1
-"""From this and a run's seed follows the seed of the cluster that its clients used before."""
+"""`FORMER - seed` is the seed of the earlier cluster in runs that have one (`Options.former_ms`)."""
 
 
 class Plan(NamedTuple):
-    """What to run. `nodes`: 0: as the seed says. `steps`: end the faults after this many events; 0: no limit."""
+    """The parameters of a simulation.
+
+    If `nodes` is 0, the seed determines the cluster size. A nonzero `steps` ends the faults after that many events.
+    """
 
     seed: int
     nodes: int = 0
@@ -59,7 +62,10 @@ class Plan(NamedTuple):
 
 
 class Result(NamedTuple):
-    """The result of a run. `invariant`: the violated one, or "". `what`: an explanation. `sha256`: of all events."""
+    """The result of a simulation.
+
+    `invariant` names the violated invariant, or is empty, and `what` explains it. `sha256` is a digest of all events.
+    """
 
     plan: Plan
     nodes: int
@@ -83,7 +89,7 @@ class Result(NamedTuple):
 
 
 def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> Result:
-    """Run one seed. `clock`: returns seconds; it only limits the time for judging the history."""
+    """Run one seed. `clock` returns seconds, and is used only to time out the linearizability check."""
     trace = trace or Trace()
     nodes = plan.nodes or nodes_of(plan.seed)
     if plan.histories or plan.mutant and "histories" in MUTANTS[plan.mutant].needs:
@@ -155,7 +161,7 @@ def _run_histories(plan: Plan, nodes: int, trace: Trace) -> Result:
 
 def judge(history: list[Operation], clock: Callable[[], float]) -> tuple[str, str]:
     """Return the violated invariant and an explanation; ("", "") if the history is linearizable."""
-    report = check(history, clock, JUDGE_SECONDS)
+    report = check(history, clock, CHECK_SECONDS)
     if report.verdict is Verdict.LINEARIZABLE:
         return "", ""
     name = "linearizable" if report.verdict is Verdict.NOT_LINEARIZABLE else "no verdict on linearizability"
@@ -163,9 +169,11 @@ def judge(history: list[Operation], clock: Callable[[], float]) -> tuple[str, st
 
 
 def small_sizes(piece_bytes: int, large_bytes: int = 0) -> AbstractContextManager[None]:
-    """Make some sizes and thresholds small, so that even short runs reach them. Snapshots are sent in pieces of this
-    size, so that those of small states have many, too. Clients read in the leader's term almost from the start. Few
-    writes suffice for the leader to send some followers their entries later. `large_bytes`: see Options."""
+    """Shrink sizes and thresholds, so that short runs exercise the code behind them.
+
+    Even small snapshots are then sent in many chunks, and conditional reads and the preferred quorum are used almost
+    from the start. Both parameters are described in `Options`.
+    """
     window = 4 * piece_bytes
     sizes: tuple[tuple[Any, str, int], ...] = (
         (progress, "SNAPSHOT_PIECE_BYTES", piece_bytes), (progress, "SNAPSHOT_WINDOW_BYTES", window),
@@ -180,14 +188,14 @@ def small_sizes(piece_bytes: int, large_bytes: int = 0) -> AbstractContextManage
 
 @contextmanager
 def _quiet_log() -> Iterator[logging.Logger]:
-    """Keep the actors' log lines for handlers that the caller adds, and switch off garbage collection."""
+    """Route actor logs only to handlers that the caller adds, and suspend garbage collection."""
     package_log = logging.getLogger("zraft")
     saved = package_log.handlers[:], package_log.level, package_log.propagate
     package_log.handlers, package_log.propagate = [logging.NullHandler()], False
     package_log.setLevel(logging.CRITICAL)
     was_enabled = gc.isenabled()
     gc.disable()
-    gc.freeze()  # so that `collect` looks only at what the run has made
+    gc.freeze()  # limits `collect` to the objects that the run creates
     try:
         yield package_log
     finally:
@@ -199,7 +207,7 @@ def _quiet_log() -> Iterator[logging.Logger]:
         package_log.setLevel(saved[1])
 
 
-def cut_for_reader(lines: list[str], most: int) -> list[str]:
+def cut_for_reader(lines: list[str], limit: int) -> list[str]:
     """Return the last lines of a transcript, without heartbeats."""
-    told = [line for line in lines if ": Heartbeat" not in line]
-    return told[-most:]
+    relevant = [line for line in lines if ": Heartbeat" not in line]
+    return relevant[-limit:]

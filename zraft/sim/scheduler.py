@@ -1,5 +1,4 @@
-"""Virtual time: runs events in the order of their time, and those of equal time in the order in which they were
-made."""
+"""The virtual-time scheduler. Events run in time order, and ties run in the order in which they were scheduled."""
 
 from __future__ import annotations
 
@@ -14,12 +13,12 @@ Event = tuple[int, int, Callable[[Any], None], Any]
 
 
 class Scheduler:
-    """The event loop of a run. `now_us`: virtual microseconds since it began. `events`: how many have been handled."""
+    """The simulator's event loop. `now_us` is the virtual time, and `events` counts the events handled so far."""
 
     def __init__(self) -> None:
         self.now_us = 0
         self.events = 0
-        self.queue: list[Event] = []  # a heap of the events to come: (time, number, action, argument)
+        self.queue: list[Event] = []  # a heap of (time, sequence number, action, argument)
         self.numbers = count()
 
     def at(self, time_us: int, action: Callable[[Any], None], argument: Any) -> None:

@@ -1,4 +1,4 @@
-"""What all parts of a run share: virtual time, options, randomness, the transcript and the invariants."""
+"""State shared by all components of a run: virtual time, options, randomness, transcript and invariants."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from random import Random
 from zraft.raft import Address, Membership, Settings
 from zraft.sim.invariants import Invariants
 from zraft.sim.options import Options
-from zraft.sim.read_watch import AnswerWatch
+from zraft.sim.read_watch import ConditionalReadChecker
 from zraft.sim.scheduler import Scheduler
 from zraft.sim.transcript import Trace
 
 
 class Shared:
-    """The record of one run. `counts`: how often each fault took effect. `names`: of the machines that exist."""
+    """The shared state of a run. `counts` tallies the faults that took effect, and `names` lists the machines."""
 
     def __init__(self, seed: int, options: Options, trace: Trace) -> None:
         self.seed = seed
@@ -25,12 +25,12 @@ class Shared:
         self.actor_rng = Random(f"actors {seed}")
         self.disk_rng = Random(f"disks {seed}")
         self.names: list[str] = []
-        founders = [f"n{number}" for number in range(1, options.nodes + 1)]
-        possible = [*founders, *(f"n{options.nodes + number}" for number in range(1, options.spares + 1))]
+        initial_members = [f"n{number}" for number in range(1, options.nodes + 1)]
+        possible = [*initial_members, *(f"n{options.nodes + number}" for number in range(1, options.spares + 1))]
         self.addresses = {
             name: Address(f"tcp://127.0.0.1:71{name[1:]:0>2}", f"tcp://127.0.0.1:72{name[1:]:0>2}") for name in possible
         }
-        self.founding = Membership(0, {name: self.addresses[name] for name in founders})
+        self.founding = Membership(0, {name: self.addresses[name] for name in initial_members})
         self.endpoint_of = {name: at.client for name, at in self.addresses.items()}
         self.node_at = {at.client: name for name, at in self.addresses.items()}
         self.settings = Settings(
@@ -40,4 +40,4 @@ class Shared:
             bootstrap_level=options.bootstrap_level,
         )
         self.invariants = Invariants(self.founding, self.counts)
-        self.answers = AnswerWatch()
+        self.answers = ConditionalReadChecker()

@@ -1,4 +1,4 @@
-"""Machines on which one cluster follows another, with the operator's commands that start a history.
+"""Machines that host successive clusters, and the operator commands that start a new history on them.
 
 `Invariants` follows a single log from its first entry, so it does not apply here. `histories` has the checks that span
 several logs; this module checks only that the replicas of one cluster agree.
@@ -27,33 +27,33 @@ from zraft.raft import Membership
 from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, START_UNIX_US, EagerPolicy
 from zraft.sim.disk import SimDisk
 from zraft.sim.network import Network
-from zraft.sim.node import Machine, Process
+from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.shared import Shared
-from zraft.sim.slot import Port
+from zraft.sim.slot import SimPort
 from zraft.sim.violation import Violation
 from zraft.storage import SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
 
 DATA_DIR = "/data"
 STEP_US = 2_000
-PATIENCE_US = 20_000_000
+TIMEOUT_US = 20_000_000
 
 
 class Site:
-    """The machines start switched off, with empty disks. `clock_error_us`: how far their wall clocks are ahead."""
+    """A set of machines, initially stopped and empty. Their wall clocks are ahead by `clock_error_us`."""
 
     def __init__(self, shared: Shared) -> None:
         self.shared = shared
         self.scheduler = shared.scheduler
         self.clock_error_us = 0
-        self.network = Network(shared, self._answer, lambda: None)
+        self.network = Network(shared, self._deliver_response, lambda: None)
         self.machines = self.network.machines
         self._clients: dict[str, ClientCore] = {}
         self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
         self._hashes: dict[tuple[int, int], str] = {}  # by (cluster id, index)
         for name in shared.founding.voters:
             disk = SimDisk(self.scheduler, Random(f"disk {shared.seed} {name}"), shared.options.sync_us, shared.counts)
-            self.machines[name] = Machine(shared, self, self._specs_for, name, disk, joins=False)
+            self.machines[name] = SimMachine(shared, self, self._specs_for, name, disk, joins=False)
             shared.invariants.add(name)
 
     def unix_us(self) -> int:
@@ -63,20 +63,20 @@ class Site:
         self.scheduler.run_until(self.scheduler.now_us + duration_us)
 
     def wait(self, what: str, is_done: Callable[[], object], step_us: int = STEP_US) -> None:
-        """Let time pass until a condition holds. Raises Violation if it does not."""
-        deadline_us = self.scheduler.now_us + PATIENCE_US
+        """Advance time until `is_done` returns true. Raises Violation on timeout."""
+        deadline_us = self.scheduler.now_us + TIMEOUT_US
         while not is_done():
             if self.scheduler.now_us > deadline_us:
-                raise Violation("liveness", f"not within {PATIENCE_US // 1_000_000} s: {what}")
+                raise Violation("liveness", f"expected within {TIMEOUT_US // 1_000_000} s: {what}")
             self.advance(step_us)
 
     def actor(self, name: str, actor: str) -> Any:
-        """Return an actor of a node; None while either is down."""
+        """Return a node's actor, or None if the node or the actor is down."""
         process = self.machines[name].process
         return None if process is None else process.actor(actor)
 
     def cluster_id(self, name: str) -> int:
-        """Return the id that a node tells clients; 0 if it serves none."""
+        """Return the cluster ID that a node reports to clients, or 0 if it is not serving."""
         consensus = self.actor(name, "consensus")
         return 0 if consensus is None else int(consensus.announcer.cluster_id)
 
@@ -87,7 +87,7 @@ class Site:
         self.machines[name].disk.wipe()
 
     def read_state(self, name: str) -> State:
-        """Return what is on a node's disk. It also serves as a backup."""
+        """Stop a node and return its stored state, which can be used as a backup."""
         disk, segment_bytes = self.machines[name].disk, self.shared.options.segment_bytes
         self.machines[name].crash(power=False)
         with (
@@ -115,14 +115,14 @@ class Site:
     # --- clients
 
     def call(self, client: str, request: Request) -> Any:
-        """Return the response that the client of this name gets, or raise its error."""
+        """Send a request from the named client, and return the response or raise its error."""
         shared = self.shared
         if client not in self._clients:
             endpoints = [shared.endpoint_of[name] for name in self.machines]
             self._clients[client] = ClientCore(endpoints, Random(f"client {shared.seed} {client}"))
         core = self._clients[client]
         outcomes: list[tuple[Any, Exception | None]] = []
-        deadline = (self.scheduler.now_us + PATIENCE_US) / 1_000_000
+        deadline = (self.scheduler.now_us + TIMEOUT_US) / 1_000_000
         core.submit(request, deadline, lambda value, error: outcomes.append((value, error)))
         while not outcomes:
             now = self.scheduler.now_us / 1_000_000
@@ -137,17 +137,17 @@ class Site:
             raise error
         return value
 
-    def _answer(self, client: str, node: str, frame: bytes) -> None:
+    def _deliver_response(self, client: str, node: str, frame: bytes) -> None:
         self._clients[client].on_frame(self.shared.endpoint_of[node], frame, self.scheduler.now_us / 1_000_000)
 
     # --- nodes
 
-    def _specs_for(self, machine: Machine) -> list[ActorSpec]:
+    def _specs_for(self, machine: SimMachine) -> list[ActorSpec]:
         shared, name = self.shared, machine.name
         opened: dict[Any, Any] = {}
 
         def reopen(kind: Any, kill_point: Boundary, **arguments: Any) -> Any:
-            if kind in opened:  # by an actor that was killed
+            if kind in opened:  # left open by a killed actor
                 opened.pop(kind).close()
             opened[kind] = kind.open(KillPointDisk(machine.disk, kill_point), DATA_DIR, **arguments)
             return opened[kind]
@@ -159,7 +159,7 @@ class Site:
         def to_client(connection: bytes, frame: bytes) -> bool:
             return self.network.send_client(name, connection.decode(), frame, answer=True)
 
-        peers = Port(to_peer, PEER_INBOX)
+        peers = SimPort(to_peer, PEER_INBOX)
         parts = Parts(
             node=name,
             own=shared.addresses[name],
@@ -176,22 +176,22 @@ class Site:
             ),
             open_snapshots=partial(reopen, SnapshotStore),
             peers=peers,
-            clients=Port(to_client, CLIENT_INBOX),
+            clients=SimPort(to_client, CLIENT_INBOX),
             unix_us=self.unix_us,
         )
         return actor_specs(parts)
 
-    def after_run(self, process: Process, actor: Any) -> None:
+    def after_run(self, process: SimProcess, actor: Any) -> None:
         name = process.machine.name
         if isinstance(actor, Applier) and actor.machine.last_applied and (cluster_id := self.cluster_id(name)):
             index, state_hash = actor.machine.last_applied, actor.machine.state_hash
             if self._hashes.setdefault((cluster_id, index), state_hash) != state_hash:
                 raise Violation("equal state", f"{name} differs at entry {index} of cluster {cluster_id:016x}")
 
-    def on_actor_died(self, process: Process, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
+    def on_actor_died(self, process: SimProcess, death: ActorDied, traceback: Callable[[], list[str]]) -> None:
         if not death.killed:
             what = f"{death.actor} of {process.machine.name}: {''.join(traceback())}"
-            raise Violation("no actor dies of an error", what)
+            raise Violation("no unexpected actor crash", what)
 
-    def on_process_ended(self, machine: Machine, status: int, reason: str) -> None:
-        raise Violation("no node stops", f"{machine.name}: {reason}")
+    def on_process_ended(self, machine: SimMachine, status: int, reason: str) -> None:
+        raise Violation("no unexpected node exit", f"{machine.name}: {reason}")

@@ -1,4 +1,4 @@
-"""The place of one actor in a simulated process: its mailbox, its ports, and the Context of its incarnation."""
+"""The runtime environment of an actor in a simulated process: its mailbox, ports and Context."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
 
 
-class Port:
-    """A port of an actor. `inbox`: frames that came in. `carry`: takes the frames that go out."""
+class SimPort:
+    """A simulated port. Incoming frames wait in `inbox`, and outgoing ones are passed to `carry`."""
 
     def __init__(self, carry: Callable[[Any, bytes], bool], limit: int) -> None:
         self.inbox: deque[Any] = deque()
@@ -38,13 +38,16 @@ class Port:
 
 
 class SimContext(Incarnation):
-    """The Context of one incarnation of an actor. `seed`: of its process. `deliver_to`: delivers a message at once.
-    `watch_reads`: is told of reads that are sent. `now_ms`: the machine's clock."""
+    """The Context of one incarnation of a simulated actor.
+
+    `seed` identifies its process, and `now_ms` is the machine's clock. `deliver_to` delivers a message immediately, and
+    `watch_reads` is called for each read message that the actor sends.
+    """
 
     def __init__(
         self,
-        slot: Slot,
-        slots: Mapping[str, Slot],
+        slot: SimSlot,
+        slots: Mapping[str, SimSlot],
         start: StartActor,
         seed: str,
         deliver_to: Callable[[str, Envelope], None],
@@ -78,8 +81,8 @@ class SimContext(Incarnation):
         """Do nothing: a handler takes no virtual time."""
 
 
-class Slot:
-    """The place of one actor in its process. Mailbox and ports stay when the actor is restarted."""
+class SimSlot:
+    """Holds one actor of a simulated process. The mailbox and ports survive actor restarts."""
 
     def __init__(
         self,
@@ -102,8 +105,8 @@ class Slot:
         self.actor: Actor | None = None
         self.context: SimContext | None = None
         self.next_run_us = NEVER_US
-        self.began_us = 0  # when the present or last disk operations of the actor began
+        self.began_us = 0  # when the actor's most recent disk operations began
         self.busy_until_us = 0
         self.paused_until_us = 0
-        # messages sent during disk operations; None: there are none under way
+        # Buffers outgoing messages during disk operations, and is None otherwise.
         self.outbox: list[tuple[str, Envelope]] | None = None

@@ -1,6 +1,6 @@
-"""The events of a run: a SHA-256 over all of them and, if asked for, lines of text.
+"""Records the events of a run as a SHA-256 digest and, optionally, as a text transcript.
 
-Most runs only compute the hash. The same seed gives the same run again, so the text can be had later.
+Most runs compute only the digest. Runs are deterministic, so the transcript can be produced by repeating the seed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ BUFFERED_EVENTS = 500
 
 
 class Trace:
-    """Records events. `recording`: also keep lines of text."""
+    """Hashes events, and also keeps them as lines of text if `recording` is set."""
 
     def __init__(self, recording: bool = False) -> None:
         self.recording = recording
@@ -36,7 +36,7 @@ class Trace:
         self._buffer.clear()
 
     def step(self, now_us: int, label: str, waiting: int, machine: str) -> None:
-        """Record that an actor runs. `label`: the machine and the actor. `waiting`: messages in its mailbox."""
+        """Record that the actor `label` runs with `waiting` messages in its mailbox."""
         self._append(f"{now_us}{label}{waiting}\n")
         if self.recording:
             self.where = machine
@@ -46,12 +46,12 @@ class Trace:
         if len(self._buffer) > BUFFERED_EVENTS:
             self._flush()
         if self.recording:
-            shown = "" if fate == "sent" else f" ({fate})"
-            for text in shown_messages(frame):
-                self._add(now_us, f"{sender} -> {receiver}{shown}: {text}")
+            suffix = "" if fate == "sent" else f" ({fate})"
+            for text in describe_frame(frame):
+                self._add(now_us, f"{sender} -> {receiver}{suffix}: {text}")
 
     def event(self, now_us: int, text: str) -> None:
-        """Record any other event: a fault, a client's call or answer, the end of a node."""
+        """Record a general event, such as a fault, a completed operation or a node exit."""
         self._append(f"{now_us} {text.encode().decode('latin-1')}\n")
         if len(self._buffer) > BUFFERED_EVENTS:
             self._flush()
@@ -67,16 +67,18 @@ class Trace:
         self.lines.append(f"{now_us / 1_000_000:10.6f}  {text}")
 
 
-def shown_messages(frame: bytes) -> list[str]:
+def describe_frame(frame: bytes) -> list[str]:
     """Describe the messages of a frame between nodes."""
     unpacked = unpack_peer_frame(frame)
     if unpacked.part and unpacked.bodies:
         number, offset, size = unpacked.part
         return [f"part {number}: from byte {offset} of {size}"]
-    return [f"has part {number}" for number in unpacked.part] or [shown(unpack_peer(body)) for body in unpacked.bodies]
+    return [f"has part {number}" for number in unpacked.part] or [
+        describe_message(unpack_peer(body)) for body in unpacked.bodies
+    ]
 
 
-def shown(message: Any) -> str:
+def describe_message(message: Any) -> str:
     """Describe a message, with the number of its entries instead of their contents."""
     fields = message._asdict()
     if type(message) is AppendEntries:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Violation(BaseException):
-    """The violation of `invariant`. It is a BaseException, so that it is not taken for the death of an actor."""
+    """An invariant was violated. This is a BaseException, so that it is not handled as an actor crash."""
 
     def __init__(self, invariant: str, what: str) -> None:
         super().__init__(f"{invariant}: {what}")

@@ -1,4 +1,4 @@
-"""A client that watches all keys: every change must come once, in order, and as it was committed."""
+"""A watch workload that checks that every committed change is delivered exactly once and in order."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 from zraft.statemachine.query_schema import Details
 
-INVARIANT = "a watch tells every change once"
+INVARIANT = "a watch delivers every change once"
 
 
 class SimWatch:
-    """A watch of all changes, over the core of a client that reads and writes, too. `told`: how many it was told."""
+    """Watches all keys through a client that also reads and writes. `delivered` counts the changes received."""
 
     def __init__(self, shared: Shared, name: str, core: ClientCore) -> None:
         self._shared = shared
@@ -27,36 +27,36 @@ class SimWatch:
         self._begin()
 
     def _begin(self) -> None:
-        self.told = 0
+        self.delivered = 0
         self._is_outdated = False
         self._position = WatchPosition(b"", True, 0, self._details)
-        self._ask()
+        self._request_changes()
 
     def move(self, shared: Shared) -> None:
-        """Expect an error: the watch belongs to the former cluster. Then watch this one."""
+        """Switch to a new cluster. The old watch must fail with Compacted, after which a new one starts."""
         self._shared = shared
         self._is_outdated = True
 
-    def _ask(self) -> None:
-        self._core.submit(self._position.question(), inf, self._on_news)
+    def _request_changes(self) -> None:
+        self._core.submit(self._position.question(), inf, self._on_batch)
 
-    def _on_news(self, news: Any, error: Exception | None) -> None:
+    def _on_batch(self, batch: Any, error: Exception | None) -> None:
         if self._is_outdated:
             if not isinstance(error, Compacted):
-                raise Violation(INVARIANT, f"{self._name} goes on in another cluster after {self.told} changes")
+                raise Violation(INVARIANT, f"{self._name} resumed in another cluster after {self.delivered} changes")
             self._begin()
             return
-        if error is not None:  # a run has so few changes that none may have been discarded
-            raise Violation(INVARIANT, f"{self._name} after {self.told} changes: {error}")
-        self._position.take(news)
+        if error is not None:  # runs are too short to trigger history compaction
+            raise Violation(INVARIANT, f"{self._name} after {self.delivered} changes: {error}")
+        self._position.take(batch)
         changes = self._shared.invariants.reference.changes
         while (change := self._position.next()) is not None:
-            wanted = changes[self.told] if self.told < len(changes) else (0, b"", None, None)
-            before = None if change.previous is None else change.previous.value  # a node need not remember it
+            wanted = changes[self.delivered] if self.delivered < len(changes) else (0, b"", None, None)
+            before = None if change.previous is None else change.previous.value  # the previous value is optional
             if (change.revision, change.key, change.value) != wanted[:3] or before not in (None, wanted[3]):
-                raise Violation(INVARIANT, f"{self._name} is told {change}; the next one is {wanted}")
-            self.told += 1
-        if self.told < len(changes) and changes[self.told][0] <= self._position.revision:
-            goes_on = f"{self._name} goes on after revision {self._position.revision}"
-            raise Violation(INVARIANT, f"{goes_on}, and was not told {changes[self.told]}")
-        self._ask()
+                raise Violation(INVARIANT, f"{self._name} received {change}; expected {wanted}")
+            self.delivered += 1
+        if self.delivered < len(changes) and changes[self.delivered][0] <= self._position.revision:
+            advanced = f"{self._name} advanced to revision {self._position.revision}"
+            raise Violation(INVARIANT, f"{advanced} but missed {changes[self.delivered]}")
+        self._request_changes()

@@ -1,8 +1,8 @@
-"""What a watch of a run was told: each way in which it can be wrong is found."""
+"""The checks of watch deliveries and account balances detect each kind of violation."""
 
 import pytest
 
-from zraft.chaos.changes import ChangeWatch, told_once
+from zraft.chaos.changes import ChangeWatch, delivered_once
 from zraft.chaos.verdict import Final, Holds, sum_holds
 from zraft.checker.history import Operation
 from zraft.client.values import Change
@@ -15,7 +15,7 @@ def change(revision, key, value, version):
     return Change(key.encode(), None if value is None else value.encode(), revision, 0, version)
 
 
-TOLD = [
+DELIVERED = [
     change(2, "k", "a", 1),
     change(3, "account1", "5000", 1),
     change(3, "account2", "5000", 1),
@@ -27,8 +27,8 @@ TOLD = [
 ]
 
 
-def test_changes_that_lead_to_the_end():
-    assert told_once(TOLD, FINALS, ACCOUNTS).holds is Holds.YES
+def test_complete_ordered_changes_pass():
+    assert delivered_once(DELIVERED, FINALS, ACCOUNTS).holds is Holds.YES
 
 
 @pytest.mark.parametrize(
@@ -36,31 +36,31 @@ def test_changes_that_lead_to_the_end():
     [
         (range(1, 8), "'k' had version 0, then 2 at revision 4"),
         ((0, 1, 2, 3, 3, 4, 5, 6, 7), "'k' had version 2, then 2 at revision 4"),
-        ((0, 3, 1, 2, 4, 5, 6, 7), "revision 3 was told after 4"),
+        ((0, 3, 1, 2, 4, 5, 6, 7), "revision 3 was delivered after 4"),
         ((0, 1, 2, 3, 4, 6, 7), "after revision 5 the sum is 9000, not 10000: 4000 5000"),
-        (range(7), "'k' is Final(value='c', version=1), and was told to be Final(value=None, version=0)"),
+        (range(7), "'k' is Final(value='c', version=1), but the watch delivered Final(value=None, version=0)"),
     ],
 )
-def test_one_that_is_missing_repeated_late_or_half(left, why):
-    row = told_once([TOLD[place] for place in left], FINALS, ACCOUNTS)
+def test_missing_repeated_reordered_or_partial_changes_fail(left, why):
+    row = delivered_once([DELIVERED[place] for place in left], FINALS, ACCOUNTS)
     assert (row.holds, row.detail) == (Holds.NO, why)
 
 
-def test_a_watch_that_ended_early():
-    row = told_once(TOLD, FINALS, ACCOUNTS, "the watch ended: forgotten")
+def test_a_failed_watch_is_a_violation():
+    row = delivered_once(DELIVERED, FINALS, ACCOUNTS, "the watch ended: forgotten")
     assert (row.holds, row.detail) == (Holds.NO, "the watch ended: forgotten")
 
 
-def test_whether_more_changes_are_to_be_awaited():
+def test_watch_is_caught_up_when_revision_or_final_state_matches():
     watch = ChangeWatch([], "")
     assert not watch.is_at(8, FINALS)
-    watch.changes = TOLD
+    watch.changes = DELIVERED
     assert watch.is_at(9, FINALS), "another client has written since"
-    assert watch.is_at(8, {}), "it was told something else, and will be told no more"
+    assert watch.is_at(8, {}), "the state differs, but no more changes will arrive"
     assert not watch.is_at(9, {})
 
 
-def test_the_sum_of_all_accounts_in_every_read():
+def test_every_read_must_see_the_full_account_total():
     def read(balances):
         return Operation(1, "get", "account", (), balances, 1.0, 2.0, "ok")
 

@@ -1,4 +1,4 @@
-"""What the injector does to nodes, and which of their ends it takes for a bug."""
+"""The injector heals nodes and distinguishes injected failures from unexpected exits."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ REPORTS = [{"node": name, "endpoint": "tcp://192.0.2.1:7101"} for name in ("n1",
 
 
 def inject(target, *schedule):
-    """Inject these faults, and heal the nodes. Return the links that they have then."""
+    """Inject and heal these faults. Return the remaining link rules of each node."""
     cut = {"n3": {"out": {"drop": 1}}}
     watches = {name: SimpleNamespace(rules=cut, disk={}, is_stopped=False) for name in target.endpoints}
 
@@ -33,7 +33,7 @@ def test_links_of_nodes_on_other_machines_are_healed():
     assert inject(RunningNodes(REPORTS, {})) == [{}, {}]
 
 
-def test_only_who_was_paused_is_resumed(monkeypatch):
+def test_only_paused_nodes_are_resumed(monkeypatch):
     """The others may belong to another user, so that no signal can be sent to them."""
     sent = []
     monkeypatch.setattr(os, "kill", lambda pid, number: sent.append((pid, number)))
@@ -53,7 +53,7 @@ def test_a_node_that_cannot_be_paused_is_named(monkeypatch):
 
 
 class OwnNode(SimpleNamespace):
-    """A node of the run. `how`: how it ends."""
+    """A fake node. `how` is its exit message."""
 
     endpoint, json_port, ended_on_purpose = "", 0, False
     is_running = True
@@ -75,7 +75,7 @@ class OwnNode(SimpleNamespace):
         ("killed by SIGSEGV", True),
     ],
 )
-def test_a_fault_of_the_disk_excuses_no_other_end(how, is_bug):
+def test_disk_fault_does_not_excuse_an_unrelated_exit(how, is_bug):
     node = OwnNode(how=how)
     target = OwnNodes(SimpleNamespace(nodes={"n1": node}))
     inject(target, Fault(0.0, 0.0, "disk", "full", "any", 1))

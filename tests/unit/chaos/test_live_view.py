@@ -4,13 +4,13 @@ import sys
 
 from zraft.chaos.injector import Injected
 from zraft.chaos.live import LiveView
-from zraft.chaos.runner import Now
+from zraft.chaos.runner import RunProgress
 
 FAULTS = [Injected("partitions", "isolate", (f"n{number}",), 1.0) for number in range(9)]
-NOW = Now(5.0, "faults", ("n1", 3), {"ok": 7}, FAULTS, 12)
+NOW = RunProgress(5.0, "faults", ("n1", 3), {"ok": 7}, FAULTS, 12)
 
 
-def test_on_a_terminal_each_view_takes_the_place_of_the_last(monkeypatch, capsys):
+def test_terminal_display_is_redrawn_in_place(monkeypatch, capsys):
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "40")
     view = LiveView(10.0)
@@ -18,15 +18,15 @@ def test_on_a_terminal_each_view_takes_the_place_of_the_last(monkeypatch, capsys
     first = capsys.readouterr().err
     lines = first.replace("\x1b[K", "").splitlines()
     assert lines[0] == f"[{'#' * 15}{' ' * 15}]" and "n1 leads in term 3" in lines
-    assert max(map(len, lines)) < 40, "a line that wraps would be two"
+    assert max(map(len, lines)) < 40, "lines must not wrap"
     view.show(NOW)
     assert capsys.readouterr().err == f"\x1b[{len(lines)}A{first}"
 
 
-def test_elsewhere_there_is_a_line_every_few_seconds(capsys):
+def test_redirected_output_gets_a_line_every_few_seconds(capsys):
     view = LiveView(10.0)
     for at_s in (0.0, 1.0, 2.0, 6.0):
         view.show(NOW._replace(at_s=at_s))
-    view.show(NOW._replace(at_s=6.1, phase="heals"))
+    view.show(NOW._replace(at_s=6.1, phase="healing"))
     lines = capsys.readouterr().err.splitlines()
     assert [line.split()[0] for line in lines] == ["0.0/10", "6.0/10", "6.1/10"]

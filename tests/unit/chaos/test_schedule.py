@@ -31,17 +31,17 @@ def test_equal_seeds_give_equal_schedules_in_any_process():
 
 
 @pytest.mark.parametrize("nodes", [THREE, FIVE])
-def test_a_minute_of_actors_has_each_of_them_at_least_three_times(nodes):
+def test_every_actor_is_killed_three_times_in_a_minute(nodes):
     for seed in range(20):
         faults = make_schedule(seed, ["actors"], nodes, ACTORS, 60.0)
         deaths = Counter((fault.whom, fault.parameters["actor"]) for fault in faults)
         assert len(deaths) == len(nodes) * len(ACTORS) and min(deaths.values()) >= 3
-        boundaries = {fault.parameters["boundary"] for fault in faults}
-        assert 0 in boundaries and len(boundaries) > 3, "some between two messages, some within one"
+        kill_points = {fault.parameters["boundary"] for fault in faults}
+        assert 0 in kill_points and len(kill_points) > 3, "kills happen both between and within handlers"
 
 
 @pytest.mark.parametrize("seconds", [12.0, 60.0, 300.0])
-def test_every_kind_comes_and_all_ends_in_time(seconds):
+def test_every_kind_occurs_and_ends_within_the_run(seconds):
     for seed in range(50):
         faults = schedule(seed, seconds=seconds)
         assert {fault.kind for fault in faults} == set(KINDS), seed
@@ -49,15 +49,15 @@ def test_every_kind_comes_and_all_ends_in_time(seconds):
         assert faults == sorted(faults, key=lambda fault: fault.at_s)
 
 
-@pytest.mark.parametrize("strand", [PROCESS_KINDS, LINK_KINDS])
-def test_one_fault_of_a_strand_at_a_time(strand):
+@pytest.mark.parametrize("kinds", [PROCESS_KINDS, LINK_KINDS])
+def test_faults_of_one_sequence_do_not_overlap(kinds):
     for seed in range(20):
-        own = [fault for fault in schedule(seed, seconds=300.0) if fault.kind in strand]
+        own = [fault for fault in schedule(seed, seconds=300.0) if fault.kind in kinds]
         for before, after in zip(own, own[1:], strict=False):
             assert before.at_s + before.for_s < after.at_s
 
 
-def test_only_the_kinds_that_were_asked_for():
+def test_only_requested_kinds_are_scheduled():
     assert {fault.kind for fault in schedule(1, ("nodes", "drop"))} == {"nodes", "drop"}
     assert schedule(1, ()) == []
 
@@ -73,5 +73,5 @@ def test_only_the_kinds_that_were_asked_for():
         ({"applier": 4, "transport": 3}, "frontend"),
     ],
 )
-def test_who_died_often_enough_lives_while_others_did_not(deaths, victim):
+def test_kill_is_redirected_to_an_actor_below_the_minimum(deaths, victim):
     assert choose_victim("applier", {"applier", "frontend", "transport"}, deaths) == victim

@@ -1,9 +1,9 @@
-"""Each row of a verdict can hold, and can be violated."""
+"""Each check of the verdict can both pass and fail."""
 
 import pytest
 
 from zraft.chaos import statistics, verdict
-from zraft.chaos.verdict import Final, Holds, Row
+from zraft.chaos.verdict import CheckResult, Final, Holds
 from zraft.checker.history import Operation
 
 
@@ -13,7 +13,7 @@ def write(key, outcome, op="set", result=None, ret=1.0):
 
 
 @pytest.mark.parametrize(("version", "holds"), [(1, Holds.NO), (2, Holds.YES), (3, Holds.YES), (4, Holds.NO)])
-def test_a_tally_lies_between_the_acknowledged_and_those_with_the_unknown(version, holds):
+def test_tally_must_count_acknowledged_writes_and_may_count_unknown_ones(version, holds):
     operations = [write("t", outcome) for outcome in ("ok", "ok", "unknown", "fail")]
     assert verdict.exactly_once(operations, {"t": Final("v", version)}, {}, None).holds is holds
 
@@ -40,26 +40,26 @@ def test_states_at_one_index_are_equal():
     assert late.holds is Holds.NO and "n2" in late.detail
 
 
-def test_a_run_without_its_faults_says_nothing():
+def test_run_with_missing_faults_is_inconclusive():
     kinds = ("actors", "drop")
     assert verdict.faults_happened(kinds, {"actors": 5, "drop": 1}, [3, 4]).holds is Holds.YES
     assert verdict.faults_happened(kinds, {"actors": 5, "drop": 0}, [3, 4]).holds is Holds.UNKNOWN
     assert verdict.faults_happened(kinds, {"actors": 5, "drop": 1}, [2, 4]).holds is Holds.UNKNOWN
 
 
-def test_one_violation_decides():
-    rows = [Row("", holds, "") for holds in (Holds.YES, Holds.UNKNOWN, Holds.NO)]
+def test_one_violation_fails_the_run():
+    rows = [CheckResult("", holds, "") for holds in (Holds.YES, Holds.UNKNOWN, Holds.NO)]
     assert [verdict.overall(rows[:count]) for count in (1, 2, 3)] == [Holds.YES, Holds.UNKNOWN, Holds.NO]
 
 
-def test_service_and_complaints():
+def test_recovery_timeouts_and_node_errors_are_reported():
     assert verdict.serves_again(0.2, 30.0).holds is Holds.YES
     assert verdict.serves_again(None, 30.0).holds is Holds.NO
     assert verdict.no_complaints([]).holds is Holds.YES
     assert verdict.no_complaints(["n1 ended by itself", "n2: Traceback"]).detail == "n1 ended by itself (and 1 more)"
 
 
-def test_figures_by_the_second():
+def test_statistics_are_grouped_by_second():
     operations = [write("k", "ok", ret=0.6), write("k", "ok", ret=0.9), write("k", "fail", ret=2.1)]
     operations.append(write("k", "unknown", ret=1.6))
     first, second, third = statistics.by_second(operations, 2.5)
@@ -68,14 +68,14 @@ def test_figures_by_the_second():
     assert statistics.by_outcome(operations) == {"set": {"ok": 2, "unknown": 1, "fail": 1}}
 
 
-def test_the_first_write_after_the_faults_began_after_them():
+def test_recovery_time_ignores_writes_issued_during_the_faults():
     operations = [write("k", "ok", ret=ret) for ret in (0.5, 1.2, 1.7, 3.0)]  # each was called half a second before
     operations.insert(2, write("k", "unknown"))
     assert statistics.first_write_after(operations, 1.0) == pytest.approx(0.7)
     assert statistics.first_write_after(operations, 2.6) is None
 
 
-def test_the_longest_gap_counts_acknowledged_writes_alone():
+def test_longest_gap_counts_only_acknowledged_writes():
     read = Operation(1, "get", "k", (), None, 2.0, 2.1, "ok")
     operations = [write("k", "ok", ret=0.5), write("k", "ok", ret=1.0), read, write("k", "fail", ret=3.0)]
     gap = statistics.longest_write_gap([*operations, write("k", "ok", ret=4.0)], 0.0, 5.0)

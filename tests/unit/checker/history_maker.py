@@ -8,8 +8,10 @@ from zraft.checker.history import Operation
 def make_history(
     seed, clients=5, operations=100, keys=1, values=5, unknown=0.1, kinds=("get", "set", "delete", "cas", "append")
 ):
-    """Make a history in which each client has one operation at a time. If an answer is lost, another client takes its
-    place. `values`: how many different values are written; 0: each write has its own."""
+    """Generate a history of sequential clients. A client whose response is lost is replaced by a new one.
+
+    `values` is the number of distinct values to write. With 0, every value is unique.
+    """
     draw = random.Random(seed)
     free_at = dict.fromkeys(range(clients), 0.0)
     planned = []

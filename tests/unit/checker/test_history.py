@@ -16,14 +16,14 @@ def changed(**fields):
     return json.dumps({**LINE, **fields})
 
 
-def test_the_documented_line_is_read_and_written_as_it_stands():
+def test_documented_example_round_trips():
     text = '{"client":3,"op":"cas","key":"a","args":["1","2"],"result":true,"call":12.5,"ret":12.9,"outcome":"ok"}'
     operation = parse_line(text)
     assert operation == Operation(3, "cas", "a", ("1", "2"), True, 12.5, 12.9, "ok")
     assert to_line(operation) == text
 
 
-def test_a_history_comes_back_from_its_lines():
+def test_history_round_trips():
     history = make_history(1, operations=50, keys=3)
     lines = [to_line(operation) for operation in history]
     back = list(read_lines(["\n", *lines, ""]))
@@ -46,11 +46,11 @@ def test_a_history_comes_back_from_its_lines():
         changed(client="process 5", call=12, ret=12, node="n1"),
     ],
 )
-def test_lines_that_are_operations(text):
+def test_valid_lines_are_accepted(text):
     assert parse_line(text)
 
 
-def test_arguments_may_be_left_out_where_there_are_none():
+def test_empty_args_may_be_omitted():
     fields = {name: field for name, field in LINE.items() if name != "args"}
     assert parse_line(json.dumps({**fields, "op": "get", "result": None})).args == ()
 
@@ -71,31 +71,31 @@ def test_arguments_may_be_left_out_where_there_are_none():
         (changed(call=True), "call must be a time"),
         (changed(ret=float("nan")), "ret must be a time"),
         (changed(ret=10**400), "ret must be a time"),
-        (changed(ret=None), "so must ret where the outcome is ok"),
+        (changed(ret=None), "so must ret if the outcome is ok"),
         (changed(ret=12.4), "returned at 12.4, before its call at 12.5"),
         (changed(args=["1"]), r"args of cas must be an array of 2 \(expected, new\)"),
         (changed(args="12"), "args of cas must be an array"),
-        (changed(args=["1", None]), "new of cas must be a string or a whole number, not None"),
-        (changed(args=[True, "2"]), "expected of cas must be a string or a whole number"),
+        (changed(args=["1", None]), "new of cas must be a string or an integer, not None"),
+        (changed(args=[True, "2"]), "expected of cas must be a string or an integer"),
         (changed(args=["1", 2.5]), "new of cas must be"),
         (changed(op="append", args=[5]), "suffix of append must be a string, not 5"),
         (changed(op="set", args=[None]), "value of set must be"),
         (changed(op="get", args=["x"]), r"array of 0 \(none\)"),
         (changed(result=None), "result of cas must be true or false, not None"),
         (changed(op="delete", args=[], result=1), "result of delete must be true or false, not 1"),
-        (changed(op="get", args=[], result=True), "result of get must be a string, a whole number or null, not True"),
+        (changed(op="get", args=[], result=True), "result of get must be a string, an integer or null, not True"),
         (changed(op="get", args=[], result=["x"]), "result of get must be"),
         (changed(op="append", args=["x"], result=5), "result of append must be a string or null, not 5"),
     ],
 )
-def test_a_line_that_is_no_operation_is_refused_in_words(text, words):
+def test_invalid_line_is_rejected_with_a_one_line_error(text, words):
     with pytest.raises(HistoryError, match=f"^line 2: .*{words}") as caught:
         list(read_lines([changed(), text]))
     assert isinstance(caught.value, ZraftError)
     assert "\n" not in str(caught.value)
 
 
-def test_operations_are_shown_for_reading():
+def test_operations_are_formatted_readably():
     assert str(parse_line(changed(), 7)) == 'line 7: client 3 cas "1" "2" -> true  [12.5 .. 12.9]'
     assert str(parse_line(changed(op="set", args=["v"]))) == 'client 3 set "v"  [12.5 .. 12.9]'
     lost = parse_line(changed(op="get", args=[], outcome="unknown", ret=None), 1)

@@ -11,15 +11,15 @@ from tests.unit.checker.history_maker import execute, make_history
 from zraft.checker import search
 from zraft.checker.history import Operation
 from zraft.checker.linearizability import Verdict, check, explain
-from zraft.checker.moves import UNASKED
+from zraft.checker.moves import UNOBSERVED
 
 
-def stopped():
+def frozen_clock():
     return 0.0
 
 
 def verdict(*operations):
-    return check(operations, stopped, 1.0).verdict
+    return check(operations, frozen_clock, 1.0).verdict
 
 
 def ok(call, ret, op, *args, result=None, key="k"):
@@ -86,14 +86,14 @@ YES, NO = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
 )  # fmt: skip
 def test_verdicts_on_small_histories(expected, operations):
     assert verdict(*operations) is expected
-    assert verdict(*reversed(operations)) is expected, "the order of the lines says nothing"
+    assert verdict(*reversed(operations)) is expected, "the order of the lines must not matter"
 
 
 def test_keys_are_independent_and_one_that_fails_is_enough():
     good = [ok(0, 1, "set", "a"), ok(2, 3, "get", result="a")]
     bad = ok(0, 1, "get", result="x", key="other")
     assert verdict(*good, ok(4, 5, "get", result=None, key="other")) is YES
-    report = check([*good, bad], stopped, 1.0)
+    report = check([*good, bad], frozen_clock, 1.0)
     assert (report.verdict, report.keys, report.operations) == (NO, 2, 3)
     assert report.failure.operation is bad
 
@@ -101,7 +101,7 @@ def test_keys_are_independent_and_one_that_fails_is_enough():
 # --- comparison with a search of all orders
 
 
-def every_order(operations, value=None):
+def brute_force(operations, value=None):
     """Return whether an order explains these operations, by trying all of them."""
     must = [each for each in operations if each.outcome == "ok"]
     if not must:
@@ -115,7 +115,7 @@ def every_order(operations, value=None):
         if not fits and not (each.op == "append" and each.result is None):
             continue
         rest = [other for other in operations if other is not each]
-        if every_order(rest, after):
+        if brute_force(rest, after):
             return True
     return False
 
@@ -149,34 +149,34 @@ def small_histories(draw):
 
 @given(small_histories())
 @settings(max_examples=600)
-def test_the_verdict_is_that_of_trying_every_order(history):
-    report = check(history, stopped, 1.0)
-    assert (report.verdict is YES) == every_order(history)
+def test_verdict_matches_brute_force(history):
+    report = check(history, frozen_clock, 1.0)
+    assert (report.verdict is YES) == brute_force(history)
     check_failure(history, report)
 
 
 @given(st.integers(0, 10**9), st.integers(2, 5), st.sampled_from([0, 1, 3]), st.data())
 @settings(max_examples=300)
-def test_a_spoilt_history_is_judged_as_by_trying_every_order(seed, clients, values, data):
+def test_verdict_on_a_corrupted_history_matches_brute_force(seed, clients, values, data):
     history = make_history(seed, clients=clients, operations=9, values=values, unknown=0.15)
     assert verdict(*history) is YES
-    place = data.draw(st.integers(0, len(history) - 1))
+    index = data.draw(st.integers(0, len(history) - 1))
     if data.draw(st.booleans()):
-        del history[place]
+        del history[index]
     else:
-        spoilt = {"delete": not history[place].result, "cas": not history[place].result}
-        history[place] = replace(history[place], result=spoilt.get(history[place].op, "v0"))
-    report = check(history, stopped, 1.0)
-    assert (report.verdict is YES) == every_order(history)
+        corrupted = {"delete": not history[index].result, "cas": not history[index].result}
+        history[index] = replace(history[index], result=corrupted.get(history[index].op, "v0"))
+    report = check(history, frozen_clock, 1.0)
+    assert (report.verdict is YES) == brute_force(history)
     check_failure(history, report)
 
 
 def check_failure(history, report):
-    """Check that everything in a failure is true for the history."""
+    """Check that the reported counterexample is consistent with the history."""
     if report.failure is None:
         return
     failure = report.failure
-    assert not every_order(list(failure.prefix)), "the prefix fails"
+    assert not brute_force(list(failure.prefix)), "the prefix fails"
     end = failure.operation.ret
     assert end is not None
     assert set(failure.prefix) == {each for each in history if each.call <= end}
@@ -188,42 +188,42 @@ def check_failure(history, report):
         for each in failure.prefix
         if each is not failure.operation
     ]
-    assert every_order(opened), "without the operation it does not"
+    assert brute_force(opened), "the prefix is linearizable without the operation"
     assert len(set(failure.order)) == len(failure.order)
     for each in failure.prefix:
         if each.outcome == "unknown":
             assert each in failure.window
         elif each.outcome == "ok" and each.ret is not None and each.ret < end and each in failure.window:
-            assert each in failure.order, "it had returned: the order has to explain it"
+            assert each in failure.order, "the order must include every completed operation"
     assert set(failure.order) <= set(failure.window) <= set(failure.prefix)
-    assert any(explains(failure.order, value) for value in failure.values if value != UNASKED) or (
-        UNASKED in failure.values
+    assert any(explains(failure.order, value) for value in failure.values if value != UNOBSERVED) or (
+        UNOBSERVED in failure.values
     )
     assert explain(report)[0].startswith("not linearizable")
 
 
 def explains(order, value):
-    for place, each in enumerate(order):
+    for index, each in enumerate(order):
         result, after = execute(each.op, each.args, value)
         not_known = each.op == "set" or (each.op == "append" and each.result is None)
         if each.outcome == "ok" and not not_known and each.result != result:
             return False
-        if any(later.ret is not None and later.ret < each.call for later in order[place:] if later.outcome == "ok"):
+        if any(later.ret is not None and later.ret < each.call for later in order[index:] if later.outcome == "ok"):
             return False
         value = after
     return True
 
 
-@pytest.mark.parametrize(("width", "lot_steps"), [(1, 512), (3, 512), (1000, 512), (1, 1), (32, 1), (1000, 7)])
-def test_how_much_is_searched_at_a_time_changes_no_verdict(width, lot_steps, monkeypatch):
+@pytest.mark.parametrize(("width", "batch_steps"), [(1, 512), (3, 512), (1000, 512), (1, 1), (32, 1), (1000, 7)])
+def test_batch_sizes_do_not_affect_the_verdict(width, batch_steps, monkeypatch):
     monkeypatch.setattr(search, "_WIDTH", width)
-    monkeypatch.setattr(search, "_LOT_STEPS", lot_steps)
+    monkeypatch.setattr(search, "_BATCH_STEPS", batch_steps)
     for seed in range(15):
         history = make_history(seed, clients=4, operations=60, values=3, unknown=0.05)
         assert verdict(*history) is YES
         gets = [each for each in history if each.op == "get" and each.outcome == "ok"]
-        spoilt = [replace(each, result="never written") if each is gets[-1] else each for each in history]
-        report = check(spoilt, stopped, 1.0)
+        corrupted = [replace(each, result="never written") if each is gets[-1] else each for each in history]
+        report = check(corrupted, frozen_clock, 1.0)
         assert report.failure.operation.result == "never written"
 
 
@@ -237,7 +237,7 @@ def test_how_much_is_searched_at_a_time_changes_no_verdict(width, lot_steps, mon
         pytest.param({"clients": 10, "operations": 1500, "keys": 1, "kinds": ("get", "append")}, id="appends"),
     ],
 )
-def test_long_histories_with_values_of_their_own_are_judged_in_time(shape):
+def test_long_histories_with_unique_values_are_checked_in_time(shape):
     history = make_history(1, values=0, unknown=0.02, **shape)
     ticks = count()
     report = check(history, lambda: float(next(ticks)), 400)  # a tick stands for 256 steps of the search
@@ -245,8 +245,8 @@ def test_long_histories_with_values_of_their_own_are_judged_in_time(shape):
 
 
 @pytest.mark.slow
-def test_many_that_write_at_the_same_time_are_judged_in_time():
-    """There are so many orders that not all can be tried, and any of them will do."""
+def test_many_concurrent_writers_are_checked_in_time():
+    """There are too many orders to enumerate, so the search must stop at the first valid one."""
     writers = [ok(0, 100 + number, "cas", None, f"v{number}", result=True) for number in range(14)]
     others = [ok(0, 200 + number, "delete", result=True) for number in range(14)]
     readers = [ok(0, 300 + number, "get", result=f"v{number}") for number in range(14)]
@@ -259,7 +259,7 @@ def test_many_that_write_at_the_same_time_are_judged_in_time():
 
 
 def hard_history():
-    """Return a history of fourteen clients that write at once, again and again, and an inexplicable read."""
+    """Return an expensive history: three rounds of fourteen concurrent swaps, and forty indeterminate sets."""
     history = [
         ok(
             number + 100 * turn,
@@ -284,9 +284,9 @@ def test_at_the_time_limit_there_is_no_verdict():
     assert next(ticks) < 10, "and the search ends soon after"
 
 
-def test_at_the_limit_of_memory_there_is_no_verdict(monkeypatch):
+def test_at_the_memory_limit_there_is_no_verdict(monkeypatch):
     monkeypatch.setattr(search, "MAX_CONFIGURATIONS", 300)
-    report = check(hard_history(), stopped, 1.0)
+    report = check(hard_history(), frozen_clock, 1.0)
     assert (report.verdict, report.reason) == (Verdict.NONE, "key 'k': more than 300 configurations")
 
 
@@ -302,7 +302,7 @@ def test_a_key_without_a_verdict_does_not_hide_one_that_fails():
 # --- explanations
 
 
-def test_a_failure_is_explained_from_the_last_quiet_moment_on():
+def test_explanation_starts_at_the_last_quiescent_point():
     history = [
         replace(each, line=line)
         for line, each in enumerate(
@@ -318,33 +318,33 @@ def test_a_failure_is_explained_from_the_last_quiet_moment_on():
             start=1,
         )
     ]
-    report = check(history, stopped, 1.0)
+    report = check(history, frozen_clock, 1.0)
     assert report.failure.operation.line == 6
     assert [each.line for each in report.failure.prefix] == [1, 2, 3, 4, 5, 6]
     assert explain(report) == [
         "not linearizable: 7 operations on 1 keys",
         "key 'k': no order of its operations explains this one:",
         '  line 6: client 1 get -> "b"  [10 .. 11]',
-        "without it, and what returned later, there is one; the shortest failing part has 6 of the key's operations",
-        "at 9 nothing of known outcome was under way, and the value was 'a'",
+        "the history is linearizable until it returns; the shortest failing prefix has 6 of the key's operations",
+        "at 9 no operation of known outcome was in progress, and the value was 'a'",
         "called since then, or of unknown outcome:",
         '  line 6: client 1 get -> "b"  [10 .. 11]',
-        "an order that explains all that had returned before:",
+        "a valid order of the operations that returned earlier:",
         "  none",
     ]
 
 
-def test_what_was_given_up_before_the_quiet_moment_can_be_in_the_order_after_it():
+def test_timed_out_write_may_be_ordered_after_the_quiescent_point():
     lost = unknown(0, "set", "a", ret=1)
     seen = ok(4.5, 5, "get", result="a")
     history = [lost, ok(2, 3, "get", result=None), ok(4, 6, "set", "b"), seen, ok(5.2, 5.5, "get", result="x")]
-    failure = check(history, stopped, 1.0).failure
+    failure = check(history, frozen_clock, 1.0).failure
     assert (failure.since, failure.values, failure.order) == (3, (None,), (lost, seen))
 
 
-def test_long_lists_are_cut_in_the_explanation_and_not_in_the_failure():
+def test_long_lists_are_truncated_only_in_the_explanation():
     history = [ok(0, 99, "set", f"v{number}") for number in range(30)]
-    report = check([*history, ok(1, 50, "get", result="x")], stopped, 1.0)
+    report = check([*history, ok(1, 50, "get", result="x")], frozen_clock, 1.0)
     assert len(report.failure.window) == 31
     lines = explain(report)
     assert "  (11 earlier ones are not shown)" in lines
@@ -353,10 +353,10 @@ def test_long_lists_are_cut_in_the_explanation_and_not_in_the_failure():
 
 
 def test_a_linearizable_history_is_explained_in_one_line():
-    assert explain(check([ok(0, 1, "set", "a")], stopped, 1.0)) == ["linearizable: 1 operations on 1 keys"]
+    assert explain(check([ok(0, 1, "set", "a")], frozen_clock, 1.0)) == ["linearizable: 1 operations on 1 keys"]
 
 
-def test_the_clock_is_the_one_handed_in():
+def test_check_uses_the_given_clock():
     asked = []
 
     def clock():

@@ -26,7 +26,7 @@ def test_a_violation_shows_what_led_there_and_how_to_replay_it() -> None:
     lines = result.stdout.splitlines()
     assert len(lines) <= 21
     assert any("AppendEntries" in line for line in lines)
-    assert "VIOLATION of 'durable before said'" in lines[-1]
+    assert "VIOLATION of 'durable before sent'" in lines[-1]
     assert "replay: bin/zraft-sim --seed 0 --seconds 2 --mutant ack-before-durable" in result.stderr
     assert invoke(*arguments, "--lines", "20").stdout == result.stdout
 

@@ -1,17 +1,17 @@
-"""A slow, full or failing disk with the shipped log."""
+"""The production log on a slow, full or failing disk."""
 
 import errno
 from random import Random
 
 import pytest
 
-from zraft.faults.disk import LOOK_MS, FaultyDisk
+from zraft.faults.disk import POLL_MS, FaultyDisk
 from zraft.faults.state import Faults
 from zraft.storage import Batch, DiskFull, SyncFailed, WriteAheadLog
 
 
 class Scene:
-    """A faulty disk whose sleeps are recorded instead of taken. `during_sleep` is called in each."""
+    """A faulty disk that records its sleeps and calls `during_sleep` instead of sleeping."""
 
     def __init__(self):
         self.faults = Faults()
@@ -39,7 +39,7 @@ def scene():
     return Scene()
 
 
-def test_slow_each_write_and_sync_takes_its_time(scene, tmp_path):
+def test_slow_disk_delays_writes_and_syncs_but_not_reads(scene, tmp_path):
     handle = scene.disk.create(str(tmp_path / "f"))
     scene.rule(slow_ms=[50, 50])
     for operation in (
@@ -56,7 +56,7 @@ def test_slow_each_write_and_sync_takes_its_time(scene, tmp_path):
     scene.disk.close(handle)
 
 
-def test_slow_is_drawn_from_a_span(scene, tmp_path):
+def test_latency_is_random_within_the_range(scene, tmp_path):
     handle = scene.disk.create(str(tmp_path / "f"))
     scene.rule(slow_ms=[5, 15])
     for _ in range(50):
@@ -65,17 +65,17 @@ def test_slow_is_drawn_from_a_span(scene, tmp_path):
     scene.disk.close(handle)
 
 
-def test_another_rule_ends_the_waiting(scene, tmp_path):
+def test_replacing_the_rule_interrupts_the_delay(scene, tmp_path):
     """Otherwise a disk with a delay of a minute could not be healed for a minute."""
     handle = scene.disk.create(str(tmp_path / "f"))
     scene.rule(slow_ms=[60_000, 60_000])
     scene.during_sleep = scene.rule
     scene.disk.sync(handle)
-    assert scene.slept_ms == [LOOK_MS]
+    assert scene.slept_ms == [POLL_MS]
     scene.disk.close(handle)
 
 
-def test_full_nothing_is_written_until_there_is_space(scene, tmp_path):
+def test_full_disk_rejects_writes_until_healed(scene, tmp_path):
     log = scene.open(tmp_path)
     log.append([batch(1)], None)
     scene.rule(full=True)
@@ -99,7 +99,7 @@ def test_a_log_is_opened_on_a_full_disk(scene, tmp_path):
     log.close()
 
 
-def test_a_failed_sync_ends_the_log_even_if_it_is_healed(scene, tmp_path):
+def test_log_stays_failed_after_a_sync_fault_is_healed(scene, tmp_path):
     log = scene.open(tmp_path)
     scene.rule(fail_sync=True)
     with pytest.raises(SyncFailed, match="by an injected fault"):

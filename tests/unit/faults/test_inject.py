@@ -42,13 +42,13 @@ def test_a_partition_cuts_between_groups_and_nowhere_else():
 def test_both_ends_of_a_link_agree_on_a_partition(groups):
     seen = set()
     groups = [group for group in ([n for n in g if not (n in seen or seen.add(n))] for g in groups) if group]
-    told = inject.partition(groups)
-    for one, other in itertools.permutations(told, 2):
+    rules = inject.partition(groups)
+    for one, other in itertools.permutations(rules, 2):
         together = any(one in group and other in group for group in groups)
-        assert (other in told[one]) is (one in told[other]) is not together
+        assert (other in rules[one]) is (one in rules[other]) is not together
 
 
-def test_faults_are_taken_as_they_are_built():
+def test_nodes_accept_the_built_rules():
     assert node_with(inject.isolate()).link("later", "in").drop == 1
     assert node_with(inject.one_way("n2")).in_force() == {"links": {"n2": {"out": {"drop": 1}}}}
     assert node_with(inject.delay(5, 7.5, ["out"])).link("n3", "out").delay_ms == (5, 7.5)
@@ -60,14 +60,14 @@ def test_faults_are_taken_as_they_are_built():
 # --- combining rules
 
 
-def test_a_delay_comes_on_top_of_a_partition():
+def test_delay_can_be_added_to_a_partition():
     combined = inject.combine_links(inject.partition([["n1"], ["n2"]])["n1"], inject.delay(30, 30))
     faults = node_with(combined)
     assert faults.link("n2", "in") == (1, (30, 30))
     assert faults.link("n3", "out") == (0, (30, 30))
 
 
-def test_a_partition_comes_on_top_of_a_delay_for_all():
+def test_partition_can_be_added_to_a_wildcard_delay():
     combined = inject.combine_links(inject.delay(30, 30), inject.partition([["n1"], ["n2"]])["n1"])
     faults = node_with(combined)
     assert faults.link("n2", "in") == (1, (30, 30))
@@ -90,7 +90,7 @@ LINKS = st.dictionaries(st.sampled_from([*PEERS[:2], "*"]), DIRECTIONS, max_size
 
 
 @given(LINKS, LINKS)
-def test_combining_does_both_on_every_link(old, new):
+def test_combined_rules_apply_to_every_link(old, new):
     before, both = node_with(old), node_with(inject.combine_links(old, new))
     for peer, direction in itertools.product(PEERS, ("in", "out")):
         added = (new.get(peer) if peer in new else new.get("*", {})).get(direction, {})
@@ -100,7 +100,7 @@ def test_combining_does_both_on_every_link(old, new):
 
 
 @given(LINKS)
-def test_nothing_added_changes_nothing(links):
+def test_combining_with_empty_rules_changes_nothing(links):
     in_force = node_with(links).in_force().get("links", {})
     assert node_with(inject.combine_links(in_force, {})).in_force().get("links", {}) == in_force
 
@@ -111,7 +111,7 @@ def test_disks_combine():
     assert inject.combine_disk(slow, {"slow_ms": [9, 9]}) == {"full": True, "slow_ms": [9, 9]}
 
 
-def test_a_rule_of_a_peer_that_has_left_harms_nobody():
+def test_existing_rule_for_a_removed_peer_is_accepted():
     faults = node_with(inject.isolate() | inject.one_way("n4"))
     faults.peers = ("n2", "n3")
     combined = inject.combine_links(inject.in_force({"faults": faults.in_force()}, "links"), inject.delay(5, 5))
@@ -120,7 +120,7 @@ def test_a_rule_of_a_peer_that_has_left_harms_nobody():
 
 
 @pytest.mark.parametrize("report", [{}, {"faults": None}, {"faults": {}}, {"faults": {"disk": {"full": True}}}])
-def test_a_node_without_link_faults(report):
+def test_missing_link_faults_are_reported_as_empty(report):
     assert inject.in_force(report, "links") == {}
 
 
@@ -144,20 +144,20 @@ def send(script, timeout_seconds=5.0):
     inject.send(script, "tcp://a:1", inject.HEAL, timeout_seconds)
 
 
-def test_it_is_said_again_until_it_is_answered():
+def test_send_retries_until_it_gets_a_response():
     script = Script(OutcomeUnknown("the frontend died"), Unavailable("it is not back"))
     send(script)
-    assert script.calls == [("tcp://a:1", inject.HEAL, inject.SEND_AGAIN_SECONDS)] * 3
+    assert script.calls == [("tcp://a:1", inject.HEAL, inject.RETRY_SECONDS)] * 3
 
 
-def test_a_refusal_is_final():
+def test_rejection_is_not_retried():
     script = Script(InvalidRequest("no"))
     with pytest.raises(InvalidRequest):
         send(script)
     assert len(script.calls) == 1
 
 
-def test_no_answer_in_time():
+def test_timeout_raises_outcome_unknown():
     script = Script(*[OutcomeUnknown("nothing")] * 3)
     with pytest.raises(OutcomeUnknown):
         send(script, 0.0)
@@ -174,10 +174,10 @@ class SilentClient:
         raise self.errors.pop(0) if len(self.errors) > 1 else self.errors[0]
 
 
-def test_a_node_that_takes_a_fault_and_is_gone_is_not_said_to_have_none():
-    """A failing fsync ends a busy node before it has answered. Later attempts fail, but the first one did not."""
+def test_outcome_stays_unknown_if_later_attempts_are_unavailable():
+    """A failing fsync can stop a node before it responds, so the first attempt may have succeeded."""
     client = SilentClient(OutcomeUnknown("no answer"), Unavailable("gone; it was surely not applied"))
-    with pytest.raises(OutcomeUnknown, match="may be in force"):
+    with pytest.raises(OutcomeUnknown, match="may be active"):
         inject.send(client, "tcp://127.0.0.1:1", inject.HEAL, timeout_seconds=0.01)
     client = SilentClient(Unavailable("gone; it was surely not applied"))
     with pytest.raises(Unavailable, match="surely not applied"):
@@ -185,6 +185,6 @@ def test_a_node_that_takes_a_fault_and_is_gone_is_not_said_to_have_none():
 
 
 @pytest.mark.parametrize("seconds", [-1, 3601, float("inf"), float("nan"), "1", None, True])
-def test_an_invalid_stall_duration_is_refused_in_the_unit_of_the_caller(seconds):
+def test_invalid_stall_duration_is_reported_in_seconds(seconds):
     with pytest.raises(InvalidRequest, match="seconds: expected a number from 0 to 3600, got"):
         inject.stall_fault("applier", seconds)

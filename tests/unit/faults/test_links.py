@@ -1,4 +1,4 @@
-"""Links that lose and delay frames, in virtual time: the wrapped port, and the transport that wakes up for it."""
+"""FaultyPeerPort and FaultyTransport drop and delay frames, tested in virtual time."""
 
 from random import Random
 
@@ -24,7 +24,7 @@ def frame(body, sender="n2"):
 
 
 class Scene:
-    """The transport of n1 with a faulty port. `inner`: the port that is wrapped."""
+    """The transport actor of n1, with a faulty port that wraps `inner`."""
 
     def __init__(self):
         self.clock = Clock(1_000)
@@ -32,9 +32,9 @@ class Scene:
         self.faults = Faults()
         self.faults.peers = PEERS
         self.port = FaultyPeerPort(self.inner, self.faults, Random(1), lambda: self.clock.now_ms)
-        self.new_life()
+        self.restart()
 
-    def new_life(self):
+    def restart(self):
         self.context = FakeContext("transport", clock=self.clock, ports={"peers": self.port})
         self.actor = FaultyTransport(self.context, "n1", OWN)
         self.actor.on_start()
@@ -46,12 +46,12 @@ class Scene:
         assert self.faults.set({"links": rules}) == ""
 
     def send(self, *messages):
-        """Let consensus send these messages. Return the frames that leave at once."""
+        """Send these messages as consensus would. Return those that leave immediately."""
         run_batch(self.actor, ("consensus", Outbound(tuple((peer, 0, body) for peer, body in messages))))
         return self.inner.left()
 
     def receive(self, *frames):
-        """Let these frames arrive. Return what consensus receives at once."""
+        """Deliver these frames. Return the messages that reach consensus immediately."""
         self.inner.inbox.extend(frames)
         taken = self.port.drain(100)
         if taken:
@@ -64,7 +64,7 @@ class Scene:
         return [(peer, body) for message in heard for peer, _, _, bodies in message.frames for body in bodies]
 
     def wake(self):
-        """Wake up the actor when it wants to be, as the host does. Return that time."""
+        """Advance to the actor's requested wakeup time, run the actor, and return that time."""
         due_ms = self.actor.wakeup_ms
         if due_ms is not None:
             self.clock.now_ms = max(self.clock.now_ms, due_ms)
@@ -109,14 +109,14 @@ def test_a_cut_link_loses_everything_in_its_direction(scene):
     scene.rules(n2={"in": CUT}, n3={"out": CUT})
     assert scene.send(("n2", b"a"), ("n3", b"b")) == [("n2", b"a")]
     assert scene.receive(frame(b"c"), frame(b"d", "n3")) == [("n3", b"d")]
-    assert scene.actor.counts["peer_dropped_out"] == 0, "lost on the way, which no sender sees"
+    assert scene.actor.counts["peer_dropped_out"] == 0, "the sender cannot see injected loss"
     scene.rules()
     assert scene.send(("n3", b"e")) == [("n3", b"e")]
     assert scene.receive(frame(b"f")) == [("n2", b"f")]
-    assert scene.actor.wakeup_ms is None, "what was cut is lost, not held back"
+    assert scene.actor.wakeup_ms is None, "a cut link buffers no frames"
 
 
-def test_a_share_is_lost(scene):
+def test_the_given_fraction_of_frames_is_dropped(scene):
     scene.rules(**{"*": {"in": {"drop": 0.25}, "out": {"drop": 0.75}}})
     arrived = sum(len(scene.receive(frame(b"x"))) for _ in range(1000))
     left = sum(len(scene.send(("n3", b"x"))) for _ in range(1000))
@@ -135,7 +135,7 @@ def test_delayed_frames_come_when_they_are_due(scene):
     assert scene.heard() == [] and scene.actor.wakeup_ms is None
 
 
-def test_each_frame_is_delayed_for_itself_so_they_reorder(scene):
+def test_independent_delays_reorder_frames(scene):
     scene.rules(**{"*": {"in": {"delay_ms": [10, 40.5]}}})
     bodies = [b"%d" % number for number in range(50)]
     assert scene.receive(*map(frame, bodies)) == []
@@ -155,14 +155,14 @@ def test_a_wakeup_that_comes_early_delivers_nothing(scene):
     assert scene.heard() == [] and scene.actor.wakeup_ms == 1_030
 
 
-def test_frames_on_their_way_outlive_the_transport(scene):
+def test_delayed_frames_survive_a_transport_restart(scene):
     scene.rules(n2={"in": {"delay_ms": [30, 30]}, "out": {"delay_ms": [30, 30]}})
     scene.send(("n2", b"a"))
     scene.receive(frame(b"b"))
-    scene.new_life()
+    scene.restart()
     assert scene.wake() == 1_030
     assert (scene.inner.left(), scene.heard()) == ([("n2", b"a")], [("n2", b"b")])
-    assert scene.send(("n2", b"c")) == [], "and so do the faults"
+    assert scene.send(("n2", b"c")) == [], "the faults survive too"
 
 
 def test_a_large_message_is_delayed_or_lost_as_a_whole(scene):
@@ -174,7 +174,7 @@ def test_a_large_message_is_delayed_or_lost_as_a_whole(scene):
     assert scene.inner.left() == [("n2", large)]
 
 
-def test_a_new_life_is_woken_before_anybody_speaks_to_it(scene):
+def test_restarted_transport_schedules_its_wakeup_on_start(scene):
     scene.rules(n2={"out": {"delay_ms": [30, 30]}})
     scene.send(("n2", b"a"))
     successor = FaultyTransport(FakeContext("transport", ports={"peers": scene.port}), "n1", OWN)
@@ -182,7 +182,7 @@ def test_a_new_life_is_woken_before_anybody_speaks_to_it(scene):
     assert successor.wakeup_ms == 1_030
 
 
-def test_frames_on_their_way_are_lost_where_the_link_is_cut_meanwhile(scene):
+def test_delayed_frames_are_dropped_if_the_link_is_cut(scene):
     scene.rules(**{"*": {"in": {"delay_ms": [30, 30]}, "out": {"delay_ms": [30, 30]}}})
     scene.send(("n2", b"a"), ("n3", b"b"))
     scene.receive(frame(b"c"), frame(b"d", "n3"))
@@ -191,7 +191,7 @@ def test_frames_on_their_way_are_lost_where_the_link_is_cut_meanwhile(scene):
     assert (scene.inner.left(), scene.heard()) == ([("n3", b"b")], [("n3", b"d")])
 
 
-def test_what_is_held_back_is_bounded(monkeypatch):
+def test_delay_queue_is_bounded(monkeypatch):
     monkeypatch.setattr(faulty_links, "MAX_HELD_FRAMES", 3)
     scene = Scene()
     scene.rules(n2={"in": {"delay_ms": [30, 30]}})
@@ -205,11 +205,11 @@ def test_what_is_held_back_is_bounded(monkeypatch):
     assert scene.heard() == [("n2", b"small")]
 
 
-def test_junk_is_left_to_transport(scene):
+def test_malformed_frames_are_passed_to_the_transport(scene):
     scene.rules(n2={"in": CUT})
     assert scene.receive(b"junk", frame(b"a", "n3")) == [("n3", b"a")]
     assert scene.actor.counts["peer_dropped_in"] == 1
 
 
-def test_it_is_a_transport():
+def test_faulty_transport_has_the_transport_actor_name():
     assert FaultyTransport.name == Transport.name

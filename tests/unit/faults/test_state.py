@@ -1,4 +1,4 @@
-"""Faults as JSON: which are accepted, which are refused, and which are active afterwards."""
+"""Parsing, validation and activation of JSON fault requests."""
 
 import json
 
@@ -25,7 +25,7 @@ def links(rules):
     return fault.faults["links"]
 
 
-def refusal(fault):
+def rejection(fault):
     with pytest.raises(InvalidRequest) as caught:
         parsed(fault)
     return str(caught.value)
@@ -34,7 +34,7 @@ def refusal(fault):
 # --- accepted faults
 
 
-def test_each_op():
+def test_each_op_is_parsed():
     assert parsed({"op": "kill-actor", "actor": "applier", "boundary": 3}) == KillRequest(0, "applier", 3)
     assert parsed({"op": "kill-actor", "actor": "applier"}) == KillRequest(0, "applier", 0)
     assert parsed({"op": "disk", "slow_ms": [1, 2.5], "full": True, "fail_sync": True}) == SetFaults(
@@ -45,25 +45,25 @@ def test_each_op():
     assert parsed({"op": "heal"}) == SetFaults(0, {"links": {}, "disk": {}}, end_stalls=True)
 
 
-def test_what_has_no_effect_is_left_out():
+def test_fields_without_effect_are_omitted():
     assert links({"n2": {"in": {}, "out": {"drop": 0, "delay_ms": [0, 0]}}, "n3": {"in": CUT, "out": {}}}) == {
         "n3": {"in": CUT}
     }
     assert parsed({"op": "disk", "slow_ms": [0, 0], "full": False, "fail_sync": False}) == SetFaults(0, {"disk": {}})
 
 
-def test_a_name_without_a_rule_is_an_exception_from_the_rule_for_all():
+def test_empty_rule_exempts_a_peer_from_the_wildcard():
     assert links({"*": {"in": CUT}, "n2": {}}) == {"*": {"in": CUT}, "n2": {}}
     assert links({"*": {"in": {}}, "n2": {}}) == {}
 
 
-# --- refused faults
+# --- rejected faults
 
 
 @pytest.mark.parametrize(
-    ("fault", "said"),
+    ("fault", "message"),
     [
-        (7, "a fault is a JSON object, not 7"),
+        (7, "a fault must be a JSON object, not 7"),
         ({}, "op: expected kill-actor, stall-actor, links, disk or heal, got None"),
         ({"op": "burn"}, "op: expected kill-actor, stall-actor, links, disk or heal, got 'burn'"),
         ({"op": "heal", "node": "n1"}, "a fault: unknown field 'node'; expected op"),
@@ -78,21 +78,21 @@ def test_a_name_without_a_rule_is_an_exception_from_the_rule_for_all():
         ({"op": "disk", "fail_sync": "yes"}, "fail_sync: expected true or false, got 'yes'"),
     ],
 )
-def test_what_is_no_fault_is_refused_in_words(fault, said):
-    assert said in refusal(fault)
+def test_invalid_fault_is_rejected_with_a_reason(fault, message):
+    assert message in rejection(fault)
 
 
 @pytest.mark.parametrize("drop", ["NaN", "Infinity", "-0.1", "1.01", "1e999", "true", '"1"', "null", "[]", "9" * 400])
-def test_shares_are_numbers_of_0_to_1(drop):
-    with pytest.raises(InvalidRequest, match=r"rules\.n2\.out\.drop: expected a number of 0 to 1"):
+def test_drop_must_be_between_0_and_1(drop):
+    with pytest.raises(InvalidRequest, match=r"rules\.n2\.out\.drop: expected a number from 0 to 1"):
         parse_fault(b'{"op": "links", "rules": {"n2": {"out": {"drop": %s}}}}' % drop.encode())
 
 
 @pytest.mark.parametrize(
     "span", ["5", "[5]", "[5, 4]", "[-1, 4]", "[0, 60001]", "[0, NaN]", "[NaN, 5]", "[0, 1e999]", "[true, true]", "{}"]
 )
-def test_times_are_two_numbers_of_milliseconds(span):
-    words = rf"expected \[least, most\] milliseconds of 0 to {MAX_DELAY_MS}"
+def test_delays_must_be_valid_ranges(span):
+    words = rf"expected \[min, max\] milliseconds from 0 to {MAX_DELAY_MS}"
     with pytest.raises(InvalidRequest, match=words):
         parse_fault(b'{"op": "links", "rules": {"*": {"in": {"delay_ms": %s}}}}' % span.encode())
     with pytest.raises(InvalidRequest, match=words):
@@ -127,8 +127,8 @@ OPS = st.sampled_from(["links", "disk", "heal", "kill-actor"])
 @example(b'{"op": "\\ud800"}')
 @example(b"[" * 100_000)
 @example(b'{"op": "disk", "full": ' + b"9" * 100_000 + b"}")
-def test_junk_is_refused_and_harms_nobody(body):
-    """A valid fault can be packed, activated and shown. Any other is refused in one line that can be sent."""
+def test_arbitrary_input_is_accepted_or_cleanly_rejected(body):
+    """A valid fault can be serialized and activated. Anything else yields a short, encodable one-line error."""
     faults = Faults()
     faults.peers = {"n2"}
     try:
@@ -146,17 +146,17 @@ def test_junk_is_refused_and_harms_nobody(body):
 # --- active faults
 
 
-def test_named_peers_and_all_others():
+def test_peer_rule_overrides_the_wildcard():
     faults = Faults()
     faults.peers = {"n2", "n3"}
     assert faults.set({"links": links({"n2": {"in": CUT}, "*": {"out": {"delay_ms": [1, 2]}}})}) == ""
     assert faults.link("n2", "in") == LinkRule(1, (0, 0))
-    assert faults.link("n2", "out") == HEALTHY_LINK, "named: the rule for all others is not for this one"
+    assert faults.link("n2", "out") == HEALTHY_LINK, "the wildcard does not apply to a named peer"
     assert faults.link("n3", "in") == HEALTHY_LINK
     assert faults.link("n3", "out") == faults.link("later", "out") == LinkRule(0, (1, 2))
 
 
-def test_each_part_replaces_the_one_before_and_no_other():
+def test_link_and_disk_rules_are_replaced_independently():
     faults = Faults()
     faults.peers = {"n2", "n3"}
     assert (faults.in_force(), faults.any_link) == ({}, False)
@@ -173,11 +173,11 @@ def test_each_part_replaces_the_one_before_and_no_other():
     assert faults.link("n3", "out") == HEALTHY_LINK
 
 
-def test_rules_for_nobody_are_refused_and_change_nothing():
+def test_rule_for_an_unknown_peer_is_rejected_atomically():
     faults = Faults()
     faults.peers = {"n2", "n3"}
     faults.set({"links": {"n2": {"in": CUT}}})
     before = faults.in_force()
-    said = faults.set({"links": {"n2": {"in": CUT}, "n1": {"in": CUT}}, "disk": {"full": True}})
-    assert said == "rules: this node has no peer 'n1'; its peers: n2, n3"
+    message = faults.set({"links": {"n2": {"in": CUT}, "n1": {"in": CUT}}, "disk": {"full": True}})
+    assert message == "rules: this node has no peer 'n1'; its peers: n2, n3"
     assert (faults.in_force(), faults.disk) == (before, HEALTHY_DISK)

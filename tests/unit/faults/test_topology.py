@@ -1,4 +1,4 @@
-"""Faults of links as data, and the rules that each node gets for them."""
+"""Converting network faults to per-node link rules."""
 
 import json
 
@@ -23,13 +23,13 @@ def test_one_way_leaves_the_other_direction():
     assert links.rules_of(edges, "n3") == {}
 
 
-def test_losses_and_delays_come_once():
+def test_only_the_sender_applies_loss_and_delay():
     edges = links.combine([links.drop(NODES, 0.25), links.delay(NODES, 5, 20)])
     rule = {"drop": 0.25, "delay_ms": [5, 20]}
     assert links.rules_of(edges, "n1") == {"n2": {"out": rule}, "n3": {"out": rule}}
 
 
-def test_together_the_stronger_holds_whatever_the_order():
+def test_the_stronger_fault_wins_in_any_order():
     faults = [links.drop(NODES, 0.1), links.one_way("n1", "n2"), links.drop(NODES, 0.2)]
     for order in (faults, faults[::-1]):
         combined = links.combine(order)
@@ -37,12 +37,12 @@ def test_together_the_stronger_holds_whatever_the_order():
         assert combined["n2", "n1"]["drop"] == 0.2
 
 
-def test_only_of_one_node():
+def test_only_of_keeps_the_links_of_one_node():
     edges = links.only_of(links.drop(NODES, 0.1), "n1")
     assert set(edges) == {("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")}
 
 
-def test_nodes_take_what_is_made():
+def test_nodes_accept_the_generated_rules():
     for edges in (links.partition(["n1"], ["n2", "n3"]), links.delay(NODES, 1, 2), links.drop(NODES, 0.5), {}):
         rules = links.rules_of(edges, "n1")
         fault = links_fault(rules)

@@ -1,4 +1,4 @@
-"""The simulator's invariants of changes of members, with configurations that a leader must not write."""
+"""The simulator's membership invariants detect configurations that a leader must not append."""
 
 from collections import Counter
 from types import SimpleNamespace
@@ -19,8 +19,8 @@ def nodes(*names):
 
 
 def members(*voters, learners=(), outgoing=()):
-    everybody = (*voters, *learners, *outgoing)
-    stores = {name: STORES[name] for name in everybody}
+    names = (*voters, *learners, *outgoing)
+    stores = {name: STORES[name] for name in names}
     return Membership(1, nodes(*voters), nodes(*learners), nodes(*outgoing), (), stores)
 
 
@@ -29,7 +29,7 @@ def entry(config, term=1):
 
 
 class World:
-    """n1 leads term 1, in which all entries are. `log` appends a configuration to its log."""
+    """A cluster that n1 leads in term 1. `log` appends a configuration to its log."""
 
     def __init__(self):
         self.entries = []
@@ -46,8 +46,8 @@ class World:
             self.entries.append(entry(config))
             self.configurations.on_committed(len(self.terms), entry(config), 0)
 
-    def judge(self, config):
-        """Judge n1 after it has appended this configuration."""
+    def check(self, config):
+        """Append this configuration to n1's log and check the invariants."""
         self.log(config, commit=False)
         raft = SimpleNamespace(current_term=1, commit_index=len(self.entries))
         self.configurations.on_change("n1", raft, self.terms, len(self.terms), len(self.entries), 0)
@@ -60,7 +60,7 @@ def world():
     return made
 
 
-def test_a_majority_of_either_set_decides():
+def test_joint_quorum_needs_a_majority_of_both_sets():
     joint = members("n1", "n4", "n5", outgoing=("n1", "n2", "n3"))
     assert decide(joint, {"n1", "n2", "n4"})
     assert not decide(joint, {"n1", "n4", "n5"}) and not decide(joint, {"n1", "n2", "n3"})
@@ -68,17 +68,17 @@ def test_a_majority_of_either_set_decides():
     assert not decide(Membership(1, {}), set())
 
 
-def test_a_joint_configuration_has_the_voters_of_the_one_before(world):
+def test_joint_configuration_must_include_the_previous_voters(world):
     with pytest.raises(Violation, match="a change of voters is joint"):
-        world.judge(members("n1", "n2", "n4", outgoing=("n1", "n2")))
+        world.check(members("n1", "n2", "n4", outgoing=("n1", "n2")))
 
 
-def test_nobody_is_added_whose_data_directory_is_another(world):
-    with pytest.raises(Violation, match="a joiner is who was meant"):
-        world.judge(members("n1", "n2", "n3", learners=("n4",))._replace(stores=STORES | {"n4": 999}))
+def test_adding_a_node_with_the_wrong_store_is_a_violation(world):
+    with pytest.raises(Violation, match="a joining node has the expected identity"):
+        world.check(members("n1", "n2", "n3", learners=("n4",))._replace(stores=STORES | {"n4": 999}))
 
 
-def test_what_was_wiped_does_not_hold_what_it_held(world):
+def test_disk_models_are_looked_up_by_store_id(world):
     former = world.disk_models["n3"]
     world.configurations.former["n3", STORES["n3"]] = former
     world.disk_models["n3"] = DiskModel(world.entries)
@@ -89,7 +89,7 @@ def test_what_was_wiped_does_not_hold_what_it_held(world):
     assert world.configurations.disk_of("n3", again) is world.disk_models["n3"]
 
 
-def test_the_latest_in_a_log_is_in_force_and_another_log_has_another(world):
+def test_each_log_has_its_own_latest_configuration(world):
     world.configurations.saw(2, 1, entry(members("n1", "n2")))
     world.configurations.saw(2, 2, entry(members("n1", "n3"), term=2))
     found = [world.configurations.latest_in(terms) for terms in ([1], [1, 1], [1, 2], [1, 2, 2])]

@@ -1,4 +1,4 @@
-"""Locks and queues of the shipped recipes in virtual time, with programs that are paused and killed."""
+"""The lock and queue recipes in virtual time, with programs that are paused and killed."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ from zraft.sim.violation import Violation
 
 
 class Scene:
-    """A cluster without faults, and programs that do what a test says."""
+    """A fault-free cluster that runs programs supplied by the test."""
 
     def __init__(self):
         options = Options(clients=0, spares=0, faults=("kill-actor",), fault_interval_ms=1_000_000_000)
@@ -43,8 +43,8 @@ def scene():
 
 
 def test_a_holder_that_was_paused_cannot_write(scene):
-    """fence-in-the-write: the lease ended meanwhile, and somebody else has the lock."""
-    told = []
+    """fence-in-the-write: the lease expired during the pause, and another client holds the lock."""
+    observed = []
 
     async def pause_with_the_lock(program):
         async with AsyncLock(program.client, "lock", ttl=1.0) as lock:
@@ -52,25 +52,25 @@ def test_a_holder_that_was_paused_cannot_write(scene):
             await program.pause(3_000_000)
             with pytest.raises(LockLost):
                 await program.client.set("guarded", "late", fence=lock)
-            told.append(await program.client.get("guarded"))
+            observed.append(await program.client.get("guarded"))
 
     async def wait_for_the_lock(program):
         await asyncio.sleep(1.0)
         async with AsyncLock(program.client, "lock", ttl=1.0) as lock:
-            told.append(program.loop.time())
+            observed.append(program.loop.time())
             await program.client.set("guarded", "second", fence=lock)
             await asyncio.sleep(5.0)
 
     scene.start(pause_with_the_lock)
     scene.start(wait_for_the_lock)
     scene.run(6)
-    began, value = told
+    began, value = observed
     assert 2.0 < began < 4.0
     assert value == b"second"
 
 
-def test_an_item_of_a_worker_that_was_killed_goes_to_the_next(scene):
-    """one-worker-an-item: it stays in the queue, and the next worker gets it when the lease of the first one ends."""
+def test_killed_workers_item_is_redelivered(scene):
+    """one-worker-an-item: the next worker gets the item once the first worker's lease expires."""
     taken = []
 
     async def work(program):
@@ -95,7 +95,7 @@ def test_an_item_of_a_worker_that_was_killed_goes_to_the_next(scene):
     assert taken == [("p1", b"job"), ("p2", b"job"), ("confirmed by", b"p2")]
 
 
-def test_an_error_of_a_recipe_ends_the_run(scene):
+def test_recipe_error_fails_the_run(scene):
     async def fail(program):
         raise KeyError("a mistake in a recipe")
 

@@ -1,4 +1,4 @@
-"""Restored clusters in virtual time: who founds them, who joins later, and who is kept out."""
+"""Restored clusters in virtual time: which nodes bootstrap them, join later, or are rejected."""
 
 import logging
 import time
@@ -100,8 +100,8 @@ def test_restores_do_not_mix__a_paused_leader_gets_no_new_quorum(scene):
     assert leader.membership.stores["n3"] == VACANT
 
 
-def outlive_an_unfinished_founding(scene):
-    """A leader crashes with its founding entry on disk, and returns after the others were restored again."""
+def survive_an_unfinished_bootstrap(scene):
+    """A leader crashes with its bootstrap entry on disk, and returns after the others were restored again."""
     scene.restore_on(*ALL)
     survivor = scene.leader()
     others = [name for name in ALL if name != survivor.id]
@@ -115,18 +115,18 @@ def outlive_an_unfinished_founding(scene):
     return scene.settled_ids()
 
 
-def test_restores_do_not_mix__an_uncommitted_founding_entry_is_replaced(scene):
-    assert len(set(outlive_an_unfinished_founding(scene)) - {0}) == 1
+def test_restores_do_not_mix__an_uncommitted_bootstrap_entry_is_replaced(scene):
+    assert len(set(survive_an_unfinished_bootstrap(scene)) - {0}) == 1
     assert len({scene.actor(name, "applier").machine.state_hash for name in ALL}) == 1
 
 
-def test_that_relies_on_random_terms(scene, monkeypatch):
+def test_replacing_a_bootstrap_entry_relies_on_random_terms(scene, monkeypatch):
     monkeypatch.setattr(backups, "TERM_SPREAD", 1)
     with pytest.raises(Violation, match="equal state"):
-        outlive_an_unfinished_founding(scene)
+        survive_an_unfinished_bootstrap(scene)
 
 
-def test_nodes_with_different_backups_found_nothing(scene):
+def test_nodes_with_different_backups_form_no_cluster(scene):
     scene.restore_on("n1")
     scene.backup.machine.log_time_ms += 1
     scene.restore_on("n2")

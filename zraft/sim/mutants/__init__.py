@@ -1,6 +1,6 @@
-"""Planted mistakes that the simulator must find. Each breaks a rule of docs/SAFETY.md.
+"""Mutants: deliberate bugs that the simulator must detect. Each breaks a rule in docs/SAFETY.md.
 
-They are patched in from outside while a `with` block runs. No production code knows of them.
+They are monkeypatched in for the duration of a `with` block, so production code has no hooks for them.
 """
 
 from zraft.sim.mutants import consensus, histories, membership, recipes, snapshots, transactions, watches

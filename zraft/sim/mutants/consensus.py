@@ -33,7 +33,7 @@ from zraft.wire.parts import Part, Receiving
 @mutant("commit-old-term", "commit-own-term")
 @instead_of(Leader, "commit")
 def _commit_old_term(original: Any, self: Leader) -> None:
-    """Counts replicas of entries of older terms (paper, figure 8)."""
+    """Commits entries from earlier terms by counting replicas (paper, figure 8)."""
     match = {peer: progress.match_index for peer, progress in self.progress.items()}
     match[self.node.id] = self.log.durable_index
     self.node.commit_index = max(self.node.commit_index, self.node.membership.quorum_index(match))
@@ -51,24 +51,24 @@ def _read_before_noop(original: Any, self: Leader) -> None:
 @mutant("read-without-round", "read-joins-a-later-round")
 @instead_of(Leader, "begin_read_round")
 def _read_without_round(original: Any, self: Leader) -> None:
-    """Answers reads from what the leader holds, without asking whether it still leads."""
+    """Serves reads from the leader's local state without confirming leadership."""
     reads = self.read_index
     if reads.waiting and self.knows_commit_index:
         self.node.output.reads_ready.append((self.node.commit_index, self.log_now_ms, reads.waiting))
         reads.waiting = []
 
 
-# Found when a leader is deposed while acknowledgements of an older round are on their way to it, and a read arrives
-# after its successor's first commit (the faults `lag` and `isolate`).
+# Detected when a leader is deposed while acknowledgments of an older round are in flight, and a read arrives after its
+# successor's first commit (faults `lag` and `isolate`).
 @mutant("any-round-acks", "read-joins-a-later-round")
 @instead_of(ReadIndex, "on_acknowledged")
 def _any_round_acks(original: Any, self: ReadIndex, peer: str, round_number: int) -> None:
-    """Takes an acknowledgement of any round for one of the present round."""
+    """Counts an acknowledgment of any read round toward the current one."""
     original(self, peer, self.round)
 
 
-# Found when something is committed during a round, and then a read joins it. A client sees the harm if the leader was
-# deposed meanwhile.
+# Detected when a read joins a round during which an entry was committed. Clients see a stale result only if the leader
+# has also been deposed.
 @mutant("join-running-round", "read-joins-a-later-round")
 @instead_of(ReadIndex, "add")
 def _join_running_round(original: Any, self: ReadIndex, reads: Any) -> None:
@@ -79,14 +79,14 @@ def _join_running_round(original: Any, self: ReadIndex, reads: Any) -> None:
 @mutant("believes-any-condition", "read-joins-a-later-round")
 @instead_of(Condition, "holds")
 def _believes_any_condition(original: Any, self: Condition, statement: Any) -> bool:
-    """A client takes the leader's conditional answer without asking anybody."""
+    """Makes the client accept the leader's conditional response without confirming the term."""
     return True
 
 
 @mutant("statement-from-before", "read-joins-a-later-round")
 @instead_of(TermChecks, "begin")
 def _statement_from_before(original: Any, self: TermChecks, *arguments: Any) -> Any:
-    """A client takes a statement from before the read for one to the read."""
+    """Makes the client confirm a read with a term statement that predates it."""
     before = self._current
     check = original(self, *arguments)
     if check is not None and before is not None and before.statement is not None:
@@ -97,21 +97,21 @@ def _statement_from_before(original: Any, self: TermChecks, *arguments: Any) -> 
 @mutant("any-partner", "majorities-of-voters")
 @instead_of(term_reads, "partners_of")
 def _any_partner(original: Any, raft: Any) -> Any:
-    """Takes every voter for a quorum together with the leader."""
+    """Assumes that the leader and any one peer form a quorum."""
     return raft.peers
 
 
 @mutant("minority-commits", "majorities-of-voters")
 @instead_of(membership, "quorum_index")
 def _minority_commits(original: Any, voters: Any, match_index: Any) -> int:
-    """Takes the index that the best node holds for the one that a majority holds."""
+    """Commits an index that only a minority has replicated."""
     held = sorted((match_index.get(node, 0) for node in voters), reverse=True)
     return int(held[len(held) // 2 - 1]) if held else 0
 
 
 @mutant("double-counted-votes", "majorities-of-voters")
 def _double_counted_votes(patch: Any) -> None:
-    """Counts votes, so that a vote that arrives twice counts twice."""
+    """Counts a duplicated vote twice."""
     original = Raft.on_vote_reply
 
     def on_vote_reply(self: Raft, peer: str, reply: Any, store_id: int = 0) -> None:
@@ -136,7 +136,7 @@ def _double_counted_votes(patch: Any) -> None:
 @mutant("truncate-always", "truncate-only-on-conflict")
 @instead_of(follower, "append")
 def _truncate_always(original: Any, node: Node, prev: int, entries: Any) -> None:
-    """Cuts the log to what an AppendEntries holds, conflict or not."""
+    """Truncates the log on every AppendEntries, even without a conflict."""
     if entries:
         if prev < node.log.last_index:
             node.log.truncate(prev + 1)
@@ -147,12 +147,12 @@ def _truncate_always(original: Any, node: Node, prev: int, entries: Any) -> None
                 node.adopt_config(position, Membership.decode(added.data))
 
 
-# Found when a leader hands entries to a disk that stalls, is deposed, and takes its successor's entries for the same
-# indices before the disk has answered (`stall-and-cut`).
+# Detected when a leader's disk stalls during a write, and the leader is deposed and accepts its successor's entries at
+# the same indexes before the write completes (`stall-and-cut`).
 @mutant("aba-ack", "overwritten-append-proves-nothing")
 @instead_of(RaftLog, "truncate")
 def _aba_ack(original: Any, self: RaftLog, first: int) -> None:
-    """Lets the completion of an overwritten append prove what stands there now."""
+    """Treats the completion of an overwritten append as proof that the replacement entries are durable."""
     writes = [tuple(write) for write in self._writes]
     original(self, first)
     for write, (_, last) in zip(self._writes, writes, strict=True):
@@ -169,7 +169,7 @@ def _ack_before_durable(original: Any, self: Node, peer: str, message: Any) -> N
 @mutant("vote-before-durable", "durable-before-said")
 @instead_of(Node, "send")
 def _vote_before_durable(original: Any, self: Node, peer: str, message: Any) -> None:
-    """Says terms and votes that are not on disk yet."""
+    """Sends terms and votes before they are durable."""
     self.output.messages.append((peer, message))
 
 
@@ -195,7 +195,7 @@ def _leader_counts_unsynced(original: Any, self: Leader) -> None:
 @mutant("apply-undurable", "index-order")
 @instead_of(Applying, "hand_on")
 def _apply_undurable(original: Any, self: Applying, commit_index: int, output: Any) -> None:
-    """Applies what is committed but not durable on this node."""
+    """Applies committed entries before they are durable on this node."""
     durable, self._log.durable_index = self._log.durable_index, self._log.last_index
     original(self, commit_index, output)
     self._log.durable_index = durable
@@ -204,7 +204,7 @@ def _apply_undurable(original: Any, self: Applying, commit_index: int, output: A
 @mutant("commit-past-append", "truncate-only-on-conflict")
 @instead_of(replication, "send_heartbeat")
 def _commit_past_append(original: Any, node: Node, peer: str, progress: Any, round_number: int) -> None:
-    """Takes leader_commit for its own although its log may differ from there on."""
+    """Sends a commit index beyond the point up to which the follower's log is known to match."""
     match, progress.match_index = progress.match_index, node.commit_index
     original(node, peer, progress, round_number)
     progress.match_index = match
@@ -216,22 +216,22 @@ def _commit_past_append(original: Any, node: Node, peer: str, progress: Any, rou
 @mutant("no-check-quorum", "check-quorum")
 @instead_of(Leader, "silence")
 def _no_check_quorum(original: Any, self: Leader) -> str:
-    """Leads on when it reaches no majority."""
+    """Remains leader after losing contact with a quorum."""
     return ""
 
 
-# Found when one link of the leader is cut and the node behind it has all entries, because hardly anybody writes (`one-
-# link`).
+# Detected when one follower loses its link to the leader but stays up to date, because there are few writes
+# (`one-link`).
 @mutant("no-stickiness", "check-quorum")
 @instead_of(Node, "is_sticky")
 def _no_stickiness(original: Any, self: Node) -> bool:
-    """Helps to depose a leader that it hears from."""
+    """Grants votes despite recent contact with a leader."""
     return False
 
 
 @mutant("leads-on-stalled-disk", "no-leader-without-disk")
 def _leads_on_stalled_disk(patch: Any) -> None:
-    """Leads on while its disk answers nothing."""
+    """Remains leader while the disk is stalled or full."""
     patch(Node, "disk_stalled", lambda self: False)
     patch(Raft, "on_disk_full", lambda self, full: None)
 
@@ -239,7 +239,7 @@ def _leads_on_stalled_disk(patch: Any) -> None:
 @mutant("no-pre-vote", "no-campaign-in-vain")
 @instead_of(Raft, "campaign")
 def _no_pre_vote(original: Any, self: Raft) -> None:
-    """Raises its term without asking whether it could win."""
+    """Starts an election without a pre-vote."""
     self.arm_election()
     if self.id in self.membership.voters and not self.disk_stalled():
         self.become_candidate(transfer=False)
@@ -253,7 +253,7 @@ def _no_pre_vote(original: Any, self: Raft) -> None:
 def _answers_forgotten(
     original: Any, self: Sessions, session: Session, index: int, now_ms: int, acknowledged: int, new_answers: Answers
 ) -> None:
-    """Keeps no answers, so that a retry is executed again."""
+    """Caches no responses, so a retried request is executed again."""
     original(self, session, index, now_ms, acknowledged, {})
 
 
@@ -262,16 +262,16 @@ def _answers_forgotten(
 def _last_answer_only(
     original: Any, self: Sessions, session: Session, index: int, now_ms: int, acknowledged: int, new_answers: Answers
 ) -> None:
-    """Keeps the last answer of a session only."""
+    """Caches only the last response of each session."""
     session.answers.clear()
     original(self, session, index, now_ms, acknowledged, dict([max(new_answers.items())]) if new_answers else {})
 
 
 @mutant("expiry-by-use", "expiry-follows-the-log")
 def _expiry_by_use(patch: Any) -> None:
-    """Ends sessions by what this process has seen, not by the log."""
+    """Expires sessions based on local state instead of the log."""
     original = Sessions.expire
-    calls = [0]  # of this process, by all nodes: like a clock, this does not follow from the log
+    calls = [0]  # shared by all simulated nodes; like a clock, it is independent of the log
 
     def expire(self: Sessions, now_ms: int) -> None:
         calls[0] += 1
@@ -284,7 +284,7 @@ def _expiry_by_use(patch: Any) -> None:
 
 @mutant("index-outlives-state", "state-and-index-move-together")
 def _index_outlives_state(patch: Any) -> None:
-    """Remembers the applied index over the loss of the state."""
+    """Keeps the applied index when an applier restart loses the state."""
     reached: dict[str, int] = {}
     original = Applier.end_batch
 
@@ -322,7 +322,7 @@ def _skips_a_command(original: Any, self: StateMachine, index: int, time_ms: int
 @mutant("sync-retried", "failed-sync-stops-the-node")
 @instead_of(KillPointDisk, "sync")
 def _sync_retried(original: Any, self: KillPointDisk, handle: int) -> None:
-    """Takes the success of a retried fsync for one."""
+    """Retries a failed fsync and trusts the result."""
     try:
         original(self, handle)
     except OSError:
@@ -332,13 +332,13 @@ def _sync_retried(original: Any, self: KillPointDisk, handle: int) -> None:
 @mutant("cuts-damage", "cut-only-torn-tails")
 @instead_of(layout, "durable_claim")
 def _cuts_damage(original: Any, *arguments: Any) -> int:
-    """Takes every bad record for a torn tail, and cuts it."""
+    """Treats every corrupt record as a torn tail and truncates it."""
     return 0
 
 
 @mutant("wiped-takes-part", "wiped-disk-does-not-vote")
 def _wiped_takes_part(patch: Any) -> None:
-    """Goes on with an empty disk as if it had never held anything."""
+    """Lets a node with a wiped disk participate as if it had lost nothing."""
     original = Raft.step
 
     def step(self: Raft, sender: str, message: Any, store_id: int = 0, meant_for: int = 0) -> None:
@@ -351,14 +351,14 @@ def _wiped_takes_part(patch: Any) -> None:
 @mutant("first-election-by-majority", "wiped-disk-does-not-vote")
 @instead_of(Election, "has_won")
 def _first_election_by_majority(original: Any, self: Election) -> bool:
-    """Elects the first leader by a majority."""
+    """Elects the first leader by a majority instead of unanimously."""
     return self._node.id in self.votes and self._node.membership.is_quorum(self.votes)
 
 
 @mutant("session-of-a-former-cluster", "exactly-once")
 @instead_of(Outbox, "begin_anew")
 def _session_of_a_former_cluster(original: Any, self: Outbox, cluster_id: int) -> None:
-    """A client goes on with its session in another cluster."""
+    """Makes the client reuse its session in a different cluster."""
     session = getattr(self, "session", None)
     original(self, cluster_id)
     self.session = session
@@ -370,25 +370,25 @@ def _session_of_a_former_cluster(original: Any, self: Outbox, cluster_id: int) -
 @mutant("part-missing", "whole-or-lost", needs=("large_bytes",))
 @instead_of(Receiving, "add")
 def _part_missing(original: Any, self: Receiving, sender: str, part: Part) -> bytes | None:
-    """Takes a large message for whole when its last part arrives, whether or not it has the others."""
+    """Delivers a fragmented message when its last fragment arrives, even if others are missing."""
     _, message = self._begun.pop(sender, (0, bytearray()))
     message = message[: part.offset].ljust(part.offset, b"?") + part.data
     self._begun[sender] = 0, message
     return bytes(message) if part.data and len(message) == part.size else None
 
 
-# Found when consensus dies after it has handed an Append to a busy log_writer, which takes in that Append and its
-# successor's Recover as one batch (`kill-in-write`).
+# Detected when consensus crashes after sending an Append to a busy log_writer, which then handles that Append and the
+# restarted actor's Recover in one batch (`kill-in-write`).
 @mutant("no-fence", "recover-is-a-fence")
 @instead_of(LogWriter, "on_neighbour_restarted")
 def _no_fence(original: Any, self: LogWriter, name: str) -> None:
-    """Writes and answers what a dead consensus had asked for."""
+    """Executes and acknowledges writes from a consensus actor that has since crashed."""
 
 
 @mutant("writes-not-repeated", "recover-is-a-fence")
 @instead_of(RaftLog, "restart_writes")
 def _writes_not_repeated(original: Any, self: RaftLog, disk: RaftLog) -> None:
-    """Does not hand entries to a new log_writer that the old one lost."""
+    """Does not resend the entries that a crashed log_writer lost."""
     unsent = self.unsent_index
     original(self, disk)
     self.unsent_index = max(unsent, self.unsent_index)

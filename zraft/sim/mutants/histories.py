@@ -1,4 +1,4 @@
-"""Deliberate bugs in the founding of a cluster. The scenario `histories` finds them."""
+"""Deliberate bugs in bootstrap and restore. The `histories` scenario detects them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deliberate bugs in changes of members."""
+"""Deliberate bugs in membership changes."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from zraft.sim.mutants.mutant import instead_of, mutant
 # --- when a change may begin, and when it becomes active
 
 
-# Found when a leader is asked for a change in the milliseconds between its election and its first commit (`crash-in-
-# change`).
+# Detected when a change is requested in the milliseconds between a leader's election and its first commit
+# (`crash-in-change`).
 @mutant("change-before-noop", "own-commit-first")
 def _change_before_noop(patch: Any) -> None:
-    """Goes on with a change of members before the leader's own first entry has committed."""
+    """Starts a membership change before the leader's own first entry has committed."""
     original = reconfiguration.why_no_change
 
     def why_no_change(leader: Leader) -> str:
@@ -58,13 +58,13 @@ def _two_changes_at_once(original: Any, leader: Leader) -> str:
 @mutant("members-outlive-truncation", "one-change-at-a-time")
 @instead_of(Node, "truncate_configs")
 def _members_outlive_truncation(original: Any, self: Node, first: int) -> None:
-    """Goes by a configuration that has left the log with its entry."""
+    """Keeps using a configuration whose log entry has been truncated."""
 
 
 @mutant("snapshot-without-members", "snapshot-names-members")
 @instead_of(Node, "adopt_snapshot")
 def _snapshot_without_members(original: Any, self: Node) -> None:
-    """Does not take the members from a snapshot that it adopts."""
+    """Ignores the membership in an installed snapshot."""
     known = self.configs[-1]
     original(self)
     self.configs[0] = (self.configs[0][0], known[1])
@@ -72,7 +72,7 @@ def _snapshot_without_members(original: Any, self: Node) -> None:
 
 @mutant("members-when-committed", "truncate-only-on-conflict")
 def _members_when_committed(patch: Any) -> None:
-    """Goes by a configuration only when it has committed."""
+    """Activates a configuration when it is committed instead of when it is appended."""
 
     def membership(self: Node) -> Membership:
         committed = [members for index, members in self.configs if index <= self.commit_index]
@@ -84,7 +84,7 @@ def _members_when_committed(patch: Any) -> None:
 @mutant("without-joint", "majorities-of-voters")
 @instead_of(reconfiguration, "append_config")
 def _without_joint(original: Any, leader: Leader, membership: Membership) -> int:
-    """Goes from the old voters to the new ones in one step."""
+    """Switches to the new voters directly, without joint consensus."""
     return original(leader, membership._replace(outgoing={}, target=()) if membership.outgoing else membership)
 
 
@@ -93,21 +93,21 @@ def _without_joint(original: Any, leader: Leader, membership: Membership) -> int
 
 @mutant("joint-by-new-voters", "majorities-of-voters")
 def _joint_by_new_voters(patch: Any) -> None:
-    """Asks only the new voters while a configuration is joint."""
+    """Requires only a majority of the new voters in a joint configuration."""
     patch(Membership, "is_quorum", lambda self, agreeing: is_quorum(self.voters, agreeing))
     patch(Membership, "quorum_index", lambda self, match_index: quorum_index(self.voters, match_index))
 
 
 @mutant("joint-by-old-voters", "majorities-of-voters")
 def _joint_by_old_voters(patch: Any) -> None:
-    """Asks only the old voters while a configuration is joint."""
+    """Requires only a majority of the old voters in a joint configuration."""
     patch(Membership, "is_quorum", lambda self, agreeing: is_quorum(self.outgoing or self.voters, agreeing))
     patch(Membership, "quorum_index", lambda self, match_index: quorum_index(self.outgoing or self.voters, match_index))
 
 
 @mutant("learners-counted", "majorities-of-voters")
 def _learners_counted(patch: Any) -> None:
-    """Counts learners where voters decide."""
+    """Counts learners toward a quorum."""
     patch(Membership, "is_quorum", lambda self, agreeing: is_quorum(self.members, agreeing))
     patch(Membership, "quorum_index", lambda self, match_index: quorum_index(self.members, match_index))
 
@@ -115,7 +115,7 @@ def _learners_counted(patch: Any) -> None:
 @mutant("removed-leader-counts-itself", "majorities-of-voters")
 @instead_of(Leader, "commit")
 def _removed_leader_counts_itself(original: Any, self: Leader) -> None:
-    """Counts the log of a leader that is no voter any more."""
+    """Counts a leader toward the commit quorum although it is no longer a voter."""
     node, voters = self.node, self.node.membership.voters
     if node.id in node.membership.electorate:
         original(self)
@@ -126,21 +126,21 @@ def _removed_leader_counts_itself(original: Any, self: Leader) -> None:
     missing.match_index = match
 
 
-# Found when a member acknowledges entries, is removed, wiped and added again in the same term, and only then its
-# acknowledgements arrive (`rejoin`).
+# Detected when a member is removed, wiped and re-added within one term, and its earlier acknowledgments arrive only
+# afterward (`rejoin`).
 @mutant("former-life-acks", "new-disk-is-a-new-node")
 @instead_of(Raft, "step")
 def _former_life_acks(
     original: Any, self: Raft, sender: str, message: Any, store_id: int = 0, meant_for: int = 0
 ) -> None:
-    """Counts what a node had acknowledged before it was wiped and added again."""
+    """Counts acknowledgments that a node sent before it was wiped and re-added."""
     if type(message) is AppendReply:
         store_id = self.membership.stores.get(sender, store_id)
     original(self, sender, message, store_id, meant_for)
 
 
-def _take_what_is_meant_for_the_name(patch: Any) -> None:
-    """Let a node that waits to be added accept frames that are meant for a member of its name."""
+def _accept_frames_by_name(patch: Any) -> None:
+    """Make a joining node accept frames that are addressed to an existing member with the same name."""
     original = Transport.why_refused
 
     def why_refused(self: Transport, frame: Any) -> str:
@@ -151,19 +151,19 @@ def _take_what_is_meant_for_the_name(patch: Any) -> None:
 
 @mutant("stores-ignored", "wiped-disk-does-not-vote")
 def _stores_ignored(patch: Any) -> None:
-    """Takes a member with a wiped disk for what it was, by its name alone."""
+    """Identifies members by name alone, so a wiped node passes as its predecessor."""
     original = Raft.step
 
     def step(self: Raft, sender: str, message: Any, store_id: int = 0, meant_for: int = 0) -> None:
         original(self, sender, message, self.membership.stores.get(sender, store_id))
 
     patch(Raft, "step", step)
-    _take_what_is_meant_for_the_name(patch)
+    _accept_frames_by_name(patch)
 
 
 @mutant("joiner-votes", "wiped-disk-does-not-vote")
 def _joiner_votes(patch: Any) -> None:
-    """Votes, and by its name alone, while it waits to be added and knows no cluster."""
+    """Lets a node vote under a member's name before it has joined the cluster."""
     original, answer = Raft.step, election.on_request_vote
 
     def step(self: Raft, sender: str, message: Any, store_id: int = 0, meant_for: int = 0) -> None:
@@ -178,13 +178,13 @@ def _joiner_votes(patch: Any) -> None:
 
     patch(Raft, "step", step)
     patch(election, "on_request_vote", on_request_vote)
-    _take_what_is_meant_for_the_name(patch)
+    _accept_frames_by_name(patch)
 
 
 @mutant("adds-anybody", "new-disk-is-a-new-node")
 @instead_of(Admission, "on_found")
 def _adds_anybody(original: Any, self: Admission, cluster_id: int, level: int, found: NodeFound) -> None:
-    """Adds whoever answers at an address, whatever it holds and whoever it is."""
+    """Adds any node that responds at the address, regardless of its identity and data."""
     if found.address in self._missing:
         node, client = self._missing[found.address]
         original(self, cluster_id, level, found._replace(node=node, client=client, waiting=True))
@@ -196,7 +196,7 @@ def _adds_anybody(original: Any, self: Admission, cluster_id: int, level: int, f
 @mutant("removed-campaigns", "no-campaign-in-vain")
 @instead_of(Raft, "campaign")
 def _removed_campaigns(original: Any, self: Raft) -> None:
-    """Campaigns on, in ever new terms, when it is no member any more."""
+    """Keeps starting elections after being removed from the cluster."""
     if self.is_voter or not self.log.last_index:
         original(self)
     else:
@@ -206,17 +206,17 @@ def _removed_campaigns(original: Any, self: Raft) -> None:
 @mutant("removed-leader-leads-on", "no-campaign-in-vain")
 @instead_of(reconfiguration, "advance")
 def _removed_leader_leads_on(original: Any, leader: Leader) -> None:
-    """Leads on when it is no member any more."""
+    """Remains leader after being removed from the cluster."""
     if leader.node.is_voter:
         original(leader)
 
 
-# Found when a learner is promoted to where nothing can be decided without it, and the leader dies before the learner
-# hears of that (`crash-in-change`).
+# Detected when a learner is promoted, its vote is needed for a quorum, and the leader crashes before the learner finds
+# out (`crash-in-change`).
 @mutant("silent-learner", "learners-answer-candidates")
 @instead_of(election, "on_request_vote")
 def _silent_learner(original: Any, node: Node, candidate: str, request: Any) -> None:
-    """Answers no candidate while it takes itself for a learner."""
+    """Ignores vote requests while the node considers itself a learner."""
     if node.id not in node.membership.learners:
         original(node, candidate, request)
 
@@ -224,5 +224,5 @@ def _silent_learner(original: Any, node: Node, candidate: str, request: Any) -> 
 @mutant("promotes-at-once", "learner-before-voter")
 @instead_of(reconfiguration, "close_learners")
 def _promotes_at_once(original: Any, leader: Leader) -> set[str]:
-    """Makes a learner a voter however far it is behind."""
+    """Promotes a learner without waiting for it to catch up."""
     return set(leader.node.membership.learners)

@@ -1,4 +1,4 @@
-"""Planting a deliberate bug: code is patched from outside, while a `with` block runs."""
+"""The registry of mutants, and helpers that patch them in temporarily."""
 
 from __future__ import annotations
 
@@ -12,8 +12,13 @@ Plant = Callable[[Callable[[Any, str, Any], None]], None]
 
 
 class Mutant(NamedTuple):
-    """A deliberate bug. `rule`: the safety rule that it breaks. `plant`: applies it. `needs`: those of `OPTIONAL`
-    without which no run finds it, or the scenario "histories"."""
+    """A deliberate bug.
+
+    Attributes:
+        rule: The safety rule that it breaks.
+        plant: The function that patches it in.
+        needs: The `OPTIONAL` features that are required to detect it, or the scenario "histories".
+    """
 
     rule: str
     plant: Plant
@@ -21,8 +26,7 @@ class Mutant(NamedTuple):
 
 
 OPTIONAL = ("watchers", "accounts", "lease_holders", "programs", "large_bytes")
-"""Options of a run that change its course. Only mutants that need them have them, so that the others keep their seeds
-when there are more such options."""
+"""Simulator features that are enabled only for mutants that need them, so adding one keeps other seeds valid."""
 
 
 MUTANTS: dict[str, Mutant] = {}
@@ -39,7 +43,7 @@ def mutant(name: str, rule: str, needs: tuple[str, ...] = ()) -> Callable[[Plant
 
 
 def instead_of(owner: Any, attribute: str) -> Callable[[Callable[..., Any]], Plant]:
-    """Make a `plant` of a function that takes the place of another one, and gets that as its first argument."""
+    """Return a decorator for a mutant that replaces `owner.attribute` and gets the original as its first argument."""
 
     def convert(function: Callable[..., Any]) -> Plant:
         def plant(patch: Callable[[Any, str, Any], None]) -> None:
@@ -53,7 +57,7 @@ def instead_of(owner: Any, attribute: str) -> Callable[[Callable[..., Any]], Pla
 
 @contextmanager
 def planted(name: str) -> Iterator[None]:
-    """Apply a mutant while the block runs; "": none. Raises KeyError for an unknown name."""
+    """Apply the named mutant, if any, for the duration of the block. Raises KeyError for an unknown name."""
     with ExitStack() as undo:
         if name:
             MUTANTS[name].plant(lambda *change: undo.enter_context(replaced(change)))

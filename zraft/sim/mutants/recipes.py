@@ -16,24 +16,24 @@ from zraft.statemachine.txn_schema import Field
 
 @mutant("fence-of-anybody", "fence-in-the-write", needs=("programs",))
 def _fence_of_anybody(patch: Any) -> None:
-    """Lets a write pass if anybody has the lock, not only its own holder."""
+    """Allows a fenced write while any client holds the lock."""
     patch(Line, "held", property(lambda self: txn.prefix(self._name + b"/").count > 0))
 
 
 @mutant("claims-what-is-taken", "one-worker-an-item", needs=("programs",))
 def _claims_what_is_taken(patch: Any) -> None:
-    """Takes an item without a look whether another worker has it."""
+    """Claims an item without checking whether another worker holds it."""
     _without_comparison(patch, Field.VERSION)
 
 
 @mutant("confirms-what-is-lost", "one-worker-an-item", needs=("programs",))
 def _confirms_what_is_lost(patch: Any) -> None:
-    """Confirms an item without a look whether the worker still has it."""
+    """Acknowledges an item without checking that the worker still holds it."""
     _without_comparison(patch, Field.CREATE_REVISION, Field.LEASE)
 
 
 def _without_comparison(patch: Any, *fields: Field) -> None:
-    """Leave out comparisons of these fields of claims."""
+    """Remove from all transactions the comparisons of these fields of claim keys."""
     original = vars(AsyncClient)["txn"]
 
     def transact(self: AsyncClient, compare: Iterable[txn.Comparison], *operations: Any, **options: Any) -> Any:
@@ -46,5 +46,5 @@ def _without_comparison(patch: Any, *fields: Field) -> None:
 @mutant("item-goes-with-its-worker", "one-worker-an-item", needs=("programs",))
 @instead_of(queue, "_count_delivery")
 def _item_goes_with_its_worker(original: Any, key: bytes) -> txn.Operation:
-    """Removes an item when a worker takes it, not when it is confirmed."""
+    """Deletes an item when it is taken instead of when it is acknowledged."""
     return txn.delete(key, previous=True)._replace(convert=lambda result, revision: key_value(result[1][0]))

@@ -15,7 +15,7 @@ from zraft.storage import SnapshotHeader, SnapshotInfo, SnapshotParser, Snapshot
 
 @mutant("adopts-any-snapshot", "no-snapshot-of-the-past")
 def _adopts_any_snapshot(patch: Any) -> None:
-    """Lets a snapshot that covers no more than is committed take the log's place."""
+    """Replaces the log with a snapshot even if the snapshot is not ahead of the commit index."""
 
     def on_install_snapshot(node: Node, leader: str, message: Any) -> None:
         node.output.snapshot_pieces.append((leader, message))
@@ -34,7 +34,7 @@ def _adopts_any_snapshot(patch: Any) -> None:
 @mutant("keeps-conflicting-log", "no-snapshot-of-the-past")
 @instead_of(Node, "adopt_snapshot")
 def _keeps_conflicting_log(original: Any, self: Node) -> None:
-    """Keeps a log that conflicts with the snapshot that it adopts."""
+    """Keeps a log that conflicts with the installed snapshot."""
     if self.log.last_index < self.snapshot.index:
         original(self)
 
@@ -42,7 +42,7 @@ def _keeps_conflicting_log(original: Any, self: Node) -> None:
 @mutant("saved-before-durable", "snapshot-survives-a-crash")
 @instead_of(SnapshotWriter, "finish")
 def _saved_before_durable(original: Any, self: SnapshotWriter, sender: str, source: str, kind: Any) -> None:
-    """Says that a leader's snapshot is there before it is whole, synced and named."""
+    """Reports a received snapshot as saved before it is synced and renamed into place."""
     unfinished = self.store._unfinished[kind]
     header = unfinished.parser.header
     if header is not None:
@@ -53,7 +53,7 @@ def _saved_before_durable(original: Any, self: SnapshotWriter, sender: str, sour
 @mutant("unsynced-snapshot", "snapshot-survives-a-crash")
 @instead_of(SnapshotStore, "finish")
 def _unsynced_snapshot(original: Any, self: SnapshotStore, kind: Any) -> Any:
-    """Gives a snapshot its name before its bytes are synced."""
+    """Renames a snapshot into place without syncing its contents."""
     disk = self._disk
     self._disk = copy(disk)
     self._disk.sync = lambda handle: None  # type: ignore[method-assign]
@@ -66,7 +66,7 @@ def _unsynced_snapshot(original: Any, self: SnapshotStore, kind: Any) -> Any:
 @mutant("trusts-snapshots", "cut-only-torn-tails")
 @instead_of(SnapshotStore, "_check")
 def _trusts_snapshots(original: Any, self: SnapshotStore, index: int, on_progress: Any) -> SnapshotInfo:
-    """Takes a snapshot on disk for whole without a look at it."""
+    """Uses a snapshot file without verifying its integrity."""
     parser = SnapshotParser()
     handle = self._disk.open(self._path(index))
     size = self._disk.size(handle)
@@ -81,7 +81,7 @@ def _trusts_snapshots(original: Any, self: SnapshotStore, index: int, on_progres
 @mutant("compacts-to-the-newest", "cut-only-torn-tails")
 @instead_of(snapshots, "compact")
 def _compacts_to_the_newest(original: Any, node: Node, followers: Any, away_ms: int) -> None:
-    """Lets the log go that the older snapshot needs, should the newest be damaged."""
+    """Compacts entries that are needed to fall back to the previous snapshot."""
     saved = node.snapshot
     node.snapshot = saved._replace(older_index=saved.index)
     original(node, followers, away_ms)
@@ -91,7 +91,7 @@ def _compacts_to_the_newest(original: Any, node: Node, followers: Any, away_ms: 
 @mutant("compacts-unsaved", "index-order")
 @instead_of(snapshots, "compact")
 def _compacts_unsaved(original: Any, node: Node, followers: Any, away_ms: int) -> None:
-    """Lets go of all that is applied, whatever the snapshot covers."""
+    """Compacts all applied entries, even those that no snapshot covers."""
     through = min(node.applying.applied_index, node.log.durable_index)
     if through > node.log.base_index:
         node.log.compact(through)
@@ -101,5 +101,5 @@ def _compacts_unsaved(original: Any, node: Node, followers: Any, away_ms: int) -
 @mutant("no-restore", "snapshot-survives-a-crash")
 @instead_of(snapshots, "restore")
 def _no_restore(original: Any, node: Node, index: int) -> None:
-    """Goes on behind an adopted snapshot with an applier that has not loaded it."""
+    """Applies the entries after an installed snapshot without loading the snapshot first."""
     node.applying.on_restarted(index, node.output)

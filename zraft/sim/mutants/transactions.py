@@ -1,4 +1,4 @@
-"""Deliberate bugs in what feature level 2 has: transactions and leases."""
+"""Deliberate bugs in transactions and leases."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from zraft.statemachine.write_set import WriteSet
 @mutant("comparison-sees-own-writes", "all-or-nothing", needs=("accounts",))
 @instead_of(transaction._Execution, "run")
 def _comparison_sees_own_writes(original: Any, self: Any, nested: Any) -> Any:
-    """Compares keys that the transaction itself has changed."""
+    """Lets nested comparisons see the transaction's own writes."""
     holds = all(self._writes.holds(comparison, self._capacity) for comparison in nested.comparisons)
     return holds, [self._run_one(operation) for operation in (nested.then if holds else nested.otherwise)]
 
@@ -33,22 +33,22 @@ def _range_keeps_a_key(original: Any, self: Any, start: bytes, end: bytes | None
 @mutant("splits-a-transaction", "every-change-once", needs=("watchers", "accounts"))
 @instead_of(History, "since")
 def _splits_a_transaction(original: Any, self: History, *arguments: Any) -> ChangeBatch:
-    """Ends an answer in the middle of a transaction."""
-    news = original(self, *arguments)
-    revisions = [change[2] for change in news.changes]
-    return ChangeBatch(news.changes[:-1], news.revision) if len(set(revisions)) < len(revisions) else news
+    """Ends a watch response in the middle of a transaction."""
+    batch = original(self, *arguments)
+    revisions = [change[2] for change in batch.changes]
+    return ChangeBatch(batch.changes[:-1], batch.revision) if len(set(revisions)) < len(revisions) else batch
 
 
 @mutant("ignores-the-level", "level-before-command", needs=("accounts",))
 @instead_of(machine, "check_arguments")
 def _ignores_the_level(original: Any, op: Any, arguments: Any, level: int) -> Any:
-    """Executes a command of a feature level that the cluster does not have."""
+    """Executes a command that requires a higher feature level than the cluster's."""
     return original(op, arguments)
 
 
 @mutant("renewal-without-effect", "leases-last", needs=("lease_holders",))
 def _renewal_without_effect(patch: Any) -> None:
-    """Answers a renewal, but lets the lease end when it would have."""
+    """Acknowledges a renewal without extending the lease."""
 
     def renew(writes: WriteSet, leases: tuple[int, ...]) -> tuple[Any, ...]:
         found = [writes.find_lease(lease) for lease in leases]
@@ -59,12 +59,12 @@ def _renewal_without_effect(patch: Any) -> None:
 
 @mutant("lease-waits-for-a-write", "leases-last", needs=("lease_holders",))
 def _lease_waits_for_a_write(patch: Any) -> None:
-    """Ends a lease only when somebody writes something."""
+    """Expires a lease only when the next write arrives."""
     patch(StateMachine, "next_lease_ends_ms", None)
 
 
 @mutant("lease-from-the-last-tick", "leases-last", needs=("lease_holders",))
 @instead_of(Leader, "append")
 def _lease_from_the_last_tick(original: Any, self: Leader, kind: Any, datas: Any, since_tick_ms: int = 0) -> Any:
-    """Counts a lease from the leader's last tick, not from when the command came."""
+    """Measures a lease's TTL from the leader's last tick instead of from the command's arrival."""
     return original(self, kind, datas)

@@ -13,29 +13,29 @@ from zraft.statemachine.history import ChangeBatch, History
 @mutant("watch-answers-too-far", "every-change-once", needs=("watchers",))
 @instead_of(History, "since")
 def _answers_too_far(original: Any, self: History, *arguments: Any) -> ChangeBatch:
-    """Says that it told all up to a revision, some changes before which it left out."""
-    news = original(self, *arguments)
-    return ChangeBatch(news.changes[:3], news.revision)
+    """Omits changes from a watch response but still reports its full revision."""
+    batch = original(self, *arguments)
+    return ChangeBatch(batch.changes[:3], batch.revision)
 
 
 @mutant("watch-repeats", "every-change-once", needs=("watchers",))
 @instead_of(WatchPosition, "take")
-def _repeats(original: Any, self: WatchPosition, news: Any) -> None:
-    """Asks on from the last answer but one."""
+def _repeats(original: Any, self: WatchPosition, batch: Any) -> None:
+    """Resumes a watch from a revision that has already been delivered."""
     before = self._asked_from
-    original(self, news)
-    self._asked_from = before + 1 if news.revision - before > 5 else news.revision
+    original(self, batch)
+    self._asked_from = before + 1 if batch.revision - before > 5 else batch.revision
 
 
 @mutant("watch-forgets-what-a-snapshot-brought", "every-change-once", needs=("watchers",))
 @instead_of(History, "load")
 def _forgets_snapshots(original: Any, self: History, runs: Any) -> None:
-    """Looks at the log's entries alone, not at a snapshot's changes."""
+    """Ignores the change history in a loaded snapshot."""
     self.begin = runs[-1].last if runs else self.begin
 
 
 @mutant("watch-sleeps", "every-change-once", needs=("watchers",))
 @instead_of(Watches, "_find_changed")
 def _sleeps(original: Any, self: Watches, machine: Any) -> None:
-    """Does not look whom a change concerns."""
+    """Never wakes the watches that a change affects."""
     self._seen = machine.revision

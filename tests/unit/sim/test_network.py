@@ -23,7 +23,7 @@ class Arrivals:
         self.network = cluster.network
         self.scheduler = cluster.scheduler
         self.seen = []
-        self.network.hand_in = self._arrive
+        self.network.deliver = self._arrive
 
     def _arrive(self, name, actor, port_name, frame):
         self.seen.append((self.scheduler.now_us, frame))
@@ -46,7 +46,7 @@ def test_a_cut_link_that_holds_frames_delivers_the_first_of_them_in_order():
     assert link.frames() == [b"%d" % number for number in range(HELD_FRAMES)]
 
 
-def test_a_cut_link_that_holds_nothing_loses_all():
+def test_cut_link_without_hold_drops_all_frames():
     link = Arrivals()
     link.network.cut_link("n1", "n2", hold=False)
     link.send(1)
@@ -57,17 +57,17 @@ def test_a_cut_link_that_holds_nothing_loses_all():
 def test_a_link_lags_in_one_direction():
     link = Arrivals()
     link.network.lag_us["n1", "n2"] = 400_000
-    assert not link.network.is_well("n2", "n1")
+    assert not link.network.is_healthy("n2", "n1")
     link.send(1)
     link.network.send_peer("n2", "n1", b"back")
     assert link.frames() == [b"back", b"1"]
     back_us, there_us = (time_us for time_us, _ in link.seen)
     assert back_us < DELAY_US[1] < 400_000 < there_us
     link.network.heal()
-    assert link.network.is_well("n2", "n1")
+    assert link.network.is_healthy("n2", "n1")
 
 
-def test_a_narrow_link_carries_bulky_frames_one_after_the_other_and_others_at_once():
+def test_bandwidth_limit_applies_only_to_bulk_frames():
     link = Arrivals(bulky_bytes_a_second=1_000)
     bulky = [packed(b"x" * 500), packed(b"y" * 500)]
     for frame in bulky:
@@ -78,7 +78,7 @@ def test_a_narrow_link_carries_bulky_frames_one_after_the_other_and_others_at_on
     assert first_us < 100_000 and last_us >= 1_000_000
 
 
-def test_what_a_narrow_link_has_queued_arrives_once_when_it_heals():
+def test_throttled_frames_arrive_exactly_once_after_healing():
     link = Arrivals(bulky_bytes_a_second=100)
     bulky = [packed(b"x" * 500), packed(b"y" * 500)]
     for frame in bulky:
@@ -88,7 +88,7 @@ def test_what_a_narrow_link_has_queued_arrives_once_when_it_heals():
     assert [frame for _, frame in link.seen] == bulky == link.frames()
 
 
-def test_frames_overtake_each_other_where_nothing_is_held():
+def test_frames_are_reordered():
     link = Arrivals()
     for number in range(20):
         link.send(number)
@@ -97,7 +97,7 @@ def test_frames_overtake_each_other_where_nothing_is_held():
 
 
 @pytest.mark.parametrize("large_bytes", [0, 100])
-def test_parts_keep_their_order(large_bytes):
+def test_fragments_stay_in_order(large_bytes):
     link = Arrivals(large_bytes=large_bytes)
     parts = [packed(b"x", (number + 1, number, 20)) for number in range(20)]
     for part in parts:
@@ -105,7 +105,7 @@ def test_parts_keep_their_order(large_bytes):
     assert link.frames() == parts
 
 
-def test_what_a_link_held_back_may_come_through_later_than_what_follows_it():
+def test_held_frames_can_arrive_after_newer_ones():
     link = Arrivals()
     link.network.cut_link("n1", "n2", hold=True)
     link.send(1)

@@ -1,4 +1,4 @@
-"""The report: its parts are there and, in a real browser, its script runs and it uses no network."""
+"""The HTML report is complete and self-contained, and its script runs in a real browser."""
 
 import io
 import json
@@ -33,14 +33,14 @@ OPTIONS = (
     "--virtual-time-budget=2000",
     "--window-size=1180,2000",
 )
-WHAT_IT_FETCHED = """<script>
+RECORD_FETCHES = """<script>
 document.documentElement.dataset.fetched =
   performance.getEntriesByType("resource").map((entry) => entry.name).join(" ") || "nothing";
 </script>"""
 
 
 class Elements(HTMLParser):
-    """The elements of a page by id, each with its text and the elements in it as (tag, attributes)."""
+    """Collects the text and tags of each section of a page, by id."""
 
     def __init__(self, html):
         super().__init__()
@@ -69,8 +69,8 @@ class Elements(HTMLParser):
             self.text[self._section] += data
 
 
-def made_up(is_lost):
-    """Return a run of ten seconds with a fault of each kind. `is_lost`: the last read does not see the last write."""
+def fake_result(is_lost):
+    """Return a ten-second run with one fault of each kind. With `is_lost`, the final reads miss the last write."""
     recorder = Recorder(lambda: 0.0, io.StringIO())
     for number in range(200):
         call = number * 0.05
@@ -90,8 +90,8 @@ def made_up(is_lost):
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_all_its_parts_are_in_one_file(is_lost):
-    html = render(made_up(is_lost))
+def test_report_is_complete_and_self_contained(is_lost):
+    html = render(fake_result(is_lost))
     without_names = html.replace("http://www.w3.org/2000/svg", "")
     assert not re.search(r"https?:|//[a-z]|@import|url\(|<(img|iframe|object)|src=", without_names)
     (link,) = re.findall(r"<link[^>]*>", html)
@@ -116,10 +116,10 @@ def test_all_its_parts_are_in_one_file(is_lost):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(CHROMIUM is None, reason="no Chromium here to open the report in")
-def test_in_a_browser_its_script_runs_and_fetches_nothing(tmp_path):
+@pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+def test_script_runs_in_a_browser_without_network_requests(tmp_path):
     path = tmp_path / "report.html"
-    path.write_text(render(made_up(True)).replace("</body>", WHAT_IT_FETCHED + "</body>"), encoding="utf-8")
+    path.write_text(render(fake_result(True)).replace("</body>", RECORD_FETCHES + "</body>"), encoding="utf-8")
     assert CHROMIUM is not None
     command = [CHROMIUM, *OPTIONS, f"--user-data-dir={tmp_path / 'profile'}"]
     done = subprocess.run([*command, "--dump-dom", path.as_uri()], capture_output=True, text=True, timeout=60)
@@ -128,10 +128,10 @@ def test_in_a_browser_its_script_runs_and_fetches_nothing(tmp_path):
     assert root["data-fetched"] == "nothing"
 
 
-def test_figures_for_machines():
-    figures = json.loads(json.dumps(made_up(True).as_json()))
-    assert figures["verdict"] == "violated"
-    assert figures["outcomes"] == {"ok": 220, "unknown": 1, "fail": 0}
-    assert figures["faults"]["disk"] == {"what-disk": 1}
-    assert figures["longest_write_gap_s"] == pytest.approx(0.05, abs=0.001)
-    assert sum(second["ok"] for second in figures["seconds"]) == 200
+def test_json_result_has_the_verdict_and_metrics():
+    metrics = json.loads(json.dumps(fake_result(True).as_json()))
+    assert metrics["verdict"] == "violated"
+    assert metrics["outcomes"] == {"ok": 220, "unknown": 1, "fail": 0}
+    assert metrics["faults"]["disk"] == {"what-disk": 1}
+    assert metrics["longest_write_gap_s"] == pytest.approx(0.05, abs=0.001)
+    assert sum(second["ok"] for second in metrics["seconds"]) == 200

@@ -39,7 +39,7 @@ def durable_file(scheduler, disk):
 
 
 def left_by_power_failures(use, data=b"new"):
-    """What the file may hold after `use(scheduler, disk, handle)`, which follows a write of `data` over `old`."""
+    """Overwrite a file with `data`, call `use`, and return the contents that a power failure may then leave."""
     found = set()
     for seed in range(40):
         scheduler, disk = make(seed)
@@ -67,7 +67,7 @@ def test_a_sync_that_had_not_completed_may_be_lost_or_kept():
     assert left_by_power_failures(begin_sync) == {b"old", b"new"}
 
 
-def test_what_was_issued_after_the_crash_never_was():
+def test_writes_issued_after_the_crash_are_undone():
     scheduler, disk = make()
     handle = durable_file(scheduler, disk)
     disk.elapsed_us = 500
@@ -77,7 +77,7 @@ def test_what_was_issued_after_the_crash_never_was():
     assert stored(disk) == b"old"
 
 
-def test_the_end_of_a_process_keeps_the_page_cache_and_power_failure_after_it_may_not():
+def test_unsynced_write_survives_a_process_crash_but_maybe_not_a_power_failure():
     def end_process(scheduler, disk, handle):
         wait(scheduler, disk)
         disk.crash(power=False)
@@ -98,12 +98,12 @@ def test_a_name_is_lost_without_a_directory_sync():
     assert found == {"none", "0000000000000001.wal"}
 
 
-def test_sectors_of_one_write_are_torn_apart():
+def test_power_failure_can_tear_a_write():
     found = left_by_power_failures(lambda scheduler, disk, handle: wait(scheduler, disk), b"x" * 2048)
     assert any(len({data[start : start + 512] == b"x" * 512 for start in range(0, 2048, 512)}) == 2 for data in found)
 
 
-def test_a_failed_sync_makes_no_later_one_write_its_pages():
+def test_retrying_a_failed_sync_does_not_persist_the_data():
     """As on Linux (Rebello et al. 2020), the second sync succeeds, but the data is not on the disk."""
 
     def sync_again(scheduler, disk, handle):
@@ -116,7 +116,7 @@ def test_a_failed_sync_makes_no_later_one_write_its_pages():
     assert b"old" in left_by_power_failures(sync_again)
 
 
-def test_a_full_disk_refuses_and_leaves_some_of_it():
+def test_full_disk_fails_after_a_partial_write():
     scheduler, disk = make()
     handle = durable_file(scheduler, disk)
     disk.full_until_us = scheduler.now_us + 1_000_000
@@ -126,7 +126,7 @@ def test_a_full_disk_refuses_and_leaves_some_of_it():
     assert stored(disk) == b"NEd"
 
 
-def test_a_stalled_disk_answers_when_the_stall_ends():
+def test_sync_completes_only_after_the_stall():
     scheduler, disk = make()
     handle = durable_file(scheduler, disk)
     disk.stalled_until_us = scheduler.now_us + 5_000_000

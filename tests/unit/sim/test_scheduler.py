@@ -1,9 +1,9 @@
-"""Virtual time."""
+"""The order of events in the virtual-time scheduler."""
 
 from zraft.sim.scheduler import Scheduler
 
 
-def test_events_come_in_the_order_of_their_times_and_of_their_making():
+def test_events_run_in_time_order_then_in_insertion_order():
     scheduler, seen = Scheduler(), []
     for time_us, name in ((30, "c"), (10, "a"), (30, "d"), (20, "b")):
         scheduler.at(time_us, lambda argument: seen.append((scheduler.now_us, argument)), name)
@@ -13,7 +13,7 @@ def test_events_come_in_the_order_of_their_times_and_of_their_making():
     assert seen[2:] == [(30, "c"), (30, "d")] and scheduler.events == 4
 
 
-def test_what_is_due_in_the_past_is_due_now():
+def test_event_scheduled_in_the_past_runs_now():
     scheduler, seen = Scheduler(), []
     scheduler.run_until(50)
     scheduler.at(10, lambda argument: seen.append(scheduler.now_us), None)

@@ -1,0 +1,58 @@
+"""The disk model: which writes are durable or in doubt, and which states recovery may find."""
+
+from zraft.sim.durable import DiskModel
+from zraft.storage import HardState
+
+VOTE = HardState(1, "n1")
+
+
+def disk_model():
+    model = DiskModel([])
+    model.begin(0, [VOTE, (1, 2, 1)])
+    model.complete(100)
+    return model
+
+
+def test_append_is_durable_when_it_returns():
+    model = disk_model()
+    model.settle(99)
+    assert model.terms == []
+    model.settle(100)
+    assert (model.terms, model.hard_state) == ([1, 1], VOTE)
+
+
+def test_recovery_may_find_a_prefix_of_an_interrupted_append():
+    model = disk_model()
+    model.crash(99)
+    for found in ([], HardState(0, None)), ([], VOTE), ([1, 1], VOTE):
+        assert found in model.possible()
+    assert not model.on_found([1], VOTE, 200, 300)
+    assert not model.on_found([1, 1], HardState(0, None), 200, 300)
+    assert model.on_found([], VOTE, 200, 300)
+
+
+def test_recovery_must_find_a_completed_append():
+    model = disk_model()
+    model.crash(100)
+    assert not model.on_found([], VOTE, 200, 300)
+    assert model.on_found([1, 1], VOTE, 200, 300)
+
+
+def test_recovered_state_is_durable_only_after_its_sync():
+    model = disk_model()
+    model.crash(50)
+    assert model.on_found([1, 1], VOTE, 200, 300)
+    model.crash(250)  # before recovery has synced it
+    assert model.on_found([], HardState(0, None), 400, 500)
+    model.settle(500)
+    assert model.terms == []
+
+
+def test_a_failed_append_is_in_doubt_until_the_next_succeeds():
+    model = disk_model()
+    model.begin(200, [(3, 1, 1)])  # the disk was full
+    assert ([1, 1, 1], VOTE) in model.possible()
+    model.begin(300, [(2, 1, 2)])
+    model.complete(400)
+    model.settle(400)
+    assert model.possible() == [([1, 2], VOTE)]
