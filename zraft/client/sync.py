@@ -256,7 +256,7 @@ class Client:
             step = next(steps)
             while True:
                 try:
-                    response = self._execute(step, deadline)
+                    response = self._answer(step, deadline)
                 except ZraftError as error:
                     step = steps.throw(error)
                 else:
@@ -265,7 +265,7 @@ class Client:
             result: T = end.value
             return result
 
-    def _execute(self, step: Step, deadline: float) -> Any:
+    def _answer(self, step: Step, deadline: float) -> Any:
         thread = self._serving()
         if isinstance(step, Request):
             return thread.ask(step, deadline)

@@ -7,7 +7,12 @@ import pytest
 
 from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
-from zraft.client.protocol.discovery import ANSWER_SECONDS, ASK_AGAIN_SECONDS, ASK_EVERY_SECONDS, ASK_IN_SEARCH_SECONDS
+from zraft.client.protocol.discovery import (
+    ASK_AGAIN_SECONDS,
+    ASK_EVERY_SECONDS,
+    ASK_IN_SEARCH_SECONDS,
+    RESPONSE_SECONDS,
+)
 from zraft.client.protocol.link import PING_AFTER_SECONDS, REFUSED_GRACE_SECONDS, SILENT_AFTER_PING_SECONDS
 from zraft.client.protocol.route import LAST_RESORT_SECONDS, MAX_HOLD_SECONDS, MAX_LINKS
 from zraft.errors import Unavailable
@@ -77,7 +82,7 @@ def test_a_node_that_knows_of_no_members_yet_is_asked_again_soon():
     read_from(script, D)
     assert script.asked == [D] and script.core.endpoints == [D]
     script.members[D] = [*OLD, D]
-    script.sent(after=ANSWER_SECONDS + ASK_AGAIN_SECONDS)
+    script.sent(after=RESPONSE_SECONDS + ASK_AGAIN_SECONDS)
     assert script.asked == [D, D] and script.core.endpoints == [D, *OLD]
 
 
@@ -289,7 +294,7 @@ def test_an_idle_client_outlives_more_nodes_than_it_can_know():
         members = [*members[1:], f"tcp://127.0.0.1:{port}"]
         script.members = {endpoint: list(members) for endpoint in members}
         script.down = set(script.core.endpoints) - set(members)
-        script.sent(after=(MAX_LINKS + 3) * (ANSWER_SECONDS + ASK_AGAIN_SECONDS) + 4 * ASK_EVERY_SECONDS)
+        script.sent(after=(MAX_LINKS + 3) * (RESPONSE_SECONDS + ASK_AGAIN_SECONDS) + 4 * ASK_EVERY_SECONDS)
         assert len(script.core._route.links) <= MAX_LINKS + len(OLD)
     assert set(members) <= set(script.core.endpoints)
     script.get()
@@ -372,7 +377,7 @@ def test_dead_given_endpoints_do_not_slow_a_search():
 def test_an_unreachable_node_is_asked_in_vain_and_another_one_soon():
     script = learnt(A, B, C)
     script.down = {B}
-    script.sent(after=ASK_EVERY_SECONDS + ANSWER_SECONDS + ASK_AGAIN_SECONDS + 0.01)
+    script.sent(after=ASK_EVERY_SECONDS + RESPONSE_SECONDS + ASK_AGAIN_SECONDS + 0.01)
     assert script.asked == [A, C]
 
 
@@ -389,7 +394,7 @@ def test_with_all_nodes_gone_an_idle_client_does_next_to_nothing():
 
     script._turn = counted
     script.sent(after=120.0)
-    assert turns < 4 * 120 / (ANSWER_SECONDS + ASK_AGAIN_SECONDS)
+    assert turns < 4 * 120 / (RESPONSE_SECONDS + ASK_AGAIN_SECONDS)
 
 
 @pytest.mark.parametrize(
