@@ -14,8 +14,9 @@ from zraft.cli.chaos_commands.processes import is_this_machine
 from zraft.cli.client_commands.health import Report, present_members
 from zraft.cli.shared.files import check_writable
 from zraft.cli.shared.output import print_json
+from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import ExitStatus, Failure, Group, Number, WholeNumber, terminable, version_option
-from zraft.cli.shared.session import CLUSTER, JSON, SESSION_SETTINGS, ClusterCommand, Session, session_options, use_key
+from zraft.cli.shared.session import CLUSTER, JSON, SESSION_SETTINGS, ClusterCommand, Session, session_options, use_credentials
 from zraft.statemachine.limits import MAX_VALUE_BYTES
 
 if TYPE_CHECKING:
@@ -33,12 +34,12 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 class BenchCommand(ClusterCommand):
     """A command of zraft-bench."""
 
-    later = (*CLUSTER, *JSON)
+    global_flags = (*CLUSTER, *JSON)
 
 
 @click.group(
     cls=Group,
-    params=session_options(*BenchCommand.later, default="nodes of its own"),
+    params=session_options(*BenchCommand.global_flags, default="nodes of its own"),
     context_settings=SESSION_SETTINGS,
 )
 @version_option(PROGRAM)
@@ -162,7 +163,7 @@ def _cluster(session: Session, profile: int) -> Iterator[Client]:
         return
     from zraft.testing import Cluster
 
-    use_key("")
+    use_credentials("")
     with Cluster(3, chaos=False, profile=profile) as cluster:
         _say(f"starts three nodes in {cluster.folder}")
         cluster.start()
@@ -171,7 +172,7 @@ def _cluster(session: Session, profile: int) -> Iterator[Client]:
 
 
 def _say(text: str) -> None:
-    click.echo(text, err=True)
+    echo(text, err=True)
 
 
 def _reports(client: Client) -> dict[str, Report]:
@@ -258,7 +259,7 @@ def _show(measured: Measured, threads: Mapping[str, str], plot: Path | None, as_
     lines = report.lines_of(measured, threads)
     if times is not None:
         lines += ["", f"{times.samples:,} writes were timed on their way:", "", *stage_report.lines_of(times, measured)]
-    click.echo("\n".join(lines))
+    echo("\n".join(lines))
 
 
 main = partial(cli.main, prog_name=PROGRAM)

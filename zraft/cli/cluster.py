@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from zraft.cli.shared.output import align, shown
+from zraft.cli.shared.output import align, escape_lines, shown
+from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import (
     CHECKOUT,
     SETTINGS,
@@ -25,7 +26,7 @@ from zraft.cli.shared.program import (
     typed,
     version_option,
 )
-from zraft.cli.shared.session import use_key
+from zraft.cli.shared.session import use_credentials
 from zraft.config import Config, load_config
 from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.process import GatewayProcess, NodeProcess, Signals, stop_all
@@ -37,9 +38,9 @@ PROGRAM = "zraft-cluster"
 
 _POLL_SECONDS = 0.5
 ETCD_PORTS = (2379, 22379, 32379)
-"""Of the gateways, as in the clusters that etcd's own documentation starts on one machine."""
-SILENT_LOOKS = 3
-"""A member that has just lost its connection answers again before so many looks."""
+"""The gateways' ports, which match the local clusters in etcd's documentation."""
+SILENT_POLLS = 3
+"""Polls before a member is reported as down. This leaves time to reconnect after a dropped connection."""
 
 
 @click.command(cls=Command, context_settings=SETTINGS)
@@ -48,57 +49,58 @@ SILENT_LOOKS = 3
     multiple=True,
     type=click.Path(path_type=Path),
     metavar="PATH",
-    help="A node's configuration file, or a folder of them; may be repeated. Of a folder, those with `join: true` are "
-    "left out until they have joined. Default: the folder configs/.",
+    help="A node's configuration file, or a directory of them; may be repeated. In a directory, nodes with "
+    "`join: true` are skipped until they have joined. Default: configs/.",
 )
 @click.option(
     "--init",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help="Write the configuration files of a cluster of three on this machine to DIR, and start nothing.",
+    help="Write configuration files for a local three-node cluster to DIR, and exit.",
 )
 @click.option(
     "--port",
     type=click.IntRange(1024, 65_000),
     metavar="N",
-    help=f"With --init: the port of n1 for clients; the others follow from it. A second cluster on this machine needs "
-    f"other ports, such as 8101. Default: {FIRST_PORT}.",
+    help="With --init: the client port of n1, from which all other ports are derived. Use another one, such as 8101, "
+    f"for a second local cluster. Default: {FIRST_PORT}.",
 )
-@click.option("--keys", is_flag=True, help="With --init: let only those in who have a key; docs/SECURITY.md.")
+@click.option("--auth", is_flag=True, help="With --init: create credentials and require authentication.")
+@click.option("--keys", is_flag=True, hidden=True)  # the name of --auth in 0.2.0
 @click.option(
     "--etcd",
     is_flag=True,
-    help=f"Also run a gateway for clients of etcd beside each node, on the ports {', '.join(map(str, ETCD_PORTS))}.",
+    help=f"Also run an etcd gateway for each node, on ports {', '.join(map(str, ETCD_PORTS))}.",
 )
 @version_option(PROGRAM)
-def cli(configs: tuple[Path, ...], init: Path | None, port: int | None, keys: bool, etcd: bool) -> None:
-    """Run all nodes of a cluster in this terminal, and show how they are, until Ctrl-C.
+def cli(configs: tuple[Path, ...], init: Path | None, port: int | None, auth: bool, keys: bool, etcd: bool) -> None:
+    """Run all nodes of a cluster in this terminal and show their status until Ctrl-C.
 
-    A node that dies is shown, not started again: do that yourself, with zraft-node and its configuration file. What
-    a node logs goes to NODE.log, beside its data directory.
+    A node that crashes is reported but not restarted; restart it with `zraft-node CONFIG`. Each node logs to NODE.log,
+    next to its data directory.
     """
     if init is not None:
-        paths = write_configs(init, port or FIRST_PORT, keys)
-        click.echo(f"wrote {', '.join(map(str, paths))}; next: {how_to_run(PROGRAM)} --configs {typed(init)}")
+        paths = write_configs(init, port or FIRST_PORT, auth or keys)
+        echo(f"wrote {', '.join(map(str, paths))}; next: {how_to_run(PROGRAM)} --configs {typed(init)}")
         return
     if port is not None:
         raise click.UsageError("--port goes with --init; of a cluster that exists, the ports are in its files")
-    if keys:
-        raise click.UsageError("--keys goes with --init")
+    if auth or keys:
+        raise click.UsageError("--auth requires --init")
     settings = _load(configs)
     with Signals() as signals:
-        status = Cluster(settings, signals, etcd).run()
+        status = ClusterRunner(settings, signals, etcd).run()
     sys.exit(status)
 
 
 def _load(given: Sequence[Path]) -> list[Config]:
     """Return the configurations of the nodes to run.
 
-    Nodes in a folder that have `join: true` are left out if they have no data: they did not join yet. The default is
-    the first existing folder configs/, in the checkout or the present folder. Raises ConfigError for a bad file, and
-    Failure if there is none, or two are for the same node.
+    In a directory, nodes with `join: true` and no data are skipped, because they have not joined yet. The default is
+    configs/ in the checkout, or else in the working directory. Raises ConfigError for an invalid file, and Failure if
+    there are no files or two describe the same node.
     """
-    places = given or [folder for folder in (CHECKOUT / "configs", Path("configs")) if folder.is_dir()][:1]
+    places = given or [directory for directory in (CHECKOUT / "configs", Path("configs")) if directory.is_dir()][:1]
     settings: list[Config] = []
     for place in places:
         if place.is_dir():
@@ -118,16 +120,18 @@ def _load(given: Sequence[Path]) -> list[Config]:
     return settings
 
 
-def _find_key(settings: Sequence[Config]) -> str | None:
-    """Return the file with the key for the user that `zraft-cli keys new` made. "": the nodes have no keys; None: there
-    is no such file, and ZRAFT_KEY may name another one."""
-    folders = [config.keys for config in settings if config.keys is not None]
-    paths = [folder / "admin.key" for folder in folders]
-    return next((str(path) for path in paths if path.is_file()), None) if folders else ""
+def _find_credentials(settings: Sequence[Config]) -> str | None:
+    """Return the path of the admin credentials that `zraft-cli auth init` created.
+
+    Returns "" if authentication is off, and None if the file is missing, in which case ZRAFT_CREDENTIALS applies.
+    """
+    directories = [config.keys for config in settings if config.keys is not None]
+    paths = [directory / "admin.key" for directory in directories]
+    return next((str(path) for path in paths if path.is_file()), None) if directories else ""
 
 
 class Row(NamedTuple):
-    """The cells of a node in the table."""
+    """One node's row in the status table."""
 
     node: str
     role: str
@@ -137,8 +141,8 @@ class Row(NamedTuple):
     note: str
 
 
-class Cluster:
-    """The nodes of a cluster, their statuses, and the table on the screen."""
+class ClusterRunner:
+    """Runs the node processes of a cluster and displays their status."""
 
     def __init__(self, settings: Sequence[Config], signals: Signals, with_etcd: bool = False) -> None:
         self._settings = settings
@@ -150,10 +154,10 @@ class Cluster:
         self._status: dict[str, Mapping[str, Any]] = {}
         self._had_leader = False
         self._ended: set[str] = set()
-        self._away: dict[str, int] = {}
-        """Members that this program does not run and that do not answer the leader, with the number of looks since."""
+        self._silent_polls: dict[str, int] = {}
+        """Counts consecutive polls in which the leader could not reach a member that this program does not run."""
         self._screen = Screen()
-        self._key = _find_key(settings)
+        self._credentials = _find_credentials(settings)
 
     def run(self) -> ExitStatus:
         """Start the nodes, show them until the user stops the program, and stop them. Raises ZraftError."""
@@ -161,8 +165,8 @@ class Cluster:
         from zraft.client.sync import Client
 
         endpoints = [config.cluster[config.node].client for config in self._settings if config.node in config.cluster]
-        if self._key is not None:
-            use_key(self._key)
+        if self._credentials is not None:
+            use_credentials(self._credentials)
         logs = ", ".join(typed(node.log_path) for node in self._nodes)
         self._screen.say(f"{PROGRAM}: starting {', '.join(node.name for node in self._nodes)} (logs: {logs})")
         try:
@@ -174,27 +178,29 @@ class Cluster:
             self._stop()
 
     def _watch(self, client: Client) -> ExitStatus:
-        """Show the nodes. Return DONE if the user stops the program, NO if all nodes end before there was a leader."""
+        """Poll and display the nodes. Return DONE when stopped, or NO if all nodes exit before a leader is elected."""
         while self._signals.stops == 0 and not self._screen.is_lost:
             self._status = {node["node"]: node for node in client.status() if not node.get("error")}
-            self._tell_ends()
+            self._report_exits()
             leader = leader_in(list(self._status.values()))
             if leader is not None and not leader.get("change"):
-                self._compare(leader["members"])
+                self._reconcile_members(leader["members"])
             self._screen.show([self._row(node) for node in self._nodes] + self._rows_of_others())
             if leader is not None and not self._had_leader and leader["pid"] in self._pids():
                 self._had_leader = True
-                self._screen.say(self._what_next(leader))
+                self._screen.say(self._next_steps(leader))
             if not self._had_leader and not any(node.is_running for node in self._nodes):
-                self._tell_ends()  # again: the last ones may have ended since
-                self._screen.say(f"{PROGRAM}: no node could run{self._who_runs()}", err=True)
+                self._report_exits()  # the last nodes may have exited since the check above
+                self._screen.say(f"{PROGRAM}: no node could run{self._port_conflict()}", err=True)
                 return ExitStatus.NO
             self._signals.wait(_POLL_SECONDS if self._had_leader else _POLL_SECONDS / 5)
         return ExitStatus.DONE
 
-    def _who_runs(self) -> str:
-        """Return why no node could run, if others answer at their addresses: nodes of this cluster, as after a kill -9
-        of this program, or those of another one."""
+    def _port_conflict(self) -> str:
+        """Explain why no node could start, if other nodes respond at their addresses.
+
+        These are either orphans of this cluster, left by a kill -9 of this program, or nodes of another cluster.
+        """
         if not self._status:
             return ""
         own = {node.config_path.resolve() for node in self._nodes}
@@ -209,8 +215,8 @@ class Cluster:
     def _pids(self) -> list[int | None]:
         return [node.pid for node in self._nodes]
 
-    def _tell_ends(self) -> None:
-        """Print for each node that has ended, once, how it ended and how to start it again."""
+    def _report_exits(self) -> None:
+        """Report each process exit once, with the command that restarts the node."""
         for process in (*self._nodes, *self._gateways):
             end = process.how_it_ended()
             if end and process.name not in self._ended:
@@ -220,29 +226,31 @@ class Cluster:
                     again = f"{how_to_run('zraft-node')} {typed(process.config_path)}"
                     self._screen.say(f"    to start it again: {again}")
 
-    def _compare(self, members: Sequence[Mapping[str, Any]]) -> None:
-        """Compare the nodes with the members as the leader knows them: those that the configurations name may have been
-        replaced since. Ends a node that was removed, and tells which members do not run."""
+    def _reconcile_members(self, members: Sequence[Mapping[str, Any]]) -> None:
+        """Stop nodes that were removed from the cluster, and report members that are not running.
+
+        `members` comes from the leader, because the configuration files may be outdated.
+        """
         own = {node.name: node for node in self._nodes}
         names = {member["id"] for member in members}
         for name, node in own.items():
-            knows_members = (self._status.get(name) or {}).get("members")  # else it waits to be added
+            knows_members = (self._status.get(name) or {}).get("members")  # empty while it waits to join
             if name not in names and node.is_running and knows_members and name not in self._ended:
                 self._ended.add(name)
                 node.terminate()
                 where = typed(node.config_path)
                 self._screen.say(f"{name} was removed from the cluster, so it is ended; {where} is of no use any more")
         silent = [member["id"] for member in members if member["id"] not in own and member.get("active") is False]
-        self._away = {name: self._away.get(name, 0) + 1 for name in silent}
+        self._silent_polls = {name: self._silent_polls.get(name, 0) + 1 for name in silent}
         for name in silent:
-            if self._away[name] == SILENT_LOOKS:
+            if self._silent_polls[name] == SILENT_POLLS:
                 self._screen.say(
                     f"{name} is a member and does not run: start it, or take it out: "
                     f"{how_to_run('zraft-cli')} members remove {name}"
                 )
 
     def _rows_of_others(self) -> list[Row]:
-        late = [name for name, looks in self._away.items() if looks >= SILENT_LOOKS]
+        late = [name for name, polls in self._silent_polls.items() if polls >= SILENT_POLLS]
         return [Row(name, "-", "-", "-", "-", "does not run") for name in late]
 
     def _row(self, node: NodeProcess) -> Row:
@@ -254,12 +262,12 @@ class Cluster:
         role, term, commit, pid = (shown(status.get(field)) for field in ("role", "term", "commit_index", "pid"))
         return Row(node.name, role, term, commit, pid, note)
 
-    def _what_next(self, leader: Mapping[str, Any]) -> str:
+    def _next_steps(self, leader: Mapping[str, Any]) -> str:
         client = how_to_run("zraft-cli")
         if any(config.source.parent != CHECKOUT / "configs" for config in self._settings):
             client += f" -c {typed(self._settings[0].source)}"
-        if self._key:
-            client += f" --key {typed(Path(self._key))}"
+        if self._credentials:
+            client += f" --credentials {typed(Path(self._credentials))}"
         config = next(node.config_path for node in self._nodes if node.name == leader["node"])
         gateways = ",".join(gateway.url for gateway in self._gateways)
         return (
@@ -292,8 +300,7 @@ class Screen:
 
     def __init__(self) -> None:
         self.is_lost = False
-        """Nobody reads it any more: the terminal was closed, or a program in a pipe has ended. Then nothing is printed,
-        and nothing fails."""
+        """Whether the terminal or pipe was closed. Further output is then discarded."""
         self._in_place = sys.stdout.isatty()
         self._height = 0
         self._shown: dict[str, Row] = {}
@@ -313,13 +320,16 @@ class Screen:
 
     def say(self, text: str, err: bool = False) -> None:
         """Print `text` below the table. The next table is printed below `text`."""
+        self._write(escape_lines(text), err)
+
+    def _write(self, text: str, err: bool = False) -> None:
         self._height = 0
         try:
             click.echo(text, err=err)
         except OSError:
             self.is_lost = True
             nowhere = os.open(os.devnull, os.O_WRONLY)
-            for stream in (sys.stdout, sys.stderr):  # they still hold the text, and print it when the program ends
+            for stream in (sys.stdout, sys.stderr):  # their buffers are flushed again at exit
                 os.dup2(nowhere, stream.fileno())
 
     def _redraw(self, rows: Sequence[Row]) -> None:
@@ -327,7 +337,7 @@ class Screen:
         up = f"\x1b[{self._height}A" if self._height else ""
         lines = align([[name.upper() for name in Row._fields], *rows])
         # Cut, because a wrapped line would make the table higher than `_height`.
-        self.say(up + "\n".join(f"{line[: width - 1]}\x1b[K" for line in lines))
+        self._write(up + "\n".join(f"{line[: width - 1]}\x1b[K" for line in lines))
         self._height = len(lines)
 
 

@@ -14,6 +14,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import click
 
+from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, Session, session_options
 from zraft.config import load_config
@@ -76,7 +77,7 @@ def cli(session: Session, listen: SplitResult, members: Sequence[tuple[str, str]
         raise Failure(f"the Python package {error.name} is missing; {what_to_do}", ExitStatus.USAGE) from None
 
     def on_ready() -> None:
-        click.echo(
+        echo(
             f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}", err=True
         )
 

@@ -15,9 +15,10 @@ from zraft.cli.shared.session import SESSION_SETTINGS, SessionGroup, session_opt
 PROGRAM = "zraft-cli"
 
 COMMANDS = {
+    "auth": "auth:auth_group",
     "backup": "backup:backup_command",
     "cas": "key_values:cas_command",
-    "compact": "backup:compact_command",
+    "compact": "backup:compact_alias",
     "delete": "key_values:delete_command",
     "elect": "locks:elect_command",
     "export": "bulk:export_command",
@@ -26,7 +27,7 @@ COMMANDS = {
     "health": "health:health_command",
     "import": "bulk:import_command",
     "inspect": "bulk:inspect_command",
-    "keys": "auth:keys_group",
+    "keys": "auth:keys_alias",
     "leader": "status:leader_group",
     "lease": "leases:lease_group",
     "lock": "locks:lock_command",
@@ -35,12 +36,13 @@ COMMANDS = {
     "range": "key_values:range_command",
     "restore": "restore:restore_command",
     "set": "key_values:set_command",
+    "snapshot": "backup:snapshot_command",
     "status": "status:status_command",
     "top": "top:top_command",
     "txn": "txn:txn_command",
     "watch": "watch:watch_command",
 }
-"""Where each command is, below `zraft.cli.client_commands`."""
+"""Maps each command to its `module:attribute` in `zraft.cli.client_commands`."""
 
 _COMPLETION_LINES = {
     "bash": 'eval "$(_ZRAFT_CLI_COMPLETE=bash_source zraft-cli)"',
@@ -49,20 +51,20 @@ _COMPLETION_LINES = {
 }
 
 
-@click.group(cls=SessionGroup, params=session_options(*SessionGroup.later), context_settings=SESSION_SETTINGS)
+@click.group(cls=SessionGroup, params=session_options(*SessionGroup.global_flags), context_settings=SESSION_SETTINGS)
 @version_option(PROGRAM)
 def cli() -> None:
-    """Read and write the keys of a zraft cluster.
+    """Read and write keys, and administer a zraft cluster.
 
-    Exit status: 0 done; 1 absent, false or refused; 2 usage; 3 no answer in time, or no quorum. stderr tells an
-    unknown outcome (it may have been applied) from one that surely was not applied.
+    Exit status: 0 success; 1 key not found, condition false or request rejected; 2 usage error; 3 timeout or no quorum.
+    If a failed write may have been applied, its error begins with "unknown outcome".
 
     Put -- before a key or value that begins with a dash.
     """
 
 
 class LazyCommands(UserDict[str, Any]):
-    """Commands whose modules are imported when they are needed: each call needs one, and starts sooner so."""
+    """A command table that imports each module on first use, to keep startup fast."""
 
     def __getitem__(self, name: str) -> Any:
         found = self.data[name]
@@ -75,10 +77,10 @@ class LazyCommands(UserDict[str, Any]):
 cli.commands = LazyCommands(COMMANDS)
 
 
-@cli.command("completion", short_help="Print what makes a shell complete commands.")
+@cli.command("completion", short_help="Set up shell completion.")
 @click.argument("shell", type=click.Choice(list(_COMPLETION_LINES)))
 def completion_command(shell: str) -> None:
-    """Print the line that, in the shell's start-up file, makes it complete zraft-cli's commands and options.
+    """Print the line to add to your shell's startup file to enable tab completion.
 
     zraft-cli must be on the PATH.
     """

@@ -1,4 +1,4 @@
-"""A new fake client for each test of a program."""
+"""Fixtures for testing the programs without a cluster."""
 
 import signal
 from types import SimpleNamespace
@@ -10,7 +10,7 @@ from tests.unit.cli.fake_client import FakeClient, report
 
 @pytest.fixture
 def client(monkeypatch):
-    """The class that the programs use as their client, with no data and two healthy nodes, of which n1 leads."""
+    """Replace the client class with a fake that has no data and two healthy nodes, led by n1."""
     reports = [report("n1", 1, role="leader"), report("n2", 2)]
     lists = {name: [] for name in ("made_with", "transfers", "faults", "changes", "script", "asked_all", "watched")}
     fresh = {"data": {}, "reports": reports, "error": None, **lists}
@@ -21,8 +21,16 @@ def client(monkeypatch):
 
 
 @pytest.fixture(autouse=True)
-def hang_up():
-    """The programs leave SIGHUP alone where it is ignored, and `nohup` has the tests ignore it."""
+def restore_credentials(monkeypatch):
+    """Undo --credentials after each test, because it changes the process environment."""
+    for variable in ("ZRAFT_CREDENTIALS", "ZRAFT_KEY"):
+        monkeypatch.setenv(variable, "")  # `delenv` alone records nothing for an unset variable
+        monkeypatch.delenv(variable)
+
+
+@pytest.fixture(autouse=True)
+def default_sighup():
+    """Reset SIGHUP: under `nohup` it is ignored, and the programs would then not handle it."""
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     yield
     signal.signal(signal.SIGHUP, before)
@@ -30,8 +38,8 @@ def hang_up():
 
 @pytest.fixture
 def terminal(monkeypatch):
-    """A function that makes modules of zraft.cli take the standard streams for a terminal."""
-    stream = SimpleNamespace(isatty=lambda: True)
+    """Return a function that makes the given zraft.cli modules treat the standard streams as a terminal."""
+    stream = SimpleNamespace(isatty=lambda: True, encoding="utf-8")
 
     def use(*modules):
         for module in modules:

@@ -91,7 +91,7 @@ def test_init_and_the_checkout_have_the_same_files(node):
 
 
 def test_no_configs_tell_how_to_make_them(tmp_path, monkeypatch):
-    for module in ("cluster", "common"):
+    for module in ("cluster", "shared.program"):
         monkeypatch.setattr(f"zraft.cli.{module}.CHECKOUT", tmp_path)
     monkeypatch.chdir(tmp_path)
     result = run()

@@ -89,7 +89,7 @@ def test_get_of_a_file(client, terminal):
     client.data[b"text"] = b"a\n"
     assert run("get", "text").stdout_bytes == b"a\n\n"
     assert run("get", "text", "--raw").stdout_bytes == b"a\n"
-    terminal("keys")
+    terminal("client_commands.key_values")
     result = run("get", "k")
     assert (result.stdout, result.exit_code) == ("", 2) and "get --raw KEY >FILE" in result.stderr
 
@@ -272,7 +272,7 @@ def test_files_that_cannot_be_used_are_told_in_one_line(line, words):
 
 def test_ctrl_c_at_a_question(client, terminal):
     client.data[b"k"] = b"v"
-    terminal("keys")
+    terminal("client_commands.key_values")
     result = run("delete", "--prefix", "k")  # stdin has ended, which click takes for Ctrl-C
     assert (result.exit_code, result.stderr.splitlines()[-1]) == (130, "zraft-cli: interrupted")
 
@@ -308,18 +308,18 @@ def test_nothing_that_is_slow_to_import_before_it_is_needed():
 
 
 def test_tables_are_aligned_on_a_terminal(client, terminal):
-    terminal("output")
+    terminal("shared.output")
     client.data.update({b"key": b"v\x1b[2J\n", b"longer key": b"\xff"})
     assert run("range", "").stdout == (
         "KEY         VALUE       REVISION  VERSION\n"
         "key         v\\x1b[2J\\n  6         2\n"
         "longer key  \\xff        6         2\n"
     )
-    client.data.update({b"k" * 99: b"\n" * 20_000})
+    client.data.update({b"k" * 30: b"\n" * 20_000})
     table = run("range", "").stdout.splitlines()
-    assert max(map(len, table)) <= 80 and "\\n... 20,000 bytes" in table[2] and "kkk... 99 bytes  " in table[2]
-    assert max(map(len, run("watch", "k" * 99).stdout.splitlines())) <= 80
-    terminal("nodes")
+    assert max(map(len, table)) <= 80 and "\\n... 20,000 bytes" in table[2] and "k" * 30 in table[2]
+    assert max(map(len, run("watch", "k" * 30).stdout.splitlines())) <= 80
+    terminal("client_commands.status")
     client.reports.append(silent(2))
     assert [line.split()[0] for line in run("status").stdout.splitlines()] == ["NODE", "n1", "n2", "n2"]
     assert max(map(len, run("status").stdout.splitlines())) <= 80

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import click
 
 from zraft.cli.chaos_commands.nodes import cli, find, survey
+from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure, how_to_run, terminable, typed
 from zraft.cli.shared.session import Session
 from zraft.config import load_config
@@ -54,7 +55,7 @@ def kill_node_command(session: Session, node: str) -> None:
             raise Failure(f"{node} (process {found.pid}) is still there after {GONE_SECONDS:g} s", ExitStatus.NO_ANSWER)
         time.sleep(_POLL_SECONDS)
     again = f"{how_to_run('zraft-node')} {typed(found.config)}"
-    click.echo(f"killed {node} (process {found.pid}); start it again: {again}")
+    echo(f"killed {node} (process {found.pid}); start it again: {again}")
 
 
 @cli.command("pause")
@@ -74,11 +75,11 @@ def pause_command(session: Session, node: str, seconds: float) -> None:
         started = time.monotonic()
         try:
             _signal(node, found.pid, signal.SIGSTOP)
-            click.echo(f"{node} (process {found.pid}) stands still for {seconds:g} s; it goes on at once after Ctrl-C")
+            echo(f"{node} (process {found.pid}) stands still for {seconds:g} s; it goes on at once after Ctrl-C")
             time.sleep(seconds)
         finally:
             _signal(node, found.pid, signal.SIGCONT)
-            click.echo(f"{node} goes on after {time.monotonic() - started:.1f} s")
+            echo(f"{node} goes on after {time.monotonic() - started:.1f} s")
 
 
 def _signal(node: str, pid: int, number: signal.Signals) -> None:

@@ -26,8 +26,9 @@ from zraft.cli.chaos_commands.processes import process_of
 from zraft.cli.client_commands.health import members_in, present_members
 from zraft.cli.shared.files import check_writable, read_text
 from zraft.cli.shared.output import align, print_json
+from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import FILE, SECONDS, ExitStatus, Failure, Number, WholeNumber, terminable
-from zraft.cli.shared.session import JSON, Session, session_options, use_key
+from zraft.cli.shared.session import JSON, Session, session_options, use_credentials
 from zraft.config import ACTORS
 
 if TYPE_CHECKING:
@@ -136,7 +137,7 @@ def run_command(
         _print(result, session.as_json)
         written = [report, report and report.with_suffix(".json"), history]
         if any(written):
-            click.echo(f"wrote {', '.join(shlex.quote(str(path)) for path in written if path)}", err=True)
+            echo(f"wrote {', '.join(shlex.quote(str(path)) for path in written if path)}", err=True)
         keep = result.holds is not Holds.YES
     except KeyboardInterrupt:
         keep = False
@@ -144,7 +145,7 @@ def run_command(
     finally:
         if keep:
             places = shlex.quote(str(folder)), shlex.quote(str(record))
-            click.echo("logs of the nodes: {}; the history: {}".format(*places), err=True)
+            echo("logs of the nodes: {}; the history: {}".format(*places), err=True)
         else:
             shutil.rmtree(folder, ignore_errors=True)
     click.get_current_context().exit(STATUSES[result.holds])
@@ -154,8 +155,8 @@ def _run_own(plan: Plan, nodes: int, folder: Path, history: Path) -> Result:
     from zraft.chaos.target import OwnNodes
     from zraft.testing import Cluster
 
-    click.echo(f"starts {nodes} nodes in {folder}", err=True)
-    use_key("")
+    echo(f"starts {nodes} nodes in {folder}", err=True)
+    use_credentials("")
     with Cluster(nodes, folder) as cluster:
         cluster.start()
         actors = _actors_in(cluster.statuses().values())
@@ -214,7 +215,7 @@ def _judge(plan: Plan, actors: Sequence[str], seen: Seen, complaints: Sequence[s
     from zraft.chaos.result import make_result
 
     operations = seen.recorder.operations
-    click.echo(f"checks {len(operations):,} operations", err=True)
+    echo(f"checks {len(operations):,} operations", err=True)
     return make_result(plan, actors, seen, check(operations, time.monotonic, CHECK_SECONDS), complaints)
 
 
@@ -230,20 +231,20 @@ def _print(result: Result, as_json: bool) -> None:
         print_json(result.as_json())
         return
     for line in result.explanation:
-        click.echo(line)
+        echo(line)
     outcomes = result.seen.recorder.outcomes
     gap = result.gap
-    click.echo(
+    echo(
         f"{len(result.operations):,} operations: {outcomes['ok']:,} ok, {outcomes['unknown']:,} of unknown outcome, "
         f"{outcomes['fail']:,} surely not applied"
     )
     for kind, variants in result.fault_counts.items():
-        click.echo(f"{kind}: {', '.join(f'{what} {count}' for what, count in variants.items()) or 'none'}")
-    click.echo(f"longest time without a write: {gap.seconds * 1000:.0f} ms, from {gap.start_s:.1f} s on")
-    click.echo("")
+        echo(f"{kind}: {', '.join(f'{what} {count}' for what, count in variants.items()) or 'none'}")
+    echo(f"longest time without a write: {gap.seconds * 1000:.0f} ms, from {gap.start_s:.1f} s on")
+    echo("")
     for line in align([("CHECK", "VERDICT", ""), *((row.name, row.holds.value, row.detail) for row in result.rows)]):
-        click.echo(line)
-    click.echo(f"\nverdict: {'all holds' if result.holds is Holds.YES else result.holds.value}")
+        echo(line)
+    echo(f"\nverdict: {'all holds' if result.holds is Holds.YES else result.holds.value}")
 
 
 @cli.command("check", params=session_options(*JSON))

@@ -1,4 +1,4 @@
-"""zraft-cli keys: makes and removes the keys with which clients and nodes connect."""
+"""zraft-cli auth: manages the credentials of nodes and clients."""
 
 from __future__ import annotations
 
@@ -7,95 +7,102 @@ from typing import TYPE_CHECKING
 
 import click
 
+from zraft.cli.shared.program import hidden_alias
 from zraft.cli.shared.session import Session, SessionGroup
 
 if TYPE_CHECKING:
     from zraft.auth.files import Clients
 
 ROLES = ("read", "write", "admin")
-FOLDER = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+DIRECTORY = click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 
 
-@click.group("keys", cls=SessionGroup, short_help="Make and change the keys of a cluster.")
-def keys_group() -> None:
-    """Who may connect to a cluster: keys for its nodes and for each program that uses it.
+@click.group("auth", cls=SessionGroup, short_help="Manage credentials and the access list.")
+def auth_group() -> None:
+    """Manage the credentials and the access list of a cluster.
 
-    They stand in a folder DIR of yours. A node needs two of its files, cluster.key and clients, and `keys: DIR` in its
-    configuration; each program needs its own NAME.key.
+    These commands edit files in a local directory DIR. Each node needs the files `cluster.key` and `clients`, and
+    `auth_dir: DIR` in its configuration. Each client needs its own NAME.key.
     """
 
 
-@keys_group.command("new")
-@FOLDER
+@auth_group.command("init")
+@DIRECTORY
 @click.pass_obj
-def new_command(session: Session, folder: Path) -> None:
-    """Make the keys of a new cluster in DIR. One of them is for yourself, and has the role admin."""
+def init_command(session: Session, directory: Path) -> None:
+    """Create the credentials of a new cluster in DIR. They include one client, `admin`, with the admin role."""
     from zraft.auth.directory import ADMIN, create, key_path
 
-    create(folder)
+    create(directory)
     rows = (
-        (str(folder / "cluster.key"), "the nodes' secret", "\\ a node needs these two files"),
-        (str(folder / "clients"), "who may connect", "/ and nothing else"),
-        (str(key_path(folder, ADMIN)), "yours: zraft-cli --key FILE, or ZRAFT_KEY=FILE", ""),
+        (str(directory / "cluster.key"), "the nodes' secret", "(copy to every node)"),
+        (str(directory / "clients"), "the access list", "(copy to every node)"),
+        (str(key_path(directory, ADMIN)), "your credentials", "(use with --credentials or ZRAFT_CREDENTIALS)"),
     )
-    lines = [f"{path:{len(rows[0][0])}}  {what:17}  {whose}".rstrip() for path, what, whose in rows]
+    lines = [f"{path:{len(rows[0][0])}}  {what:17}  {usage}".rstrip() for path, what, usage in rows]
     session.print([path for path, *_ in rows], "\n".join(lines))
 
 
-@keys_group.command("add")
-@FOLDER
+@auth_group.command("add")
+@DIRECTORY
 @click.argument("name")
-@click.option("--role", type=click.Choice(ROLES), required=True, help="What it may do; write includes read.")
+@click.option("--role", type=click.Choice(ROLES), required=True, help="Each role includes the previous ones.")
 @click.pass_obj
-def add_command(session: Session, folder: Path, name: str, role: str) -> None:
-    """Make a key for the program NAME, and print the path of its file.
+def add_command(session: Session, directory: Path, name: str, role: str) -> None:
+    """Create credentials for the client NAME. Prints the path of the new file.
 
-    Then copy the file `clients` to each node, which follows within two seconds.
+    Then copy the access list (`clients`) to every node. Nodes reload it within two seconds.
     """
     from zraft.auth.directory import add
     from zraft.auth.roles import ROLES
 
-    path = add(folder, name, ROLES[role])
+    path = add(directory, name, ROLES[role])
     session.print([str(path)], path)
 
 
-@keys_group.command("list")
-@FOLDER
+@auth_group.command("list")
+@DIRECTORY
 @click.pass_obj
-def list_command(session: Session, folder: Path) -> None:
-    """Print who may connect. The fingerprint on stderr is that which each node shows in its status."""
+def list_command(session: Session, directory: Path) -> None:
+    """Print the access list. Its fingerprint goes to stderr, for comparison with each node's status."""
     from zraft.auth.directory import read_clients
 
-    clients: Clients = read_clients(folder)
+    clients: Clients = read_clients(directory)
     rows = [(client.name, client.role.word, key) for key, client in clients.by_key.items()]
     data = [dict(zip(("name", "role", "key"), row, strict=True)) for row in rows]
     session.print_table(data, ("NAME", "ROLE", "PUBLIC KEY"), rows)
     click.echo(f"fingerprint {clients.fingerprint()}", err=True)
 
 
-@keys_group.command("remove")
-@FOLDER
+@auth_group.command("remove")
+@DIRECTORY
 @click.argument("name")
-def remove_command(folder: Path, name: str) -> None:
-    """Remove the key of the program NAME, and its file.
+def remove_command(directory: Path, name: str) -> None:
+    """Revoke the credentials of the client NAME. Also deletes its credentials file.
 
-    Then copy the file `clients` to each node, which refuses that key within two seconds, also on open connections.
+    Then copy the access list (`clients`) to every node. Nodes reject the client within two seconds, even on open
+    connections.
     """
     from zraft.auth.directory import remove
 
-    remove(folder, name)
+    remove(directory, name)
 
 
-@keys_group.command("renew")
-@FOLDER
+@auth_group.command("rotate")
+@DIRECTORY
 @click.pass_obj
-def renew_command(session: Session, folder: Path) -> None:
-    """Replace all keys. Programs keep their names and roles.
+def rotate_command(session: Session, directory: Path) -> None:
+    """Replace all credentials. Clients keep their names and roles.
 
-    This is needed if cluster.key got into wrong hands. Afterwards copy cluster.key and clients to each node, restart
-    it, and give each program its new file.
+    Do this if `cluster.key` is compromised. Then copy `cluster.key` and `clients` to every node, restart the nodes, and
+    give each client its new file.
     """
     from zraft.auth.directory import key_path, renew
 
-    paths = [str(key_path(folder, name)) for name in renew(folder)]
+    paths = [str(key_path(directory, name)) for name in renew(directory)]
     session.print(paths, "\n".join(paths))
+
+
+auth_group.add_command(hidden_alias(init_command, "new"))
+auth_group.add_command(hidden_alias(rotate_command, "renew"))
+keys_alias = hidden_alias(auth_group, "keys")

@@ -1,4 +1,4 @@
-"""zraft-cli compact and backup: snapshots on request, and copies of a cluster's state in a file."""
+"""zraft-cli snapshot and backup: take snapshots on demand, and copy one to a file."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import click
 from zraft.cli.client_commands.health import present_members
 from zraft.cli.shared import output
 from zraft.cli.shared.files import Show, new_file, progress_bar, whole_stdout
-from zraft.cli.shared.program import FILE, ExitStatus, Failure
+from zraft.cli.shared.program import FILE, ExitStatus, Failure, hidden_alias
 from zraft.cli.shared.session import Session, SessionCommand
-from zraft.errors import InvalidRequest, OutcomeUnknown, StorageError, Unavailable
+from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
 
 if TYPE_CHECKING:
     from zraft.client.requests import SavedSnapshot
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 SNAPSHOT_SECONDS = 600.0
 """How long a node may take to write a snapshot."""
-TRIES = 5
-"""How often a backup is tried again if the snapshot that it reads is replaced."""
+MAX_ATTEMPTS = 5
+"""The limit on backup attempts. A backup starts over if its snapshot is replaced during the copy."""
 
 
-def answering(status: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Return the members that answered, the best one for a backup first. Ends the program if there is none.
+def _backup_sources(status: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return the members that responded, best backup source first. Raises Failure if none responded.
 
-    Nodes that have loaded their state come first, then followers, which have less to do than the leader, then those
-    that have applied most.
+    Prefers nodes that have finished loading, then followers (which are less busy than the leader), then the highest
+    applied index.
     """
 
     def rank(node: Mapping[str, Any]) -> tuple[bool, bool, int]:
@@ -39,22 +39,22 @@ def answering(status: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     return sorted(present_members(status), key=rank)
 
 
-# --- compact
+# --- snapshot
 
 
-@click.command("compact", cls=SessionCommand, short_help="Have nodes shorten their logs now.")
+@click.command("snapshot", cls=SessionCommand, short_help="Take snapshots and compact the Raft log.")
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @click.pass_obj
-def compact_command(session: Session, nodes: tuple[str, ...]) -> None:
-    """Have each NODE (all that answer, if none is named) take a snapshot now, and let go of the log behind it.
+def snapshot_command(session: Session, nodes: tuple[str, ...]) -> None:
+    """Make each NODE take a snapshot and compact its log. The default is all members that respond.
 
-    A node does so by itself, as its configuration's `snapshot` says. The log goes back to the snapshot before the last
-    one, in case the last one is found damaged.
+    Nodes also do this automatically, according to `snapshot` in their configuration. The log is kept back to the
+    previous snapshot, in case the latest one turns out to be corrupt.
     """
     saved: dict[str, SavedSnapshot] = {}
     failures: list[Failure] = []
     with session.connect() as client:
-        endpoints = {report["node"]: report["endpoint"] for report in answering(session.status_of(client))}
+        endpoints = {report["node"]: report["endpoint"] for report in _backup_sources(session.status_of(client))}
         for name in nodes:
             if name not in endpoints:
                 names = ", ".join(sorted(endpoints))
@@ -76,40 +76,46 @@ def compact_command(session: Session, nodes: tuple[str, ...]) -> None:
         raise failures[-1]
 
 
+compact_alias = hidden_alias(snapshot_command, "compact")
+
+
 # --- backup
 
 
 @click.command("backup", cls=SessionCommand, short_help="Copy all keys to a new file.")
 @click.argument("file", type=FILE)
-@click.option("--stale", is_flag=True, help="Take what one node has, without asking a majority: when that is lost.")
+@click.option("--stale", is_flag=True, help="Back up one node without a quorum. Recent writes may be missing.")
 @click.pass_obj
 def backup_command(session: Session, file: Path, stale: bool) -> None:
-    """Write all keys, as they are at one moment, to the new file FILE; - writes to stdout.
+    """Write a consistent backup of all keys to the new file FILE, or to stdout if FILE is -.
 
-    The backup holds every write that was acknowledged before the command began. It is a snapshot of one node, which
-    goes on working meanwhile. `restore` makes a new cluster of it.
+    The backup contains every write acknowledged before the command started. It is a snapshot of one node, which keeps
+    serving requests. Use `restore` to create a new cluster from it. With authentication, this requires the admin role.
     """
     to_stdout = str(file) == "-"
     with whole_stdout() if to_stdout else new_file(file) as target, session.connect() as client:
         revision = 0 if stale else client.revision()
-        report = answering(session.status_of(client))[0]
+        report = _backup_sources(session.status_of(client))[0]
         with progress_bar(f"{report['node']} -> {file.name}") as show:
             index, size = _copy(client, report, revision, target, show)
     if session.as_json:
         output.print_json({"file": str(file), "node": report["node"], "index": index, "bytes": size}, err=to_stdout)
     else:
         name = "stdout" if to_stdout else file
-        click.echo(f"{name}: {size} bytes, the state of {report['node']} after log entry {index}", err=to_stdout)
+        output.echo(f"{name}: {size} bytes, the state of {report['node']} after log entry {index}", err=to_stdout)
 
 
 def _copy(client: Client, report: Mapping[str, Any], revision: int, target: IO[bytes], show: Show) -> tuple[int, int]:
     """Have the node take a snapshot, and copy it. Return its index and size."""
     node, endpoint = report["node"], report["endpoint"]
-    for _ in range(TRIES):
+    for _ in range(MAX_ATTEMPTS):
         try:
             saved = client.compact(endpoint, revision, timeout=SNAPSHOT_SECONDS)
+        except PermissionDenied as error:
+            raise Failure("permission denied: backup requires credentials with the admin role", ExitStatus.NO) from error
         except InvalidRequest as error:
-            raise Failure(f"{node}: {error}", ExitStatus.NO) from error
+            reason = str(error).removeprefix("snapshot: ")  # the user ran `backup`, not `snapshot`
+            raise Failure(f"{node}: {reason}", ExitStatus.NO) from error
         except OutcomeUnknown:
             continue  # an actor of the node was restarted
         target.seek(0)
@@ -125,7 +131,7 @@ def _copy(client: Client, report: Mapping[str, Any], revision: int, target: IO[b
 
 
 def _copy_snapshot(client: Client, endpoint: str, saved: SavedSnapshot, target: IO[bytes], show: Show) -> None:
-    """Copy a snapshot, and check it at the same time. Raises StorageError."""
+    """Copy a snapshot, verifying it on the fly. Raises StorageError if it is corrupt."""
     from zraft.storage import CorruptSnapshot, SnapshotParser
 
     parser, offset = SnapshotParser(), 0

@@ -1,12 +1,15 @@
-"""zraft-cli export, import and inspect: many keys as JSON lines, and a look into a backup."""
+"""zraft-cli export, import and inspect: bulk transfer of keys as JSON, and verification of backups."""
 
 from __future__ import annotations
 
+import json
 import os
+import re
+from contextlib import suppress
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
@@ -16,6 +19,7 @@ from zraft.cli.client_commands.json_input import (
     checked_at,
     mistakes_in,
     parse,
+    shown,
     to_bytes,
     to_integer,
 )
@@ -34,10 +38,11 @@ if TYPE_CHECKING:
 PAGE_KEYS = 4096
 MOST_PUTS = 128
 MOST_BYTES = 1024 * 1024
-"""Of one transaction of an import, unless a single value is larger."""
+"""The size limit of one import transaction. A larger value gets a transaction of its own."""
 FIELDS = ("key", "value", "create_revision", "mod_revision", "version", "lease")
-"""Of a line. Only key and value are needed; the others are what `range -o json` prints, too."""
-ONE_LINE = "; write each object on one line, as `jq -c` does, or all in a list"
+"""The fields of an import record. Only key and value are required; `range -o json` and `export` add the others."""
+ONE_LINE = '; write each object on one line, as `jq -c` does, or in a list ("key" or "value" marks a record)'
+_RECORD_FIELD = re.compile(r'"(key|value)"\s*:', re.IGNORECASE)
 
 
 # --- export
@@ -49,7 +54,7 @@ ONE_LINE = "; write each object on one line, as `jq -c` does, or all in a list"
 @click.argument("prefix", default="")
 @click.pass_obj
 def export_command(session: Session, backup: Path | None, revision: int | None, prefix: str) -> None:
-    """Print all keys that begin with PREFIX as JSON lines, as they are at one moment; `import` reads them.
+    """Print all keys that begin with PREFIX as JSON lines, at a single revision, for use with `import`.
 
     \b
     zraft-cli export config/ >config.jsonl
@@ -80,7 +85,7 @@ def _print_lines(entries: Iterable[KeyValue]) -> None:
 
 
 def _entries_of(client: Client, prefix: bytes, revision: int) -> Iterator[KeyValue]:
-    """Yield all entries as of one revision, and hold one page of them at a time."""
+    """Yield all entries at one revision, keeping only one page in memory."""
     from zraft.statemachine.codec import prefix_end
     from zraft.txn import between
 
@@ -97,7 +102,7 @@ def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
     from zraft import offline
     from zraft.client.values import key_value
 
-    with given_file(backup) as path, progress_bar(f"reads {backup.name}") as show:
+    with given_file(backup) as path, progress_bar(f"reading {backup.name}") as show:
         state, _ = offline.read_backup(path, show)
     return map(key_value, offline.entries_in(state.machine, prefix))
 
@@ -105,14 +110,14 @@ def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
 # --- inspect
 
 
-@click.command("inspect", cls=SessionCommand, short_help="Check a backup, and say what is in it.")
+@click.command("inspect", cls=SessionCommand, short_help="Verify and summarize a backup.")
 @click.argument("file", type=FILE)
 @click.pass_obj
 def inspect_command(session: Session, file: Path) -> None:
-    """Check the backup FILE, and say what is in it. `export --backup FILE` prints its keys."""
+    """Verify the backup FILE and print a summary. Use `export --backup FILE` to print its keys."""
     from zraft import offline
 
-    with given_file(file) as path, progress_bar(f"reads {file.name}") as show:
+    with given_file(file) as path, progress_bar(f"reading {file.name}") as show:
         state, _ = offline.read_backup(path, show)
         size = path.stat().st_size
     machine, term, members = state
@@ -137,15 +142,18 @@ def inspect_command(session: Session, file: Path) -> None:
 # --- import
 
 
-@click.command("import", cls=SessionCommand, short_help="Set the keys in JSON lines.")
+@click.command("import", cls=SessionCommand, short_help="Import keys from JSON.")
 @fence_option
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
 def import_command(session: Session, fence: Holder | None, file: Path) -> None:
-    """Set all keys in the JSON lines of FILE, or of stdin, like {"key": "a", "value": "1"}. Takes a JSON list, too.
+    """Import keys from FILE, or from stdin.
 
-    All lines are checked before the first key is set. Keys that are not in the file stay as they are. Keys that
-    belonged to a lease are left out: whoever had the lease has to set them anew.
+    The input is records such as {"key": "a", "value": "1"}, one per line or in a JSON list. A single object such as
+    {"a": "1", "b": "2"} also works, unless it has a field named "key" or "value".
+
+    The whole input is validated first, but a large import is not atomic. Other keys are left unchanged. Keys that were
+    attached to a lease are skipped; their owners must set them again.
     """
     from zraft.txn import put
 
@@ -173,8 +181,7 @@ def import_command(session: Session, fence: Holder | None, file: Path) -> None:
 
 
 def _puts(path: Path, source: str) -> Iterator[tuple[bytes, bytes] | None]:
-    """Yield the keys and values in the file; None for a key that belonged to a lease. Ends the program at the first
-    entry that is wrong."""
+    """Yield each key and value in the file, or None for a leased key. Raises Failure at the first invalid record."""
     from zraft.client.requests import checked_key, checked_value
 
     try:
@@ -194,10 +201,14 @@ def _puts(path: Path, source: str) -> Iterator[tuple[bytes, bytes] | None]:
 
 
 def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
-    """Yield place and data of each line, or of each item of a list, which is what `range -o json` prints."""
+    """Yield the location and data of each record: a line, a list item, or a field of a plain object."""
     with open(path, "rb") as file:
         encoding = encoding_of(file.read(4))
     with open(path, encoding=encoding) as lines:
+        if plain := _plain_object(lines, source):
+            yield from ((f"field {shown(key)}", {"key": key, "value": value}) for key, value in plain.items())
+            return
+        lines.seek(0)
         for number, line in enumerate(lines, 1):
             if line.lstrip().startswith("["):
                 items = parse(line + lines.read(), source, number)
@@ -206,8 +217,22 @@ def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
                 yield f"line {number}", parse(line, source, number, ONE_LINE)
 
 
+def _plain_object(file: IO[str], source: str) -> dict[str, Any] | None:
+    """Return the file's contents if they are a single object that cannot be a record, even a misspelled one."""
+    first = next((line for line in file if line.strip()), "")
+    if not first.lstrip().startswith("{") or _RECORD_FIELD.search(first):
+        return None  # decided by the first line, so that a large export is never loaded whole
+    file.seek(0)
+    text = file.read()
+    with suppress(ValueError, RecursionError):  # `parse` reports these with their location
+        fields, end = json.JSONDecoder().raw_decode(text.strip())
+        if end < len(text.strip()) or any(name.lower() in ("key", "value") for name in fields):
+            return None
+    return dict(parse(text, source))
+
+
 def _batches(puts: Iterable[tuple[bytes, bytes]]) -> Iterator[dict[bytes, bytes]]:
-    """Yield the keys in parts that fit into a transaction. In one of those a key can be set once."""
+    """Split puts into batches that each fit in a transaction, which may set a key only once."""
     batch: dict[bytes, bytes] = {}
     size = 0
     for key, value in puts:

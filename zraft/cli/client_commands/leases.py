@@ -1,4 +1,4 @@
-"""zraft-cli lease: leases, with which keys end."""
+"""zraft-cli lease: grants, renews, revokes and inspects leases."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _lease_argument = click.argument("lease", metavar="ID", type=int)
 
 @click.group("lease", cls=SessionGroup)
 def lease_group() -> None:
-    """Leases: keys that belong to one are deleted when it ends.
+    """Manage leases. Keys attached to a lease are deleted when it expires or is revoked.
 
     \b
     ID=$(zraft-cli lease grant 30)
@@ -31,7 +31,7 @@ def lease_group() -> None:
 @click.argument("ttl", type=TTL, metavar="SECONDS")
 @click.pass_obj
 def grant_command(session: Session, ttl: float) -> None:
-    """Make a lease, and print its id. It ends if nobody renews it for so many SECONDS."""
+    """Grant a lease and print its ID. The lease expires unless it is renewed within SECONDS."""
     with session.connect() as client:
         state = client.grant_lease(ttl)
     session.print(_as_json(state), state.id)
@@ -41,7 +41,7 @@ def grant_command(session: Session, ttl: float) -> None:
 @_lease_argument
 @click.pass_obj
 def renew_command(session: Session, lease: int) -> None:
-    """Let the lease ID last for its whole time again. Status 1: it has ended."""
+    """Reset a lease to its full TTL. Exits with status 1 if the lease no longer exists."""
     with session.connect() as client:
         state = client.renew_lease(lease)
     session.print(_as_json(state), f"lasts for {state.left:g} s")
@@ -51,7 +51,7 @@ def renew_command(session: Session, lease: int) -> None:
 @_lease_argument
 @click.pass_obj
 def revoke_command(session: Session, lease: int) -> None:
-    """End the lease ID at once, and delete its keys."""
+    """Revoke a lease and delete its keys."""
     with session.connect() as client:
         revision = client.revoke_lease(lease)
     session.print({"id": lease, "revision": revision}, f"ended, and its keys were deleted by revision {revision}")
@@ -61,17 +61,19 @@ def revoke_command(session: Session, lease: int) -> None:
 @_lease_argument
 @click.pass_obj
 def show_command(session: Session, lease: int) -> None:
-    """Print how long the lease ID lasts, and its keys."""
+    """Print a lease's remaining time and its keys."""
     with session.connect() as client:
         state = client.show_lease(lease)
-    lines = [b"ends in %.1f s unless it is renewed (for %g s)" % (state.left, state.ttl), *(state.keys or ())]
-    session.print(_as_json(state), b"\n".join(lines))
+    session.print(_as_json(state), f"ends in {state.left:.1f} s unless it is renewed (for {state.ttl:g} s)")
+    if not session.as_json:
+        for key in state.keys or ():
+            output.print_bytes(key)
 
 
 @lease_group.command("list")
 @click.pass_obj
 def list_command(session: Session) -> None:
-    """Print all leases, with how long they last."""
+    """List all leases with their TTL and remaining time."""
     with session.connect() as client:
         states = client.leases()
     rows = [(str(state.id), f"{state.ttl:g}", f"{state.left:.1f}") for state in states]

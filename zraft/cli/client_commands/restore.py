@@ -1,4 +1,4 @@
-"""zraft-cli restore: the data directories of a new cluster, from a backup."""
+"""zraft-cli restore: creates the data directories of a new cluster from a backup."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zraft.errors import ConfigError
 
 
 def _member(text: str) -> tuple[str, tuple[str, str]]:
-    """Return the id, and the addresses for clients and for other nodes."""
+    """Parse ID=CLIENT,PEER into the node ID and its client and peer addresses."""
     node, equals, addresses = text.partition("=")
     client, comma, peer = addresses.partition(",")
     if not (node and equals and comma):
@@ -23,22 +23,22 @@ def _member(text: str) -> tuple[str, tuple[str, str]]:
     return parse_node_id(node), (parse_address(client), parse_address(peer))
 
 
-@click.command("restore", cls=SessionCommand, short_help="Make a new cluster from a backup.")
+@click.command("restore", cls=SessionCommand, short_help="Create a new cluster from a backup.")
 @click.argument("file", type=FILE)
-@click.option("--data-dir", type=click.Path(path_type=Path), help="The new data directory.")
-@click.option("--node", help="The id of the node that will run on it.")
+@click.option("--data-dir", type=click.Path(path_type=Path), help="Data directory to create.")
+@click.option("--node", help="ID of the node that will use the directory.")
 @click.option(
     "--cluster",
     "members",
     multiple=True,
     type=Parsed("ID=CLIENT,PEER", _member),
-    help="A member of the new cluster; once for each of them.",
+    help="A member of the new cluster; repeat for each member.",
 )
 @click.option(
     "--members",
     "source",
     type=click.Choice(["backup", "config"]),
-    help="Take the members from the backup, or from the configuration although the backup has different ones.",
+    help="Take the members from the backup, or from the configuration even if the two differ.",
 )
 @click.pass_obj
 def restore_command(
@@ -49,14 +49,14 @@ def restore_command(
     members: tuple[tuple[str, tuple[str, str]], ...],
     source: str | None,
 ) -> None:
-    """Make the data directory of one node of a new cluster from the backup FILE. No node runs meanwhile.
+    """Create one node's data directory for a new cluster from the backup FILE (- for stdin).
 
-    FILE - is read from stdin. Run this for each node, with the same FILE and the same members: all print the same
-    provisional cluster id, and agree on the final one when a majority is started. `zraft-cli -c CONFIG restore FILE`
-    takes directory, node and members from the node's configuration. If members were changed after that was written, it
-    asks for --members.
+    Stop the nodes, then run this for each node with the same backup and the same members. Every run prints the same
+    provisional cluster ID; the nodes agree on the final ID once a quorum has started.
 
-    Without a configuration, name each member by --cluster, or take those of the backup by --members backup.
+    `zraft-cli -c CONFIG restore FILE` reads the data directory, node ID and members from the node's configuration. If
+    the membership has changed since that file was written, --members is required. Without a configuration, list the
+    members with --cluster, or use --members backup.
     """
     named: Mapping[str, tuple[str, str]] = dict(members)
     addresses = [address for _, pair in members for address in pair]
@@ -86,17 +86,17 @@ def restore_command(
             made = offline.restore(path, data_dir, node, at, show)
     cluster_id = f"{made.cluster_id:016x}"
     session.print(
-        {"node": node, "data_dir": str(data_dir), **made._asdict(), "cluster_id": cluster_id},
+        {"node": node, "data_dir": str(data_dir), **made._asdict(), "cluster_id": cluster_id, "provisional": True},
         f"{data_dir}: {node} of the new cluster {cluster_id} ({', '.join(named)}), {made.keys} keys at revision "
-        f"{made.revision}",
+        f"{made.revision}; this cluster ID is provisional and changes once a quorum has started",
     )
 
 
 def _members_for(config: Config | None, node: str, file: Path, source: str | None) -> Mapping[str, tuple[str, str]]:
-    """Return the members of a new cluster that were not named.
+    """Choose the members of the new cluster when --cluster was not given.
 
-    Its `cluster` has the members at the first start of the old cluster, unless somebody has written it anew since.
-    Nodes that are restored with different members would make several clusters, each of which may take writes.
+    The configuration's `cluster` usually lists the bootstrap members, which may be outdated. An ambiguous choice is an
+    error: nodes restored with different members could form separate clusters that all accept writes.
     """
     from zraft import offline
 
@@ -121,7 +121,7 @@ def _members_for(config: Config | None, node: str, file: Path, source: str | Non
 
 
 def _described(members: Mapping[str, tuple[str, str]], others: Mapping[str, tuple[str, str]]) -> str:
-    """Name the members, with the addresses of those that the others know at another address."""
+    """List the members, with addresses wherever they differ from those in `others`."""
     return ", ".join(
         f"{name} ({', '.join(at)})" if name in others and others[name] != at else name for name, at in members.items()
     )

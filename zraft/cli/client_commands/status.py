@@ -51,11 +51,11 @@ def status_command(session: Session) -> None:
     session.print_table(reports, columns, rows)
     need_answer(reports)
     for line in troubles_in(reports):
-        click.echo(line, err=True)
+        output.echo(line, err=True)
     leader = leader_in(reports) or {}
     available = leader.get("available_feature_level") or 0
     if available >= LEVEL_3 and available > leader["feature_level"]:  # lower levels are enabled automatically
-        click.echo(
+        output.echo(
             f"feature level {available} is available (now {leader['feature_level']}): `zraft-cli finalize-upgrade` "
             "enables it and ends rollback",
             err=True,

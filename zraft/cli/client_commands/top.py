@@ -1,17 +1,23 @@
-"""zraft-cli top: the cluster live in a terminal: who leads, rates, latencies, lags, and what is wrong."""
+"""zraft-cli top: a live view of leadership, request rates, latencies, replication lag and problems."""
 
 from __future__ import annotations
 
+import os
+import select
 import sys
+import termios
+import tty
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from zraft.bus.latencies import BOUNDS_MS
 from zraft.cli.client_commands.health import troubles_in
-from zraft.cli.shared.output import align
+from zraft.cli.client_commands.child.signals import cleanup_on_signals
+from zraft.cli.shared.output import align, escape_lines
 from zraft.cli.shared.program import SECONDS, WholeNumber
 from zraft.cli.shared.session import Session, SessionCommand
 
@@ -23,16 +29,15 @@ CLEAR = "\x1b[H\x1b[J"
 COLUMNS = ("NODE", "ROLE", "WRITES/s", "READS/s", "p99 ms", "SYNC ms", "WAITING", "BEHIND", "RESTARTS")
 
 
-@click.command("top", cls=SessionCommand, short_help="Show the cluster live.")
-@click.option("--every", type=SECONDS, default=1.0, metavar="S", help="Seconds between pictures.")
-@click.option("--times", type=WholeNumber(min=1), metavar="N", help="End after so many pictures. Else with Ctrl-C.")
+@click.command("top", cls=SessionCommand, short_help="Show live cluster metrics.")
+@click.option("--every", type=SECONDS, default=1.0, metavar="S", help="Refresh interval in seconds.")
+@click.option("--times", type=WholeNumber(min=1), metavar="N", help="Exit after N refreshes.")
 @click.pass_obj
 def top_command(session: Session, every: float, times: int | None) -> None:
-    """Show the cluster live: who leads, how much is asked, how long it takes, and what is wrong.
+    """Show the leader, request rates, latencies and problems, live. Press q or Ctrl-C to quit.
 
-    p99 and SYNC: ninety-nine in a hundred writes of clients, and syncs of the log, were quicker. WAITING: requests
-    without an answer. BEHIND: entries that the node lacks or has not applied. RESTARTS: of actors since the node
-    started.
+    p99 and SYNC are the 99th-percentile latencies of writes and of log fsyncs. WAITING counts pending requests, BEHIND
+    counts committed entries that the node has not applied, and RESTARTS counts actor restarts since the node started.
     """
     if session.as_json:
         raise click.UsageError("top is for people; programs take: status -o json")
@@ -44,16 +49,43 @@ def top_command(session: Session, every: float, times: int | None) -> None:
             nodes = session.status_of(client)
             now = time.monotonic()
             if before:
-                lines = picture(nodes, before, now - began)
-                click.echo((CLEAR if sys.stdout.isatty() else "") + "\n".join(lines) + "\n", nl=False)
+                lines = render(nodes, before, now - began)
+                click.echo((CLEAR if sys.stdout.isatty() else "") + escape_lines("\n".join(lines)))
                 shown += 1
             before, began = {node["endpoint"]: node for node in nodes}, now
-            if times is None or shown < times:
-                time.sleep(every)
+            if shown != times and _wait_for_quit(every):
+                return
 
 
-def picture(nodes: Sequence[Status], before: Mapping[str, Status], seconds: float) -> list[str]:
-    """Return the lines for these nodes. `before`: their status so many seconds ago, by endpoint."""
+def _wait_for_quit(seconds: float) -> bool:
+    """Wait up to `seconds`, and return whether the user pressed q."""
+    if not _owns_terminal():
+        time.sleep(seconds)
+        return False
+    deadline = time.monotonic() + seconds
+    settings = termios.tcgetattr(sys.stdin)
+    with cleanup_on_signals():
+        try:
+            tty.setcbreak(sys.stdin, termios.TCSANOW)  # TCSANOW keeps a q that was typed during the refresh
+            while select.select([sys.stdin], [], [], max(0, deadline - time.monotonic()))[0]:
+                if os.read(sys.stdin.fileno(), 1) in (b"q", b"Q", b""):
+                    return True
+        finally:
+            with suppress(termios.error):  # the terminal may have hung up
+                termios.tcsetattr(sys.stdin, termios.TCSANOW, settings)
+    return False
+
+
+def _owns_terminal() -> bool:
+    """Return whether to read the keyboard. In a background job or before a pager, it belongs to another process."""
+    try:
+        return sys.stdin is not None and sys.stdout.isatty() and os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except OSError:
+        return False
+
+
+def render(nodes: Sequence[Status], before: Mapping[str, Status], seconds: float) -> list[str]:
+    """Return the lines of one screen. `before` maps each endpoint to its status `seconds` ago."""
     alive = [node for node in nodes if not node.get("error")]
     newest = max(alive, key=lambda node: (node.get("term") or 0, node.get("commit_index") or 0), default={})
     commit_index = newest.get("commit_index") or 0
@@ -84,7 +116,7 @@ def picture(nodes: Sequence[Status], before: Mapping[str, Status], seconds: floa
 
 
 def latencies(node: Status, before: Status, kinds: Sequence[str]) -> list[int]:
-    """Return how many requests of these kinds took how long since then, as `zraft.bus.latencies` counts them."""
+    """Return the latency histogram of these kinds of requests since the status `before`."""
     total = [0] * (len(BOUNDS_MS) + 1)
     for kind in kinds:
         for outcome, times in node.get("requests", {}).get(kind, {}).items():
@@ -94,14 +126,14 @@ def latencies(node: Status, before: Status, kinds: Sequence[str]) -> list[int]:
 
 
 def difference(times: Status | None, before: Status | None) -> list[int]:
-    """Return what was counted since then. An actor that was restarted counts from 0."""
+    """Return the increase of each histogram bucket since `before`. A restarted actor counts from 0."""
     counts = list(times["counts"]) if times else []
     last = before["counts"] if before else [0] * len(counts)
     return counts if sum(last) > sum(counts) else [one - other for one, other in zip(counts, last, strict=True)]
 
 
 def quantile(counts: Sequence[int], share: float) -> str:
-    """Return the time, in milliseconds, that this share of the events did not exceed."""
+    """Return the upper bound, in milliseconds, of the histogram bucket that contains the quantile `share`."""
     wanted, seen = share * sum(counts), 0
     if not wanted:
         return "-"

@@ -34,15 +34,15 @@ OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     ">": operator.gt,
 }
 HINTS = {"set": 'did you mean "put"?', ">=": 'for ">= N" use ">" with N - 1;', "<=": 'for "<= N" use "<" with N + 1;'}
-"""For mistakes where the most similar name means something else."""
+"""Hints for unknown fields whose closest match would be misleading."""
 
 
-@click.command("txn", cls=SessionCommand, short_help="Do several operations in one step.")
+@click.command("txn", cls=SessionCommand, short_help="Run an atomic transaction.")
 @fence_option
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
 def txn_command(session: Session, fence: Holder | None, file: Path) -> None:
-    """Do several operations in one step, if all comparisons hold. FILE is JSON; without it stdin is read.
+    """Run an atomic transaction: `then` if all comparisons hold, else `otherwise`. Reads JSON from FILE or stdin.
 
     \b
     {
@@ -51,14 +51,14 @@ def txn_command(session: Session, fence: Holder | None, file: Path) -> None:
       "otherwise": [{"get": "stock/42"}]
     }
 
-    A comparison names a "key" or a "prefix", and its value, version (0: absent), create_revision, mod_revision, lease
-    or count: as it has to be, or like {">": 7} with one of ==, !=, <, >.
+    A comparison names a "key" or a "prefix" and tests its value, version (0 if absent), create_revision, mod_revision,
+    lease or count. Give the expected value, or an operator (==, !=, <, >) as in {">": 7}.
 
     Operations: {"put": KEY, "value": VALUE}, {"delete": KEY}, {"delete_prefix": PREFIX}, {"get": KEY},
-    {"range": PREFIX, "limit": 10}, and {"txn": {...}} for a transaction within this one. A put also takes
+    {"range": PREFIX, "limit": 10}, and {"txn": {...}} for a nested transaction. A put also takes
     "ttl": SECONDS or "lease": ID.
 
-    Exit status: 0 all comparisons held; 1 one did not, and `otherwise` was done.
+    Exit status: 0 all comparisons held; 1 a comparison failed and `otherwise` ran.
     """
     source, text = read_text(file)
     with mistakes_in(source):
@@ -146,7 +146,7 @@ OPERATIONS: dict[str, tuple[tuple[str, ...], Callable[[dict[str, Any], bytes, st
     "get": ((), lambda fields, key, place: txn.get(key)),
     "range": (("limit",), _range),
 }
-"""The name of each operation, which other fields it has, and what makes it."""
+"""Maps each operation to its additional fields and the function that builds it."""
 
 
 def _operation(data: object, place: str) -> txn.Operation:
@@ -193,4 +193,4 @@ def _print(result: Any) -> None:
     elif isinstance(result, int):
         click.echo(f"deleted {result}")
     elif result is not None:
-        click.echo(result)
+        output.print_bytes(result)

@@ -58,7 +58,7 @@ def watch_command(
         since = present if since is None else since
         changes = client.watch(os.fsencode(key), prefix=prefix, since=since, **given(previous=previous or None))
         if sys.stderr.isatty():
-            click.echo(f"watches since revision {since}; Ctrl-C ends it", err=True)
+            output.echo(f"watches since revision {since}; Ctrl-C ends it", err=True)
         if command:
             _run_for_each(command, itertools.islice(changes, count))
             return
@@ -102,4 +102,4 @@ def _run(watchdog: Watchdog, command: tuple[str, ...], change: Change) -> None:
     status = child.status
     if status:
         what = f"status {status}" if status > 0 else f"signal {-status}"
-        click.echo(f"{command[0]} ended with {what} for revision {change.revision}", err=True)
+        output.echo(f"{command[0]} ended with {what} for revision {change.revision}", err=True)

@@ -1,4 +1,4 @@
-"""Files that commands read and write: whole or not at all, with a progress bar, and - for stdin and stdout."""
+"""File helpers for commands: atomic creation, progress bars, and - for stdin and stdout."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from typing import IO
 
 import click
 
+from zraft.cli.shared.output import escape_lines
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import StorageError
 
@@ -21,13 +22,13 @@ Show = Callable[[int, int], None]
 
 @contextmanager
 def progress_bar(label: str) -> Iterator[Show]:
-    """Show a progress bar on stderr, if that is a terminal. Call what this yields with (bytes done, bytes in all)."""
+    """Show a progress bar if stderr is a terminal. Yields a callback that takes the amount done and the total."""
     bar = None
 
     def show(done: int, total: int) -> None:
         nonlocal bar
         if bar is None:
-            bar = click.progressbar(length=total, label=label, file=sys.stderr)
+            bar = click.progressbar(length=total, label=escape_lines(label), file=sys.stderr)
         bar.length = total
         bar.update(done - bar.pos)
 
@@ -39,14 +40,14 @@ def progress_bar(label: str) -> Iterator[Show]:
 
 
 def stdin() -> IO[bytes]:
-    """Return standard input. Ends the program if it was closed."""
+    """Return standard input. Raises Failure if it is closed."""
     if sys.stdin is None:
         raise Failure("stdin is closed", ExitStatus.USAGE)
     return sys.stdin.buffer
 
 
 def read_text(file: Path) -> tuple[str, str]:
-    """Return what to call a file that the user has named, and its text; - is stdin. Ends the program if it is none."""
+    """Return the display name and text of a file, or of stdin for -. Raises Failure if it cannot be decoded."""
     from zraft.config.typed import decode_text  # YAML is slow to import, and `set` and `get` need none of this
 
     source = name_of(file)
@@ -58,14 +59,13 @@ def read_text(file: Path) -> tuple[str, str]:
 
 
 def name_of(file: Path) -> str:
-    """Return what to call a file that is read."""
+    """Return the name of an input file for use in messages."""
     return "stdin" if str(file) == "-" else str(file)
 
 
 @contextmanager
 def given_file(file: Path) -> Iterator[Path]:
-    """Yield the path of a file that the user has named. For - and for a pipe, which can be read only once, it is that
-    of a copy."""
+    """Yield a path that can be read repeatedly. Stdin (-) and pipes are first copied to a temporary file."""
     if str(file) != "-" and not file.is_fifo():
         yield file
         return
@@ -84,7 +84,7 @@ def given_file(file: Path) -> Iterator[Path]:
 
 def check_writable(file: Path) -> None:
     """Raise OSError now, not after a long run, if this file cannot be written."""
-    if file.is_fifo():  # whoever reads it would take this for its end
+    if file.is_fifo():  # closing a FIFO would signal end of file to its reader
         return
     is_new = not file.exists()
     file.open("ab").close()
@@ -94,7 +94,7 @@ def check_writable(file: Path) -> None:
 
 @contextmanager
 def whole_stdout() -> Iterator[IO[bytes]]:
-    """Yield a file whose contents are written to stdout if the block ends without an error: all, or nothing."""
+    """Yield a temporary file that is copied to stdout only if the block succeeds."""
     if sys.stdout.isatty():
         raise Failure("a backup is no text for a terminal: name a file, or send it to a program", ExitStatus.USAGE)
     with tempfile.TemporaryFile() as spool:
@@ -106,8 +106,10 @@ def whole_stdout() -> Iterator[IO[bytes]]:
 
 @contextmanager
 def new_file(file: Path) -> Iterator[IO[bytes]]:
-    """Yield a new file, which gets its name, durably, if the block ends without an error; otherwise it is deleted. Only
-    its owner may read it. Ends the program if the name exists, or the file cannot be written."""
+    """Create a file atomically and durably, readable only by its owner. Nothing is left behind if the block fails.
+
+    Raises Failure if the file exists or cannot be written.
+    """
     if os.path.lexists(file):
         raise Failure(f"{file} exists; name another file, or remove it first", ExitStatus.NO)
     part: Path | None = None
@@ -118,7 +120,7 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
             yield target
             target.flush()
             os.fsync(target.fileno())
-        _give_name(part, file)
+        _publish(part, file)
     except FileExistsError:
         raise Failure(f"{file} exists; name another file, or remove it first", ExitStatus.NO) from None
     except OSError as error:
@@ -129,7 +131,7 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
                 part.unlink(missing_ok=True)
 
 
-def _give_name(part: Path, file: Path) -> None:
+def _publish(part: Path, file: Path) -> None:
     try:
         os.link(part, file)  # unlike a rename, this never replaces a file that has appeared meanwhile
     except FileExistsError:

@@ -1,4 +1,7 @@
-"""The output of the programs: tables on a terminal, tab-separated lines for other programs, or JSON."""
+"""Output formats: tables on a terminal, tab-separated lines in a pipe, or JSON.
+
+Keys, values and names are untrusted text, so control characters are escaped before they reach a terminal.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import base64
 import json
 import shutil
 import sys
+import unicodedata
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -14,11 +18,27 @@ import click
 if TYPE_CHECKING:
     from zraft.client.requests import Change, KeyValue
 
+MIN_VALUE_COLUMNS = 20
+"""Values are never truncated to fewer terminal columns than this, however long the key is."""
+
+
+def echo(text: str, err: bool = False) -> None:
+    """Print lines of text. Control characters are escaped, except on a redirected stdout, which scripts parse."""
+    click.echo(escape_lines(text) if err or sys.stdout.isatty() else text, err=err)
+
+
+def print_bytes(data: bytes) -> None:
+    """Print a key or value on its own line: escaped on a terminal, otherwise raw."""
+    click.echo(printable(data) if sys.stdout.isatty() else data)
+
 
 def print_json(value: object, err: bool = False) -> None:
-    """Print a value on one line, to stdout or (`err`) to stderr."""
-    encoding = (sys.stderr if err else sys.stdout).encoding or "utf-8"  # a StringIO has none
-    click.echo(json.dumps(value, ensure_ascii="utf" not in encoding.lower()), err=err)
+    """Print a value as one line of JSON, to stderr if `err` is true."""
+    encoding = (sys.stderr if err else sys.stdout).encoding or "utf-8"  # a StringIO has no encoding
+    text = json.dumps(value, ensure_ascii="utf" not in encoding.lower())
+    if not text.isprintable():  # `json` does not escape C1 controls or bidirectional overrides
+        text = "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in text)
+    click.echo(text, err=err)
 
 
 def json_bytes(data: bytes) -> str | dict[str, str]:
@@ -41,9 +61,25 @@ def json_entry(entry: KeyValue, keys_only: bool = False) -> dict[str, object]:
 
 
 def printable(data: bytes) -> str:
-    """Return `data` as text in which everything is escaped that could disturb a terminal or a table."""
-    text = data.decode("utf-8", "backslashreplace")
+    """Decode a key or value for display, escaping invalid UTF-8 and unprintable characters."""
+    return _escape(data.decode("utf-8", "backslashreplace"))
+
+
+def escape_lines(text: str) -> str:
+    """Escape all unprintable characters except newlines."""
+    return "\n".join(map(_escape, text.split("\n")))
+
+
+def _escape(text: str) -> str:
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text)
+
+
+def _width(text: str) -> int:
+    """Return the width of printable text in terminal columns: two per wide character, none per combining mark."""
+    if text.isascii():
+        return len(text)
+    spacing = (char for char in text if unicodedata.category(char) not in ("Mn", "Me"))
+    return sum(2 if unicodedata.east_asian_width(char) in ("W", "F") else 1 for char in spacing)
 
 
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
@@ -53,9 +89,14 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
         click.echo(line)
 
 
-def align(lines: Sequence[Sequence[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in lines]
+def align(lines: Sequence[Sequence[str]], max_width: int = sys.maxsize) -> list[str]:
+    """Escape cells and pad them into columns. A cell wider than `max_width` overflows and shifts only its own row."""
+    columns = []
+    for column in zip(*lines, strict=True):
+        cells = [(cell, _width(cell)) for cell in map(_escape, column)]
+        widest = max((width for _, width in cells if width <= max_width), default=0)
+        columns.append([cell + " " * (widest - width) for cell, width in cells])
+    return ["  ".join(row).rstrip() for row in zip(*columns, strict=True)]
 
 
 def print_entries(entries: Sequence[KeyValue], keys_only: bool = False) -> None:
@@ -64,31 +105,32 @@ def print_entries(entries: Sequence[KeyValue], keys_only: bool = False) -> None:
         for entry in entries:
             click.echo(entry.key if keys_only else entry.key + b"\t" + entry.value)
         return
-    room = shutil.get_terminal_size().columns - len("  REVISION  VERSION  ")
-    keys = [_cut(entry.key, room - LEAST_VALUE) for entry in entries]
-    room -= max(map(len, keys), default=0)
-    rows = [
-        (key, *([] if keys_only else [_cut(entry.value, room)]), str(entry.mod_revision), str(entry.version))
-        for key, entry in zip(keys, entries, strict=True)
-    ]
-    print_table(["KEY", *([] if keys_only else ["VALUE"]), "REVISION", "VERSION"], rows)
+    room = max(shutil.get_terminal_size().columns - len("  REVISION  VERSION  "), MIN_VALUE_COLUMNS)
+    keys = [printable(entry.key) for entry in entries]  # never truncated, or different keys could look the same
+    value_room = room - max((width for width in map(_width, ["KEY", *keys]) if width <= room))
+    rows = [("KEY", *([] if keys_only else ["VALUE"]), "REVISION", "VERSION")]
+    for key, entry in zip(keys, entries, strict=True):
+        value = [] if keys_only else [_truncate(entry.value, value_room)]
+        rows.append((key, *value, str(entry.mod_revision), str(entry.version)))
+    click.echo("\n".join(align(rows, room)))
 
 
-LEAST_VALUE = 20
-"""How many columns of a terminal a long key leaves to a value."""
-
-
-def _cut(data: bytes, room: int) -> str:
-    """Return printable text of at most `room` characters; if it is cut, it ends with the number of bytes."""
-    text = printable(data[: room + 1])
-    if len(data) <= room and len(text) <= room:
+def _truncate(value: bytes, columns: int) -> str:
+    """Fit a value into `columns` terminal columns. A truncated value ends with its size in bytes."""
+    columns = max(columns, MIN_VALUE_COLUMNS)
+    head = value[: 4 * columns]  # a UTF-8 character has at most four bytes
+    text = printable(head)
+    if head == value and _width(text) <= columns:
         return text
-    end = f"... {len(data):,} bytes"
-    return text[: room - len(end)].rstrip("\\") + end
+    suffix = f"... {len(value):,} bytes"
+    text = text[: columns - len(suffix)]
+    while text and _width(text + suffix) > columns:
+        text = text[:-1]
+    return text.rstrip("\\") + suffix
 
 
 def json_change(change: Change, previous: bool = False) -> dict[str, object]:
-    """Return a change of a key as JSON data. The value of a deleted key is null. `previous`: with the value before."""
+    """Return a change as JSON data, with the old value if `previous` is true. A deleted key has the value null."""
     fields: dict[str, object] = {
         "revision": change.revision,
         "key": json_bytes(change.key),
@@ -102,16 +144,18 @@ def json_change(change: Change, previous: bool = False) -> dict[str, object]:
 
 
 def print_change(change: Change, previous: bool = False) -> None:
-    """Print REVISION, `set` or `deleted`, KEY and VALUE: in columns on a terminal, otherwise raw with tabs between.
-    `previous`: then the value before, if there was one."""
+    """Print REVISION, `set` or `deleted`, KEY and VALUE: aligned on a terminal, otherwise raw and tab-separated.
+
+    If `previous` is true and the key had a value before, that value follows.
+    """
     what = "deleted" if change.value is None else "set"
     values = [] if change.value is None else [change.value]
     if previous and change.previous is not None:
         values = [change.value or b"", change.previous.value]
     if sys.stdout.isatty():
         room = shutil.get_terminal_size().columns - len("revision  deleted") - 2 * (1 + len(values))
-        key = _cut(change.key, room - LEAST_VALUE * len(values))
-        cells = [_cut(value, (room - len(key)) // len(values)) for value in values]
+        key = printable(change.key)
+        cells = [_truncate(value, (room - _width(key)) // len(values)) for value in values]
         click.echo("  ".join((f"{change.revision:>8}", f"{what:7}", key, *cells)).rstrip())
     else:
         click.echo(b"\t".join((b"%d" % change.revision, what.encode(), change.key, *values)))

@@ -1,7 +1,8 @@
-"""What the programs share: exit statuses, errors in one line, and kinds of values."""
+"""Building blocks of all programs: exit statuses, one-line errors, aliases and parameter types."""
 
 from __future__ import annotations
 
+import copy
 import difflib
 import errno
 import io
@@ -19,11 +20,12 @@ from typing import Any, TypeVar
 import click
 
 from zraft import __version__
+from zraft.cli.shared.output import escape_lines
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
-# A script may have closed them: then what is printed goes nowhere.
+# Discard the output if the calling script closed stdout or stderr.
 sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115
 sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: SIM115
 for _stream in (sys.stdout, sys.stderr):
@@ -34,7 +36,10 @@ CHECKOUT = Path(__file__).resolve().parents[3]
 """The root of the checkout, if the program runs from one."""
 
 SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"], "show_default": True}
-"""Of the context of each program."""
+"""The click context settings of every program."""
+
+_SECRET = re.compile(r"(?<=secret )[0-9A-Za-z.\-:+=^!/*?&<>()\[\]{}@%$#]{20,}")
+"""A Z85 secret key as it appears in a credentials file, possibly truncated."""
 
 
 class ExitStatus(IntEnum):
@@ -42,18 +47,18 @@ class ExitStatus(IntEnum):
 
     DONE = 0
     NO = 1
-    """The key is absent, the answer is false, or the request was refused."""
+    """The key does not exist, a condition is false, or the request was rejected."""
     USAGE = 2
     NO_ANSWER = 3
-    """There was no answer in time, or no quorum."""
+    """The request timed out, or the cluster has no quorum."""
     LOST = 4
-    """The lock that was held for a command was lost, so the command was ended."""
+    """The lock was lost, so the command running under it was terminated."""
     INTERRUPTED = 130
-    """Ended by Ctrl-C. This is the status that shells give to SIGINT."""
+    """Interrupted by Ctrl-C. Shells report the same status for SIGINT."""
 
 
 class Failure(click.ClickException):
-    """Ends the program with one line on stderr and an exit status."""
+    """Exits the program with a one-line message on stderr and the given status."""
 
     exit_code: int  # type: ignore[misc]  # click has one status for the whole class
 
@@ -65,41 +70,43 @@ class Failure(click.ClickException):
         self._program = context.find_root().info_name if context else "zraft"
 
     def show(self, file: Any = None) -> None:
-        click.echo(f"{self._program}: {self.format_message()}", err=True, file=file)
+        # Errors quote their input, which may be the contents of a credentials file passed by mistake.
+        message = escape_lines(_SECRET.sub("[redacted]", self.format_message()))
+        click.echo(f"{self._program}: {message}", err=True, file=file)
 
 
 @contextmanager
-def _one_line() -> Iterator[None]:
+def _one_line_errors() -> Iterator[None]:
     """Turn an error into a Failure."""
     try:
         yield
     except click.UsageError as error:
-        if error.ctx is None or type(error).__name__ == "NoArgsIsHelpError":  # which not all versions of click have
+        if error.ctx is None or type(error).__name__ == "NoArgsIsHelpError":  # older click lacks this class
             raise
         text = " ".join(error.format_message().split()).removesuffix(".")
         raise Failure(f"{text} (see {error.ctx.command_path} --help)", ExitStatus.USAGE, error.ctx) from error
     except OutcomeUnknown as error:
         raise Failure(f"unknown outcome: {error}", ExitStatus.NO_ANSWER) from error
-    except Unavailable as error:  # for a write, the text says that it was surely not applied
+    except Unavailable as error:  # for a write, the message says that it was not applied
         raise Failure(str(error), ExitStatus.NO_ANSWER) from error
     except ZraftError as error:
         raise Failure(str(error), ExitStatus.USAGE if isinstance(error, ConfigError) else ExitStatus.NO) from error
     except OSError as error:
-        if error.errno == errno.EPIPE:  # the reader has seen enough: click ends the program in silence
+        if error.errno == errno.EPIPE:  # the reader closed the pipe; click exits silently
             raise
         raise Failure(f"{error.filename or 'cannot write the output'}: {error.strerror}", ExitStatus.USAGE) from error
     except click.Abort:
-        click.echo(err=True)  # the cursor still stands behind the question
+        click.echo(err=True)  # the cursor is still on the prompt line
         raise Failure("interrupted", ExitStatus.INTERRUPTED) from None
     except KeyboardInterrupt:
         raise Failure("interrupted", ExitStatus.INTERRUPTED) from None
 
 
-class _InOneLine(click.Command):
-    """Tells every error in one line, with the right exit status."""
+class _OneLineErrors(click.Command):
+    """Reports every error in one line, with the matching exit status."""
 
     def make_context(self, *arguments: Any, **named: Any) -> click.Context:
-        with _one_line():
+        with _one_line_errors():
             return super().make_context(*arguments, **named)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -110,15 +117,15 @@ class _InOneLine(click.Command):
             raise
 
     def invoke(self, ctx: click.Context) -> Any:
-        with _one_line():
+        with _one_line_errors():
             return super().invoke(ctx)
 
 
-class Command(_InOneLine):
-    """A command to which a negative number is a value, not an option."""
+class Command(_OneLineErrors):
+    """A command that treats negative numbers as values, not as options."""
 
     def make_parser(self, ctx: click.Context) -> Any:
-        """Return click's parser, for which a negative number is no option. Called by click."""
+        """Wrap click's parser so that it does not mistake negative numbers for options."""
         parser: Any = super().make_parser(ctx)
         parse = parser.parse_args
 
@@ -141,7 +148,7 @@ class Command(_InOneLine):
 
 _NUMBER = re.compile(r"-\.?[0-9]")
 _SHIELD = "\0"
-"""Stands before a negative number while click looks for options. No argument of a program can contain it."""
+"""Prefixed to negative numbers while click looks for options. A real argument cannot contain NUL."""
 
 
 def _unshielded(value: Any) -> Any:
@@ -150,8 +157,8 @@ def _unshielded(value: Any) -> Any:
     return value.removeprefix(_SHIELD) if isinstance(value, str) else value
 
 
-class Group(_InOneLine, click.Group):
-    """A group of commands of the class `Command`. Its subgroups are of its own class."""
+class Group(_OneLineErrors, click.Group):
+    """A group whose commands are `Command`s and whose subgroups inherit its class."""
 
     command_class = Command
     group_class = type
@@ -159,9 +166,10 @@ class Group(_InOneLine, click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command; for an unknown one, name that which is probably meant. Called by click."""
+        """Look up a command, and suggest the closest visible name if it does not exist."""
         name, names = args[0], self.list_commands(ctx)
         if name not in names and not ctx.resilient_parsing and not name.startswith("-"):
+            names = [other for other in names if not self.commands[other].hidden]
             meant = _SYNONYMS.get(name)
             near = [meant] if meant in names else difflib.get_close_matches(name, names, n=1)
             hint = f" Did you mean '{near[0]}'?" if near else ""
@@ -171,14 +179,21 @@ class Group(_InOneLine, click.Group):
 
 _SYNONYMS = {
     "put": "set", "write": "set", "read": "get", "del": "delete", "rm": "delete", "remove": "delete", "ls": "range",
-    "list": "range", "snapshot": "backup", "save": "backup", "member": "members", "info": "status",
+    "list": "range", "save": "backup", "member": "members", "info": "status",
     "ping": "health",
 }  # fmt: skip
-"""What other tools call these commands."""
+"""Maps command names from other tools to the zraft command to suggest."""
+
+
+def hidden_alias(command: click.Command, name: str) -> click.Command:
+    """Return `command` under a previously released name, hidden from help and completion."""
+    alias = copy.copy(command)
+    alias.name, alias.hidden = name, True
+    return alias
 
 
 class Number(click.FloatRange):
-    """A number between bounds. NaN is refused, which click would accept, and more seconds than a program can sleep."""
+    """A bounded float. Unlike click's type, it rejects NaN and values too large for `time.sleep`."""
 
     name = "number"
 
@@ -190,20 +205,20 @@ class Number(click.FloatRange):
 
 
 class WholeNumber(click.IntRange):
-    """A whole number between bounds."""
+    """A bounded integer."""
 
-    name = "whole number"
+    name = "integer"
 
 
 SECONDS = Number(0, min_open=True)
 TTL = Number(1)
-"""For how many seconds a lease may last."""
+"""A lease TTL in seconds."""
 FILE = click.Path(path_type=Path, dir_okay=False, readable=False, allow_dash=True)
 """A file to read or write; - is stdin or stdout."""
 
 
 class Parsed(click.ParamType):  # type: ignore[type-arg,unused-ignore]  # generic in some versions of click only
-    """What `parse` makes of a text. It raises ValueError in words."""
+    """A parameter type that converts its text with `parse`. A ValueError becomes a usage error."""
 
     def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
         self.name = name
@@ -222,19 +237,19 @@ def version_option(program: str) -> Callable[[Function], Function]:
 
 
 def how_to_run(program: str) -> str:
-    """Return what the user can type to run a program: from the checkout's bin/, if there is one."""
+    """Return the shell command that runs a program, preferring the script in the checkout's bin/."""
     script = CHECKOUT / "bin" / program
     return typed(script) if script.is_file() else program
 
 
 def typed(path: Path) -> str:
-    """Return a path as the user would type it: relative to the present folder, unless that is longer."""
+    """Return a shell-quoted path, relative to the working directory if it is nearby."""
     near = os.path.relpath(path)
     return shlex.quote(str(path) if near.startswith("../..") else near)
 
 
 def leader_in(status: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
-    """Return the leader's entry in a result of `Client.status()`. If two nodes claim to lead, the later term counts."""
+    """Return the leader's entry in a `Client.status()` result. If two nodes claim to lead, the higher term wins."""
     leaders = [node for node in status if node.get("role") == "leader"]
     return max(leaders, key=lambda node: int(node["term"]), default=None)
 
@@ -243,13 +258,13 @@ SILENT = "does not answer"
 
 
 def why_silent(report: Mapping[str, Any]) -> str:
-    """Return what a node does whose status has an `error`, to be read after its name."""
+    """Describe the `error` in a node's status, as a phrase that follows the node's name."""
     _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
     return SILENT if why in ("", "cannot be reached") else why
 
 
 def need_answer(status: Sequence[Mapping[str, Any]]) -> None:
-    """End the program if no node has answered."""
+    """Raise Failure if no node responded."""
     if not all(node.get("error") for node in status):
         return
     reasons = [f"{node['endpoint']} {why}" for node in status if (why := why_silent(node)) != SILENT]
@@ -259,7 +274,7 @@ def need_answer(status: Sequence[Mapping[str, Any]]) -> None:
 
 @contextmanager
 def terminable() -> Iterator[None]:
-    """Let SIGTERM and SIGHUP end the block as Ctrl-C does, so that it can clean up."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C within the block, so that cleanup code runs."""
 
     def interrupt(_number: int) -> None:
         if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # a script runs this program in the background
@@ -272,7 +287,7 @@ def terminable() -> Iterator[None]:
 
 @contextmanager
 def handling(numbers: Sequence[int], handle: Callable[[int], None]) -> Iterator[None]:
-    """Have `handle` called for each of these signals. What is ignored, as by nohup, stays ignored."""
+    """Call `handle` for these signals within the block. Ignored signals, such as SIGHUP under nohup, stay ignored."""
     wanted = [number for number in numbers if signal.getsignal(number) != signal.SIG_IGN]
     old = {number: signal.signal(number, lambda got, _frame: handle(got)) for number in wanted}
     try:

@@ -1,4 +1,4 @@
-"""The options that choose the cluster, and say how long to wait and how to print: they may follow the command, too."""
+"""Global options: endpoints, credentials, timeout and output format. They may precede or follow the command."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from zraft.auth import KEY_VARIABLE
 from zraft.cli.shared import output
 from zraft.cli.shared.program import SECONDS, SETTINGS, Command, Group
 from zraft.client.endpoints import resolve_endpoints
@@ -23,12 +22,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Session:
-    """The values of these options."""
+    """The values of the global options."""
 
     endpoint: tuple[str, ...] = ()
     config: Path | None = None
     timeout: float = 5.0
-    """How long to wait for an answer, in seconds."""
+    """The request timeout in seconds."""
     as_json: bool = False
 
     @property
@@ -57,14 +56,14 @@ class Session:
         return client.status(all_members=not self.endpoint)
 
     def print(self, data: object, text: object) -> None:
-        """Print an answer: `data` as JSON, if the user wants that, otherwise `text`, unless it is None."""
+        """Print a result: `data` with `-o json`, otherwise `text` unless it is None."""
         if self.as_json:
             output.print_json(data)
         elif text is not None:
-            click.echo(text)
+            output.echo(str(text))
 
     def print_table(self, data: object, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-        """Print an answer: `data` as JSON, if the user wants that, otherwise a table."""
+        """Print a result: `data` with `-o json`, otherwise a table."""
         if self.as_json:
             output.print_json(data)
         else:
@@ -72,23 +71,33 @@ class Session:
 
 
 def given(**options: object) -> dict[str, Any]:
-    """Return the options that the user gave. The others keep the defaults of the client."""
+    """Drop the options that the user did not set, so that the client's defaults apply."""
     return {name: value for name, value in options.items() if value is not None}
 
 
-def use_key(path: str) -> None:
-    """Have all clients of this program, and of those that it starts, connect with the key in this file. "": without a
-    key."""
-    os.environ[KEY_VARIABLE] = path
+def use_credentials(path: str) -> None:
+    """Set the credentials file for all clients in this process and its children. An empty path means none."""
+    for variable in ("ZRAFT_CREDENTIALS", "ZRAFT_KEY"):  # a child that uses zraft 0.2.0 reads only the latter
+        if path:
+            os.environ[variable] = path
+        else:
+            os.environ.pop(variable, None)
 
 
-def _with_key(session: Session, file: str) -> Session:
-    use_key(file)
+def _with_credentials(session: Session, path: str) -> Session:
+    use_credentials(path)
+    return session
+
+
+def _with_legacy_key(session: Session, path: str) -> Session:
+    # A script written for 0.2.0 may override ZRAFT_KEY in a child, so ZRAFT_CREDENTIALS must not shadow it.
+    use_credentials("")
+    os.environ["ZRAFT_KEY"] = path
     return session
 
 
 class SessionOption(click.Option):
-    """An option that changes the Session of the context, if it is given."""
+    """An option that updates the context's Session when it appears on the command line."""
 
     def __init__(self, flags: Sequence[str], change: Callable[[Session, Any], Session], **settings: Any) -> None:
         def callback(context: click.Context, parameter: click.Parameter, value: Any) -> None:
@@ -98,18 +107,18 @@ class SessionOption(click.Option):
         super().__init__(flags, callback=callback, expose_value=False, **settings)
 
 
-CLUSTER = ("-e", "-c", "--key")
+CLUSTER = ("-e", "-c", "--credentials", "--key")
 JSON = ("-o", "--json")
 
 SESSION_SETTINGS = {**SETTINGS, "obj": Session()}
-"""Of the context of each program that has some of these options."""
+"""The click context settings of programs that take global options."""
 
 
-DEFAULT_CLUSTER = "ZRAFT_ENDPOINTS (comma-separated), else the cluster of three on this machine"
+DEFAULT_CLUSTER = "ZRAFT_ENDPOINTS (comma-separated), or the local three-node cluster"
 
 
 def session_options(*flags: str, hidden: bool = False, default: str = DEFAULT_CLUSTER) -> list[click.Parameter]:
-    """Return the options with these flags. `default`: which nodes the program takes without -e and -c."""
+    """Return the global options with these flags. `default` describes the cluster used without -e and -c."""
     option = partial(SessionOption, hidden=hidden)
     options = [
         option(
@@ -117,20 +126,20 @@ def session_options(*flags: str, hidden: bool = False, default: str = DEFAULT_CL
             lambda session, given: replace(session, endpoint=(*session.endpoint, *given)),
             multiple=True,
             metavar="ENDPOINT",
-            help=f"A node to ask, like tcp://127.0.0.1:7101; may be repeated. Else: {default}.",
+            help=f"Client address of a node, such as tcp://127.0.0.1:7101; may be repeated. Default: {default}.",
         ),
         option(
             ["-c", "--config"],
             lambda session, given: replace(session, config=given),
             type=click.Path(path_type=Path),
             metavar="CONFIG",
-            help="Take the endpoints from this node's configuration file.",
+            help="Read the endpoints from a node's configuration file.",
         ),
         option(
-            ["--key", "key_file"],
-            _with_key,
+            ["--credentials"],
+            _with_credentials,
             metavar="FILE",
-            help="Your key, for a cluster that has keys. Else: the file that ZRAFT_KEY names.",
+            help="Credentials file, for a cluster that requires authentication. Default: ZRAFT_CREDENTIALS.",
         ),
         option(
             ["--timeout"],
@@ -138,63 +147,63 @@ def session_options(*flags: str, hidden: bool = False, default: str = DEFAULT_CL
             type=SECONDS,
             default=Session.timeout,
             metavar="S",
-            help="Seconds to wait for an answer.",
+            help="Request timeout in seconds.",
         ),
         option(
             ["-o", "--output"],
             lambda session, given: replace(session, as_json=given == "json"),
             type=click.Choice(["text", "json"]),
             default="text",
-            help='How to print answers. In JSON, a key or value that is not UTF-8 is {"base64": "..."}.',
+            help='Output format. In JSON, a key or value that is not UTF-8 is {"base64": "..."}.',
         ),
-        # the same as -o json
+        # Hidden aliases of --credentials and -o json.
+        SessionOption(["--key", "key_file"], _with_legacy_key, hidden=True),
         SessionOption(["--json"], lambda session, given: replace(session, as_json=True), is_flag=True, hidden=True),
     ]
     return [option for option in options if option.opts[0] in flags]
 
 
-class _Later(click.Command):
-    """May be followed by the options of the program, because people often type them last."""
+class _AcceptsGlobalOptions(click.Command):
+    """A command that also accepts the program's global options, because users often type them last."""
 
-    later: tuple[str, ...] = CLUSTER
+    global_flags: tuple[str, ...] = CLUSTER
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         taken = {flag for parameter in self.params for flag in parameter.opts}
-        self.params += [each for each in session_options(*self.later, hidden=True) if taken.isdisjoint(each.opts)]
+        self.params += [each for each in session_options(*self.global_flags, hidden=True) if taken.isdisjoint(each.opts)]
 
 
-class ClusterCommand(_Later, Command):
+class ClusterCommand(_AcceptsGlobalOptions, Command):
     """A command of zraft-chaos or zraft-bench."""
 
 
 class SessionCommand(ClusterCommand):
     """A command of zraft-cli."""
 
-    later = (*CLUSTER, *JSON, "--timeout")
+    global_flags = (*CLUSTER, *JSON, "--timeout")
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        self.epilog = self.epilog or "-e, -c, -o, --key, --timeout (see zraft-cli --help) may follow the command, too."
+        self.epilog = self.epilog or "Also accepts -e, -c, -o, --credentials and --timeout; see zraft-cli --help."
 
 
 class RunningCommand(SessionCommand):
-    """Takes one word, and after -- a command to run."""
+    """A command that takes one argument, followed by -- and a command line to run."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the arguments. Called by click."""
         after = args[args.index("--") + 1 :] if "--" in args else []
         rest = super().parse_args(ctx, args)
         command = ctx.params.get("command") or ()
-        if command[:1] == ("--",):  # the first one stood before a word that begins with a dash
+        if command[:1] == ("--",):  # the first -- protected an argument that begins with a dash
             ctx.params["command"] = command[1:]
         elif command and list(command) != after:
             ctx.fail(f"unexpected argument {command[0]!r}; a command to run goes after --")
         return rest
 
 
-class SessionGroup(_Later, Group):
+class SessionGroup(_AcceptsGlobalOptions, Group):
     """zraft-cli, or a group of its commands."""
 
     command_class = SessionCommand
-    later = SessionCommand.later
+    global_flags = SessionCommand.global_flags

@@ -1,4 +1,4 @@
-"""zraft-cli keys, and the option --key of the programs."""
+"""zraft-cli auth, --credentials, and their aliases."""
 
 import json
 import os
@@ -10,49 +10,87 @@ from tests.unit.cli.programs import run_cluster
 from zraft.config import load_config
 
 
-def test_from_new_keys_to_none(tmp_path):
-    folder = tmp_path / "keys"
-    made = run("keys", "new", folder)
+def test_credentials_can_be_created_listed_rotated_and_removed(tmp_path):
+    directory = tmp_path / "keys"
+    made = run("auth", "init", directory)
     assert made.exit_code == 0
     assert [line.split()[0] for line in made.stdout.splitlines()] == [
-        str(folder / name) for name in ("cluster.key", "clients", "admin.key")
+        str(directory / name) for name in ("cluster.key", "clients", "admin.key")
     ]
-    assert run("keys", "new", folder).exit_code == 2
-    assert json.loads(run("keys", "add", folder, "x", "--role", "read", "-o", "json").stdout) == [str(folder / "x.key")]
-    assert run("keys", "remove", folder, "x").exit_code == 0
-    assert run("keys", "add", folder, "web", "--role", "write").stdout == f"{folder / 'web.key'}\n"
-    listed = json.loads(run("-o", "json", "keys", "list", folder).stdout)
+    assert run("auth", "init", directory).exit_code == 2
+    assert json.loads(run("auth", "add", directory, "x", "--role", "read", "-o", "json").stdout) == [str(directory / "x.key")]
+    assert run("auth", "remove", directory, "x").exit_code == 0
+    assert run("auth", "add", directory, "web", "--role", "write").stdout == f"{directory / 'web.key'}\n"
+    listed = json.loads(run("-o", "json", "auth", "list", directory).stdout)
     assert [(client["name"], client["role"]) for client in listed] == [("admin", "admin"), ("web", "write")]
-    before = (folder / "web.key").read_text()
-    assert run("keys", "renew", folder).stdout.splitlines() == [str(folder / "admin.key"), str(folder / "web.key")]
-    assert (folder / "web.key").read_text() != before
-    assert run("keys", "remove", folder, "web").exit_code == 0
-    assert run("keys", "list", folder).stdout.splitlines()[1:][0].startswith("admin\tadmin\t")
-    refused = run("keys", "remove", folder, "web")
-    assert (refused.exit_code, refused.stderr) == (2, f"zraft-cli: {folder / 'clients'}: there is no web\n")
+    before = (directory / "web.key").read_text()
+    assert run("auth", "rotate", directory).stdout.splitlines() == [str(directory / "admin.key"), str(directory / "web.key")]
+    assert (directory / "web.key").read_text() != before
+    assert run("auth", "remove", directory, "web").exit_code == 0
+    assert run("auth", "list", directory).stdout.splitlines()[1:][0].startswith("admin\tadmin\t")
+    refused = run("auth", "remove", directory, "web")
+    assert (refused.exit_code, refused.stderr) == (2, f"zraft-cli: {directory / 'clients'}: there is no web\n")
 
 
 def test_no_command_prints_a_secret(tmp_path):
-    folder = tmp_path / "keys"
-    printed = [run("keys", "new", folder), run("keys", "add", folder, "web", "--role", "read")]
-    secrets = [line.split()[1] for path in folder.glob("*.key") for line in path.read_text().splitlines() if "ecret " in
+    directory = tmp_path / "keys"
+    printed = [run("auth", "init", directory), run("auth", "add", directory, "web", "--role", "read")]
+    secrets = [line.split()[1] for path in directory.glob("*.key") for line in path.read_text().splitlines() if "ecret " in
                line and not line.startswith("#")]  # fmt: skip
-    printed += [run("keys", "list", folder), run("keys", "renew", folder)]
+    printed += [run("auth", "list", directory), run("auth", "rotate", directory)]
     assert len(secrets) == 3
     assert not [secret for secret in secrets for result in printed if secret in result.output]
 
 
-@pytest.mark.parametrize("arguments", [("--key", "my.key", "get", "a"), ("get", "a", "--key", "my.key")])
-def test_the_key_goes_to_every_client_of_the_program(client, monkeypatch, arguments):
-    monkeypatch.setenv("ZRAFT_KEY", "another.key")
-    run(*arguments)
-    assert os.environ["ZRAFT_KEY"] == "my.key"
+@pytest.mark.parametrize("line", ["--credentials my.key get a", "get a --credentials my.key"])
+def test_credentials_are_passed_to_current_and_released_clients(client, monkeypatch, line):
+    monkeypatch.setenv("ZRAFT_CREDENTIALS", "another.key")
+    run(*line.split())
+    assert os.environ["ZRAFT_CREDENTIALS"] == os.environ["ZRAFT_KEY"] == "my.key"
 
 
-def test_a_cluster_of_this_machine_with_keys(tmp_path):
-    made = run_cluster("--init", tmp_path, "--keys")
+@pytest.mark.parametrize("line", ["--key my.key get a", "get a --key my.key"])
+def test_the_key_alias_overrides_the_environment(client, monkeypatch, line):
+    monkeypatch.setenv("ZRAFT_CREDENTIALS", "another.key")
+    run(*line.split())
+    assert (os.environ.get("ZRAFT_CREDENTIALS"), os.environ["ZRAFT_KEY"]) == (None, "my.key")
+
+
+def test_released_command_names_are_silent_hidden_aliases(tmp_path):
+    for command in ("new", "renew"):
+        result = run("keys", command, tmp_path / "auth")
+        assert (result.exit_code, result.stderr) == (0, "") and "admin.key" in result.stdout
+    help_text = run("--help").stdout + run("auth", "--help").stdout + run_cluster("--help").stdout
+    listed = {line.split()[0] for line in help_text.splitlines() if "  " in line.strip()}
+    assert listed >= {"auth", "init", "rotate", "snapshot", "--credentials", "--auth"}
+    assert listed.isdisjoint({"keys", "new", "renew", "compact", "--key", "--keys"})
+
+
+@pytest.mark.parametrize("name", ["admin.key", "cluster.key"])
+def test_errors_do_not_quote_misplaced_credentials(tmp_path, name):
+    run("auth", "init", tmp_path)
+    path = tmp_path / name
+    text = path.read_text()
+    [secret] = [line.split()[1] for line in text.splitlines() if line.startswith(("secret ", "node-secret "))]
+    for arguments in (
+        ("--credentials", text, "get", "k"),
+        ("get", "--", "k", *text.split()),
+        ("-c", text, "get", "k"),
+        ("-c", path, "get", "k"),
+        ("auth", "list", text),
+        ("import", path),
+        ("txn", path),
+    ):
+        result = run(*arguments)
+        assert result.exit_code == 2
+        assert not any(secret[start : start + 10] in result.output for start in range(31)), arguments[0]
+
+
+@pytest.mark.parametrize("flag", ["--auth", "--keys"])
+def test_init_writes_a_cluster_that_requires_authentication(tmp_path, flag):
+    made = run_cluster("--init", tmp_path, flag)
     assert made.exit_code == 0
     config = load_config(tmp_path / "n2.yaml")
     assert (config.keys, config.json, config.json_may_write) == (tmp_path / "keys", "tcp://127.0.0.1:7302", True)
     assert sorted(path.name for path in config.keys.iterdir()) == ["admin.key", "clients", "cluster.key"]
-    assert run_cluster("--keys").exit_code == 2
+    assert run_cluster(flag).exit_code == 2

@@ -13,7 +13,7 @@ from tests.unit.cli.programs import run_cli as run
 from zraft.cli.client_commands import backup
 from zraft.cli.shared import files
 from zraft.client.requests import SavedSnapshot
-from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.storage import SnapshotEncoder, SnapshotHeader
 
 PIECE_BYTES = 1000
@@ -72,13 +72,13 @@ def raising(error, where=None):
 def test_compact_of_all_that_answer_or_of_those_named(client, nodes):
     client.reports.append(silent(3))
     size = len(snapshot(12))
-    assert outcome(run("compact")) == (0, f"NODE\tSNAPSHOT\tBYTES\nn1\t12\t{size}\nn2\t12\t{size}\n", "")
-    assert json.loads(run("-o", "json", "compact", "n2", "n2").stdout) == [{"node": "n2", "index": 12, "bytes": size}]
+    assert outcome(run("snapshot")) == (0, f"NODE\tSNAPSHOT\tBYTES\nn1\t12\t{size}\nn2\t12\t{size}\n", "")
+    assert json.loads(run("-o", "json", "snapshot", "n2", "n2").stdout) == [{"node": "n2", "index": 12, "bytes": size}]
     assert nodes.compacted == [("7101", 0), ("7102", 0), ("7102", 0)]
 
 
 def test_compact_of_a_node_that_is_not_there(nodes):
-    assert outcome(run("compact", "n2", "n9")) == (3, "", "zraft-cli: n9 does not answer; nodes that do: n1, n2\n")
+    assert outcome(run("snapshot", "n2", "n9")) == (3, "", "zraft-cli: n9 does not answer; nodes that do: n1, n2\n")
     assert nodes.compacted == [], "the mistake is found before anything is done"
 
 
@@ -89,12 +89,12 @@ def test_compact_of_a_node_that_is_not_there(nodes):
 def test_compact_that_one_node_refuses_goes_on_with_the_others(nodes, error, status):
     nodes.on_compact = raising(error, "tcp://127.0.0.1:7101")
     size = len(snapshot(12))
-    assert outcome(run("compact")) == (status, f"NODE\tSNAPSHOT\tBYTES\nn2\t12\t{size}\n", f"zraft-cli: n1: {error}\n")
+    assert outcome(run("snapshot")) == (status, f"NODE\tSNAPSHOT\tBYTES\nn2\t12\t{size}\n", f"zraft-cli: n1: {error}\n")
 
 
 def test_nobody_answers(client, nodes, tmp_path):
     client.reports[:] = [silent(1)]
-    for command in (("compact",), ("backup", str(tmp_path / "b")), ("backup", "--stale", str(tmp_path / "b"))):
+    for command in (("snapshot",), ("backup", str(tmp_path / "b")), ("backup", "--stale", str(tmp_path / "b"))):
         words = "zraft-cli: no node answers; are they running, and are these their endpoints?\n"
         assert outcome(run(*command)) == (3, "", words)
     assert list(tmp_path.iterdir()) == []
@@ -107,7 +107,7 @@ def test_a_node_that_was_removed_is_not_asked(client, nodes, tmp_path):
     """It would come before the leader, and has what was written before its removal."""
     client.reports[:] = [report("n1", 1, role="leader", members=[member(1)]), report("n2", 2, last_applied=5, term=2)]
     assert "the state of n1 " in run("backup", str(tmp_path / "b")).stdout
-    assert run("compact").stdout.count("\n") == 2
+    assert run("snapshot").stdout.count("\n") == 2
 
 
 def test_a_backup_to_stdout_is_whole_or_nothing(nodes, tmp_path, monkeypatch):
@@ -260,3 +260,13 @@ def test_a_terminal_sees_the_progress():
             show(500, 5000)  # copied again from the start
             show(5000, 5000)
     assert all(text in terminal.getvalue() for text in ("n2 -> b", "25%", "100%"))
+
+
+def test_compact_is_a_silent_alias_of_snapshot(nodes):
+    assert outcome(run("compact", "n2")) == (0, run("snapshot", "n2").stdout, "")
+
+
+def test_a_denied_backup_names_the_required_role(nodes, tmp_path):
+    nodes.on_compact = raising(PermissionDenied("snapshot: denied"))
+    message = "zraft-cli: permission denied: backup requires credentials with the admin role\n"
+    assert outcome(run("backup", tmp_path / "b")) == (1, "", message)

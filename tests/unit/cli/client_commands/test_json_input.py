@@ -14,7 +14,7 @@ from tests.unit.cli.programs import outcome, run_cli
 from zraft.cli.client_commands.json_input import to_bytes
 from zraft.cli.shared.output import json_bytes, print_json
 from zraft.errors import Unavailable
-from zraft.txn import TxnResult
+from zraft.txn import TxnResult, put
 
 
 @given(st.binary(max_size=40) | st.text(max_size=20).filter(str.isprintable).map(str.encode))
@@ -57,7 +57,7 @@ def test_a_command_that_ends_halfway_says_what_is_done(client, monkeypatch, comm
 
 
 def test_a_locale_that_lacks_a_character():
-    code = "from zraft.cli import common, output; output.print_json('€😀'); output.print_table(['ä'], [['€']])"
+    code = "from zraft.cli.shared import program, output; output.print_json('€😀'); output.print_table(['ä'], [['€']])"
     done = subprocess.run([sys.executable, "-c", code], env={"PYTHONIOENCODING": "latin-1"}, capture_output=True)
     data, *table = done.stdout.decode("latin-1").splitlines()
     assert (json.loads(data), table) == ("€😀", ["ä", "\\u20ac"]), done.stderr
@@ -67,3 +67,29 @@ def test_json_can_be_printed_into_a_text():
     with redirect_stdout(io.StringIO()) as printed:
         print_json("ä")
     assert printed.getvalue() == '"ä"\n'
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("indent", [None, 2])
+def test_import_accepts_a_plain_object(client, indent, encoding):
+    puts = []
+    client.txn = lambda _self, compare, then: puts.extend(operation.fields for operation in then)
+    text = json.dumps({"version": '{"key": 1}', "b": {"base64": "/w=="}}, indent=indent)
+    assert outcome(run_cli("import", stdin=text.encode(encoding))) == (0, "imported 2 keys\n", "")
+    assert puts == [put("version", '{"key": 1}').fields, put("b", b"\xff").fields]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('{"key": "a", "valeu": "1"}', 'did you mean "value"?'),
+        ('{"Key": "a", "Value": "1"}', 'unknown field "Key"'),
+        ('{"k": "a", "v": "1"}\n{"k": "b", "v": "2"}', 'line 1: unknown field "k"'),
+        ('{"a": "1", "b": 2}', 'field "b": value: expected a string'),
+        ('{"a": "1", "a": "2"}', "twice"),
+        ('{\n"a": "1"\n"b": "2"}', "line 3, column 1"),
+    ],
+)
+def test_import_rejects_an_ambiguous_or_invalid_object(client, text, message):
+    result = run_cli("import", stdin=text)
+    assert (result.exit_code, client.made_with) == (2, []) and message in result.stderr

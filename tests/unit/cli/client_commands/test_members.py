@@ -231,7 +231,7 @@ def test_ctrl_c_leaves_the_change_going_on(client):
 
 
 def test_on_a_terminal_the_progress_is_one_line(client, terminal):
-    terminal("members")
+    terminal("client_commands.members")
     client.script += [
         view(*TWO, one(4, "learner", match_index=0), target=TARGET),
         view(*TWO, one(4, "learner", match_index=50), target=TARGET),

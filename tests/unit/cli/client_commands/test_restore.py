@@ -94,6 +94,7 @@ def test_restore_by_options(tmp_path, backup):
     result = run("restore", backup, *options)
     assert (result.exit_code, result.stderr) == (0, "")
     assert result.stdout.startswith(f"{tmp_path / 'new'}: n1 of the new cluster ")
+    assert "this cluster ID is provisional" in result.stdout
     assert result.stdout.endswith(" (n1, n2), 0 keys at revision 0\n")
     again = run("restore", backup, *options)
     assert (again.exit_code, again.stdout) == (1, "")

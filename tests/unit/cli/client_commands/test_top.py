@@ -1,7 +1,14 @@
-"""zraft-cli top: rates and latencies between two pictures, and what is wrong."""
+"""zraft-cli top: rates and latencies between two refreshes, problems, and quitting."""
+
+import os
+import pty
+import socket
+import subprocess
+import sys
+import termios
 
 from zraft.bus.latencies import Latencies
-from zraft.cli.client_commands.top import picture, quantile
+from zraft.cli.client_commands.top import render, quantile
 
 HERE, THERE = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"
 
@@ -28,25 +35,25 @@ def node(name, endpoint, writes, took_ms, **fields):
     }
 
 
-def test_a_picture_shows_what_happened_since_the_last_one():
+def test_rates_cover_the_time_since_the_last_refresh():
     before, now = node("n1", HERE, 100, 4), node("n1", HERE, 300, 4)
-    title, _, columns, row, *_ = picture([now], {HERE: before}, 2.0)
+    title, _, columns, row, *_ = render([now], {HERE: before}, 2.0)
     assert title == "zraft: n1 leads, term 3, 1,234 keys, revision 40"
     assert columns.split()[:3] == ["NODE", "ROLE", "WRITES/s"]
     assert row.split() == ["n1", "leader", "100", "0", "5", "5", "2", "0", "2"]
     assert max(map(len, (title, columns, row))) <= 80
 
 
-def test_a_node_that_began_anew_counts_from_zero():
-    *_, row, _ = picture([node("n1", HERE, 10, 4)], {HERE: node("n1", HERE, 300, 4)}, 1.0)
+def test_a_restarted_node_counts_from_zero():
+    *_, row, _ = render([node("n1", HERE, 10, 4)], {HERE: node("n1", HERE, 300, 4)}, 1.0)
     assert row.split()[2] == "10"
 
 
-def test_what_is_wrong_is_listed_by_name():
+def test_problems_are_listed_by_node():
     silent = {"endpoint": THERE, "error": "no answer", "node": None}
-    lines = picture([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent], {}, 1.0)
+    lines = render([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent], {}, 1.0)
     assert lines[-2:] == ["! n1 has a full disk and loads its data", "! n2 does not answer"]
-    assert picture([silent], {}, 1.0)[-1] == f"! {THERE} does not answer"
+    assert render([silent], {}, 1.0)[-1] == f"! {THERE} does not answer"
 
 
 def test_quantiles_are_bounds():
@@ -63,7 +70,23 @@ def test_a_stalled_applier_is_not_shown_as_an_empty_store():
     stalled = node("n2", THERE, 0, 0, role="follower")
     for field in ("last_applied", "keys", "revision"):
         del stalled[field]
-    title, _, _, row, *_ = picture([stalled, node("n1", HERE, 0, 0)], {}, 1.0)
+    title, _, _, row, *_ = render([stalled, node("n1", HERE, 0, 0)], {}, 1.0)
     assert title.endswith("1,234 keys, revision 40")
     assert row.split()[-2] == "-"
-    assert picture([stalled], {}, 1.0)[0] == "zraft: n1 leads, term 3"
+    assert render([stalled], {}, 1.0)[0] == "zraft: n1 leads, term 3"
+
+
+def test_an_unreachable_cluster_is_not_shown_as_an_empty_store():
+    assert render([{"endpoint": HERE, "error": "timeout", "revision": None}], {}, 1.0)[0] == "zraft: no leader, term -"
+
+
+def test_q_quits_and_restores_the_terminal():
+    code = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); from zraft.cli.main import main; main()"
+    master, slave = pty.openpty()
+    with open(master, "wb", 0) as keyboard, os.fdopen(slave), socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        command = [sys.executable, "-c", code, "-e", f"127.0.0.1:{unused.getsockname()[1]}", "top"]
+        settings = termios.tcgetattr(master)
+        keyboard.write(b"xq")
+        subprocess.run(command, stdin=slave, stdout=slave, start_new_session=True, timeout=40, check=True)
+        assert termios.tcgetattr(master) == settings

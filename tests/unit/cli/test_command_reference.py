@@ -1,0 +1,27 @@
+"""docs/COMMANDS.md matches the programs."""
+
+import re
+
+import pytest
+
+from tests.unit.cli.command_reference import PAGE, PROGRAMS, render, visible_commands
+from tests.unit.cli.programs import run
+from zraft.cli.shared.program import CHECKOUT
+
+
+def test_the_page_is_up_to_date():
+    assert PAGE.read_text("utf-8") == render(), "run: python -m tests.unit.cli.command_reference"
+
+
+def test_every_program_is_documented():
+    assert {program.PROGRAM for program in PROGRAMS} == {path.name for path in CHECKOUT.glob("bin/zraft-*")}
+
+
+@pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.PROGRAM)
+def test_every_option_in_the_help_is_documented(program):
+    page = PAGE.read_text("utf-8")
+    for path, _ in visible_commands(program.PROGRAM, program.cli):
+        options = run(program, *path.split()[1:], "--help").stdout.split("\nOptions:\n")[1].split("\n\n")[0]
+        section = page.split(f"# {path}\n")[1].split("\n#")[0]
+        documented = re.findall(r"^- `(?:-\w, )?(--[\w-]+)[^`]*`: (?!None)", section, re.MULTILINE)
+        assert re.findall(r"^  (?:-\w, )?(--[\w-]+)", options, re.MULTILINE) == [*documented, "--help"], path
