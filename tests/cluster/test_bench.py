@@ -68,7 +68,7 @@ def test_a_cluster_that_runs_already(cluster):
 
     result = CliRunner().invoke(cli, [*endpoints, "profile", *SHORT])
     assert result.exit_code == 2
-    assert "times no writes: its configuration must say, for instance, `profile: 16`" in result.stderr
+    assert "has profiling disabled: set `profile: N` in its configuration, for example 16" in result.stderr
 
 
 def test_every_watch_is_told_every_write(cluster):

@@ -327,11 +327,11 @@ def test_as_a_user_types_it(cluster, n4):
     line = ["members", "add", "n4", "--peer", n4.peer, "--client", n4.endpoint]
     status, stdout, stderr = on_a_terminal(cluster, *line, interrupt_at=b"n4 has ")
     assert (status, stdout) == (130, ""), (status, stdout, stderr)
-    assert "interrupted; the change goes on without this program: see `members list`" in stderr
+    assert "interrupted; the change continues in the cluster: see `members list`" in stderr
     listed = cluster.run("zraft-cli", "members", "list")
     # The role is "learner" or, because the node is so slow, "learner, silent".
     assert any(row.startswith("n4\tlearner") for row in listed.stdout.splitlines()), listed.stdout
-    voters = listed.stderr.partition("a change is under way, to voters ")[2].strip()
+    voters = listed.stderr.partition("a membership change is in progress; target voters: ")[2].strip()
     assert sorted(voters.split(", ")) == ["n1", "n2", "n3", "n4"], listed.stderr
     assert "another change is under way" in cluster.run("zraft-cli", "members", "remove", "n3", status=1).stderr
     assert cluster.run("zraft-cli", "members", "remove", "n4").stdout == "n4 is no member any more\n"

@@ -41,7 +41,7 @@ def test_whoever_does_not_wait_is_told_that_the_lock_is_held(cluster):
         process = start(cluster, "lock", "held", "--wait", "0.1", "--", "echo", "never")
         output, errors = process.communicate(timeout=20)
         assert (process.returncode, output) == (1, "")
-        assert "'held' is held by somebody else" in errors
+        assert "'held' is held by another client" in errors
         [row] = json.loads(cluster.run("zraft-cli", "locks", "he", "-o", "json").stdout)
         assert (row["name"], row["state"], row["token"]) == ("held", "holds", lock.token)
 

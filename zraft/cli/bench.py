@@ -11,12 +11,19 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from zraft.cli.chaos_commands.processes import is_this_machine
-from zraft.cli.client_commands.health import Report, present_members
+from zraft.cli.client_commands.health import Report, current_members
 from zraft.cli.shared.files import check_writable
-from zraft.cli.shared.output import print_json
-from zraft.cli.shared.output import echo
+from zraft.cli.shared.output import echo, print_json
 from zraft.cli.shared.program import ExitStatus, Failure, Group, Number, WholeNumber, terminable, version_option
-from zraft.cli.shared.session import CLUSTER, JSON, SESSION_SETTINGS, ClusterCommand, Session, session_options, use_credentials
+from zraft.cli.shared.session import (
+    CLUSTER,
+    JSON,
+    SESSION_SETTINGS,
+    ClusterCommand,
+    Session,
+    session_options,
+    use_credentials,
+)
 from zraft.statemachine.limits import MAX_VALUE_BYTES
 
 if TYPE_CHECKING:
@@ -26,7 +33,7 @@ if TYPE_CHECKING:
 PROGRAM = "zraft-bench"
 SAMPLE_EVERY = 16
 MAX_KEYS = 10_000_000
-LEAST_WATCHED_BYTES = 8  # for the time in a watched value (`zraft.bench.load`)
+MIN_WATCHED_BYTES = 8  # a watched value carries a timestamp (`zraft.bench.load`)
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -39,17 +46,17 @@ class BenchCommand(ClusterCommand):
 
 @click.group(
     cls=Group,
-    params=session_options(*BenchCommand.global_flags, default="nodes of its own"),
+    params=session_options(*BenchCommand.global_flags, default="a temporary local cluster"),
     context_settings=SESSION_SETTINGS,
 )
 @version_option(PROGRAM)
 def cli() -> None:
-    """Measure a cluster: operations a second, latencies, and the CPU that they cost, by thread.
+    """Measure a cluster's throughput, latency and per-thread CPU usage.
 
-    Starts three nodes of its own on this machine, in a temporary folder, and ends them. With -e or -c it loads a
-    cluster that runs already, and leaves the keys that it writes there, all below `bench/`.
+    By default, runs a temporary three-node cluster on this machine. With -e or -c, uses a running cluster and leaves
+    the benchmark's keys in it, under `bench/`.
 
-    Exit status: 0 done; 1 operations failed; 2 usage; 3 no answer.
+    Exit status: 0 success; 1 operations failed; 2 usage error; 3 timeout.
     """
 
 
@@ -60,22 +67,22 @@ def load_options(function: Function) -> Function:
     """Add the options of every command: fields of a `Workload`, and --plot."""
     for option in (
         click.option("--plot", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE.html|FILE.png",
-                     help="Draw latency and throughput over time."),
+                     help="Plot latency and throughput over time."),
         click.option("--warm-up", "warm_up_s", type=Number(min=0), default=1.0, metavar="S",
-                     help="Seconds of load before that."),
+                     help="Seconds of load before the measurement starts."),
         click.option("--duration", "duration_s", type=Number(min=0.1), default=10.0, metavar="S",
-                     help="Measured seconds."),
+                     help="Seconds to measure."),
         click.option("--value-size", "value_bytes", type=WholeNumber(0, MAX_VALUE_BYTES), default=256,
-                     metavar="BYTES", help="Size of a value. Keys have 16 bytes."),
+                     metavar="BYTES", help="Size of each value. Keys are 16 bytes."),
         click.option("--keys", type=WholeNumber(1, MAX_KEYS), default=10_000, metavar="N",
-                     help="Key space; all keys are written once before anything is measured."),
+                     help="Number of keys. Each is written once before the measurement."),
         click.option("--rate", type=Number(min=0), default=0.0, metavar="OPS",
-                     help="Open loop: begin so many operations a second, whatever became of those before, and count "
-                     "the time of each from when it was due."),
+                     help="Start OPS operations per second without waiting for responses (open loop), and measure "
+                     "latency from the scheduled start. 0 selects a closed loop."),
         click.option("--clients", type=WholeNumber(1, 64), default=1, metavar="N",
-                     help="Processes, each with one connection and one session."),
+                     help="Number of client processes, each with one connection and one session."),
         click.option("-n", "--concurrency", "in_flight", type=WholeNumber(1, 100_000), default=64,
-                     metavar="N", help="Operations at a time, over all clients (closed loop)."),
+                     metavar="N", help="Operations in flight across all clients (closed loop)."),
     ):  # fmt: skip
         function = option(function)
     return function
@@ -85,7 +92,7 @@ def load_options(function: Function) -> Function:
 @load_options
 @click.pass_obj
 def put_command(session: Session, /, plot: Path | None, **load: Any) -> None:
-    """Set random keys: durable writes, through the log.
+    """Benchmark durable writes to random keys.
 
     Example: zraft-bench put -n 256 --duration 30 --plot put.html
     """
@@ -96,7 +103,7 @@ def put_command(session: Session, /, plot: Path | None, **load: Any) -> None:
 @load_options
 @click.pass_obj
 def get_command(session: Session, /, plot: Path | None, **load: Any) -> None:
-    """Get random keys: linearizable reads.
+    """Benchmark linearizable reads of random keys.
 
     Example: zraft-bench get -n 1
     """
@@ -105,11 +112,11 @@ def get_command(session: Session, /, plot: Path | None, **load: Any) -> None:
 
 @cli.command("mixed")
 @click.option("--reads", type=WholeNumber(0, 100), default=90, metavar="PERCENT",
-              help="Share of gets; the others are puts.")  # fmt: skip
+              help="Percentage of operations that are reads.")  # fmt: skip
 @load_options
 @click.pass_obj
 def mixed_command(session: Session, /, plot: Path | None, reads: int, **load: Any) -> None:
-    """Get and set random keys at the same time.
+    """Benchmark a mix of reads and writes.
 
     Example: zraft-bench mixed --reads 50 --rate 2000
     """
@@ -118,22 +125,22 @@ def mixed_command(session: Session, /, plot: Path | None, reads: int, **load: An
 
 @cli.command("watch")
 @click.option("--watches", type=WholeNumber(1, 10_000), default=1, metavar="N",
-              help="Watches of all keys, over all clients; each is told every change.")  # fmt: skip
+              help="Number of watches across all clients; each receives every change.")  # fmt: skip
 @load_options
 @click.pass_obj
 def watch_command(session: Session, /, plot: Path | None, **load: Any) -> None:
-    """Set random keys while others watch them: how soon they know.
+    """Benchmark the delivery of changes to watches.
 
-    The time of a change runs from when its write was due until a watcher has it. Operations are writes and, for each
-    watch, changes that it was told.
+    Latency is measured from the scheduled start of a write until a watch receives the change. Each write and each
+    delivered change counts as one operation.
 
     Example: zraft-bench watch -n 1 --watches 100 --clients 1
     """
-    if load["value_bytes"] < LEAST_WATCHED_BYTES:
-        words = "values that are watched say when they were written"
-        raise click.UsageError(f"{words}: --value-size {LEAST_WATCHED_BYTES}")
+    if load["value_bytes"] < MIN_WATCHED_BYTES:
+        message = "watched values carry a timestamp"
+        raise click.UsageError(f"{message}: use at least --value-size {MIN_WATCHED_BYTES}")
     if load["watches"] < load["clients"]:
-        raise click.UsageError(f"{load['clients']} clients have at least {load['clients']} watches")
+        raise click.UsageError(f"--watches must be at least the number of clients ({load['clients']})")
     _run(session, plot, name="watch", put_share=1.0, **load)
 
 
@@ -141,10 +148,10 @@ def watch_command(session: Session, /, plot: Path | None, **load: Any) -> None:
 @load_options
 @click.pass_obj
 def profile_command(session: Session, /, plot: Path | None, **load: Any) -> None:
-    """Set random keys, and show where a write's time goes.
+    """Break down write latency by stage.
 
-    The nodes time some of the writes, stage by stage, from the client's frame to the answer. With -e or -c their
-    configuration must say `profile: N` (every Nth write).
+    The nodes time a sample of the writes from request to response. With -e or -c, their configuration must contain
+    `profile: N`, which samples every Nth write.
 
     Example: zraft-bench profile -n 1
     """
@@ -156,7 +163,7 @@ def profile_command(session: Session, /, plot: Path | None, **load: Any) -> None
 
 @contextmanager
 def _cluster(session: Session, profile: int) -> Iterator[Client]:
-    """Yield a client of the chosen cluster or, if none was chosen, of one that runs until the end of the block."""
+    """Yield a client for the cluster selected by -e or -c, or else for a temporary cluster."""
     if session.names_a_cluster:
         with session.connect() as client:
             yield client
@@ -165,22 +172,22 @@ def _cluster(session: Session, profile: int) -> Iterator[Client]:
 
     use_credentials("")
     with Cluster(3, chaos=False, profile=profile) as cluster:
-        _say(f"starts three nodes in {cluster.folder}")
+        _print_progress(f"starting three nodes in {cluster.folder}")
         cluster.start()
         with cluster.client() as client:
             yield client
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     echo(text, err=True)
 
 
 def _reports(client: Client) -> dict[str, Report]:
-    return {report["node"]: report for report in present_members(client.status(all_members=True))}
+    return {report["node"]: report for report in current_members(client.status(all_members=True))}
 
 
 def _local_pids(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, int]:
-    """Return node -> process id, for nodes on this machine. The leader's name is marked."""
+    """Map the nodes on this machine to their process IDs. The leader's name gets the suffix `LEADER`."""
     from zraft.bench.run import LEADER
 
     return {
@@ -191,7 +198,7 @@ def _local_pids(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, int]:
 
 
 def _threads(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-    """Return the name of each thread -> the actors in it."""
+    """Map each thread's name to the actors that it runs."""
     from zraft.node.process import short_name
 
     groups = [group for report in reports.values() for group in report["threads"]]
@@ -204,7 +211,7 @@ def _threads(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
 def _run(session: Session, plot: Path | None, with_stages: bool = False, **load: Any) -> None:
     """Run the `Workload` with these fields, and show the result."""
     if load["in_flight"] < load["clients"]:
-        raise click.UsageError(f"{load['clients']} clients have at least {load['clients']} operations in flight")
+        raise click.UsageError(f"--concurrency must be at least the number of clients ({load['clients']})")
     _check_plot(plot)
     # Imported here, because --help and usage errors do not need ZeroMQ, which is slow to import.
     from zraft.bench.run import Workload, measure
@@ -215,21 +222,21 @@ def _run(session: Session, plot: Path | None, with_stages: bool = False, **load:
             _check_profiled(reports)
         endpoints = [report["endpoint"] for report in reports.values()]
 
-        def look() -> dict[str, Any]:
+        def read_profiles() -> dict[str, Any]:
             return {node: report["profile"] for node, report in _reports(client).items()} if with_stages else {}
 
-        measured = measure(Workload(**load), endpoints, _local_pids(reports), _say, look)
+        measured = measure(Workload(**load), endpoints, _local_pids(reports), _print_progress, read_profiles)
     _show(measured, _threads(reports), plot, session.as_json, with_stages)
     if measured.outcome.errors:
-        raise Failure(f"{sum(measured.outcome.errors.values()):,} operations failed", ExitStatus.NO)
+        raise Failure(f"{sum(measured.outcome.errors.values()):,} operations failed", ExitStatus.FAILED)
     if not measured.outcome.completed:
-        raise Failure("nothing was answered in the measured time: try a longer --duration", ExitStatus.NO)
+        raise Failure("no operation completed during the measurement: try a longer --duration", ExitStatus.FAILED)
 
 
 def _check_profiled(reports: Mapping[str, Mapping[str, Any]]) -> None:
     without = [node for node, report in reports.items() if "profile" not in report]
     if without:
-        text = f"{', '.join(without)} times no writes: its configuration must say, for instance, `profile: 16`"
+        text = f"{', '.join(without)} has profiling disabled: set `profile: N` in its configuration, for example 16"
         raise Failure(text, ExitStatus.USAGE)
 
 
@@ -258,7 +265,7 @@ def _show(measured: Measured, threads: Mapping[str, str], plot: Path | None, as_
         return
     lines = report.lines_of(measured, threads)
     if times is not None:
-        lines += ["", f"{times.samples:,} writes were timed on their way:", "", *stage_report.lines_of(times, measured)]
+        lines += ["", f"{times.samples:,} writes were timed:", "", *stage_report.lines_of(times, measured)]
     echo("\n".join(lines))
 
 

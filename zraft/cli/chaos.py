@@ -23,23 +23,22 @@ from zraft.faults.state import MAX_STALL_MS
 if TYPE_CHECKING:
     from zraft.client.sync import Client
 
-ANSWER_SECONDS = 1.0
+RESPONSE_SECONDS = 1.0
 """How long a node may take to confirm a request."""
-RETURN_SECONDS = 10.0
+RESTART_SECONDS = 10.0
 """How long a killed actor may take to be restarted."""
 
 
 @cli.command("kill-actor")
 @click.argument("node")
 @click.argument("actor", type=click.Choice(ACTORS), metavar="ACTOR")
-@click.option("--mid-handler", is_flag=True, help="Kill it in the middle of its next message, not between two.")
+@click.option("--mid-handler", is_flag=True, help="Kill it while it handles its next message, not between messages.")
 @click.pass_obj
 def kill_actor_command(session: Session, node: str, actor: str, mid_handler: bool) -> None:
     """Kill one ACTOR of NODE.
 
-    Waits until it lives again, and prints how long that took. Actors: frontend, transport, consensus, election_timer,
-    log_writer, applier, json_gateway; authenticator on a node with keys. The node's process goes on. With --mid-handler
-    the actor dies when it next has something to do.
+    Waits for the actor to restart and prints how long that took. The node's process keeps running. ACTOR is frontend,
+    transport, consensus, election_timer, log_writer, applier, json_gateway or, with authentication, authenticator.
 
     Example: zraft-chaos kill-actor n1 consensus
     """
@@ -52,10 +51,10 @@ def kill_actor_command(session: Session, node: str, actor: str, mid_handler: boo
         started = time.monotonic()
         try:
             fault = {"op": "kill-actor", "actor": actor, "boundary": int(mid_handler)}
-            client.inject_fault(endpoint, fault, timeout=ANSWER_SECONDS)
+            client.inject_fault(endpoint, fault, timeout=RESPONSE_SECONDS)
         except OutcomeUnknown:
-            pass  # the answer may be lost with the actor; its incarnation shows whether it was killed
-        after = _wait_for_return(client, node, actor, before, started + RETURN_SECONDS)
+            pass  # the response may be lost with the actor; its incarnation shows whether it was killed
+        after = _wait_for_restart(client, node, actor, before, started + RESTART_SECONDS)
         took_ms = (time.monotonic() - started) * 1000
     click.echo(f"killed {actor} of {node}; it was back after {took_ms:.0f} ms (incarnation {before} -> {after})")
 
@@ -85,19 +84,19 @@ def _incarnation(report: Mapping[str, Any], actor: str) -> int:
     actors = report.get("actors") or {}
     if actor not in actors:
         running = ", ".join(sorted(actors)) or "none known"
-        raise Failure(f"{report['node']} does not run {actor}; its actors: {running}", ExitStatus.NO)
+        raise Failure(f"{report['node']} does not run {actor}; its actors: {running}", ExitStatus.FAILED)
     return int(actors[actor]["incarnation"])
 
 
-def _wait_for_return(client: Client, node: str, actor: str, before: int, deadline: float) -> int:
-    """Return the actor's new incarnation. Ends the program at `deadline` (monotonic seconds)."""
+def _wait_for_restart(client: Client, node: str, actor: str, before: int, deadline: float) -> int:
+    """Wait for the actor to restart and return its new incarnation. Raises Failure at the monotonic `deadline`."""
     while time.monotonic() < deadline:
         for report in client.status():
             actors = report.get("actors") or {}
             if report.get("node") == node and actor in actors and actors[actor]["incarnation"] > before:
                 return int(actors[actor]["incarnation"])
         time.sleep(0.005)
-    raise Failure(f"{actor} of {node} is not back after {RETURN_SECONDS:.0f} s", ExitStatus.NO_ANSWER)
+    raise Failure(f"{actor} of {node} did not restart within {RESTART_SECONDS:.0f} s", ExitStatus.UNAVAILABLE)
 
 
 main = partial(cli.main, prog_name=PROGRAM)

@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from zraft.cli.shared.output import align, escape_lines, shown
-from zraft.cli.shared.output import echo
+from zraft.cli.shared.output import align, echo, escape_lines, shown
 from zraft.cli.shared.program import (
     CHECKOUT,
     SETTINGS,
@@ -23,7 +22,7 @@ from zraft.cli.shared.program import (
     Failure,
     how_to_run,
     leader_in,
-    typed,
+    shell_path,
     version_option,
 )
 from zraft.cli.shared.session import use_credentials
@@ -81,10 +80,10 @@ def cli(configs: tuple[Path, ...], init: Path | None, port: int | None, auth: bo
     """
     if init is not None:
         paths = write_configs(init, port or FIRST_PORT, auth or keys)
-        echo(f"wrote {', '.join(map(str, paths))}; next: {how_to_run(PROGRAM)} --configs {typed(init)}")
+        echo(f"wrote {', '.join(map(str, paths))}; next: {how_to_run(PROGRAM)} --configs {shell_path(init)}")
         return
     if port is not None:
-        raise click.UsageError("--port goes with --init; of a cluster that exists, the ports are in its files")
+        raise click.UsageError("--port requires --init; an existing cluster's ports are in its configuration files")
     if auth or keys:
         raise click.UsageError("--auth requires --init")
     settings = _load(configs)
@@ -110,13 +109,13 @@ def _load(given: Sequence[Path]) -> list[Config]:
             settings.append(load_config(place))
     if not settings:
         where = ", ".join(map(str, given)) or "configs"
-        what_to_do = f"make some with: {how_to_run(PROGRAM)} --init configs"
+        what_to_do = f"create them with: {how_to_run(PROGRAM)} --init configs"
         raise Failure(f"no configuration files in {where}; {what_to_do}", ExitStatus.USAGE)
     seen: dict[str, Config] = {}
     for config in settings:
         other = seen.setdefault(config.node, config)
         if other is not config:
-            raise Failure(f"{other.source} and {config.source} are both of the node {config.node}", ExitStatus.USAGE)
+            raise Failure(f"{other.source} and {config.source} both configure node {config.node}", ExitStatus.USAGE)
     return settings
 
 
@@ -125,7 +124,7 @@ def _find_credentials(settings: Sequence[Config]) -> str | None:
 
     Returns "" if authentication is off, and None if the file is missing, in which case ZRAFT_CREDENTIALS applies.
     """
-    directories = [config.keys for config in settings if config.keys is not None]
+    directories = [config.auth_dir for config in settings if config.auth_dir is not None]
     paths = [directory / "admin.key" for directory in directories]
     return next((str(path) for path in paths if path.is_file()), None) if directories else ""
 
@@ -167,7 +166,7 @@ class ClusterRunner:
         endpoints = [config.cluster[config.node].client for config in self._settings if config.node in config.cluster]
         if self._credentials is not None:
             use_credentials(self._credentials)
-        logs = ", ".join(typed(node.log_path) for node in self._nodes)
+        logs = ", ".join(shell_path(node.log_path) for node in self._nodes)
         self._screen.say(f"{PROGRAM}: starting {', '.join(node.name for node in self._nodes)} (logs: {logs})")
         try:
             for process in (*self._nodes, *self._gateways):
@@ -178,7 +177,7 @@ class ClusterRunner:
             self._stop()
 
     def _watch(self, client: Client) -> ExitStatus:
-        """Poll and display the nodes. Return DONE when stopped, or NO if all nodes exit before a leader is elected."""
+        """Poll and display the nodes. Return DONE when stopped, or FAILED if all exit before a leader is elected."""
         while self._signals.stops == 0 and not self._screen.is_lost:
             self._status = {node["node"]: node for node in client.status() if not node.get("error")}
             self._report_exits()
@@ -191,8 +190,8 @@ class ClusterRunner:
                 self._screen.say(self._next_steps(leader))
             if not self._had_leader and not any(node.is_running for node in self._nodes):
                 self._report_exits()  # the last nodes may have exited since the check above
-                self._screen.say(f"{PROGRAM}: no node could run{self._port_conflict()}", err=True)
-                return ExitStatus.NO
+                self._screen.say(f"{PROGRAM}: no node could start{self._port_conflict()}", err=True)
+                return ExitStatus.FAILED
             self._signals.wait(_POLL_SECONDS if self._had_leader else _POLL_SECONDS / 5)
         return ExitStatus.DONE
 
@@ -206,10 +205,12 @@ class ClusterRunner:
         own = {node.config_path.resolve() for node in self._nodes}
         running = {name: str(status["pid"]) for name, status in self._status.items() if _config_of(status) in own}
         if running:
-            return f", because {', '.join(running)} run already; to end them: kill {' '.join(running.values())}"
+            return (
+                f", because {', '.join(running)} are already running; to stop them: kill {' '.join(running.values())}"
+            )
         return (
-            f", because another cluster has these ports ({', '.join(self._status)} answered); for a second one, make "
-            f"configurations with other ports, as {how_to_run(PROGRAM)} --init DIR --port 8101 does"
+            f", because another cluster uses these ports ({', '.join(self._status)} responded); create "
+            f"a cluster on other ports with: {how_to_run(PROGRAM)} --init DIR --port 8101"
         )
 
     def _pids(self) -> list[int | None]:
@@ -223,7 +224,7 @@ class ClusterRunner:
                 self._ended.add(process.name)
                 self._screen.say(f"{process.name} {end}")
                 if isinstance(process, NodeProcess):
-                    again = f"{how_to_run('zraft-node')} {typed(process.config_path)}"
+                    again = f"{how_to_run('zraft-node')} {shell_path(process.config_path)}"
                     self._screen.say(f"    to start it again: {again}")
 
     def _reconcile_members(self, members: Sequence[Mapping[str, Any]]) -> None:
@@ -238,20 +239,20 @@ class ClusterRunner:
             if name not in names and node.is_running and knows_members and name not in self._ended:
                 self._ended.add(name)
                 node.terminate()
-                where = typed(node.config_path)
-                self._screen.say(f"{name} was removed from the cluster, so it is ended; {where} is of no use any more")
+                where = shell_path(node.config_path)
+                self._screen.say(f"{name} was removed from the cluster, stopping it; {where} is no longer needed")
         silent = [member["id"] for member in members if member["id"] not in own and member.get("active") is False]
         self._silent_polls = {name: self._silent_polls.get(name, 0) + 1 for name in silent}
         for name in silent:
             if self._silent_polls[name] == SILENT_POLLS:
                 self._screen.say(
-                    f"{name} is a member and does not run: start it, or take it out: "
+                    f"{name} is a member but is not running: start it, or remove it: "
                     f"{how_to_run('zraft-cli')} members remove {name}"
                 )
 
     def _rows_of_others(self) -> list[Row]:
         late = [name for name, polls in self._silent_polls.items() if polls >= SILENT_POLLS]
-        return [Row(name, "-", "-", "-", "-", "does not run") for name in late]
+        return [Row(name, "-", "-", "-", "-", "not running") for name in late]
 
     def _row(self, node: NodeProcess) -> Row:
         status = self._status.get(node.name)
@@ -265,9 +266,9 @@ class ClusterRunner:
     def _next_steps(self, leader: Mapping[str, Any]) -> str:
         client = how_to_run("zraft-cli")
         if any(config.source.parent != CHECKOUT / "configs" for config in self._settings):
-            client += f" -c {typed(self._settings[0].source)}"
+            client += f" -c {shell_path(self._settings[0].source)}"
         if self._credentials:
-            client += f" --credentials {typed(Path(self._credentials))}"
+            client += f" --credentials {shell_path(Path(self._credentials))}"
         config = next(node.config_path for node in self._nodes if node.name == leader["node"])
         gateways = ",".join(gateway.url for gateway in self._gateways)
         return (
@@ -275,10 +276,10 @@ class ClusterRunner:
             f"    {client} set greeting hello\n"
             f"    {client} get greeting\n"
             f"    {client} status\n"
-            f"    kill -9 {leader['pid']}    # the leader; then `get` again: another one leads\n"
-            f"    {how_to_run('zraft-node')} {typed(config)}    # and it is back\n"
+            f"    kill -9 {leader['pid']}    # kill the leader; `get` still works after the failover\n"
+            f"    {how_to_run('zraft-node')} {shell_path(config)}    # restart it\n"
             + (f"    etcdctl --endpoints {gateways} get greeting\n" if gateways else "")
-            + "Ctrl-C here ends all nodes.\n"
+            + "Press Ctrl-C here to stop all nodes.\n"
         )
 
     def _stop(self) -> None:
@@ -287,10 +288,10 @@ class ClusterRunner:
             self._screen.say(f"{PROGRAM}: ending {', '.join(running)}")
         late = stop_all([*self._gateways, *self._nodes], self._signals)
         if late:
-            self._screen.say(f"{PROGRAM}: killed {', '.join(late)}, which did not end in time", err=True)
+            self._screen.say(f"{PROGRAM}: killed {', '.join(late)}, which did not stop in time", err=True)
         for name, status in self._status.items():
             if status["pid"] not in self._pids():
-                self._screen.say(f"{PROGRAM}: {name} (pid {status['pid']}) was started elsewhere and goes on")
+                self._screen.say(f"{PROGRAM}: {name} (pid {status['pid']}) was started elsewhere and keeps running")
         if running:
             self._screen.say(f"{PROGRAM}: ended")
 

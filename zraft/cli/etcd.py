@@ -1,4 +1,4 @@
-"""zraft-etcd: a gateway that speaks etcd's API in front of a zraft cluster."""
+"""zraft-etcd: a gateway that serves the etcd v3 API from a zraft cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PROGRAM = "zraft-etcd"
 
 
 def _url(text: str) -> SplitResult:
-    with suppress(ValueError):  # the port is no number, or too large
+    with suppress(ValueError):  # the port is not a number, or is out of range
         url = urlsplit(text)
         if url.scheme == "http" and url.hostname and url.port and not url.path.strip("/"):
             return url
@@ -43,27 +43,27 @@ def _member(text: str) -> tuple[str, str]:
     "--listen",
     default="http://127.0.0.1:2379",
     type=Parsed("URL", _url),
-    help="Where clients of etcd connect, over gRPC or HTTP.",
+    help="Address on which to serve etcd clients, over gRPC or HTTP.",
 )
 @click.option(
     "--members",
     multiple=True,
     type=Parsed("NODE=URL", _member),
-    help="Where clients reach the gateway beside a node; may be repeated. Else: the host of the node's client address, "
-    "with the port of this gateway.",
+    help="URL advertised for a node's gateway; may be repeated. Default: the host of the node's client address, "
+    "with this gateway's port.",
 )
 @click.option(
     "--cors",
     multiple=True,
     metavar="ORIGIN",
-    help="Answer the pages of this web site, like https://example.org, in browsers; may be repeated. '*': of all.",
+    help="Allow browser requests from this origin, such as https://example.org, or '*' for any; may be repeated.",
 )
 @version_option(PROGRAM)
 @click.pass_obj
 def cli(session: Session, listen: SplitResult, members: Sequence[tuple[str, str]], cors: Sequence[str]) -> None:
-    """Speak the API of etcd 3 in front of a zraft cluster, for programs that know etcd.
+    """Serve the etcd v3 API from a zraft cluster, for existing etcd clients.
 
-    It keeps no state: run one beside each node. SIGTERM or Ctrl-C ends it.
+    The gateway is stateless; run one next to each node. Stop it with SIGTERM or Ctrl-C.
     """
     endpoints = session.endpoints()
     node = load_config(session.config).node if session.config else ""
@@ -77,14 +77,12 @@ def cli(session: Session, listen: SplitResult, members: Sequence[tuple[str, str]
         raise Failure(f"the Python package {error.name} is missing; {what_to_do}", ExitStatus.USAGE) from None
 
     def on_ready() -> None:
-        echo(
-            f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}", err=True
-        )
+        echo(f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}", err=True)
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    raise_limit()  # each client of etcd takes a file
+    raise_limit()  # each connection needs a file descriptor
     client = AsyncClient(endpoints)
-    host = "" if listen.hostname == "::" else listen.hostname or ""  # "": by IPv4 as well, as nodes do there
+    host = "" if listen.hostname == "::" else listen.hostname or ""  # "" listens on IPv4 too, as nodes do
     gateway = Gateway(client, host, listen.port or 0, dict(members), cors, node)
     try:
         asyncio.run(run(gateway, client, on_ready))

@@ -41,7 +41,7 @@ def cli(config: Path, log_level: str, force_new_cluster: bool, yes: bool) -> Non
     On SIGTERM or Ctrl-C the node transfers leadership, then exits with status 0.
     """
     if yes and not force_new_cluster:
-        raise click.UsageError("--yes goes with --force-new-cluster")
+        raise click.UsageError("--yes requires --force-new-cluster")
     settings = load_config(config)
     if force_new_cluster:
         _force_new_cluster(settings, yes)
@@ -65,15 +65,15 @@ def _force_new_cluster(config: Config, confirmed: bool) -> None:
         for line in survivor.damaged:
             echo(line, err=True)
         if list(members.electorate) == [node]:  # learners do not count toward a quorum
-            words = "the only voting member" if members.learners else "the only member"
-            echo(f"{node} is {words} of its cluster already: it starts as it is", err=True)
+            message = "the only voting member" if members.learners else "the only member"
+            echo(f"{node} is {message} of its cluster already; starting normally", err=True)
             return
         address = Address(*config.cluster[node]) if node in config.cluster else members.members.get(node)
         if address is None:
             raise Failure(f"{node} has no address: add it to `cluster` in {config.source}", ExitStatus.USAGE)
         _explain(survivor)
         if not confirmed and not _confirm(node):
-            raise Failure("nothing was changed", ExitStatus.NO)
+            raise Failure("nothing was changed", ExitStatus.FAILED)
         made, old = offline.force_new_cluster(survivor, address)
     echo(f"new cluster {made.cluster_id:016x} of {node} alone; the old data is in {old}", err=True)
 
@@ -84,18 +84,18 @@ def _explain(survivor: Survivor) -> None:
     echo(
         f"{node} holds {machine.key_count} keys at revision {machine.revision}, after log entry {machine.last_applied} "
         f"of term {term}; members: {members.describe()}.\n"
-        f"It is about to become the only member of a new cluster that begins with exactly this.\n"
+        f"It is about to become the only member of a new cluster that starts from exactly this state.\n"
         f"- Writes that were acknowledged, but that {node} does not hold, are lost.\n"
         f"- Writes that {node} holds, but that were never acknowledged, take effect.\n"
-        f"- The other members can never join with the data they have: empty their data directories first.\n"
-        f"Do this only if a majority of the members is gone for good. The present data stays beside the new.",
+        f"- The other members cannot rejoin with their existing data: empty their data directories first.\n"
+        f"Do this only if a majority of the members is permanently lost. The old data directory is kept.",
         err=True,
     )
 
 
 def _confirm(node: str) -> bool:
     try:
-        answer = click.prompt("Type the id of this node to go on", err=True, default="", show_default=False)
+        answer = click.prompt("Type this node's ID to continue", err=True, default="", show_default=False)
     except click.Abort:  # Ctrl-C or end of input
         click.echo(err=True)
         return False

@@ -26,26 +26,37 @@ EFFECTS = (
     "voters-added", "voters-removed", "changes-joint", "changes-cancelled", "changes-refused", "majority-lost",
     "runs-with-locks", "fenced-writes", "fenced-writes-refused", "items-confirmed", "items-taken-over",
 )  # fmt: skip
-"""What the summary counts: faults that took effect, and what happened to frames, writes, snapshots, members, locks and
-items of queues."""
+"""The counters in the summary: injected faults and their effects on frames, writes, members and recipes."""
 
 
 @click.command(cls=Command, context_settings=SETTINGS)
-@click.option("--seed", type=int, help="Run this seed, and show what led there if an invariant is violated.")
-@click.option("--seeds", metavar="A:B", help="Run the seeds A to B-1 on all cores.")
-@click.option("--nodes", type=click.IntRange(1, 9), default=None, help="How many nodes.  [default: as the seed says]")
+@click.option("--seed", type=int, help="Run one seed, and show the events that lead to any invariant violation.")
+@click.option("--seeds", metavar="A:B", help="Run the seeds A to B-1 on all CPUs.")
+@click.option("--nodes", type=click.IntRange(1, 9), default=None, help="Number of nodes. Default: chosen by the seed.")
 @click.option(
-    "--seconds", type=Number(0), default=60.0, show_default=True, help="Virtual time with faults; calm follows."
+    "--seconds", type=Number(0), default=60.0, show_default=True, help="Virtual seconds of faults, before recovery."
 )
-@click.option("--steps", type=click.IntRange(min=0), default=0, help="End the faults after so many events.")
-@click.option("--mutant", type=click.Choice(sorted(MUTANTS)), metavar="NAME", help="Plant a deliberate bug first.")
+@click.option(
+    "--steps",
+    type=click.IntRange(min=0),
+    default=0,
+    help="Stop injecting faults after this many events; 0 for no limit.",
+)
+@click.option(
+    "--mutant",
+    type=click.Choice(sorted(MUTANTS)),
+    metavar="NAME",
+    help="Run with this deliberate bug, to test the checks.",
+)
 @click.option(
     "--scenario",
     type=click.Choice(["naive", "histories"]),
     help="naive: replication without Raft loses a write. histories: repeated bootstraps, restores and forced clusters.",
 )
-@click.option("--lines", default=SHOWN_LINES, show_default=True, help="Of the transcript, on a violation; 0: all.")
-@click.option("--transcript", is_flag=True, help="Show the transcript even if all is well.")
+@click.option(
+    "--lines", default=SHOWN_LINES, show_default=True, help="Transcript lines shown on a violation; 0 for all."
+)
+@click.option("--transcript", is_flag=True, help="Show the transcript even without a violation.")
 @version_option(PROGRAM)
 def cli(
     seed: int | None,
@@ -58,9 +69,9 @@ def cli(
     lines: int,
     transcript: bool,
 ) -> None:
-    """Run zraft's own actors in a simulated world: virtual time, and a network, disks and clocks with faults.
+    """Run zraft's real actors in a deterministic simulation with virtual time and faulty networks, disks and clocks.
 
-    The same seed gives the same run. Exit status: 0 all invariants held; 1 a violation; 2 usage.
+    The same seed reproduces the same run. Exit status: 0 all invariants held; 1 violation; 2 usage error.
     """
     if scenario == "naive":
         _show_naive(seed or 0)
@@ -98,7 +109,7 @@ def _run_one(plan: Plan, lines: int, transcript: bool) -> None:
     click.echo(f"{time.monotonic() - started:.1f} s of wall time", err=True)
     click.echo(result.line())
     if result.invariant:
-        raise Failure(f"{result.what}\nreplay: {plan.command()}", ExitStatus.NO)
+        raise Failure(f"{result.what}\nreplay: {plan.command()}", ExitStatus.FAILED)
 
 
 def _run_many(plans: list[Plan]) -> None:
@@ -120,14 +131,16 @@ def _run_many(plans: list[Plan]) -> None:
     click.echo(f"{'took effect':<22}{'times':>12}")
     for name in sorted(counts) if plans[0].histories else EFFECTS:
         click.echo(f"{name:<22}{counts[name]:>12,}")
-    click.echo(f"{wall_s:.0f} s of wall time, {virtual_us / 1_000_000 / wall_s:.1f} virtual seconds a second", err=True)
+    click.echo(
+        f"{wall_s:.0f} s of wall time, {virtual_us / 1_000_000 / wall_s:.1f} virtual seconds per second", err=True
+    )
     click.echo(f"{len(plans)} seeds, {virtual_us / 3_600_000_000:.2f} virtual hours: {len(failed)} failed")
     if failed:
-        raise Failure(f"{len(failed)} of {len(plans)} seeds failed", ExitStatus.NO)
+        raise Failure(f"{len(failed)} of {len(plans)} seeds failed", ExitStatus.FAILED)
 
 
 def _results(plans: list[Plan]) -> Iterator[Result]:
-    """Yield the results in the order of the plans. They are computed by as many processes as there are cores."""
+    """Run the plans with one process per CPU, and yield the results in order."""
     if len(plans) == 1:
         yield run(plans[0], time.monotonic)
         return

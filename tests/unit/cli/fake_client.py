@@ -1,4 +1,4 @@
-"""A client without a cluster: it answers from a dict, and can be made to fail."""
+"""A fake client that serves requests from a dict and can be made to fail."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from zraft.client.values import Change, Entries, KeyValue
 
 
 def member(number):
-    """Return a voter as it is in a node's status."""
+    """Return a voter as it appears in a node's status."""
     client, peer = (f"tcp://127.0.0.1:7{port}0{number}" for port in (1, 2))
     return {"id": f"n{number}", "client": client, "peer": peer, "role": "voter"}
 
@@ -34,16 +34,16 @@ def report(node, number, **changes):
 
 
 def silent(number):
-    """Return the status of a node that does not answer."""
+    """Return the status of an unresponsive node."""
     endpoint = f"tcp://127.0.0.1:710{number}"
     return {**dict.fromkeys(report("x", 0)), "endpoint": endpoint, "error": f"{endpoint}: no answer"}
 
 
 class FakeClient:
-    """Replaces zraft.client.sync.Client. The fixture `client` derives a class for each test, with these attributes:
+    """Replaces zraft.client.sync.Client. The `client` fixture creates a subclass with fresh attributes per test.
 
-    `data`: the keys. `error`: what is raised, or None. `script`: the next results of `status`, after which it returns
-    `reports`. The others are lists of what was asked.
+    `data` holds the keys, and `error`, if set, is raised by requests. `status` consumes `script` and then keeps
+    returning `reports`. The other attributes are lists that record calls.
     """
 
     def __init__(self, endpoints=None, timeout=5.0):

@@ -1,4 +1,4 @@
-"""Runs the programs in the process of the tests."""
+"""Runs the programs inside the test process."""
 
 from functools import partial
 
@@ -8,7 +8,7 @@ from zraft.cli import bench, chaos, cluster, main, node
 
 
 def run(program, *arguments, stdin=None):
-    """Return the result of a program, which is a module, with these arguments."""
+    """Invoke the `cli` of the module `program`, and return click's result."""
     words = [argument if isinstance(argument, (str, bytes)) else str(argument) for argument in arguments]
     return CliRunner().invoke(program.cli, words, input=stdin, prog_name=program.PROGRAM)
 

@@ -1,4 +1,4 @@
-"""zraft-bench refuses invalid options before it starts anything."""
+"""zraft-bench rejects invalid options before it starts anything."""
 
 import os
 import select
@@ -16,18 +16,18 @@ from zraft.cli.shared.files import check_writable
     ("arguments", "words"),
     [
         (("put", "--plot", "x.pdf"), "expected a name that ends with .html or .png, got 'x.pdf'"),
-        (("put", "--clients", "4", "-n", "3"), "4 clients have at least 4 operations in flight"),
+        (("put", "--clients", "4", "-n", "3"), "--concurrency must be at least the number of clients (4)"),
         (("put", "--duration", "0"), "0.0 is not in the range x>=0.1"),
         (("mixed", "--reads", "101"), "101 is not in the range 0<=x<=100"),
         (("put", "--value-size", "2000000"), "2000000 is not in the range"),
         (("-e", "nonsense", "put"), "nonsense"),
         (("put", "-e", "nonsense"), "'nonsense' is no endpoint"),
         (("watch", "--value-size", "7"), "--value-size 8"),
-        (("watch", "--clients", "2"), "2 clients have at least 2 watches"),
+        (("watch", "--clients", "2"), "--watches must be at least the number of clients (2)"),
         (("scan",), "No such command 'scan'"),
     ],
 )
-def test_mistakes(arguments, words):
+def test_invalid_options_are_usage_errors(arguments, words):
     result = run(*arguments)
     assert result.exit_code == 2
     assert words in result.stderr
@@ -40,39 +40,39 @@ def test_a_plot_that_cannot_be_written_is_refused_before_the_run(tmp_path):
     assert "No such file or directory" in result.stderr
 
 
-def test_whoever_reads_a_plot_from_a_pipe_waits_for_it(tmp_path):
+def test_the_writability_check_does_not_close_a_fifo(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     reader = os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)
     try:
         check_writable(tmp_path / "pipe")
         poll = select.poll()
         poll.register(reader)
-        assert poll.poll(0) == [], "it was told that there is nothing more to come"
+        assert poll.poll(0) == [], "the reader saw end of file"
     finally:
         os.close(reader)
 
 
-def test_nobody_answers(tmp_path):
+def test_an_unreachable_cluster_exits_with_3_and_writes_no_plot(tmp_path):
     with socket.socket() as port:
         port.bind(("127.0.0.1", 0))  # and does not listen
         result = run("-e", f"tcp://127.0.0.1:{port.getsockname()[1]}", "get", "--plot", tmp_path / "plot.html")
     assert result.exit_code == 3
-    assert "no node answers" in result.stderr
+    assert "no node responded" in result.stderr
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize("command", [[], ["put"], ["get"], ["mixed"], ["watch"], ["profile"]])
-def test_help(command):
+def test_every_command_has_an_example(command):
     result = run(*command, "--help")
     assert result.exit_code == 0
     assert ("Example: zraft-bench" in result.output) is bool(command)
 
 
-def test_a_run_that_measured_nothing_says_so(client, monkeypatch):
+def test_a_run_without_completed_operations_fails(client, monkeypatch):
     for report in client.reports:
         report["threads"] = []
     empty = Measured(Workload("put", 1.0, 1, 1, 0.1, 1, 1, 1.0, 0.0), Outcome(), 1.0, {}, [], 0.0, (None, None))
     monkeypatch.setattr("zraft.bench.run.measure", lambda *_: empty)
     result = run("-e", "tcp://127.0.0.1:7101", "put")
     assert result.exit_code == 1
-    assert result.stderr == "zraft-bench: nothing was answered in the measured time: try a longer --duration\n"
+    assert result.stderr == "zraft-bench: no operation completed during the measurement: try a longer --duration\n"

@@ -1,4 +1,4 @@
-"""zraft-cluster: which nodes it runs, how it shows them, and how it ends them."""
+"""zraft-cluster: selecting, displaying and stopping nodes."""
 
 import os
 import signal
@@ -31,20 +31,20 @@ IGNORES_SIGTERM = "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN);
 
 
 @pytest.fixture(autouse=True)
-def _quick(monkeypatch):
+def _fast_polling(monkeypatch):
     monkeypatch.setattr("zraft.cli.cluster._POLL_SECONDS", 0.05)
 
 
 @pytest.fixture
 def configs(tmp_path):
-    """A folder with the files of n1 to n3."""
+    """A directory with the configurations of n1 to n3."""
     assert run("--init", str(tmp_path / "configs")).exit_code == 0
     return tmp_path / "configs"
 
 
 @pytest.fixture
 def scripts(monkeypatch):
-    """Node -> Python code that runs in its place. By default it sleeps."""
+    """Maps a node to the Python code that runs instead of it. The default code sleeps."""
     codes = {}
     monkeypatch.setattr(
         processes, "node_command", lambda path: [sys.executable, "-S", "-c", codes.get(path.stem, SLEEPS)]
@@ -64,11 +64,11 @@ def nodes(configs, scripts):
 def wait_until(condition):
     deadline = time.monotonic() + 10
     while not condition():
-        assert time.monotonic() < deadline, "it did not come about within 10 s"
+        assert time.monotonic() < deadline, "the condition was not met within 10 s"
         time.sleep(0.01)
 
 
-def test_init_writes_three_files_that_are_good_and_keeps_what_is_there(tmp_path):
+def test_init_writes_valid_configs_and_never_overwrites(tmp_path):
     result = run("--init", str(tmp_path / "a"))
     assert result.exit_code == 0
     next_command, folder = result.stdout.rstrip().rsplit(" ", 1)
@@ -90,14 +90,14 @@ def test_init_and_the_checkout_have_the_same_files(node):
     assert (ROOT / "configs" / f"{node}.yaml").read_text() == render(node, "../var", "bin/")
 
 
-def test_no_configs_tell_how_to_make_them(tmp_path, monkeypatch):
+def test_missing_configs_suggest_init(tmp_path, monkeypatch):
     for module in ("cluster", "shared.program"):
         monkeypatch.setattr(f"zraft.cli.{module}.CHECKOUT", tmp_path)
     monkeypatch.chdir(tmp_path)
     result = run()
     assert (result.exit_code, result.stdout) == (2, "")
     assert result.stderr == (
-        "zraft-cluster: no configuration files in configs; make some with: zraft-cluster --init configs\n"
+        "zraft-cluster: no configuration files in configs; create them with: zraft-cluster --init configs\n"
     )
 
 
@@ -110,22 +110,22 @@ def test_bad_configs_start_nothing(configs, tmp_path):
     assert (result.exit_code, result.stderr.count("\n")) == (2, 1)
     result = run("--configs", str(configs / "n1.yaml"), "--configs", str(configs / "n1.yaml"))
     assert result.exit_code == 2
-    assert "are both of the node n1" in result.stderr
+    assert "both configure node n1" in result.stderr
 
 
 class Running:
-    """Makes the fake client show the children as a healthy cluster, and press Ctrl-C after some statuses."""
+    """Makes the fake client report the child processes as healthy, and sends SIGINT at the given poll."""
 
-    def __init__(self, client, monkeypatch, looks, on_look=lambda _look: None):
+    def __init__(self, client, monkeypatch, polls, on_poll=lambda _poll: None):
         self.started = []
         self.members = [{**member(number), "active": True} for number in (1, 2, 3)]
-        self.looks = 0
+        self.polls = 0
         running = self
 
         def status(_self):
-            running.looks += 1
-            on_look(running.looks)
-            if running.looks == looks:
+            running.polls += 1
+            on_poll(running.polls)
+            if running.polls == polls:
                 os.kill(os.getpid(), signal.SIGINT)
             return [
                 report(
@@ -145,11 +145,11 @@ class Running:
         monkeypatch.setattr(NodeProcess, "start", and_remember)
 
 
-def test_it_shows_the_nodes_says_what_to_try_and_ends_all_with_ctrl_c(configs, scripts, client, monkeypatch):
+def test_nodes_and_next_steps_are_shown_until_ctrl_c(configs, scripts, client, monkeypatch):
     (configs / "n3.yaml").rename(configs / "n3.yml")
     joins = (configs / "n1.yaml").read_text().replace("node: n1", "node: n4\njoin: true\nbind: {}")
     (configs / "n4.yaml").write_text(joins.replace("  n1: {client", "  n4: {client"))
-    running = Running(client, monkeypatch, looks=3)
+    running = Running(client, monkeypatch, polls=3)
     result = run("--configs", str(configs))
     assert result.exit_code == 0, result.output
     assert f"n1: role leader, term 3, commit 12, pid {running.started[0].pid}\n" in result.stdout
@@ -162,13 +162,13 @@ def test_it_shows_the_nodes_says_what_to_try_and_ends_all_with_ctrl_c(configs, s
     assert (configs / "var" / "n1.log").read_text() == "up\n"
 
 
-def test_a_node_that_dies_is_shown_and_not_started_again(configs, scripts, client, monkeypatch):
-    def on_look(look):
-        if look == 3:
+def test_a_crashed_node_is_reported_and_not_restarted(configs, scripts, client, monkeypatch):
+    def on_poll(poll):
+        if poll == 3:
             running.started[1].kill()
             wait_until(lambda: not running.started[1].is_running)
 
-    running = Running(client, monkeypatch, looks=5, on_look=on_look)
+    running = Running(client, monkeypatch, polls=5, on_poll=on_poll)
     result = run("--configs", str(configs))
     assert result.exit_code == 0, result.output
     assert result.stdout.count("n2 killed by SIGKILL\n    to start it again: ") == 1
@@ -177,25 +177,24 @@ def test_a_node_that_dies_is_shown_and_not_started_again(configs, scripts, clien
 
 
 def test_members_have_changed_since_the_configurations_were_written(configs, scripts, client, monkeypatch):
-    """n2 and n3 were removed; n4 and n5 joined. Of n4 there are a configuration and data."""
+    """n2 and n3 were removed; n4 and n5 joined. Only n4 has a configuration and data."""
     joins = (configs / "n1.yaml").read_text().replace("node: n1", "node: n4\njoin: true").replace("var/n1", "var/n4")
     (configs / "n4.yaml").write_text(joins.replace("  n1: {client", "  n4: {client"))
     (configs / "var" / "n4").mkdir(parents=True)
     (configs / "var" / "n4" / "meta").touch()
-    running = Running(client, monkeypatch, looks=9)
+    running = Running(client, monkeypatch, polls=9)
     running.members = [{**member(number), "active": number != 5} for number in (1, 4, 5)]
     result = run("--configs", str(configs))
     assert result.exit_code == 0, result.output
     assert [node.name for node in running.started] == ["n1", "n2", "n3", "n4"]
-    assert result.stdout.count("n2 was removed from the cluster, so it is ended; ") == 1
+    assert result.stdout.count("n2 was removed from the cluster, stopping it; ") == 1
     assert "n2 killed by" not in result.stdout and "n1 was removed" not in result.stdout
-    assert result.stdout.count("n5 is a member and does not run: start it, or take it out: ") == 1
-    assert "n5: does not run\n" in result.stdout
+    assert result.stdout.count("n5 is a member but is not running: start it, or remove it: ") == 1
+    assert "n5: not running\n" in result.stdout
     assert result.stdout.endswith("zraft-cluster: ending n1, n4\nzraft-cluster: ended\n")
 
 
-def test_a_closed_terminal_ends_the_nodes(tmp_path):
-    """The program prints into a pipe that nobody reads any more."""
+def test_closing_the_output_stops_the_nodes(tmp_path):
     run("--init", str(tmp_path), "--port", str(PortReservation().take()))
     command = [sys.executable, "-m", "zraft.cli.cluster", "--configs", str(tmp_path / "n1.yaml")]
     program = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
@@ -207,7 +206,7 @@ def test_a_closed_terminal_ends_the_nodes(tmp_path):
         os.kill(pid, 0)
 
 
-def test_a_cluster_with_a_wrong_setting_leaves_no_folder(tmp_path, monkeypatch):
+def test_an_invalid_setting_leaves_no_directory(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with pytest.raises(ConfigError, match="heartbeat"):
         Cluster(1, hartbeat_ms=5)
@@ -222,7 +221,7 @@ def test_ports_of_a_second_cluster(tmp_path):
     assert run("--port", "8101").exit_code == 2
 
 
-def test_nodes_that_cannot_start_show_their_one_line(configs, scripts, client, monkeypatch):
+def test_startup_errors_of_nodes_are_shown(configs, scripts, client, monkeypatch):
     scripts.update(dict.fromkeys(NODES, FAILS))
     (configs / "var").mkdir()
     (configs / "var" / "n1.log").write_text("from an earlier run\n")
@@ -230,25 +229,25 @@ def test_nodes_that_cannot_start_show_their_one_line(configs, scripts, client, m
     result = run("--configs", str(configs))
     assert result.exit_code == 1
     assert "n1 ended with status 1: zraft-node: port 7101 is in use\n" in result.stdout
-    assert result.stderr == "zraft-cluster: no node could run\n"
+    assert result.stderr == "zraft-cluster: no node could start\n"
     assert (configs / "var" / "n1.log").read_text().startswith("from an earlier run\n")
 
 
 @pytest.mark.parametrize(
     ("folder", "words"),
     [
-        ("configs", ", because n1, n2, n3 run already; to end them: kill 1001 1002 1003\n"),
-        ("others", ", because another cluster has these ports (n1, n2, n3 answered); for a second one, make "),
+        ("configs", ", because n1, n2, n3 are already running; to stop them: kill 1001 1002 1003\n"),
+        ("others", ", because another cluster uses these ports (n1, n2, n3 responded); create "),
     ],
 )
-def test_nodes_that_run_already(configs, scripts, client, monkeypatch, folder, words):
-    """Those of another cluster are not to be killed."""
+def test_port_conflicts_are_explained(configs, scripts, client, monkeypatch, folder, words):
+    """The message must not suggest killing the nodes of another cluster."""
     scripts.update(dict.fromkeys(NODES, FAILS))
     client.reports[:] = [report(node, number, pid=1000 + number) for number, node in enumerate(NODES, 1)]
     monkeypatch.setattr(
         "zraft.cli.cluster._config_of", lambda status: configs.parent / folder / f"{status['node']}.yaml"
     )
-    assert run("--configs", str(configs)).stderr.startswith(f"zraft-cluster: no node could run{words}")
+    assert run("--configs", str(configs)).stderr.startswith(f"zraft-cluster: no node could start{words}")
 
 
 def test_a_node_that_was_started_by_hand_is_shown_and_left_alone(configs, scripts, client, monkeypatch):
@@ -256,17 +255,17 @@ def test_a_node_that_was_started_by_hand_is_shown_and_left_alone(configs, script
     stranger = report("n1", 1, role="leader", pid=1)
 
     def status(_self):
-        looks.append(1)
-        if len(looks) == 4:
+        polls.append(1)
+        if len(polls) == 4:
             os.kill(os.getpid(), signal.SIGTERM)
         return [stranger]
 
-    looks = []
+    polls = []
     client.status = status
     result = run("--configs", str(configs))
     assert result.exit_code == 0
     assert "n1: role leader, term 3, commit 12, pid 1, started elsewhere\n" in result.stdout
-    assert "zraft-cluster: n1 (pid 1) was started elsewhere and goes on\n" in result.stdout
+    assert "zraft-cluster: n1 (pid 1) was started elsewhere and keeps running\n" in result.stdout
     assert "kill -9" not in result.stdout, "it proposes to kill its own nodes only"
 
 
@@ -282,7 +281,7 @@ def test_children_do_not_get_the_terminals_ctrl_c(nodes):
     assert os.getsid(nodes[0].pid) == nodes[0].pid != os.getsid(0)
 
 
-def test_what_lies_in_the_present_folder_hides_no_module(configs, tmp_path, monkeypatch):
+def test_the_working_directory_does_not_shadow_modules(configs, tmp_path, monkeypatch):
     (tmp_path / "random.py").write_text("raise SystemExit('the wrong module')")
     (tmp_path / "zraft").mkdir()
     monkeypatch.chdir(tmp_path)
@@ -296,7 +295,7 @@ def test_what_lies_in_the_present_folder_hides_no_module(configs, tmp_path, monk
     assert "set `insecure: true`" in node.how_it_ended()
 
 
-def test_how_it_ended(nodes, scripts):
+def test_process_exits_are_described(nodes, scripts):
     scripts.update(n1="", n2="import sys; sys.exit(3)", n3="import os; os.kill(os.getpid(), 9)")
     assert [(node.pid, node.how_it_ended(), node.is_running) for node in nodes] == [(None, "", False)] * 3
     nodes[1].log_path.parent.mkdir()
@@ -309,7 +308,7 @@ def test_how_it_ended(nodes, scripts):
     assert nodes[2].how_it_ended() == "killed by SIGKILL"
 
 
-def test_stop_kills_what_does_not_end_in_time(nodes, scripts, monkeypatch):
+def test_stop_kills_nodes_that_ignore_sigterm(nodes, scripts, monkeypatch):
     scripts["n2"] = IGNORES_SIGTERM
     for node in nodes:
         node.start()
@@ -320,7 +319,7 @@ def test_stop_kills_what_does_not_end_in_time(nodes, scripts, monkeypatch):
     wait_until(lambda: not any(node.is_running for node in nodes))
 
 
-def test_a_second_ctrl_c_waits_no_longer(nodes, scripts):
+def test_a_second_ctrl_c_kills_immediately(nodes, scripts):
     scripts["n1"] = IGNORES_SIGTERM
     nodes[0].start()
     wait_until(lambda: nodes[0].log_path.read_text() == "up\n")
@@ -335,7 +334,7 @@ def test_a_second_ctrl_c_waits_no_longer(nodes, scripts):
     assert time.monotonic() - started < processes.STOP_SECONDS / 2
 
 
-def test_signals_are_put_back():
+def test_signal_handlers_are_restored():
     before = signal.getsignal(signal.SIGINT)
     with Signals() as signals:
         os.kill(os.getpid(), signal.SIGHUP)
@@ -360,7 +359,7 @@ def test_the_table_is_redrawn_in_place_on_a_terminal(monkeypatch, capsys):
     assert drawn[2].startswith("\x1b[2ANODE")
     assert drawn[3] == "n1    leader  3     13      101  starte\x1b[K"
     assert drawn[4] == "text"
-    assert drawn[5].startswith("NODE"), "below the text the table is drawn anew"
+    assert drawn[5].startswith("NODE"), "a new table starts below the text"
 
 
 def test_without_a_terminal_only_changes_are_printed(capsys):
@@ -376,7 +375,7 @@ def test_without_a_terminal_only_changes_are_printed(capsys):
     ]
 
 
-def test_a_gateway_beside_each_node_is_started_and_ended(configs, scripts, client, monkeypatch):
+def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypatch):
     prints = "import sys, time; print(*sys.argv[1:], flush=True); time.sleep(60)"
     monkeypatch.setattr(processes, "RUN_NODE", prints)
     logs = [configs / "var" / f"{node}-etcd.log" for node in NODES]

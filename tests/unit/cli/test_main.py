@@ -29,23 +29,23 @@ def _client(client):
         ("get x", "'x' is absent"),
         ("delete x", "'x' is absent"),
         ("delete --prefix x", "no key begins with 'x'"),
-        ("cas k 1 3", "not swapped: 'k' has another value or none"),
+        ("cas k 1 3", "not swapped: 'k' has a different value or does not exist"),
         ("cas --absent k 3", "not swapped: 'k' has a value"),
         ("leader transfer n1", "n1 is the leader already"),
     ],
 )
-def test_how_a_no_is_told(client, line, words):
+def test_a_negative_result_exits_with_1_and_one_line(client, line, words):
     client.data[b"k"] = b"2"
     assert outcome(run(*line.split())) == (1, "", f"zraft-cli: {words}\n")
     assert (client.data, client.transfers) == ({b"k": b"2"}, [])
 
 
-def test_arguments_that_are_not_utf8_are_taken_as_they_are(client):
+def test_non_utf8_arguments_are_stored_unchanged(client):
     assert run("set", "k\udcff", "v\udcfe").exit_code == 0
     assert client.data == {b"k\xff": b"v\xfe"}
 
 
-def test_of_an_endless_input_no_more_is_read_than_a_value_may_have():
+def test_set_stops_reading_stdin_at_the_value_limit():
     command = f"ulimit -v 4000000; {sys.executable} -m zraft.cli.main set k - </dev/zero"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=30)
     assert (done.returncode, done.stderr) == (1, "zraft-cli: the value is too large: the limit is 1,048,576 bytes\n")
@@ -60,14 +60,14 @@ def test_a_value_that_begins_with_a_dash(client):
     assert client.data == {b"k": b"-x"}
 
 
-def test_a_negative_number_is_no_option(client):
+def test_a_negative_number_is_not_an_option(client):
     assert run("set", "k", "-5", "-o", "json").stdout == '{"revision": 7}\n'
     assert run("cas", "k", "-5", "-.5e3").exit_code == 0
     assert client.data == {b"k": b"-.5e3"}
     assert run("watch", "--since", "-1", "k").exit_code == 2
 
 
-def test_options_of_the_program_may_follow_the_command(client):
+def test_global_options_may_follow_the_command(client):
     client.data[b"k"] = b"v"
     assert json.loads(run("-e", "tcp://a:1", "get", "k", "-o", "json", "--timeout", "2", "-e", "b:2").stdout)
     assert client.made_with == [(("tcp://a:1", "tcp://b:2"), 2.0)]
@@ -77,13 +77,13 @@ def test_options_of_the_program_may_follow_the_command(client):
 
 
 @pytest.mark.parametrize(("typed", "meant"), [("put", "set"), ("ls", "range"), ("statsu", "status")])
-def test_an_unknown_command_names_the_one_that_is_meant(typed, meant):
+def test_an_unknown_command_gets_a_suggestion(typed, meant):
     result = run(typed, "k")
     assert result.exit_code == 2
     assert f"No such command '{typed}'. Did you mean '{meant}'?" in result.stderr
 
 
-def test_get_of_a_file(client, terminal):
+def test_get_writes_binary_values_unchanged_except_to_a_terminal(client, terminal):
     client.data[b"k"] = b"\x89PNG\0"
     assert run("get", "k").stdout_bytes == run("get", "--raw", "k").stdout_bytes == b"\x89PNG\0"
     client.data[b"text"] = b"a\n"
@@ -102,7 +102,7 @@ def test_watch_prints_changes_until_it_is_interrupted(client):
     assert client.watched == [(b"k", False, 7), (b"k", True, 3)]
 
 
-def test_watch_without_a_cluster_says_so_at_once(client):
+def test_watch_fails_if_the_cluster_is_unavailable(client):
     client.error = Unavailable("get: no answer in time")
     assert run("watch", "--since", "3", "k").exit_code == 3
     assert client.watched == []
@@ -114,7 +114,7 @@ def test_cas_with_too_few_or_too_many_values(client, arguments):
     assert client.data == {}
 
 
-def test_status_plainly_is_one_line_a_node_with_tabs(client):
+def test_piped_status_is_one_tab_separated_line_per_node(client):
     result = run("status")
     lines = [line.split("\t") for line in result.stdout.splitlines()]
     assert result.exit_code == 0
@@ -129,18 +129,18 @@ def test_status_plainly_is_one_line_a_node_with_tabs(client):
     assert lines[3][:-1] == ["tcp://127.0.0.1:7103", "no answer", *["-"] * 8]
 
 
-def test_status_json_is_what_the_nodes_said(client):
+def test_status_json_contains_the_unmodified_reports(client):
     client.reports.append(silent(3))
     status = json.loads(run("-o", "json", "status").stdout)
     assert status == client.reports
     assert (status[2]["node"], status[2]["error"]) == (None, "tcp://127.0.0.1:7103: no answer")
 
 
-def test_status_of_nobody_ends_with_3_but_prints(client):
+def test_status_prints_and_exits_with_3_if_no_node_responds(client):
     client.reports[:] = [silent(1), silent(2)]
     status, stdout, stderr = outcome(run("-o", "json", "status"))
     assert (status, len(json.loads(stdout))) == (3, 2)
-    assert stderr == "zraft-cli: no node answers; are they running, and are these their endpoints?\n"
+    assert stderr == "zraft-cli: no node responded; check that the nodes are running and the endpoints are correct\n"
 
 
 class Electing:
@@ -157,17 +157,17 @@ class Electing:
         client.transfer_leadership = transfer
 
 
-def test_leader_transfer_prints_who_leads_then(client):
+def test_leader_transfer_prints_the_new_leader(client):
     Electing(client, "n2")
     assert outcome(run("leader", "transfer")) == (0, "n2 leads, term 4\n", "")
     assert client.transfers == [None]
 
 
-def test_leader_transfer_that_does_not_come_about(client):
-    words = "zraft-cli: the leader was asked to hand over, but {} in time\n"
-    assert outcome(run("--timeout", "0.1", "leader", "transfer")) == (3, "", words.format("no other node leads"))
+def test_leader_transfer_times_out(client):
+    words = "zraft-cli: leadership transfer timed out: {}\n"
+    assert outcome(run("--timeout", "0.1", "leader", "transfer")) == (3, "", words.format("no new leader was elected"))
     Electing(client, "n1")
-    assert outcome(run("--timeout", "0.1", "leader", "transfer", "n2")) == (3, "", words.format("n2 does not lead"))
+    assert outcome(run("--timeout", "0.1", "leader", "transfer", "n2")) == (3, "", words.format("n2 was not elected"))
 
 
 @pytest.mark.parametrize(
@@ -178,13 +178,13 @@ def test_leader_transfer_that_does_not_come_about(client):
         (InvalidRequest("key too large"), 1, "zraft-cli: key too large\n"),
     ],
 )
-def test_how_a_failed_write_ends(client, error, status, words):
+def test_write_errors_map_to_exit_statuses(client, error, status, words):
     client.error = error
     for command in (("set", "k", "v"), ("delete", "k"), ("cas", "k", "1", "2"), ("leader", "transfer")):
         assert outcome(run(*command)) == (status, "", words)
 
 
-def test_what_the_real_client_says_when_nobody_listens(monkeypatch):
+def test_the_real_client_reports_an_unreachable_cluster_in_one_line(monkeypatch):
     monkeypatch.undo()
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -205,7 +205,7 @@ def test_a_script_may_have_closed_the_standard_streams(command):
         assert subprocess.call(f"{program} {command} <&- >&- 2>&-", shell=True) == (2 if "''" in command else 3)
 
 
-def test_endpoints_by_default_and_timeout(client):
+def test_default_endpoints_and_timeout(client):
     run("get", "k")
     run("--timeout", "0.25", "get", "k")
     assert client.made_with == [(LOOPBACK, 5.0), (LOOPBACK, 0.25)]
@@ -239,17 +239,20 @@ def test_endpoints_from_options_and_a_configuration_file(client, tmp_path):
         ("set k", "Missing argument 'VALUE' (see zraft-cli set --help)"),
         ("set k v --ttl", "Option '--ttl' requires an argument (see zraft-cli set --help)"),
         ("-o", "Option '-o' requires an argument (see zraft-cli --help)"),
-        ("set k v --ttl nan", "Invalid value for '--ttl': nan is no number, or too large (see zraft-cli set --help)"),
-        ("top --every 1e300", "Invalid value for '--every': 1e300 is no number, or too large (see"),
+        (
+            "set k v --ttl nan",
+            "Invalid value for '--ttl': nan is not a number, or is too large (see zraft-cli set --help)",
+        ),
+        ("top --every 1e300", "Invalid value for '--every': 1e300 is not a number, or is too large (see"),
         ("set k v --ttl 0.5", "Invalid value for '--ttl': 0.5 is not in the range x>=1 (see"),
         ("lock a --wait -1 -- ls", "Invalid value for '--wait': -1.0 is not in the range x>=0 (see"),
         ("lock a ls", "unexpected argument 'ls'; a command to run goes after -- (see zraft-cli lock --help)"),
-        ("top -o json", "top is for people; programs take: status -o json (see"),
+        ("top -o json", "top has no JSON output; use status -o json (see"),
         ("lease show x", "Invalid value for 'ID': 'x' is not a valid integer (see"),
-        ("keys add folder name", "Missing option '--role'. Choose from: read, write, admin (see"),
+        ("auth add directory name", "Missing option '--role'. Choose from: read, write, admin (see"),
     ],
 )
-def test_a_wrong_command_line_is_told_in_one_line(client, line, words):
+def test_usage_errors_take_one_line(client, line, words):
     status, stdout, stderr = outcome(run(*line.split()))
     assert (status, stdout, stderr.count("\n")) == (2, "", 1)
     assert stderr.startswith(f"zraft-cli: {words}")
@@ -264,16 +267,16 @@ def test_a_wrong_command_line_is_told_in_one_line(client, line, words):
         ("txn no-such-file", "no-such-file: No such file or directory"),
     ],
 )
-def test_files_that_cannot_be_used_are_told_in_one_line(line, words):
+def test_file_errors_take_one_line(line, words):
     command = f"{sys.executable} -m zraft.cli.main {line}"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=30)
     assert (done.returncode, done.stderr) == (2, f"zraft-cli: {words}\n")
 
 
-def test_ctrl_c_at_a_question(client, terminal):
+def test_ctrl_c_at_a_prompt_exits_with_130(client, terminal):
     client.data[b"k"] = b"v"
     terminal("client_commands.key_values")
-    result = run("delete", "--prefix", "k")  # stdin has ended, which click takes for Ctrl-C
+    result = run("delete", "--prefix", "k")  # click treats end of input like Ctrl-C
     assert (result.exit_code, result.stderr.splitlines()[-1]) == (130, "zraft-cli: interrupted")
 
 
@@ -285,21 +288,21 @@ def test_a_bad_endpoint_in_the_environment(monkeypatch):
 
 
 @pytest.mark.parametrize("program", [main, chaos, bench], ids=lambda program: program.PROGRAM)
-def test_the_line_about_a_command_is_not_cut(program):
+def test_command_summaries_are_not_truncated(program):
     groups = [name for name, command in program.cli.commands.items() if isinstance(command, click.Group)]
     for words in ([], *([name] for name in groups)):
         usage, *lines = run_program(program, *words, "--help").stdout.splitlines()
         assert "[ARGS]..." in usage and not [line for line in lines if line.endswith("...")]
 
 
-def test_completion_works_as_the_shell_asks_for_it():
+def test_bash_completion_suggests_commands():
     environment = {"_ZRAFT_CLI_COMPLETE": "bash_complete", "COMP_WORDS": "zraft-cli sta", "COMP_CWORD": "1"}
     command = [sys.executable, "-m", "zraft.cli.main"]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=30)
     assert done.stdout == "plain,status\n"
 
 
-def test_nothing_that_is_slow_to_import_before_it_is_needed():
+def test_slow_imports_are_deferred():
     code = "import sys, zraft.cli.main, zraft.cli.cluster, zraft.cli.chaos, zraft.cli.node; print('zmq' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=30)
     assert done.stdout == "False\n"

@@ -1,4 +1,4 @@
-"""zraft-node: how it uses its file, and the exit status."""
+"""zraft-node: configuration errors and exit statuses."""
 
 import sys
 from types import ModuleType
@@ -29,14 +29,14 @@ def started(monkeypatch):
     return calls
 
 
-def test_it_runs_the_node_and_ends_with_its_status(tmp_path, started):
+def test_the_exit_status_comes_from_the_node(tmp_path, started):
     (tmp_path / "n1.yaml").write_text(FILE)
     assert run(str(tmp_path / "n1.yaml")).exit_code == 4
     assert run(str(tmp_path / "n1.yaml"), "--log-level", "debug").exit_code == 4
     assert started == [("n1", "info"), ("n1", "debug")]
 
 
-def test_what_stops_the_node_is_one_line(tmp_path, started):
+def test_a_fatal_error_takes_one_line(tmp_path, started):
     (tmp_path / "n1.yaml").write_text(FILE)
     result = run(str(tmp_path / "n1.yaml"), "--log-level", "error")
     assert (result.exit_code, result.stderr) == (1, "zraft-node: var/n1: in use by process 7\n")

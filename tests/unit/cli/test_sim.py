@@ -1,4 +1,4 @@
-"""zraft-sim: a line and an exit status; if a seed fails, its transcript and the command that repeats it."""
+"""zraft-sim: summaries, exit statuses, and the transcript and replay command of a failing seed."""
 
 import re
 
@@ -19,7 +19,7 @@ def test_a_seed_ends_with_one_line_and_the_hash_of_all_events() -> None:
     assert "wall time" in result.stderr
 
 
-def test_a_violation_shows_what_led_there_and_how_to_replay_it() -> None:
+def test_a_violation_prints_the_transcript_and_replay_command() -> None:
     arguments = ("--seed", "0", "--seconds", "2", "--mutant", "ack-before-durable")
     result = invoke(*arguments, "--lines", "20")
     assert result.exit_code == 1
@@ -31,14 +31,14 @@ def test_a_violation_shows_what_led_there_and_how_to_replay_it() -> None:
     assert invoke(*arguments, "--lines", "20").stdout == result.stdout
 
 
-def test_many_seeds_end_with_a_table_of_what_took_effect() -> None:
+def test_a_seed_range_prints_fault_counts() -> None:
     result = invoke("--seeds", "5:6", "--seconds", "1")
     assert result.exit_code == 0
     assert re.search(r"^kill-actor +[\d,]+$", result.stdout, re.MULTILINE)
     assert result.stdout.splitlines()[-1].startswith("1 seeds, 0.00 virtual hours: 0 failed")
 
 
-def test_many_seeds_name_those_that_fail() -> None:
+def test_a_seed_range_lists_failing_seeds() -> None:
     result = invoke("--seeds", "0:1", "--seconds", "1", "--mutant", "ack-before-durable")
     assert result.exit_code == 1
     assert "replay: bin/zraft-sim --seed 0" in result.stdout
@@ -68,5 +68,5 @@ def test_naive_shows_how_a_write_is_lost() -> None:
         ("--seed", "1", "--seconds", "nan"),
     ],
 )
-def test_wrong_usage_is_refused(arguments: tuple[str, ...]) -> None:
+def test_invalid_options_are_rejected(arguments: tuple[str, ...]) -> None:
     assert invoke(*arguments).exit_code == 2

@@ -48,7 +48,16 @@ def test_arguments_are_escaped_in_errors_and_results(client, tmp_path):
 
 
 def test_client_names_in_a_history_are_escaped():
-    read = dict(client=CONTROLS, op="get", key="a", args=[], result="1", call=1, ret=2, outcome="ok")
+    read = {
+        "client": CONTROLS,
+        "op": "get",
+        "key": "a",
+        "args": [],
+        "result": "1",
+        "call": 1,
+        "ret": 2,
+        "outcome": "ok",
+    }
     assert_escaped(run_chaos("check", "-", stdin=json.dumps(read)))
 
 

@@ -1,4 +1,4 @@
-"""The commands of zraft-chaos that inject faults of links and disks, show them, and end them."""
+"""The zraft-chaos commands that inject, list and heal network and disk faults."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ALL = "all"
 
 MILLISECONDS = Number(0, MAX_DELAY_MS)
 
-HEAL_ALL = "take it back: zraft-chaos heal"
+HEAL_ALL = "to undo: zraft-chaos heal"
 
 
 def _heal(node: str) -> str:
@@ -33,10 +33,10 @@ def _heal(node: str) -> str:
 @click.argument("groups", nargs=-1, required=True, metavar="GROUP / GROUP...")
 @click.pass_obj
 def partition_command(session: Session, groups: tuple[str, ...]) -> None:
-    """Cut all links between groups of nodes. Names in a GROUP are joined by commas, groups by a slash.
+    """Partition the network into groups of nodes. Separate nodes with commas and groups with a slash.
 
-    A | is as good as a slash, but has to be quoted: shells take it for a pipe. A node that is in no group keeps all
-    its links. Clients reach every node as before.
+    A quoted | also separates groups. Nodes that are not listed keep all their links, and clients can still reach every
+    node.
 
     \b
     Example: zraft-chaos partition n1 / n2,n3
@@ -45,15 +45,15 @@ def partition_command(session: Session, groups: tuple[str, ...]) -> None:
     parsed = parse_groups(" ".join(groups))
     add_links(survey(session), inject.partition(parsed))
     sides = " and ".join(",".join(group) for group in parsed)
-    click.echo(f"no link between {sides} works; {HEAL_ALL}")
+    click.echo(f"partitioned {sides}; {HEAL_ALL}")
 
 
 def parse_groups(text: str) -> list[list[str]]:
-    """Return the groups in a text like `n1 | n2,n3`. Raises UsageError if they are no partition."""
+    """Parse groups written like `n1 | n2,n3`. Raises UsageError unless there are at least two disjoint groups."""
     groups = [[name for name in re.split(r"[\s,]+", group) if name] for group in re.split(r"[|/]", text)]
     if len(groups) < 2 or not all(groups):
         raise click.UsageError(
-            "expected two groups of nodes or more, like n1 / n2,n3 (a | has to be quoted, or the shell takes it)"
+            "expected two groups of nodes or more, like n1 / n2,n3 (a | has to be quoted in the shell)"
         )
     names = [name for group in groups for name in group]
     twice = sorted({name for name in names if names.count(name) > 1})
@@ -66,12 +66,12 @@ def parse_groups(text: str) -> list[list[str]]:
 @click.argument("node")
 @click.pass_obj
 def isolate_command(session: Session, node: str) -> None:
-    """Cut all links of NODE to other nodes. Clients still reach it.
+    """Disconnect NODE from its peers. Clients can still reach it.
 
     Example: zraft-chaos isolate n2
     """
     add_links(survey(session), {node: inject.isolate()})
-    click.echo(f"no link of {node} works; {_heal(node)}")
+    click.echo(f"isolated {node}; {_heal(node)}")
 
 
 @cli.command("one-way")
@@ -79,7 +79,7 @@ def isolate_command(session: Session, node: str) -> None:
 @click.argument("target", metavar="TO")
 @click.pass_obj
 def one_way_command(session: Session, source: str, target: str) -> None:
-    """Lose what FROM sends to TO, and nothing that TO sends to FROM.
+    """Drop all messages that FROM sends to TO. The reverse direction keeps working.
 
     Example: zraft-chaos one-way n1 n3
     """
@@ -89,33 +89,37 @@ def one_way_command(session: Session, source: str, target: str) -> None:
     if target not in nodes:
         find(nodes, target)
     add_links(nodes, {source: inject.one_way(target)})
-    click.echo(f"what {source} sends to {target} is lost; {_heal(source)}")
+    click.echo(f"dropping messages from {source} to {target}; {_heal(source)}")
 
 
 @cli.command("delay")
 @click.argument("node", metavar="NODE|all")
 @click.argument("ms", type=MILLISECONDS)
 @click.option(
-    "--jitter", type=MILLISECONDS, default=0, metavar="MS", help="Vary it by up to so much, more and less; reorders."
+    "--jitter",
+    type=MILLISECONDS,
+    default=0,
+    metavar="MS",
+    help="Vary the delay by up to MS either way, which reorders messages.",
 )
 @click.pass_obj
 def delay_command(session: Session, node: str, ms: float, jitter: float) -> None:
     """Delay messages between nodes.
 
-    Every message between NODE and the others, or between all nodes, takes MS milliseconds longer, each way: a question
-    and its answer take twice that. Delays of NODE and of all add up. MS 0 takes a delay back.
+    Adds MS milliseconds in each direction between NODE and its peers, or between all nodes, so a round trip takes
+    twice MS longer. Delays for NODE and for `all` add up. An MS of 0 removes the delay.
 
     Example: zraft-chaos delay all 30 --jitter 10
     """
     if ms + jitter > MAX_DELAY_MS:
         raise click.UsageError(f"expected a delay of at most {MAX_DELAY_MS} ms, got {ms + jitter:g} ms")
-    least_ms, most_ms = max(0, ms - jitter), ms + jitter
+    min_ms, max_ms = max(0, ms - jitter), ms + jitter
     nodes = survey(session)
-    add_links(nodes, {name: inject.delay(least_ms, most_ms, ways) for name, ways in _meant(nodes, node)})
-    if most_ms:
-        click.echo(f"{_links_of(node)} take {_span([least_ms, most_ms])} longer, each way; {_heal(node)}")
+    add_links(nodes, {name: inject.delay(min_ms, max_ms, directions) for name, directions in _targets(nodes, node)})
+    if max_ms:
+        click.echo(f"{_links_of(node)} take {_span([min_ms, max_ms])} longer, each way; {_heal(node)}")
     else:
-        click.echo(f"{_links_of(node)} take no longer than usual")
+        click.echo(f"{_links_of(node)} have no added delay")
 
 
 @cli.command("drop")
@@ -123,23 +127,23 @@ def delay_command(session: Session, node: str, ms: float, jitter: float) -> None
 @click.argument("percent", type=Number(0, 100))
 @click.pass_obj
 def drop_command(session: Session, node: str, percent: float) -> None:
-    """Lose some of the messages between nodes.
+    """Drop a percentage of the messages between nodes.
 
-    PERCENT of those between NODE and the others, or between all nodes, each way. A link that is cut stays cut.
-    PERCENT 0 takes a loss back.
+    Applies in each direction between NODE and its peers, or between all nodes. A partitioned link stays partitioned.
+    A PERCENT of 0 removes the fault.
 
     Example: zraft-chaos drop n1 20
     """
     nodes = survey(session)
-    add_links(nodes, {name: inject.drop(percent / 100, ways) for name, ways in _meant(nodes, node)})
+    add_links(nodes, {name: inject.drop(percent / 100, directions) for name, directions in _targets(nodes, node)})
     if percent:
         click.echo(f"{_links_of(node)} lose {percent:g} % of the messages, each way; {_heal(node)}")
     else:
         click.echo(f"{_links_of(node)} lose nothing, unless they are cut")
 
 
-def _meant(nodes: Nodes, node: str) -> list[tuple[str, Sequence[str]]]:
-    """Return (node, directions) pairs. For one node it has both directions; for all, each node has what it sends."""
+def _targets(nodes: Nodes, node: str) -> list[tuple[str, Sequence[str]]]:
+    """Return (node, directions) pairs. `all` uses only outgoing rules, so that no message is affected twice."""
     if node == ALL:
         return [(name, ("out",)) for name in nodes]
     return [(node, ("in", "out"))]
@@ -159,7 +163,7 @@ def _links_of(node: str) -> str:
 def slow_disk_command(session: Session, node: str, ms: float) -> None:
     """Slow down the disk of NODE's log.
 
-    Each write and each fsync takes MS milliseconds longer. MS 0 takes it back.
+    Each write and each fsync takes MS milliseconds longer. An MS of 0 removes the fault.
 
     Example: zraft-chaos slow-disk n1 50
     """
@@ -167,14 +171,14 @@ def slow_disk_command(session: Session, node: str, ms: float) -> None:
     if ms:
         click.echo(f"each write and fsync of {node} takes {ms:g} ms longer; {_heal(node)}")
     else:
-        click.echo(f"writes and fsyncs of {node} take no longer than usual")
+        click.echo(f"writes and fsyncs of {node} have no added delay")
 
 
 @cli.command("full-disk")
 @click.argument("node")
 @click.pass_obj
 def full_disk_command(session: Session, node: str) -> None:
-    """Have NODE's log find no space. It acknowledges nothing until there is space again, and does not lead.
+    """Simulate a full disk on NODE. Until healed, the node cannot acknowledge entries or be the leader.
 
     Example: zraft-chaos full-disk n1
     """
@@ -186,21 +190,21 @@ def full_disk_command(session: Session, node: str) -> None:
 @click.argument("node")
 @click.pass_obj
 def fail_fsync_command(session: Session, node: str) -> None:
-    """Fail the next fsync of NODE's log. The node stops then, with status 1: start it again.
+    """Fail the next fsync of NODE's log. The node then exits with status 1 and must be restarted.
 
-    A node that writes nothing has no next fsync: on a follower it comes with the next write to the cluster.
+    An idle node does not fsync, so the fault may not trigger until the next write to the cluster.
 
     Example: zraft-chaos fail-fsync n1
     """
     try:
         add_disk(survey(session), node, {"fail_sync": True})
     except Failure as failure:
-        # A busy node may reach the failing fsync, and stop, before it has answered.
+        # A busy node may reach the failing fsync, and stop, before it responds.
         if isinstance(failure.__cause__, OutcomeUnknown) and survey(session)[node].get("error"):
-            click.echo(f"{node} does not answer any more: that fsync has failed; start it again")
+            click.echo(f"{node} stopped responding because the fsync failed; restart it")
             return
         raise
-    click.echo(f"{node} stops at its next fsync, which fails; before that, {_heal(node)}; after it, start it again")
+    click.echo(f"{node} will exit when its next fsync fails; then restart it; until then, {_heal(node)}")
 
 
 # --- all
@@ -210,7 +214,7 @@ def fail_fsync_command(session: Session, node: str) -> None:
 @click.argument("node", required=False)
 @click.pass_obj
 def heal_command(session: Session, node: str | None) -> None:
-    """Take back all faults in force.
+    """Remove all active faults.
 
     Ends link faults, disk faults and stalls on NODE or on all nodes. Killed nodes are not restarted. A link that is
     cut at both ends works again when both are healed.
@@ -228,13 +232,13 @@ def heal_command(session: Session, node: str | None) -> None:
     elif not silent:
         click.echo("no faults were in force")
     if silent:
-        raise Failure(f"{', '.join(silent)}: no answer, so faults there stay in force", ExitStatus.NO_ANSWER)
+        raise Failure(f"{', '.join(silent)}: no response, so any faults there remain active", ExitStatus.UNAVAILABLE)
 
 
 @cli.command("faults", params=session_options(*JSON))
 @click.pass_obj
 def faults_command(session: Session) -> None:
-    """Show the faults in force.
+    """Show the active faults.
 
     Lists link faults, disk faults and stalls. The JSON output maps each node's name to its faults, or to null if the
     node does not respond.
@@ -250,33 +254,33 @@ def faults_command(session: Session) -> None:
     elif not silent:
         click.echo("no faults in force")
     if silent:
-        raise Failure(f"{', '.join(silent)}: no answer", ExitStatus.NO_ANSWER)
+        raise Failure(f"{', '.join(silent)}: no response", ExitStatus.UNAVAILABLE)
 
 
 def _rows(report: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Return (where, what) of each fault of a node."""
+    """Return the location and description of each active fault on a node."""
     stalls = inject.in_force(report, "stalls")
     rows = [(actor, f"stalled for another {left_ms / 1000:.1f} s") for actor, left_ms in stalls.items()]
     links = inject.in_force(report, "links")
     for peer, rules in sorted(links.items()):
-        whom = ("other peers" if len(links) > 1 else "all peers") if peer == ANY_PEER else peer
+        peers = ("other peers" if len(links) > 1 else "all peers") if peer == ANY_PEER else peer
         for direction, rule in sorted(rules.items(), reverse=True):
-            rows.append((f"{'to' if direction == 'out' else 'from'} {whom}", _link_words(rule)))
+            rows.append((f"{'to' if direction == 'out' else 'from'} {peers}", _describe_link(rule)))
     disk = inject.in_force(report, "disk")
-    words = [f"{_span(disk['slow_ms'])} slower"] if "slow_ms" in disk else []
-    words += ["full"] if disk.get("full") else []
-    words += ["next fsync fails"] if disk.get("fail_sync") else []
-    return [*rows, ("disk", ", ".join(words))] if words else rows
+    parts = [f"{_span(disk['slow_ms'])} slower"] if "slow_ms" in disk else []
+    parts += ["full"] if disk.get("full") else []
+    parts += ["next fsync fails"] if disk.get("fail_sync") else []
+    return [*rows, ("disk", ", ".join(parts))] if parts else rows
 
 
-def _link_words(rule: Mapping[str, Any]) -> str:
+def _describe_link(rule: Mapping[str, Any]) -> str:
     if inject.is_cut(rule):
         return "cut"
-    words = [f"{100 * rule['drop']:.3g} % lost"] if "drop" in rule else []
-    words += [f"{_span(rule['delay_ms'])} later"] if "delay_ms" in rule else []
-    return ", ".join(words)
+    parts = [f"{100 * rule['drop']:.3g} % lost"] if "drop" in rule else []
+    parts += [f"{_span(rule['delay_ms'])} later"] if "delay_ms" in rule else []
+    return ", ".join(parts)
 
 
 def _span(span: Sequence[float]) -> str:
-    least_ms, most_ms = span
-    return f"{least_ms:g} ms" if least_ms == most_ms else f"{least_ms:g} to {most_ms:g} ms"
+    min_ms, max_ms = span
+    return f"{min_ms:g} ms" if min_ms == max_ms else f"{min_ms:g} to {max_ms:g} ms"

@@ -1,4 +1,4 @@
-"""zraft-chaos, without its commands, and what these share: finding nodes, and sending them faults."""
+"""The zraft-chaos command group, and helpers that find nodes and send them faults."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from zraft.cli.shared.program import ExitStatus, Failure, Group, need_answer, version_option
+from zraft.cli.shared.program import ExitStatus, Failure, Group, require_response, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, ClusterCommand, Session, session_options
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.faults import inject
@@ -15,17 +15,17 @@ from zraft.faults import inject
 PROGRAM = "zraft-chaos"
 
 Nodes = Mapping[str, Mapping[str, Any]]
-"""Name -> status of the node."""
+"""Maps node names to their statuses."""
 
 
 @click.group(cls=Group, params=session_options(*CLUSTER), context_settings=SESSION_SETTINGS)
 @version_option(PROGRAM)
 def cli() -> None:
-    """Inject faults into a running cluster whose nodes' configuration says `chaos: true`.
+    """Inject faults into a running cluster. Its nodes must be configured with `chaos: true`.
 
-    Faults of links and disks add up; `faults` shows those in force, `heal` takes them back.
+    Network and disk faults accumulate; `faults` lists them and `heal` removes them.
 
-    Exit status: 0 done; 1 refused; 2 usage; 3 no answer in time.
+    Exit status: 0 success; 1 rejected; 2 usage error; 3 timeout.
     """
 
 
@@ -33,25 +33,25 @@ cli.command_class = ClusterCommand
 
 
 def survey(session: Session) -> Nodes:
-    """Return the statuses of all nodes of the cluster. Ends the program if none answers."""
+    """Return the statuses of all members. Raises Failure if none responds."""
     with session.connect() as client:
         reports = client.status(all_members=True)
-    need_answer(reports)
+    require_response(reports)
     return inject.by_name(reports)
 
 
 def find(nodes: Nodes, name: str) -> Mapping[str, Any]:
-    """Return the status of a node. Ends the program if there is no such node, or it does not answer."""
+    """Return a node's status. Raises Failure if the node is unknown or did not respond."""
     if name not in nodes:
-        raise Failure(f"there is no node {name!r}; there are: {', '.join(nodes)}", ExitStatus.NO)
+        raise Failure(f"unknown node {name!r}; the nodes are: {', '.join(nodes)}", ExitStatus.FAILED)
     if nodes[name].get("error"):
         answering = ", ".join(other for other, report in nodes.items() if not report.get("error"))
-        raise Failure(f"{name} does not answer; nodes that do: {answering}", ExitStatus.NO_ANSWER)
+        raise Failure(f"{name} is not responding; available nodes: {answering}", ExitStatus.UNAVAILABLE)
     return nodes[name]
 
 
 def add_links(nodes: Nodes, added: Mapping[str, inject.Links]) -> None:
-    """Add link faults (node -> rules) to the active ones. Ends the program first if a node does not answer."""
+    """Add link faults to each node's active ones. Raises Failure, before any change, if a node did not respond."""
     reports = {name: find(nodes, name) for name in added}
     send_all(
         nodes,
@@ -69,7 +69,7 @@ def add_disk(nodes: Nodes, name: str, added: inject.Rule) -> None:
 
 
 def send_all(nodes: Nodes, faults: Mapping[str, Mapping[str, Any]]) -> None:
-    """Send each node its fault. Ends the program at the first that fails, and says which were done."""
+    """Send each node its fault. The first error raises a Failure that lists the nodes already changed."""
     from zraft.client.sync import Client
 
     done: list[str] = []
@@ -80,7 +80,9 @@ def send_all(nodes: Nodes, faults: Mapping[str, Mapping[str, Any]]) -> None:
             try:
                 inject.send(client, nodes[name]["endpoint"], fault)
             except ZraftError as error:
-                status = ExitStatus.NO_ANSWER if isinstance(error, OutcomeUnknown | Unavailable) else ExitStatus.NO
-                already = f" ({', '.join(done)}: done already)" if done else ""
+                status = (
+                    ExitStatus.UNAVAILABLE if isinstance(error, OutcomeUnknown | Unavailable) else ExitStatus.FAILED
+                )
+                already = f" ({', '.join(done)}: already applied)" if done else ""
                 raise Failure(f"{error}{already}", status) from error
             done.append(name)

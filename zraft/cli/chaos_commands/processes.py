@@ -1,4 +1,4 @@
-"""The commands of zraft-chaos that signal a node's process. They first make sure that it belongs to that node."""
+"""The zraft-chaos commands that signal a node's process, after verifying that the PID belongs to that node."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ import click
 
 from zraft.cli.chaos_commands.nodes import cli, find, survey
 from zraft.cli.shared.output import echo
-from zraft.cli.shared.program import SECONDS, ExitStatus, Failure, how_to_run, terminable, typed
+from zraft.cli.shared.program import SECONDS, ExitStatus, Failure, how_to_run, shell_path, terminable
 from zraft.cli.shared.session import Session
 from zraft.config import load_config
 from zraft.errors import ConfigError
 
-GONE_SECONDS = 5.0
+EXIT_SECONDS = 5.0
 """How long a killed process may take to disappear."""
 
 PROC = Path("/proc")
@@ -31,7 +31,7 @@ _POLL_SECONDS = 0.01
 
 
 class NodeOnThisMachine(NamedTuple):
-    """A running node. `pid`: of its process. `config`: the file that it was started with."""
+    """The process ID and configuration file of a node that runs on this machine."""
 
     pid: int
     config: Path
@@ -43,30 +43,32 @@ class NodeOnThisMachine(NamedTuple):
 def kill_node_command(session: Session, node: str) -> None:
     """Kill the process of NODE.
 
-    At once, by SIGKILL, if it runs on this machine.
+    Sends SIGKILL. The node must run on this machine.
 
     Example: zraft-chaos kill-node n1
     """
     found = process_of(find(survey(session), node))
     _signal(node, found.pid, signal.SIGKILL)
-    deadline = time.monotonic() + GONE_SECONDS
+    deadline = time.monotonic() + EXIT_SECONDS
     while _config_of(node, found.pid) is not None:
         if time.monotonic() > deadline:
-            raise Failure(f"{node} (process {found.pid}) is still there after {GONE_SECONDS:g} s", ExitStatus.NO_ANSWER)
+            raise Failure(
+                f"{node} (process {found.pid}) is still running after {EXIT_SECONDS:g} s", ExitStatus.UNAVAILABLE
+            )
         time.sleep(_POLL_SECONDS)
-    again = f"{how_to_run('zraft-node')} {typed(found.config)}"
+    again = f"{how_to_run('zraft-node')} {shell_path(found.config)}"
     echo(f"killed {node} (process {found.pid}); start it again: {again}")
 
 
 @cli.command("pause")
 @click.argument("node")
-@click.option("--for", "seconds", type=SECONDS, required=True, metavar="S", help="Seconds.")
+@click.option("--for", "seconds", type=SECONDS, required=True, metavar="S", help="Duration in seconds.")
 @click.pass_obj
 def pause_command(session: Session, node: str, seconds: float) -> None:
-    """Stop the process of NODE for S seconds.
+    """Suspend the process of NODE for S seconds.
 
-    By SIGSTOP, then SIGCONT, if it runs on this machine. It goes on when the time is over, and as well when this
-    command is ended by Ctrl-C, SIGTERM or SIGHUP.
+    Sends SIGSTOP, then SIGCONT. The node must run on this machine. It resumes early if this command is interrupted by
+    Ctrl-C, SIGTERM or SIGHUP.
 
     Example: zraft-chaos pause n1 --for 2.5
     """
@@ -75,44 +77,48 @@ def pause_command(session: Session, node: str, seconds: float) -> None:
         started = time.monotonic()
         try:
             _signal(node, found.pid, signal.SIGSTOP)
-            echo(f"{node} (process {found.pid}) stands still for {seconds:g} s; it goes on at once after Ctrl-C")
+            echo(f"{node} (process {found.pid}) is paused for {seconds:g} s; press Ctrl-C to resume it early")
             time.sleep(seconds)
         finally:
             _signal(node, found.pid, signal.SIGCONT)
-            echo(f"{node} goes on after {time.monotonic() - started:.1f} s")
+            echo(f"{node} resumed after {time.monotonic() - started:.1f} s")
 
 
 def _signal(node: str, pid: int, number: signal.Signals) -> None:
     try:
         os.kill(pid, number)
     except ProcessLookupError:
-        raise Failure(f"{node} (process {pid}) has ended", ExitStatus.NO) from None
+        raise Failure(f"{node} (process {pid}) has exited", ExitStatus.FAILED) from None
     except PermissionError:
-        raise Failure(f"{node} (process {pid}) belongs to another user, who has to do this", ExitStatus.NO) from None
+        raise Failure(
+            f"{node} (process {pid}) belongs to another user: run this as that user", ExitStatus.FAILED
+        ) from None
 
 
 # --- finding the process
 
 
 def process_of(report: Mapping[str, Any]) -> NodeOnThisMachine:
-    """Return the process of the node with this status. Ends the program if it is not on this machine: the same process
-    id may belong to any program here, if the node runs elsewhere or in a container."""
+    """Find the local process of the node with this status, or raise Failure.
+
+    The PID alone is not enough: if the node runs on another host or in a container, it may name an unrelated process.
+    """
     node, pid = report["node"], int(report["pid"])
     if not is_this_machine(report["endpoint"]):
         host = urlsplit(report["endpoint"]).hostname
-        raise Failure(f"{node} runs at {host}, which is not this machine: do this there", ExitStatus.NO)
+        raise Failure(f"{node} runs at {host}, which is not this machine: run this command there", ExitStatus.FAILED)
     config = _config_of(node, pid)
     if config is None:
         raise Failure(
-            f"process {pid} of this machine is no zraft-node of {node}: "
-            "it runs elsewhere, in a container or inside another program, so do this there",
-            ExitStatus.NO,
+            f"process {pid} on this machine is not the zraft-node of {node}: "
+            "if the node runs on another host or in a container, run this command there",
+            ExitStatus.FAILED,
         )
     return NodeOnThisMachine(pid, config)
 
 
 def is_this_machine(endpoint: str) -> bool:
-    """Return whether an endpoint is on this machine: only then a socket can be bound to its host."""
+    """Return whether an endpoint is local, by trying to bind a socket to its host."""
     with socket.socket() as probe:
         try:
             probe.bind((urlsplit(endpoint).hostname or "", 0))
@@ -122,11 +128,11 @@ def is_this_machine(endpoint: str) -> bool:
 
 
 def _config_of(node: str, pid: int) -> Path | None:
-    """Return the configuration file that process `pid` was started with; None if it is no zraft-node of that node."""
-    command, folder = _command_of(pid)
+    """Return the configuration file of process `pid`, or None if the process does not run this node."""
+    command, directory = _command_of(pid)
     names = [Path(argument).name for argument in command]
     begin = next((place for place, name in enumerate(names) if name in ("zraft.cli.node", "zraft-node")), len(names))
-    for path in (folder / argument for argument in command[begin + 1 :] if not argument.startswith("-")):
+    for path in (directory / argument for argument in command[begin + 1 :] if not argument.startswith("-")):
         with suppress(ConfigError):
             if load_config(path).node == node:
                 return path
@@ -134,7 +140,7 @@ def _config_of(node: str, pid: int) -> Path | None:
 
 
 def _command_of(pid: int) -> tuple[list[str], Path]:
-    """Return the arguments of a process, program first, and its working directory; none if there is no such process."""
+    """Return a process's argv and working directory. The argv is empty if the process does not exist."""
     process = PROC / str(pid)
     if (PROC / "self" / "cmdline").exists():
         try:
@@ -142,7 +148,6 @@ def _command_of(pid: int) -> tuple[list[str], Path]:
             return [os.fsdecode(argument) for argument in command], Path(os.readlink(process / "cwd"))
         except OSError:
             return [], Path()
-    # On other systems ps shows the arguments separated only by spaces. A relative path is taken from the present
-    # folder.
+    # Without /proc, fall back to ps. It loses argument boundaries and the working directory, so assume ours.
     shown = subprocess.run(["ps", "-ww", "-o", "command=", "-p", str(pid)], capture_output=True, text=True, check=False)
     return shown.stdout.split(), Path()

@@ -1,4 +1,4 @@
-"""zraft-chaos run and check: faults during a workload, and the verdict on a history."""
+"""zraft-chaos run and check: run a workload under faults, and check a history for linearizability."""
 
 from __future__ import annotations
 
@@ -23,10 +23,9 @@ from zraft.checker.history import HistoryError, read_lines
 from zraft.checker.linearizability import Verdict, check, explain
 from zraft.cli.chaos_commands.nodes import cli
 from zraft.cli.chaos_commands.processes import process_of
-from zraft.cli.client_commands.health import members_in, present_members
+from zraft.cli.client_commands.health import current_members, members_in
 from zraft.cli.shared.files import check_writable, read_text
-from zraft.cli.shared.output import align, print_json
-from zraft.cli.shared.output import echo
+from zraft.cli.shared.output import align, echo, print_json
 from zraft.cli.shared.program import FILE, SECONDS, ExitStatus, Failure, Number, WholeNumber, terminable
 from zraft.cli.shared.session import JSON, Session, session_options, use_credentials
 from zraft.config import ACTORS
@@ -49,8 +48,8 @@ def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> 
         return KINDS
     unknown = [name for name in names if name not in KINDS]
     if unknown or not names:
-        shown = f"{', '.join(map(repr, unknown))}: no kind of fault" if unknown else "no kind of fault is named"
-        raise click.BadParameter(f"{shown}; there are: {', '.join(KINDS)}, or all")
+        shown = f"{', '.join(map(repr, unknown))}: unknown fault kind" if unknown else "no fault kind given"
+        raise click.BadParameter(f"{shown}; choose from: {', '.join(KINDS)}, or all")
     return tuple(kind for kind in KINDS if kind in names)
 
 
@@ -60,78 +59,77 @@ def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> 
     type=Number(min=1),
     default=60.0,
     metavar="S",
-    help="Seconds with faults; healing and checking come after.",
+    help="Seconds of fault injection, before healing and checking.",
 )
-@click.option("--seed", type=int, default=1, metavar="N", help="Decides which fault comes when.")
+@click.option("--seed", type=int, default=1, metavar="N", help="Seed of the fault schedule.")
 @click.option(
     "--faults",
     callback=_kinds,
     default="all",
     metavar="LIST",
-    help=f"Kinds of faults, with commas: {', '.join(KINDS)}; or all.",
+    help=f"Comma-separated fault kinds: {', '.join(KINDS)}; or all.",
 )
 @click.option(
     "--clients",
     type=WholeNumber(1, 100),
     default=8,
     metavar="C",
-    help="Clients at a time, each with a session of its own; besides, for each node a reader and a client "
-    "of its port for JSON lines.",
+    help="Number of concurrent client sessions. Each node also gets a reader and a JSON lines client.",
 )
 @click.option(
     "--keys",
     type=WholeNumber(1, 1000),
     default=8,
     metavar="K",
-    help="Keys that all clients share.",
+    help="Number of keys shared by the clients.",
 )
 @click.option(
     "--nodes",
     type=click.Choice(["3", "5"]),
     default="3",
-    help="Of the cluster that is started for the run.",
+    help="Size of the temporary cluster.",
 )
 @click.option(
     "--report",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE.html",
-    help="Write a report for readers there, and beside it one for machines, FILE.json.",
+    help="Write an HTML report, and a machine-readable FILE.json next to it.",
 )
 @click.option(
     "--history",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE.jsonl",
-    help="Write the history there (else it is kept only if something was violated).",
+    help="Write the operation history to this file. By default it is deleted if all checks pass.",
 )
 @click.pass_obj
 def run_command(
     session: Session, duration: float, seed: int, faults: tuple[str, ...], clients: int, keys: int, nodes: str,
     report: Path | None, history: Path | None,
 ) -> None:  # fmt: skip
-    """Break a cluster while clients use it. Then see that nothing was lost.
+    """Run a workload under faults and verify the results.
 
-    Starts a cluster of its own in a temporary folder; with -e or -c, takes one that runs already (whose
-    nodes are then not killed, and paused only on this machine). Ends, heals and restarts all that it broke.
+    By default, starts a temporary cluster. With -e or -c, uses a running cluster: its nodes are never killed, and can
+    be paused only if they run on this machine. All faults are healed at the end.
 
-    Exit status: 0 all holds; 1 something was violated; 2 usage, or no verdict.
+    Exit status: 0 all checks passed; 1 violation; 2 usage error or no verdict.
     """
     # Imported here, because --help and usage errors do not need ZeroMQ, which is slow to import.
     from zraft.chaos.runner import Plan
 
     if report is not None and report.suffix == ".json":
-        raise click.UsageError(f"--report {report}: that is where the report for machines goes; name a .html file")
+        raise click.UsageError(f"--report {report}: that name is reserved for the JSON report; name a .html file")
     for path in filter(None, (history, report)):
         if str(path) == "-":
             raise Failure("-: name a file; stdout is for the verdict", ExitStatus.USAGE)
         check_writable(path)
-    folder = Path(tempfile.mkdtemp(prefix="zraft-chaos-"))
-    record = history or folder / "history.jsonl"
+    directory = Path(tempfile.mkdtemp(prefix="zraft-chaos-"))
+    record = history or directory / "history.jsonl"
     own = not session.names_a_cluster
     plan = Plan(duration, seed, faults, clients, keys, "" if own else f"zraft-chaos/{secrets.token_hex(4)}/")
     keep = own  # the logs show what happened to the nodes
     try:
         with terminable():
-            result = _run_own(plan, int(nodes), folder, record) if own else _run_on(session, plan, record)
+            result = _run_own(plan, int(nodes), directory, record) if own else _run_on(session, plan, record)
         if report is not None:
             _write_report(result, report)
         _print(result, session.as_json)
@@ -144,31 +142,31 @@ def run_command(
         raise
     finally:
         if keep:
-            places = shlex.quote(str(folder)), shlex.quote(str(record))
+            places = shlex.quote(str(directory)), shlex.quote(str(record))
             echo("logs of the nodes: {}; the history: {}".format(*places), err=True)
         else:
-            shutil.rmtree(folder, ignore_errors=True)
+            shutil.rmtree(directory, ignore_errors=True)
     click.get_current_context().exit(STATUSES[result.holds])
 
 
-def _run_own(plan: Plan, nodes: int, folder: Path, history: Path) -> Result:
+def _run_own(plan: Plan, nodes: int, directory: Path, history: Path) -> Result:
     from zraft.chaos.target import OwnNodes
     from zraft.testing import Cluster
 
-    echo(f"starts {nodes} nodes in {folder}", err=True)
+    echo(f"starting {nodes} nodes in {directory}", err=True)
     use_credentials("")
-    with Cluster(nodes, folder) as cluster:
+    with Cluster(nodes, directory) as cluster:
         cluster.start()
         actors = _actors_in(cluster.statuses().values())
         target = OwnNodes(cluster)
         seen = _drive(plan, target, actors, history)
-        # A logged error is no bug by itself: a node also logs one if its disk is full, for example.
+        # A logged error is not necessarily a bug: an injected full disk causes one too.
         bugs = [line for line in cluster.complaints() if " ERROR " not in line or "impossible:" in line]
     return _judge(plan, actors, seen, target.surprises + bugs)
 
 
 def _actors_in(reports: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the actors that all nodes have: some are only there if the configuration asks for them."""
+    """Return the actors that run on every node. Optional actors depend on the configuration."""
     return sorted(set(ACTORS).intersection(*(report["actors"] for report in reports)))
 
 
@@ -178,8 +176,8 @@ def _run_on(session: Session, plan: Plan, history: Path) -> Result:
     with session.connect() as client:
         reports = _members(client.status(all_members=True))
     if "nodes" in plan.kinds or "disk" in plan.kinds:
-        text = "nodes and disk faults end processes, which only a cluster that is started for the run can bear"
-        raise Failure(f"{text}: leave them out, or leave -e and -c out", ExitStatus.USAGE)
+        text = "`nodes` and `disk` faults kill processes, so they require a temporary cluster"
+        raise Failure(f"{text}: leave them out, or omit -e and -c", ExitStatus.USAGE)
     try:
         pids = {report["node"]: process_of(report).pid for report in reports} if "pauses" in plan.kinds else {}
     except Failure as failure:
@@ -189,13 +187,13 @@ def _run_on(session: Session, plan: Plan, history: Path) -> Result:
 
 
 def _members(reports: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Return the statuses of the present members. Ends the program if one does not answer."""
-    answers = present_members(reports)
-    silent = set(members_in(reports).clients) - {report["node"] for report in answers}
+    """Return the statuses of the current members. Raises Failure if any did not respond."""
+    responses = current_members(reports)
+    silent = set(members_in(reports).clients) - {report["node"] for report in responses}
     if silent:
-        words = f"{', '.join(sorted(silent))} does not answer: begin with a cluster that is whole"
-        raise Failure(words, ExitStatus.USAGE)
-    return answers
+        message = f"{', '.join(sorted(silent))} is not responding: all members must be up before a run"
+        raise Failure(message, ExitStatus.USAGE)
+    return responses
 
 
 def _drive(plan: Plan, target: Target, actors: Sequence[str], history: Path) -> Seen:
@@ -215,7 +213,7 @@ def _judge(plan: Plan, actors: Sequence[str], seen: Seen, complaints: Sequence[s
     from zraft.chaos.result import make_result
 
     operations = seen.recorder.operations
-    echo(f"checks {len(operations):,} operations", err=True)
+    echo(f"checking {len(operations):,} operations", err=True)
     return make_result(plan, actors, seen, check(operations, time.monotonic, CHECK_SECONDS), complaints)
 
 
@@ -254,13 +252,13 @@ def _print(result: Result, as_json: bool) -> None:
     type=SECONDS,
     default=60.0,
     metavar="S",
-    help="Give up without a verdict after so many seconds.",
+    help="Give up without a verdict after this many seconds.",
 )
 @click.pass_obj
 def check_command(session: Session, history: Path, timeout: float) -> None:
-    """Say whether a recorded history is linearizable. If it is not, show what cannot have happened.
+    """Check a recorded history for linearizability. On a violation, shows the conflicting operations.
 
-    Exit status: 0 linearizable; 1 not; 2 no verdict, or a file that is no history.
+    Exit status: 0 linearizable; 1 not linearizable; 2 no verdict or invalid file.
     """
     source, text = read_text(history)
     try:
@@ -269,8 +267,8 @@ def check_command(session: Session, history: Path, timeout: float) -> None:
         raise Failure(f"{source}: {error}", ExitStatus.USAGE) from error
     report = check(operations, time.monotonic, timeout)
     if not any(operation.outcome == "ok" for operation in operations):
-        words = "no operation of this history has succeeded" if operations else "this history is empty"
-        report = replace(report, verdict=Verdict.NONE, reason=f"{words}, so it proves nothing")
+        message = "no operation of this history has succeeded" if operations else "this history is empty"
+        report = replace(report, verdict=Verdict.NONE, reason=f"{message}, so it proves nothing")
     failure = report.failure
     data = {
         "verdict": report.verdict.value,

@@ -8,9 +8,9 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from zraft.cli.client_commands.health import present_members
+from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared import output
-from zraft.cli.shared.files import Show, new_file, progress_bar, whole_stdout
+from zraft.cli.shared.files import Show, buffered_stdout, new_file, progress_bar
 from zraft.cli.shared.program import FILE, ExitStatus, Failure, hidden_alias
 from zraft.cli.shared.session import Session, SessionCommand
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
@@ -36,7 +36,7 @@ def _backup_sources(status: Sequence[Mapping[str, Any]]) -> list[Mapping[str, An
         loading = bool(node.get("loading")) or node.get("last_applied") is None
         return loading, node.get("role") == "leader", -int(node.get("last_applied") or 0)
 
-    return sorted(present_members(status), key=rank)
+    return sorted(current_members(status), key=rank)
 
 
 # --- snapshot
@@ -58,14 +58,14 @@ def snapshot_command(session: Session, nodes: tuple[str, ...]) -> None:
         for name in nodes:
             if name not in endpoints:
                 names = ", ".join(sorted(endpoints))
-                raise Failure(f"{name} does not answer; nodes that do: {names}", ExitStatus.NO_ANSWER)
+                raise Failure(f"{name} is not responding; available nodes: {names}", ExitStatus.UNAVAILABLE)
         for name in dict.fromkeys(nodes or sorted(endpoints)):
             try:
-                saved[name] = client.compact(endpoints[name], timeout=max(session.timeout, SNAPSHOT_SECONDS))
+                saved[name] = client.snapshot(endpoints[name], timeout=max(session.timeout, SNAPSHOT_SECONDS))
             except InvalidRequest as error:
-                failures.append(Failure(f"{name}: {error}", ExitStatus.NO))
+                failures.append(Failure(f"{name}: {error}", ExitStatus.FAILED))
             except (OutcomeUnknown, Unavailable) as error:
-                failures.append(Failure(f"{name}: {error}", ExitStatus.NO_ANSWER))
+                failures.append(Failure(f"{name}: {error}", ExitStatus.UNAVAILABLE))
     if saved or session.as_json:
         data = [{"node": name, "index": index, "bytes": size} for name, (index, size) in saved.items()]
         rows = [(name, str(index), str(size)) for name, (index, size) in saved.items()]
@@ -93,7 +93,7 @@ def backup_command(session: Session, file: Path, stale: bool) -> None:
     serving requests. Use `restore` to create a new cluster from it. With authentication, this requires the admin role.
     """
     to_stdout = str(file) == "-"
-    with whole_stdout() if to_stdout else new_file(file) as target, session.connect() as client:
+    with buffered_stdout() if to_stdout else new_file(file) as target, session.connect() as client:
         revision = 0 if stale else client.revision()
         report = _backup_sources(session.status_of(client))[0]
         with progress_bar(f"{report['node']} -> {file.name}") as show:
@@ -110,12 +110,14 @@ def _copy(client: Client, report: Mapping[str, Any], revision: int, target: IO[b
     node, endpoint = report["node"], report["endpoint"]
     for _ in range(MAX_ATTEMPTS):
         try:
-            saved = client.compact(endpoint, revision, timeout=SNAPSHOT_SECONDS)
+            saved = client.snapshot(endpoint, revision, timeout=SNAPSHOT_SECONDS)
         except PermissionDenied as error:
-            raise Failure("permission denied: backup requires credentials with the admin role", ExitStatus.NO) from error
+            raise Failure(
+                "permission denied: backup requires credentials with the admin role", ExitStatus.FAILED
+            ) from error
         except InvalidRequest as error:
             reason = str(error).removeprefix("snapshot: ")  # the user ran `backup`, not `snapshot`
-            raise Failure(f"{node}: {reason}", ExitStatus.NO) from error
+            raise Failure(f"{node}: {reason}", ExitStatus.FAILED) from error
         except OutcomeUnknown:
             continue  # an actor of the node was restarted
         target.seek(0)
@@ -125,9 +127,9 @@ def _copy(client: Client, report: Mapping[str, Any], revision: int, target: IO[b
         except (InvalidRequest, OutcomeUnknown):
             continue  # the snapshot was replaced by a newer one
         except StorageError as error:
-            raise Failure(f"what {node} sent is no whole snapshot: {error}", ExitStatus.NO) from error
+            raise Failure(f"{node} sent a corrupt or incomplete snapshot: {error}", ExitStatus.FAILED) from error
         return saved
-    raise Unavailable(f"{node} took a new snapshot each time before the last one was copied: try again later")
+    raise Unavailable(f"{node} kept replacing its snapshot during the copy: try again later")
 
 
 def _copy_snapshot(client: Client, endpoint: str, saved: SavedSnapshot, target: IO[bytes], show: Show) -> None:
@@ -144,4 +146,4 @@ def _copy_snapshot(client: Client, endpoint: str, saved: SavedSnapshot, target: 
         offset += len(data)
         show(offset, saved.size)
     if not parser.complete:
-        raise CorruptSnapshot(f"it stops after {offset} bytes, before its end")
+        raise CorruptSnapshot(f"truncated after {offset} bytes")

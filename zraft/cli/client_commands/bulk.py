@@ -5,19 +5,19 @@ from __future__ import annotations
 import json
 import os
 import re
-from contextlib import suppress
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
 import click
 
 from zraft.cli.client_commands.json_input import (
-    Mistake,
+    InputError,
     check_fields,
     checked_at,
-    mistakes_in,
+    input_errors_in,
     parse,
     shown,
     to_bytes,
@@ -25,7 +25,7 @@ from zraft.cli.client_commands.json_input import (
 )
 from zraft.cli.client_commands.key_values import Holder, fence_option, revision_option
 from zraft.cli.shared import output
-from zraft.cli.shared.files import given_file, name_of, progress_bar
+from zraft.cli.shared.files import name_of, progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, ExitStatus, Failure
 from zraft.cli.shared.session import Session, SessionCommand, given
 from zraft.config.typed import encoding_of
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from zraft.client.sync import Client
 
 PAGE_KEYS = 4096
-MOST_PUTS = 128
-MOST_BYTES = 1024 * 1024
+MAX_PUTS = 128
+MAX_BYTES = 1024 * 1024
 """The size limit of one import transaction. A larger value gets a transaction of its own."""
 FIELDS = ("key", "value", "create_revision", "mod_revision", "version", "lease")
 """The fields of an import record. Only key and value are required; `range -o json` and `export` add the others."""
@@ -62,7 +62,7 @@ def export_command(session: Session, backup: Path | None, revision: int | None, 
     """
     if backup is not None:
         if revision is not None:
-            raise click.UsageError("a backup has one revision: leave --revision out")
+            raise click.UsageError("--revision cannot be used with --backup")
         _print_lines(_entries_in(backup, os.fsencode(prefix)))
         return
     with session.connect() as client:
@@ -74,7 +74,7 @@ def export_command(session: Session, backup: Path | None, revision: int | None, 
             raise Failure(
                 "the export is incomplete: its revision was compacted because of concurrent writes. Use "
                 "`zraft-cli backup FILE`, then `zraft-cli export --backup FILE`",
-                ExitStatus.NO,
+                ExitStatus.FAILED,
             ) from error
 
 
@@ -102,7 +102,7 @@ def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
     from zraft import offline
     from zraft.client.values import key_value
 
-    with given_file(backup) as path, progress_bar(f"reading {backup.name}") as show:
+    with seekable_input(backup) as path, progress_bar(f"reading {backup.name}") as show:
         state, _ = offline.read_backup(path, show)
     return map(key_value, offline.entries_in(state.machine, prefix))
 
@@ -117,7 +117,7 @@ def inspect_command(session: Session, file: Path) -> None:
     """Verify the backup FILE and print a summary. Use `export --backup FILE` to print its keys."""
     from zraft import offline
 
-    with given_file(file) as path, progress_bar(f"reading {file.name}") as show:
+    with seekable_input(file) as path, progress_bar(f"reading {file.name}") as show:
         state, _ = offline.read_backup(path, show)
         size = path.stat().st_size
     machine, term, members = state
@@ -158,11 +158,11 @@ def import_command(session: Session, fence: Holder | None, file: Path) -> None:
     from zraft.txn import put
 
     source = name_of(file)
-    with given_file(file) as path:
+    with seekable_input(file) as path:
         counts = Counter(put is not None for put in _puts(path, source))
         total, left_out = counts[True], counts[False]
         if not path.stat().st_size:
-            raise Failure(f"{source} is empty: there is nothing to import", ExitStatus.NO)
+            raise Failure(f"{source} is empty: there is nothing to import", ExitStatus.FAILED)
         done = 0
         with session.connect() as client, progress_bar(f"{total} keys") as show:
             try:
@@ -172,12 +172,12 @@ def import_command(session: Session, fence: Holder | None, file: Path) -> None:
                     show(done, total)
             except (ZraftError, KeyboardInterrupt):
                 if done:
-                    click.echo(f"{done} keys were imported; run the same command again to go on", err=True)
+                    click.echo(f"{done} keys were imported; run the same command again to continue", err=True)
                 raise
     session.print({"imported": done}, f"imported {done} keys")
     if left_out:
-        words = "keys belonged to a lease and are left out: whoever had the lease has to set them anew"
-        click.echo(f"{left_out} {words}", err=True)
+        message = "keys were skipped because they were attached to a lease; their owners must set them again"
+        click.echo(f"{left_out} {message}", err=True)
 
 
 def _puts(path: Path, source: str) -> Iterator[tuple[bytes, bytes] | None]:
@@ -185,12 +185,12 @@ def _puts(path: Path, source: str) -> Iterator[tuple[bytes, bytes] | None]:
     from zraft.client.requests import checked_key, checked_value
 
     try:
-        for place, data in _entries(path, source):
-            with mistakes_in(f"{source}: {place}"):
+        for location, data in _entries(path, source):
+            with input_errors_in(f"{source}: {location}"):
                 fields = check_fields(data, "", FIELDS)
                 for name in ("key", "value"):
                     if name not in fields:
-                        raise Mistake("", f'the field "{name}" is missing')
+                        raise InputError("", f'the field "{name}" is missing')
                 with checked_at(""):
                     key = checked_key(to_bytes(fields["key"], "key"))
                     value = checked_value(to_bytes(fields["value"], "value"))
@@ -212,7 +212,7 @@ def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
         for number, line in enumerate(lines, 1):
             if line.lstrip().startswith("["):
                 items = parse(line + lines.read(), source, number)
-                yield from ((f"item {place}", item) for place, item in enumerate(items, 1))
+                yield from ((f"item {location}", item) for location, item in enumerate(items, 1))
             elif line.strip():
                 yield f"line {number}", parse(line, source, number, ONE_LINE)
 
@@ -237,7 +237,7 @@ def _batches(puts: Iterable[tuple[bytes, bytes]]) -> Iterator[dict[bytes, bytes]
     size = 0
     for key, value in puts:
         size += len(key) + len(value)
-        if batch and (key in batch or len(batch) == MOST_PUTS or size > MOST_BYTES):
+        if batch and (key in batch or len(batch) == MAX_PUTS or size > MAX_BYTES):
             yield batch
             batch, size = {}, len(key) + len(value)
         batch[key] = value

@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from zraft.client.sync import Client
     from zraft.txn import Comparison
 
-DELETED_AT_ONCE = 4096
-"""A transaction changes no more keys."""
+MAX_DELETE_BATCH = 4096
+"""The maximum number of keys that one transaction may change."""
 
 revision_option = click.option(
     "--revision",
     type=WholeNumber(min=1),
     metavar="N",
-    help="Read the keys as they were at this revision. Nodes forget old ones.",
+    help="Read at this past revision, which must not have been compacted.",
 )
 
 
@@ -56,14 +56,14 @@ fence_option = click.option(
     help='Write only while a lock is held. Under `lock` or `elect`, pass "$ZRAFT_FENCE".',
 )
 ttl_option = click.option(
-    "--ttl", type=TTL, metavar="S", help="Delete the key after so many seconds, unless it is set again."
+    "--ttl", type=TTL, metavar="S", help="Delete the key after this many seconds, unless it is set again."
 )
-lease_option = click.option("--lease", type=int, metavar="ID", help="Delete the key when this lease ends.")
+lease_option = click.option("--lease", type=int, metavar="ID", help="Attach the key to this lease.")
 
 
 def _put_options(ttl: float | None, lease: int | None, fence: Holder | None) -> dict[str, Any]:
     if ttl and lease:
-        raise click.UsageError("--ttl makes a lease of its own: give --ttl or --lease")
+        raise click.UsageError("--ttl and --lease are mutually exclusive")
     return given(ttl=ttl, lease=lease, fence=fence)
 
 
@@ -77,35 +77,35 @@ def _put_options(ttl: float | None, lease: int | None, fence: Holder | None) -> 
 def set_command(
     session: Session, ttl: float | None, lease: int | None, fence: Holder | None, key: str, value: str
 ) -> None:
-    """Give KEY the value VALUE and print the revision. VALUE - is read from stdin, every byte of it."""
+    """Set KEY to VALUE and print the new revision. If VALUE is -, it is read verbatim from stdin."""
     if not key:
-        click.echo("the key is empty: is a variable of your script not set?", err=True)
+        click.echo("the key is empty: is a shell variable unset?", err=True)
     options = _put_options(ttl, lease, fence)
     data = stdin().read(MAX_VALUE_BYTES + 1) if value == "-" else os.fsencode(value)
     if len(data) > MAX_VALUE_BYTES:
-        raise Failure(f"the value is too large: the limit is {MAX_VALUE_BYTES:,} bytes", ExitStatus.NO)
+        raise Failure(f"the value is too large: the limit is {MAX_VALUE_BYTES:,} bytes", ExitStatus.FAILED)
     with session.connect() as client:
         revision = client.set(os.fsencode(key), data, **options)
     session.print({"revision": revision}, revision)
 
 
 @click.command("get", cls=SessionCommand, short_help="Print the value of a key.")
-@click.option("--raw", is_flag=True, help="Write exactly the bytes of the value, without a newline after them.")
+@click.option("--raw", is_flag=True, help="Write the exact bytes of the value, without a trailing newline.")
 @revision_option
 @click.argument("key")
 @click.pass_obj
 def get_command(session: Session, raw: bool, revision: int | None, key: str) -> None:
-    """Print the value of KEY alone; status 1 if there is none.
+    """Print the value of KEY. Exits with status 1 if the key does not exist.
 
-    A newline follows the value, unless it has a NUL byte, as images and archives have. For other files use --raw:
+    A newline is appended unless the value contains a NUL byte. Use --raw to save a value to a file unchanged.
 
-    zraft-cli get --raw site.crt >site.crt
+    Example: zraft-cli get --raw site.crt >site.crt
     """
     with session.connect() as client:
         entry = client.get_entry(os.fsencode(key), **given(revision=revision))
     if entry is None:
         session.print(None, None)
-        raise Failure(f"{key!r} is absent", ExitStatus.NO)
+        raise Failure(f"{key!r} is absent", ExitStatus.FAILED)
     is_text = b"\0" not in entry.value
     if raw:
         click.echo(entry.value, nl=False)
@@ -114,20 +114,20 @@ def get_command(session: Session, raw: bool, revision: int | None, key: str) -> 
     elif is_text or not sys.stdout.isatty():
         click.echo(entry.value, nl=is_text)
     else:
-        hint = f"{len(entry.value):,} bytes that are no text; to have them in a file: get --raw KEY >FILE"
+        hint = f"the value is binary ({len(entry.value):,} bytes); save it with: get --raw KEY >FILE"
         raise Failure(hint, ExitStatus.USAGE)
 
 
-@click.command("delete", cls=SessionCommand, short_help="Delete a key, or all with a prefix.")
-@click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY; asks first on a terminal.")
-@click.option("--yes", is_flag=True, help="With --prefix: do not ask.")
+@click.command("delete", cls=SessionCommand, short_help="Delete a key, or all keys with a prefix.")
+@click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY; prompts first on a terminal.")
+@click.option("--yes", is_flag=True, help="With --prefix: skip the confirmation.")
 @fence_option
 @click.argument("key")
 @click.pass_obj
 def delete_command(session: Session, prefix: bool, yes: bool, fence: Holder | None, key: str) -> None:
-    """Delete KEY; status 1 if there was none.
+    """Delete KEY. Exits with status 1 if nothing was deleted.
 
-    With --prefix, up to 4,096 keys go in one step, more in several.
+    With --prefix, keys are deleted in transactions of up to 4,096 keys, so a large deletion is not atomic.
     """
     can_ask = sys.stdin is not None and sys.stdin.isatty()
     if prefix and not key and not yes and not can_ask:
@@ -140,7 +140,7 @@ def delete_command(session: Session, prefix: bool, yes: bool, fence: Holder | No
     text = (f"deleted {count}" if prefix else "deleted") if count else None
     session.print({"deleted": count if prefix else bool(count)}, text)
     if not count:
-        raise Failure(f"no key begins with {key!r}" if prefix else f"{key!r} is absent", ExitStatus.NO)
+        raise Failure(f"no key begins with {key!r}" if prefix else f"{key!r} is absent", ExitStatus.FAILED)
 
 
 def _delete_prefix(client: Client, prefix: bytes, fence: Holder | None, ask: bool) -> int:
@@ -148,28 +148,28 @@ def _delete_prefix(client: Client, prefix: bytes, fence: Holder | None, ask: boo
 
     if ask:
         count = client.range(prefix, limit=0).total
-        what = f"begin with {output.printable(prefix)!r}" if prefix else "there are"
-        if count and not click.confirm(f"Delete all {count} keys that {what}?", err=True):
-            raise Failure("nothing was deleted", ExitStatus.NO)
-    count, at_once = 0, DELETED_AT_ONCE
+        scope = f"that begin with {output.printable(prefix)!r}" if prefix else "in the cluster"
+        if count and not click.confirm(f"Delete all {count} keys {scope}?", err=True):
+            raise Failure("nothing was deleted", ExitStatus.FAILED)
+    count, batch_size = 0, MAX_DELETE_BATCH
     try:
-        while keys := client.range(prefix, limit=at_once, keys_only=True):
+        while keys := client.range(prefix, limit=batch_size, keys_only=True):
             keys_to_last = between(keys[0].key, keys[-1].key + b"\0")
             try:
                 count += client.txn([], [delete(keys_to_last)], **given(fence=fence)).results[0]
-            except InvalidRequest:  # these are too large for one step
-                if at_once == 1:
+            except InvalidRequest:  # the batch is too large for one transaction
+                if batch_size == 1:
                     raise
-                at_once = max(1, at_once // 8)
+                batch_size = max(1, batch_size // 8)
     except (ZraftError, KeyboardInterrupt):
         if count:
-            click.echo(f"{count} keys were deleted; run the same command again to go on", err=True)
+            click.echo(f"{count} keys were deleted; run the same command again to continue", err=True)
         raise
     return count
 
 
-@click.command("cas", cls=SessionCommand, short_help="Set a key if it has an expected value.")
-@click.option("--absent", is_flag=True, help="Expect no value at all: cas --absent KEY NEW.")
+@click.command("cas", cls=SessionCommand, short_help="Compare and swap the value of a key.")
+@click.option("--absent", is_flag=True, help="Require that the key does not exist: cas --absent KEY NEW.")
 @ttl_option
 @lease_option
 @fence_option
@@ -185,7 +185,7 @@ def cas_command(
     key: str,
     values: tuple[str, ...],
 ) -> None:
-    """Give KEY the value NEW if its value is OLD (with --absent: if it has none); status 1 if it is not."""
+    """Atomically set KEY to NEW if its current value is OLD. Exits with status 1 if the comparison fails."""
     if len(values) != (1 if absent else 2):
         raise click.UsageError("expected KEY OLD NEW, or --absent KEY NEW")
     expected = None if absent else os.fsencode(values[0])
@@ -194,14 +194,14 @@ def cas_command(
         swapped = client.cas(os.fsencode(key), expected, os.fsencode(values[-1]), **options)
     session.print({"swapped": swapped}, "swapped" if swapped else None)
     if not swapped:
-        what = "has a value" if absent else "has another value or none"
-        raise Failure(f"not swapped: {key!r} {what}", ExitStatus.NO)
+        what = "has a value" if absent else "has a different value or does not exist"
+        raise Failure(f"not swapped: {key!r} {what}", ExitStatus.FAILED)
 
 
 @click.command("range", cls=SessionCommand, short_help="Print all keys that begin with a prefix.")
 @click.option("--limit", type=WholeNumber(min=1), metavar="N", help="Print the first N keys only.")
-@click.option("--keys-only", is_flag=True, help="Print no values.")
-@click.option("--count", is_flag=True, help="Print only how many keys there are.")
+@click.option("--keys-only", is_flag=True, help="Omit the values.")
+@click.option("--count", is_flag=True, help="Print only the number of keys.")
 @revision_option
 @click.argument("prefix")
 @click.pass_obj
@@ -210,11 +210,11 @@ def range_command(
 ) -> None:
     """Print all keys that begin with PREFIX ("" for all), in order, with their values.
 
-    On a terminal long values are cut. Elsewhere each line is KEY, a tab, and VALUE, as they are; if they may have tabs
-    or newlines in them, use `export` or -o json.
+    On a terminal, long values are truncated. Otherwise each line is the raw KEY, a tab and the raw VALUE; use `export`
+    or -o json if they may contain tabs or newlines.
     """
     if count and (limit or keys_only):
-        raise click.UsageError("--count prints no keys, so --limit and --keys-only do not go with it")
+        raise click.UsageError("--count cannot be combined with --limit or --keys-only")
     with session.connect() as client:
         options = given(limit=0 if count else limit, keys_only=keys_only or None, revision=revision)
         entries = client.range(os.fsencode(prefix), **options)

@@ -1,4 +1,4 @@
-"""zraft-cli lock, elect and locks: run a command while it holds a lock, or leads."""
+"""zraft-cli lock, elect and locks: run a command under a lock or as an elected leader, and list the holders."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ _ttl_option = click.option(
     type=TTL,
     default=10.0,
     metavar="S",
-    help="Seconds after which others get it if this program dies or cannot reach the cluster.",
+    help="Lease TTL: seconds until another client can take over if this one crashes or is disconnected.",
 )
 _wait_option = click.option(
     "--wait",
     type=Number(0),
     metavar="S",
-    help="Wait at most so many seconds, then exit with status 1; 0: do not wait. Else as long as it takes.",
+    help="Exit with status 1 after waiting this many seconds; 0 does not wait. Default: no limit.",
 )
 _command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, metavar="-- COMMAND...")
 
@@ -65,7 +65,7 @@ def lock_command(session: Session, ttl: float, wait: float | None, name: str, co
 @click.command("elect", cls=RunningCommand, short_help="Run a command while leading an election.")
 @_ttl_option
 @_wait_option
-@click.option("--value", default="", help="What others see of the leader, such as its address.")
+@click.option("--value", default="", help="Value to publish while leading, such as an address.")
 @click.argument("name")
 @_command_argument
 @click.pass_obj
@@ -101,17 +101,19 @@ def _run(
                 raise SystemExit(run_locked(line, name, ttl, command))
         finally:
             release()
-    raise Failure(f"{name!r} is held by somebody else", ExitStatus.NO)
+    raise Failure(f"{name!r} is held by another client", ExitStatus.FAILED)
 
 
 @click.command("locks", cls=SessionCommand, short_help="List locks and elections.")
-@click.option("--holders", type=WholeNumber(min=1), default=1, metavar="N", help="For semaphores: their limit.")
+@click.option(
+    "--holders", type=WholeNumber(min=1), default=1, metavar="N", help="Holder limit, when listing semaphores."
+)
 @click.argument("prefix", default="")
 @click.pass_obj
 def locks_command(session: Session, holders: int, prefix: str) -> None:
-    """List locks and elections whose names begin with PREFIX: who holds each, and who waits.
+    """List the holders and waiters of locks and elections whose names begin with PREFIX.
 
-    A holder is shown by its lease; `zraft-cli lease show` tells how long that is left. The cluster does not store a
+    Each is identified by its lease; `zraft-cli lease show` prints the remaining time. The cluster does not store a
     semaphore's limit: pass it as --holders, or all holders but the first are shown as waiting.
     """
     from zraft.recipes.locks import READER

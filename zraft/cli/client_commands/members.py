@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from zraft.cli.shared import output
-from zraft.cli.shared.program import ExitStatus, Failure, Parsed, need_answer
+from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
 from zraft.cli.shared.session import Session, SessionGroup
 from zraft.config import parse_address, parse_node_id
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 POLL_SECONDS = 0.1
 STATUS_SECONDS = 0.5
-"""How long a node may take to answer while a change is watched."""
+"""The timeout of each status request while waiting for a membership change."""
 
 Report = Mapping[str, Any]
 Roles = Mapping[str, str]
-"""Node -> voter or learner."""
+"""Maps each node ID to "voter" or "learner"."""
 
 
 def _node_ids(text: str) -> tuple[str, ...]:
@@ -33,7 +33,7 @@ def _node_ids(text: str) -> tuple[str, ...]:
 def _member_address(text: str) -> tuple[str, str]:
     node, equals, address = text.partition("=")
     if not equals:
-        raise ValueError(f"{text!r}: expected like n4=tcp://127.0.0.1:7104")
+        raise ValueError(f"{text!r}: expected a value like n4=tcp://127.0.0.1:7104")
     return parse_node_id(node), parse_address(address)
 
 
@@ -44,22 +44,22 @@ MEMBER_ADDRESS = Parsed("ID=ADDR", _member_address)
 
 @click.group("members", cls=SessionGroup, short_help="Show and change the members of the cluster.")
 def members_group() -> None:
-    """The members of the cluster, and changes of them while it serves.
+    """List and change the members of a running cluster.
 
-    A change is made by the leader, step by step, and goes on if this program ends or another node becomes the leader.
-    One change at a time. A new node is first a learner, which receives the log; it votes once it has caught up.
+    The leader performs one membership change at a time. A change continues even if this program exits or the leader
+    fails. A new node joins as a non-voting learner and becomes a voter once it has caught up.
     """
 
 
 @members_group.command("list")
 @click.pass_obj
 def list_command(session: Session) -> None:
-    """Print the members. The leader is asked for them or, if there is none, the node that is furthest.
+    """List the members. The list comes from the leader or, without one, from the most up-to-date node.
 
-    MATCH is the log entry up to which a member holds the log. A change that is under way is told on stderr.
+    MATCH is the highest log index replicated to a member. A change in progress is reported on stderr.
     """
     with session.connect() as client:
-        best = _best(client.status(all_members=True), must=True)
+        best = _best(client.status(all_members=True), required=True)
     members = _with_leader(best)
     rows = [
         (member["id"], _role(member), *(output.shown(member.get(name)) for name in ("peer", "client", "match_index")))
@@ -67,27 +67,29 @@ def list_command(session: Session) -> None:
     ]
     session.print_table(members, ("ID", "ROLE", "PEER", "CLIENT", "MATCH"), rows)
     if best.get("change"):
-        click.echo(f"a change is under way, to voters {', '.join(best['change']['target'])}", err=True)
+        click.echo(
+            f"a membership change is in progress; target voters: {', '.join(best['change']['target'])}", err=True
+        )
 
 
 @members_group.command("add")
 @click.argument("node", metavar="ID", type=NODE_ID)
-@click.option("--peer", required=True, type=ADDRESS, help="Where other nodes reach it.")
-@click.option("--client", required=True, type=ADDRESS, help="Where clients reach it.")
-@click.option("--learner", is_flag=True, help="Leave it a learner, without a vote, until `members promote`.")
+@click.option("--peer", required=True, type=ADDRESS, help="Peer address of the new node.")
+@click.option("--client", required=True, type=ADDRESS, help="Client address of the new node.")
+@click.option("--learner", is_flag=True, help="Keep the node a non-voting learner until `members promote`.")
 @click.pass_obj
 def add_command(session: Session, node: str, peer: str, client: str, learner: bool) -> None:
-    """Add the node ID, and show how it catches up until it votes.
+    """Add the node ID and wait until it has caught up.
 
-    It has to run already, with `join: true`. Nothing is changed unless it is that node which answers at both addresses,
-    and it is empty.
+    The node must already be running with `join: true`, have no data, and respond at both addresses. Otherwise nothing
+    is changed.
     """
-    role, words = ("learner", "a learner") if learner else ("voter", "a voting member")
+    role, message = ("learner", "a learner") if learner else ("voter", "a voting member")
     _change(
         session,
         lambda cluster: cluster.add_member(node, peer, client, learner=learner),
         lambda roles: roles.get(node) == role,
-        f"{node} is {words}",
+        f"{node} is {message}",
         {node: peer},
     )
 
@@ -96,21 +98,21 @@ def add_command(session: Session, node: str, peer: str, client: str, learner: bo
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.pass_obj
 def remove_command(session: Session, node: str) -> None:
-    """Take the node ID out of the cluster; a leader hands over first. Then stop it: it has no part in anything more.
+    """Remove the node ID from the cluster. You can stop the node afterwards.
 
-    Of a node that is still catching up, this cancels the adding.
+    A leader transfers leadership first. Removing a node that is still catching up cancels its addition.
     """
-    words = f"{node} is no member any more"
-    _change(session, lambda cluster: cluster.remove_member(node), lambda roles: node not in roles, words)
+    message = f"{node} is no member any more"
+    _change(session, lambda cluster: cluster.remove_member(node), lambda roles: node not in roles, message)
 
 
 @members_group.command("promote")
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.pass_obj
 def promote_command(session: Session, node: str) -> None:
-    """Make a voting member of the learner ID, once it has caught up."""
-    words = f"{node} is a voting member"
-    _change(session, lambda cluster: cluster.promote_member(node), lambda roles: roles.get(node) == "voter", words)
+    """Promote the learner ID to a voter once it has caught up."""
+    message = f"{node} is a voting member"
+    _change(session, lambda cluster: cluster.promote_member(node), lambda roles: roles.get(node) == "voter", message)
 
 
 @members_group.command("set")
@@ -121,10 +123,10 @@ def promote_command(session: Session, node: str) -> None:
     type=(NODE_ID, ADDRESS, ADDRESS),
     multiple=True,
     metavar="ID PEER CLIENT",
-    help="The same as --peer and --client of one node, in this order; may be repeated.",
+    help="Shorthand for --peer and --client of one new member; may be repeated.",
 )
-@click.option("--client", "clients", type=MEMBER_ADDRESS, multiple=True, help="Where clients reach a new member.")
-@click.option("--peer", "peers", type=MEMBER_ADDRESS, multiple=True, help="Where other nodes reach a new member.")
+@click.option("--client", "clients", type=MEMBER_ADDRESS, multiple=True, help="Client address of a new member.")
+@click.option("--peer", "peers", type=MEMBER_ADDRESS, multiple=True, help="Peer address of a new member.")
 @click.pass_obj
 def set_command(
     session: Session,
@@ -133,9 +135,9 @@ def set_command(
     peers: Sequence[tuple[str, str]],
     clients: Sequence[tuple[str, str]],
 ) -> None:
-    """Have exactly these voting members, in one step.
+    """Replace the set of voters atomically.
 
-    Name the addresses of one that is no member yet:
+    Give both addresses of each new member:
 
     \b
     zraft-cli members set n1,n2,n4 --peer n4=tcp://127.0.0.1:7204 --client n4=tcp://127.0.0.1:7104
@@ -165,19 +167,19 @@ def _change(
     session: Session,
     begin: Callable[[Client], int],
     is_reached: Callable[[Roles], bool],
-    words: str,
+    message: str,
     peers: Mapping[str, str] | None = None,
 ) -> None:
-    """Begin a change, wait until it is complete, and print `words`. `peers`: where others reach the new nodes."""
-    fate = "may have begun"
+    """Start a membership change, wait for it, and print `message`. `peers` has the peer addresses of the new nodes."""
+    state = "may have begun"
     try:
         with session.connect() as client:
             index = begin(client)
-            fate = "goes on without this program"
+            state = "continues in the cluster"
             best = _watch(client, index, is_reached, peers or {}, session.timeout)
     except KeyboardInterrupt:
-        raise Failure(f"interrupted; the change {fate}: see `members list`", ExitStatus.INTERRUPTED) from None
-    session.print({"index": index, "members": _with_leader(best)}, words)
+        raise Failure(f"interrupted; the change {state}: see `members list`", ExitStatus.INTERRUPTED) from None
+    session.print({"index": index, "members": _with_leader(best)}, message)
 
 
 def _watch(
@@ -185,8 +187,8 @@ def _watch(
 ) -> Any:
     """Show the progress of a change until it is complete, and return the leader's status.
 
-    `index`: the first log entry of the change. Ends the program if nothing moves for `timeout` seconds, or if another
-    request has ended the change in a different way.
+    `index` is the change's first log entry. Raises Failure if there is no progress for `timeout` seconds, or if another
+    request overrides the change.
     """
     seen: object = None
     deadline = 0.0
@@ -200,16 +202,16 @@ def _watch(
                     if is_reached({member["id"]: member["role"] for member in best["members"]}):
                         return best
                     members = ", ".join(f"{member['id']} ({member['role']})" for member in best["members"])
-                    raise Failure(f"the change ended without that: {members}", ExitStatus.NO)
+                    raise Failure(f"the change was canceled or overridden; members: {members}", ExitStatus.FAILED)
                 before, line = line, _step(best, live)
                 if line != before:
                     click.echo(f"\r{line}\x1b[K" if live else line, err=True, nl=not live)
             now = time.monotonic()
-            moved = _signs_of_progress(best, reports)
+            moved = _progress_marker(best, reports)
             if moved != seen or not deadline:
                 seen, deadline = moved, now + timeout
             elif now >= deadline:
-                raise Failure(_why_stuck(best, timeout, peers), ExitStatus.NO_ANSWER)
+                raise Failure(_why_stuck(best, timeout, peers), ExitStatus.UNAVAILABLE)
             time.sleep(POLL_SECONDS)
     finally:
         if live and line:
@@ -217,7 +219,7 @@ def _watch(
 
 
 def _step(best: Report, live: bool) -> str:
-    """Return what the cluster is doing, from the leader's status. `live`: with numbers, which change all the time."""
+    """Describe the current phase of the change, from the leader's status. `live` adds replication progress."""
     target = best["change"]["target"]
     late = [member for member in best["members"] if member["role"] == "learner" and member["id"] in target]
     if best["change"]["joint"] or not late:
@@ -229,8 +231,8 @@ def _step(best: Report, live: bool) -> str:
     )
 
 
-def _signs_of_progress(best: Report | None, reports: Sequence[Report]) -> object:
-    """Return what changes as long as there is progress: the steps, and how much data joining nodes have."""
+def _progress_marker(best: Report | None, reports: Sequence[Report]) -> object:
+    """Return a value that changes whenever the membership change advances or a learner receives data."""
     if best is None or not best.get("change"):
         return None
     joining = {member["id"] for member in best["members"] if member["role"] == "learner"}
@@ -244,41 +246,41 @@ def _signs_of_progress(best: Report | None, reports: Sequence[Report]) -> object
 
 
 def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) -> str:
-    """Explain to the user why nothing moves."""
-    what = f"nothing moved for {timeout:g} s"
+    """Explain why the membership change makes no progress."""
+    what = f"no progress for {timeout:g} s"
     if best is None or best["role"] != "leader":
-        return f"{what}: there is no leader that answers; the change may go on: see `members list`"
+        return f"{what}: no leader responded; the change may still complete: see `members list`"
     late = [member["id"] for member in best["members"] if member["role"] == "learner" and not member.get("active")]
     for member in best["members"]:
         node, at = member["id"], member["peer"]
         if node in late and peers.get(node, at) != at:
             return (
-                f"{what}: {best['node']} looks for {node} at {at}, as `cluster` in its configuration says. Correct "
-                f"that in the configurations of all nodes, and restart them one after the other"
+                f"{what}: {best['node']} is configured to reach {node} at {at}. Correct `cluster` in every node's "
+                "configuration, then do a rolling restart"
             )
     if late:
-        who = f"{', '.join(late)} does not answer the leader"
+        who = f"{', '.join(late)} is not responding to the leader"
         return f"{what}: {who}. The change waits for it; `members remove {late[0]}` cancels it"
     silent = [member["id"] for member in best["members"] if member.get("active") is False]
     if silent:
         return (
-            f"{what}: {', '.join(silent)} does not answer the leader. Start it, or give the change up: `members set` "
-            "with the present voters"
+            f"{what}: {', '.join(silent)} is not responding to the leader. Start it, or cancel the change: "
+            "`members set` with the current voters"
         )
-    return f"{what}; the change goes on: see `members list`"
+    return f"{what}; the change is still in progress: see `members list`"
 
 
-# --- texts
+# --- formatting
 
 
-def _best(reports: Sequence[Report], must: bool = False) -> Any:
-    """Return the status of the node that knows most about the members, or None (`must`: end the program instead)."""
+def _best(reports: Sequence[Report], required: bool = False) -> Any:
+    """Return the status with the most current membership. Without one, return None, or raise Failure if `required`."""
     from zraft.client.survey import who_knows_best
 
     best = who_knows_best(reports)
-    if must and best is None:
-        need_answer(reports)
-        raise Failure("no node that answers knows the members yet", ExitStatus.NO_ANSWER)
+    if required and best is None:
+        require_response(reports)
+        raise Failure("no reachable node knows the membership yet", ExitStatus.UNAVAILABLE)
     return best
 
 
@@ -290,9 +292,9 @@ def _with_leader(best: Report) -> list[dict[str, Any]]:
 
 
 def _role(member: Mapping[str, Any]) -> str:
-    words = str(member["role"])
+    message = str(member["role"])
     if member.get("outgoing"):
-        words += ", leaves"
+        message += ", leaves"
     if member.get("active") is False:
-        words += ", silent"
-    return words
+        message += ", silent"
+    return message

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from zraft.cli.shared.files import given_file, progress_bar
+from zraft.cli.shared.files import progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, Parsed
 from zraft.cli.shared.session import Session, SessionCommand
 from zraft.config import Config, load_config, parse_address, parse_node_id
@@ -19,7 +19,7 @@ def _member(text: str) -> tuple[str, tuple[str, str]]:
     node, equals, addresses = text.partition("=")
     client, comma, peer = addresses.partition(",")
     if not (node and equals and comma):
-        raise ValueError(f"{text!r}: expected like n1=tcp://127.0.0.1:7101,tcp://127.0.0.1:7201")
+        raise ValueError(f"{text!r}: expected a value like n1=tcp://127.0.0.1:7101,tcp://127.0.0.1:7201")
     return parse_node_id(node), (parse_address(client), parse_address(peer))
 
 
@@ -65,21 +65,21 @@ def restore_command(
             if values.count(value) > 1:
                 raise click.UsageError(f"the {what} {value} is named twice")
     if members and source:
-        raise click.UsageError("--members says where to take the members from, and they are named here as well")
+        raise click.UsageError("--members and --cluster are mutually exclusive")
     config = None if session.config is None else load_config(session.config)
     if config is not None:
         data_dir, node = data_dir or config.data_dir, node or config.node
     elif source == "config":
-        raise click.UsageError("--members config goes with zraft-cli -c CONFIG")
+        raise click.UsageError("--members config requires -c CONFIG")
     missing = [name for name, value in (("--data-dir", data_dir), ("--node", node)) if not value]
     missing += ["--cluster"] if not (named or config or source) else []
     if data_dir is None or node is None or missing:
-        raise click.UsageError(f"missing {' and '.join(missing)}; or let zraft-cli -c CONFIG restore FILE name them")
+        raise click.UsageError(f"missing {' and '.join(missing)}; or use -c CONFIG to read them from a configuration")
     # Imported here, because --help and usage errors do not need the state machine and msgpack.
     from zraft import offline
     from zraft.raft import Address
 
-    with given_file(file) as path:
+    with seekable_input(file) as path:
         named = named or _members_for(config, node, path, source)
         with progress_bar(f"{file.name} -> {data_dir}") as show:
             at = {name: Address(*pair) for name, pair in named.items()}
@@ -88,8 +88,10 @@ def restore_command(
     session.print(
         {"node": node, "data_dir": str(data_dir), **made._asdict(), "cluster_id": cluster_id, "provisional": True},
         f"{data_dir}: {node} of the new cluster {cluster_id} ({', '.join(named)}), {made.keys} keys at revision "
-        f"{made.revision}; this cluster ID is provisional and changes once a quorum has started",
+        f"{made.revision}",
     )
+    if not session.as_json:
+        click.echo("this cluster ID is provisional; the nodes choose the final one once a quorum has started", err=True)
 
 
 def _members_for(config: Config | None, node: str, file: Path, source: str | None) -> Mapping[str, tuple[str, str]]:
@@ -114,7 +116,7 @@ def _members_for(config: Config | None, node: str, file: Path, source: str | Non
     if source is None and any(address in known for addresses in config.cluster.values() for address in addresses):
         raise ConfigError(
             f"{config.source}: `cluster` has {_described(config.cluster, backup)}, but the backup is of a cluster of "
-            f"{_described(backup, config.cluster)}: say on every node which are meant, --members backup or "
+            f"{_described(backup, config.cluster)}: make the same choice on every node, --members backup or "
             "--members config"
         )
     return config.cluster

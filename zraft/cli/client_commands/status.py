@@ -1,4 +1,4 @@
-"""zraft-cli status and leader: what the nodes say of themselves, and who leads them."""
+"""zraft-cli status, finalize-upgrade and leader."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zraft.cli.client_commands.health import Members, Report, members_in, trouble_of, troubles_in
+from zraft.cli.client_commands.health import Members, Report, members_in, node_problems, troubles_in
 from zraft.cli.shared import output
-from zraft.cli.shared.program import ExitStatus, Failure, leader_in, need_answer
+from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_response
 from zraft.cli.shared.session import Session, SessionCommand, SessionGroup
 from zraft.levels import LEVEL_3
 
@@ -33,23 +33,23 @@ COLUMNS = {
 }
 
 
-@click.command("status", cls=SessionCommand, short_help="Print what each node says of itself.")
+@click.command("status", cls=SessionCommand, short_help="Print the status of each node.")
 @click.pass_obj
 def status_command(session: Session) -> None:
-    """Print what each node says of itself; status 3 if none answers.
+    """Print the status of each node. Exits with status 3 if no node responds.
 
-    With -e, the nodes there; else all members, also those that joined later than the configuration tells. What is wrong
-    stands on stderr, and in a pipe also at the end of the node's line.
+    Queries all current members, or with -e only those nodes. Problems are reported on stderr and, if stdout is not a
+    terminal, also in a NOTE column.
     """
     with session.connect() as client:
         reports = session.status_of(client)
     members = members_in(reports)
     columns, rows = list(COLUMNS), [_row(report, members) for report in reports]
-    notes = [trouble_of(report, members) for report in reports]
-    if any(notes) and not sys.stdout.isatty():  # a program that looks for a node's line finds it there
+    notes = [node_problems(report, members) for report in reports]
+    if any(notes) and not sys.stdout.isatty():  # so that grepping for a node also shows its problems
         columns, rows = [*columns, "NOTE"], [[*row, note or "-"] for row, note in zip(rows, notes, strict=True)]
     session.print_table(reports, columns, rows)
-    need_answer(reports)
+    require_response(reports)
     for line in troubles_in(reports):
         output.echo(line, err=True)
     leader = leader_in(reports) or {}
@@ -57,14 +57,13 @@ def status_command(session: Session) -> None:
     if available >= LEVEL_3 and available > leader["feature_level"]:  # lower levels are enabled automatically
         output.echo(
             f"feature level {available} is available (now {leader['feature_level']}): `zraft-cli finalize-upgrade` "
-            "enables it and ends rollback",
+            "enables it and rules out a rollback",
             err=True,
         )
 
 
 def _row(report: Report, members: Members) -> list[str]:
-    """Return the cells of a node; of one that did not answer, the endpoint that was asked. They are shorter on a
-    terminal, so that its usual 80 columns suffice."""
+    """Return a node's table row, abbreviated on a terminal to fit 80 columns."""
     on_terminal = sys.stdout.isatty()
     if report.get("error"):
         endpoint = report["endpoint"]
@@ -89,35 +88,35 @@ def finalize_upgrade_command(session: Session) -> None:
 
 @click.group("leader", cls=SessionGroup)
 def leader_group() -> None:
-    """The leader of the cluster."""
+    """Manage the cluster's leadership."""
 
 
 @leader_group.command("transfer")
 @click.argument("node", required=False)
 @click.pass_obj
 def leader_transfer_command(session: Session, node: str | None) -> None:
-    """Have the leader hand over to NODE, and print who leads then. Without NODE it takes the one that is furthest."""
+    """Transfer leadership and print the new leader. NODE defaults to the most up-to-date follower."""
     deadline = time.monotonic() + session.timeout
     with session.connect() as client:
         before = leader_in(client.status(all_members=True))
         if before is not None and before["node"] == node:
-            raise Failure(f"{node} is the leader already", ExitStatus.NO)
+            raise Failure(f"{node} is the leader already", ExitStatus.FAILED)
         client.transfer_leadership(node)
         leader = _wait_for_leader(client, node, before, deadline)
-    answer = {"leader": leader["node"], "term": leader["term"]}
-    session.print(answer, f"{leader['node']} leads, term {leader['term']}")
+    result = {"leader": leader["node"], "term": leader["term"]}
+    session.print(result, f"{leader['node']} leads, term {leader['term']}")
 
 
 def _wait_for_leader(
     client: Client, wanted: str | None, before: Mapping[str, Any] | None, deadline: float
 ) -> Mapping[str, Any]:
-    """Return the leader after `before`. Ends the program at `deadline` (monotonic seconds)."""
+    """Wait for a leader with a higher term than `before`. Raises Failure at the monotonic `deadline`."""
     term_before = before["term"] if before is not None else 0
     while True:
         leader = leader_in(client.status(all_members=True))
         if leader is not None and leader["term"] > term_before and wanted in (None, leader["node"]):
             return leader
         if time.monotonic() >= deadline:
-            goal = f"{wanted} does not lead" if wanted else "no other node leads"
-            raise Failure(f"the leader was asked to hand over, but {goal} in time", ExitStatus.NO_ANSWER)
+            goal = f"{wanted} was not elected" if wanted else "no new leader was elected"
+            raise Failure(f"leadership transfer timed out: {goal}", ExitStatus.UNAVAILABLE)
         time.sleep(0.05)

@@ -6,8 +6,8 @@ import os
 import select
 import sys
 import termios
-import tty
 import time
+import tty
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -15,8 +15,8 @@ from typing import Any
 import click
 
 from zraft.bus.latencies import BOUNDS_MS
-from zraft.cli.client_commands.health import troubles_in
 from zraft.cli.client_commands.child.signals import cleanup_on_signals
+from zraft.cli.client_commands.health import troubles_in
 from zraft.cli.shared.output import align, escape_lines
 from zraft.cli.shared.program import SECONDS, WholeNumber
 from zraft.cli.shared.session import Session, SessionCommand
@@ -40,7 +40,7 @@ def top_command(session: Session, every: float, times: int | None) -> None:
     counts committed entries that the node has not applied, and RESTARTS counts actor restarts since the node started.
     """
     if session.as_json:
-        raise click.UsageError("top is for people; programs take: status -o json")
+        raise click.UsageError("top has no JSON output; use status -o json")
     before: dict[str, Status] = {}
     began = time.monotonic()
     with session.connect() as client:

@@ -11,10 +11,10 @@ import click
 
 from zraft import txn
 from zraft.cli.client_commands.json_input import (
-    Mistake,
+    InputError,
     check_fields,
     checked_at,
-    mistakes_in,
+    input_errors_in,
     parse,
     shown,
     to_bytes,
@@ -61,18 +61,18 @@ def txn_command(session: Session, fence: Holder | None, file: Path) -> None:
     Exit status: 0 all comparisons held; 1 a comparison failed and `otherwise` ran.
     """
     source, text = read_text(file)
-    with mistakes_in(source):
+    with input_errors_in(source):
         compare, then, otherwise = _transaction(parse(text, source), "")
     with session.connect() as client:
         result = client.txn(compare, then, otherwise, **given(fence=fence))
     if session.as_json:
         output.print_json(_as_json(result))
     else:
-        words = "done" if result.succeeded else "a comparison does not hold, so `otherwise` was done"
-        click.echo(f"{words}, revision {result.revision}", err=not result.succeeded)
+        message = "done" if result.succeeded else "a comparison failed, so `otherwise` ran"
+        click.echo(f"{message}, revision {result.revision}", err=not result.succeeded)
         for found in result.results:
             _print(found)
-    click.get_current_context().exit(ExitStatus.DONE if result.succeeded else ExitStatus.NO)
+    click.get_current_context().exit(ExitStatus.DONE if result.succeeded else ExitStatus.FAILED)
 
 
 # --- from JSON
@@ -80,9 +80,9 @@ def txn_command(session: Session, fence: Holder | None, file: Path) -> None:
 Parts = tuple[list[txn.Comparison], list[txn.Operation], list[txn.Operation]]
 
 
-def _transaction(data: object, place: str) -> Parts:
-    fields = check_fields(data, place, ("compare", "then", "otherwise"))
-    inner = f"{place}." if place else ""
+def _transaction(data: object, location: str) -> Parts:
+    fields = check_fields(data, location, ("compare", "then", "otherwise"))
+    inner = f"{location}." if location else ""
     compare = [
         comparison
         for number, each in enumerate(_items(fields, "compare", inner))
@@ -98,76 +98,76 @@ def _transaction(data: object, place: str) -> Parts:
 def _items(fields: dict[str, Any], name: str, inner: str) -> list[Any]:
     items = fields.get(name, [])
     if not isinstance(items, list):
-        raise Mistake(f"{inner}{name}", f"expected a list, got {shown(items)}")
+        raise InputError(f"{inner}{name}", f"expected a list, got {shown(items)}")
     return items
 
 
-def _comparisons(data: object, place: str) -> list[txn.Comparison]:
-    fields = check_fields(data, place, ("key", "prefix", *ATTRIBUTES))
-    _one_of(fields, place, ("key", "prefix"))
+def _comparisons(data: object, location: str) -> list[txn.Comparison]:
+    fields = check_fields(data, location, ("key", "prefix", *ATTRIBUTES))
+    _one_of(fields, location, ("key", "prefix"))
     if "key" in fields:
-        keys = txn.key(to_bytes(fields["key"], f"{place}.key"))
+        keys = txn.key(to_bytes(fields["key"], f"{location}.key"))
     else:
-        keys = txn.prefix(to_bytes(fields["prefix"], f"{place}.prefix"))
+        keys = txn.prefix(to_bytes(fields["prefix"], f"{location}.prefix"))
     names = [name for name in fields if name in ATTRIBUTES]
     if not names:
-        raise Mistake(place, f"nothing to compare: add one of {', '.join(ATTRIBUTES)}")
+        raise InputError(location, f"nothing to compare: add one of {', '.join(ATTRIBUTES)}")
     found = []
     for name in names:
-        wanted, at = fields[name], f"{place}.{name}"
+        wanted, at = fields[name], f"{location}.{name}"
         if not isinstance(wanted, dict) or set(wanted) == {"base64"}:
             wanted = {"==": wanted}
         if not wanted:
-            raise Mistake(at, f"nothing to compare: add one of {', '.join(OPERATORS)}")
+            raise InputError(at, f"nothing to compare: add one of {', '.join(OPERATORS)}")
         for sign, operand in check_fields(wanted, at, tuple(OPERATORS), HINTS).items():
             value = to_bytes(operand, at) if name == "value" else to_integer(operand, at)
             found.append(OPERATORS[sign](getattr(keys, name), value))
     return found
 
 
-def _put(fields: dict[str, Any], key: bytes, place: str) -> txn.Operation:
+def _put(fields: dict[str, Any], key: bytes, location: str) -> txn.Operation:
     if "value" not in fields:
-        raise Mistake(place, 'the field "value" is missing')
-    value = to_bytes(fields["value"], f"{place}.value")
+        raise InputError(location, 'the field "value" is missing')
+    value = to_bytes(fields["value"], f"{location}.value")
     if type(fields.get("ttl", 0)) not in (int, float):
-        raise Mistake(f"{place}.ttl", f"expected a number of seconds, got {shown(fields['ttl'])}")
-    return txn.put(key, value, lease=to_integer(fields.get("lease", 0), f"{place}.lease"), ttl=fields.get("ttl"))
+        raise InputError(f"{location}.ttl", f"expected a number of seconds, got {shown(fields['ttl'])}")
+    return txn.put(key, value, lease=to_integer(fields.get("lease", 0), f"{location}.lease"), ttl=fields.get("ttl"))
 
 
-def _range(fields: dict[str, Any], prefix: bytes, place: str) -> txn.Operation:
-    limit = to_integer(fields["limit"], f"{place}.limit") if "limit" in fields else None
+def _range(fields: dict[str, Any], prefix: bytes, location: str) -> txn.Operation:
+    limit = to_integer(fields["limit"], f"{location}.limit") if "limit" in fields else None
     return txn.range(prefix, limit=limit)
 
 
 OPERATIONS: dict[str, tuple[tuple[str, ...], Callable[[dict[str, Any], bytes, str], txn.Operation]]] = {
     "put": (("value", "lease", "ttl"), _put),
-    "delete": ((), lambda fields, key, place: txn.delete(key)),
-    "delete_prefix": ((), lambda fields, prefix, place: txn.delete(txn.prefix(prefix))),
-    "get": ((), lambda fields, key, place: txn.get(key)),
+    "delete": ((), lambda fields, key, location: txn.delete(key)),
+    "delete_prefix": ((), lambda fields, prefix, location: txn.delete(txn.prefix(prefix))),
+    "get": ((), lambda fields, key, location: txn.get(key)),
     "range": (("limit",), _range),
 }
 """Maps each operation to its additional fields and the function that builds it."""
 
 
-def _operation(data: object, place: str) -> txn.Operation:
+def _operation(data: object, location: str) -> txn.Operation:
     names = (*OPERATIONS, "txn")
     extra = tuple({field for fields, _ in OPERATIONS.values() for field in fields})
-    fields = check_fields(data, place, (*names, *sorted(extra)), HINTS)
-    name = _one_of(fields, place, names)
+    fields = check_fields(data, location, (*names, *sorted(extra)), HINTS)
+    name = _one_of(fields, location, names)
     if name == "txn":
         if "ttl" in fields:
-            raise Mistake(place, '"ttl" belongs to a put, not to a txn')
-        return txn.txn(*_transaction(fields["txn"], f"{place}.txn"))
+            raise InputError(location, '"ttl" belongs to a put, not to a txn')
+        return txn.txn(*_transaction(fields["txn"], f"{location}.txn"))
     others, make = OPERATIONS[name]
-    check_fields(fields, place, (name, *others))
-    with checked_at(place):
-        return make(fields, to_bytes(fields[name], f"{place}.{name}"), place)
+    check_fields(fields, location, (name, *others))
+    with checked_at(location):
+        return make(fields, to_bytes(fields[name], f"{location}.{name}"), location)
 
 
-def _one_of(fields: dict[str, Any], place: str, names: Sequence[str]) -> str:
+def _one_of(fields: dict[str, Any], location: str, names: Sequence[str]) -> str:
     found = [name for name in names if name in fields]
     if len(found) != 1:
-        raise Mistake(place, f"expected one of {', '.join(names)}, got {' and '.join(found) or 'none'}")
+        raise InputError(location, f"expected one of {', '.join(names)}, got {' and '.join(found) or 'none'}")
     return found[0]
 
 

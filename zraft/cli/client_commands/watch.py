@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 @click.command("watch", cls=RunningCommand, short_help="Print changes as they happen.")
 @click.option("--prefix", is_flag=True, help="Watch all keys that begin with KEY.")
 @click.option("--since", type=WholeNumber(min=0), metavar="REVISION",
-              help="Begin with the changes after this revision; else with those from now on.")  # fmt: skip
-@click.option("--previous", is_flag=True, help="Print also the value that the key had before.")
-@click.option("-n", "--count", type=WholeNumber(min=1), metavar="N", help="End after so many changes.")
+              help="Start with the changes after this revision. Default: the current revision.")  # fmt: skip
+@click.option("--previous", is_flag=True, help="Also print the key's previous value.")
+@click.option("-n", "--count", type=WholeNumber(min=1), metavar="N", help="Exit after N changes.")
 @click.argument("key")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
 @click.pass_obj
@@ -41,11 +41,11 @@ def watch_command(
     key: str,
     command: tuple[str, ...],
 ) -> None:
-    """Print each change of KEY as it happens, one a line, until Ctrl-C.
+    """Print each change of KEY as it happens, one per line, until Ctrl-C.
 
-    Nothing is missed while the cluster elects a leader or the connection is lost. --timeout is for the first answer.
+    No change is missed across leader elections or reconnects. --timeout applies only to the first request.
 
-    After -- you can name a command, which is run for each change, one after the other: the value is its stdin, and
+    A COMMAND after -- is run for each change in turn. It receives the value on stdin, and the variables
     ZRAFT_WATCH_KEY, ZRAFT_WATCH_REVISION and ZRAFT_WATCH_EVENT (set or deleted) are in its environment. A command
     that is running when zraft-cli ends is terminated with its process group.
 
@@ -54,11 +54,11 @@ def watch_command(
              zraft-cli watch site.conf -- sh -c 'cat >site.conf && nginx -s reload'
     """
     with cleanup_on_signals(), session.connect() as client:
-        present = client.revision()
-        since = present if since is None else since
+        current = client.revision()
+        since = current if since is None else since
         changes = client.watch(os.fsencode(key), prefix=prefix, since=since, **given(previous=previous or None))
         if sys.stderr.isatty():
-            output.echo(f"watches since revision {since}; Ctrl-C ends it", err=True)
+            output.echo(f"watching after revision {since}; press Ctrl-C to stop", err=True)
         if command:
             _run_for_each(command, itertools.islice(changes, count))
             return
@@ -84,7 +84,7 @@ def _run(watchdog: Watchdog, command: tuple[str, ...], change: Change) -> None:
     """Run the command for one change. A failure is reported, and the watch continues. Raises OSError if the command
     cannot be started."""
     variables = {
-        "ZRAFT_WATCH_KEY": os.fsdecode(change.key.replace(b"\0", b"\\0")),  # no environment can have a NUL byte
+        "ZRAFT_WATCH_KEY": os.fsdecode(change.key.replace(b"\0", b"\\0")),  # environment values cannot contain NUL
         "ZRAFT_WATCH_REVISION": str(change.revision),
         "ZRAFT_WATCH_EVENT": "deleted" if change.value is None else "set",
     }

@@ -64,7 +64,7 @@ def name_of(file: Path) -> str:
 
 
 @contextmanager
-def given_file(file: Path) -> Iterator[Path]:
+def seekable_input(file: Path) -> Iterator[Path]:
     """Yield a path that can be read repeatedly. Stdin (-) and pipes are first copied to a temporary file."""
     if str(file) != "-" and not file.is_fifo():
         yield file
@@ -93,10 +93,10 @@ def check_writable(file: Path) -> None:
 
 
 @contextmanager
-def whole_stdout() -> Iterator[IO[bytes]]:
+def buffered_stdout() -> Iterator[IO[bytes]]:
     """Yield a temporary file that is copied to stdout only if the block succeeds."""
     if sys.stdout.isatty():
-        raise Failure("a backup is no text for a terminal: name a file, or send it to a program", ExitStatus.USAGE)
+        raise Failure("cannot write a binary backup to a terminal: name a file, or use a pipe", ExitStatus.USAGE)
     with tempfile.TemporaryFile() as spool:
         yield spool
         spool.seek(0)
@@ -111,7 +111,7 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
     Raises Failure if the file exists or cannot be written.
     """
     if os.path.lexists(file):
-        raise Failure(f"{file} exists; name another file, or remove it first", ExitStatus.NO)
+        raise Failure(f"{file} already exists; choose another name, or remove it first", ExitStatus.FAILED)
     part: Path | None = None
     try:
         handle, name = tempfile.mkstemp(dir=file.parent, prefix=f"{file.name}.", suffix=".part")
@@ -122,9 +122,9 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
             os.fsync(target.fileno())
         _publish(part, file)
     except FileExistsError:
-        raise Failure(f"{file} exists; name another file, or remove it first", ExitStatus.NO) from None
+        raise Failure(f"{file} already exists; choose another name, or remove it first", ExitStatus.FAILED) from None
     except OSError as error:
-        raise Failure(f"{file}: cannot write it: {error.strerror}", ExitStatus.NO) from error
+        raise Failure(f"{file}: cannot write it: {error.strerror}", ExitStatus.FAILED) from error
     finally:
         if part is not None:
             with suppress(OSError):

@@ -107,7 +107,7 @@ def print_entries(entries: Sequence[KeyValue], keys_only: bool = False) -> None:
         return
     room = max(shutil.get_terminal_size().columns - len("  REVISION  VERSION  "), MIN_VALUE_COLUMNS)
     keys = [printable(entry.key) for entry in entries]  # never truncated, or different keys could look the same
-    value_room = room - max((width for width in map(_width, ["KEY", *keys]) if width <= room))
+    value_room = room - max(width for width in map(_width, ["KEY", *keys]) if width <= room)
     rows = [("KEY", *([] if keys_only else ["VALUE"]), "REVISION", "VERSION")]
     for key, entry in zip(keys, entries, strict=True):
         value = [] if keys_only else [_truncate(entry.value, value_room)]

@@ -46,10 +46,10 @@ class ExitStatus(IntEnum):
     """The exit statuses of every program."""
 
     DONE = 0
-    NO = 1
+    FAILED = 1
     """The key does not exist, a condition is false, or the request was rejected."""
     USAGE = 2
-    NO_ANSWER = 3
+    UNAVAILABLE = 3
     """The request timed out, or the cluster has no quorum."""
     LOST = 4
     """The lock was lost, so the command running under it was terminated."""
@@ -86,11 +86,11 @@ def _one_line_errors() -> Iterator[None]:
         text = " ".join(error.format_message().split()).removesuffix(".")
         raise Failure(f"{text} (see {error.ctx.command_path} --help)", ExitStatus.USAGE, error.ctx) from error
     except OutcomeUnknown as error:
-        raise Failure(f"unknown outcome: {error}", ExitStatus.NO_ANSWER) from error
+        raise Failure(f"unknown outcome: {error}", ExitStatus.UNAVAILABLE) from error
     except Unavailable as error:  # for a write, the message says that it was not applied
-        raise Failure(str(error), ExitStatus.NO_ANSWER) from error
+        raise Failure(str(error), ExitStatus.UNAVAILABLE) from error
     except ZraftError as error:
-        raise Failure(str(error), ExitStatus.USAGE if isinstance(error, ConfigError) else ExitStatus.NO) from error
+        raise Failure(str(error), ExitStatus.USAGE if isinstance(error, ConfigError) else ExitStatus.FAILED) from error
     except OSError as error:
         if error.errno == errno.EPIPE:  # the reader closed the pipe; click exits silently
             raise
@@ -200,7 +200,7 @@ class Number(click.FloatRange):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         number = float(super().convert(value, param, ctx))
         if not abs(number) <= 9e9:
-            self.fail(f"{value} is no number, or too large.", param, ctx)
+            self.fail(f"{value} is not a number, or is too large.", param, ctx)
         return number
 
 
@@ -239,10 +239,10 @@ def version_option(program: str) -> Callable[[Function], Function]:
 def how_to_run(program: str) -> str:
     """Return the shell command that runs a program, preferring the script in the checkout's bin/."""
     script = CHECKOUT / "bin" / program
-    return typed(script) if script.is_file() else program
+    return shell_path(script) if script.is_file() else program
 
 
-def typed(path: Path) -> str:
+def shell_path(path: Path) -> str:
     """Return a shell-quoted path, relative to the working directory if it is nearby."""
     near = os.path.relpath(path)
     return shlex.quote(str(path) if near.startswith("../..") else near)
@@ -254,22 +254,22 @@ def leader_in(status: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
     return max(leaders, key=lambda node: int(node["term"]), default=None)
 
 
-SILENT = "does not answer"
+NO_RESPONSE = "is not responding"
 
 
-def why_silent(report: Mapping[str, Any]) -> str:
+def describe_error(report: Mapping[str, Any]) -> str:
     """Describe the `error` in a node's status, as a phrase that follows the node's name."""
     _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
-    return SILENT if why in ("", "cannot be reached") else why
+    return NO_RESPONSE if why in ("", "cannot be reached", "does not answer") else why
 
 
-def need_answer(status: Sequence[Mapping[str, Any]]) -> None:
+def require_response(status: Sequence[Mapping[str, Any]]) -> None:
     """Raise Failure if no node responded."""
     if not all(node.get("error") for node in status):
         return
-    reasons = [f"{node['endpoint']} {why}" for node in status if (why := why_silent(node)) != SILENT]
-    why = reasons[0] if reasons else "are they running, and are these their endpoints?"
-    raise Failure(f"no node answers; {why}", ExitStatus.NO_ANSWER)
+    reasons = [f"{node['endpoint']} {why}" for node in status if (why := describe_error(node)) != NO_RESPONSE]
+    why = reasons[0] if reasons else "check that the nodes are running and the endpoints are correct"
+    raise Failure(f"no node responded; {why}", ExitStatus.UNAVAILABLE)
 
 
 @contextmanager

@@ -171,7 +171,9 @@ class _AcceptsGlobalOptions(click.Command):
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         taken = {flag for parameter in self.params for flag in parameter.opts}
-        self.params += [each for each in session_options(*self.global_flags, hidden=True) if taken.isdisjoint(each.opts)]
+        self.params += [
+            each for each in session_options(*self.global_flags, hidden=True) if taken.isdisjoint(each.opts)
+        ]
 
 
 class ClusterCommand(_AcceptsGlobalOptions, Command):

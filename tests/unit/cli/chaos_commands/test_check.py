@@ -31,17 +31,17 @@ def test_a_linearizable_history(history):
     assert run("check", "-", stdin=GOOD).exit_code == 0
 
 
-def test_one_that_is_not(history):
+def test_a_stale_read_is_reported_with_its_line(history):
     history.write_text(STALE)
     result = run("check", str(history))
     assert result.exit_code == 1
     assert "line 3: client 2 get -> null  [4 .. 5]" in result.stdout
-    figures = json.loads(run("check", "--json", str(history)).stdout)
-    assert (figures["verdict"], figures["key"], figures["operations"]) == ("not linearizable", "k", 3)
-    assert 3 in figures["lines"]
+    verdict = json.loads(run("check", "--json", str(history)).stdout)
+    assert (verdict["verdict"], verdict["key"], verdict["operations"]) == ("not linearizable", "k", 3)
+    assert 3 in verdict["lines"]
 
 
-def test_no_verdict_in_time(history):
+def test_a_timeout_gives_no_verdict(history):
     history.write_text(GOOD)
     result = run("check", str(history), "--timeout", "1e-9")
     assert result.exit_code == 2 and result.stdout.startswith("no verdict: ")
@@ -65,7 +65,7 @@ def test_a_history_with_a_byte_order_mark(history, encoding):
 
 
 @pytest.mark.parametrize("text", ["{", "[]\n", '{"op":"steal"}\n'])
-def test_what_is_no_history(history, text):
+def test_a_malformed_history_is_rejected(history, text):
     history.write_text(GOOD + text)
     result = run("check", str(history))
     assert result.exit_code == 2 and result.stdout == ""
@@ -79,7 +79,7 @@ def test_files_that_cannot_be_read(history):
     assert result.exit_code == 2 and "not UTF-8" in result.stderr
 
 
-def test_files_of_a_run_that_would_not_be_what_they_seem(tmp_path, monkeypatch):
+def test_run_rejects_misleading_output_paths(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for arguments in (("--history", "-"), ("--report", "-"), ("--report", "run.json")):
         assert run("run", *arguments).exit_code == 2
@@ -90,24 +90,24 @@ def test_files_of_a_run_that_would_not_be_what_they_seem(tmp_path, monkeypatch):
     "arguments",
     [("--faults", "actors,meteors"), ("--faults", ","), ("--duration", "0"), ("--nodes", "4"), ("--clients", "0")],
 )
-def test_runs_that_are_none(arguments):
+def test_run_rejects_invalid_options(arguments):
     result = run("run", *arguments)
     assert result.exit_code == 2
     if "meteors" in arguments[1]:
         assert "'meteors'" in result.stderr and "partitions" in result.stderr
 
 
-def test_a_place_for_the_history_that_is_none(tmp_path):
+def test_run_rejects_unwritable_output_paths(tmp_path):
     for option in ("--history", "--report"):
         result = run("run", "--duration", "1", option, str(tmp_path / "missing" / "file"))
         assert result.exit_code == 2 and "missing" in result.stderr and "Traceback" not in result.stderr
 
 
-def test_a_run_takes_the_present_members():
-    """n3, which the configuration names, was removed and has ended; n4 was added."""
+def test_run_uses_the_current_members():
+    """n3, which the configuration names, was removed and stopped; n4 was added."""
     members = [member(1), member(2), member(4)]
     reports = [report(f"n{number}", number, members=members) for number in (1, 2, 4)]
     found = chaos_run._members([*reports, silent(3)])
     assert [node["node"] for node in found] == ["n1", "n2", "n4"]
-    with pytest.raises(Failure, match="n4 does not answer: begin with a cluster that is whole"):
+    with pytest.raises(Failure, match="n4 is not responding: all members must be up before a run"):
         chaos_run._members([*reports[:2], silent(3)])

@@ -23,14 +23,14 @@ def three(client):
     return client
 
 
-def told(client):
+def last_faults(client):
     """Return the last fault that was sent to each node."""
     names = {one["endpoint"]: f"n{one['endpoint'][-1]}" for one in client.reports}
     return {names[endpoint]: fault for endpoint, fault in client.faults}
 
 
 def links(client):
-    found = told(client)
+    found = last_faults(client)
     assert all(fault["op"] == "links" for fault in found.values())
     return {name: fault["rules"] for name, fault in found.items()}
 
@@ -41,13 +41,13 @@ def links(client):
 @pytest.mark.parametrize(
     "text", ["n1 | n2,n3", "n1/n2,n3", "n1 / n2, n3", " n1|n2 n3 ", "n1 /n2 ,n3"], ids=lambda text: text.strip()
 )
-def test_groups(text):
+def test_groups_accept_several_separators(text):
     assert parse_groups(text) == [["n1"], ["n2", "n3"]]
     assert parse_groups(f"{text} / n4") == [["n1"], ["n2", "n3"], ["n4"]]
 
 
 @pytest.mark.parametrize("text", ["n1", "n1,n2", "n1 /", "/ n1", "n1 | | n2", "n1 / n1", "n1 / n2,n2", ""])
-def test_what_is_no_partition(text):
+def test_invalid_partitions_are_rejected(text):
     with pytest.raises(click.UsageError):
         parse_groups(text)
 
@@ -56,16 +56,16 @@ def test_what_is_no_partition(text):
 def test_partition(three, words):
     result = run("partition", *words)
     assert (result.exit_code, result.stderr) == (0, "")
-    assert result.stdout == "no link between n1 and n2,n3 works; take it back: zraft-chaos heal\n"
+    assert result.stdout == "partitioned n1 and n2,n3; to undo: zraft-chaos heal\n"
     assert links(three) == {"n1": {"n2": BOTH, "n3": BOTH}, "n2": {"n1": BOTH}, "n3": {"n1": BOTH}}
 
 
-def test_a_partition_of_some_leaves_the_others_alone(three):
+def test_a_partition_leaves_unlisted_nodes_connected(three):
     assert run("partition", "n1/n2").exit_code == 0
     assert links(three) == {"n1": {"n2": BOTH}, "n2": {"n1": BOTH}}
 
 
-def test_what_the_shell_makes_of_a_bar_is_explained(client):
+def test_a_single_group_hints_at_quoting_the_pipe(client):
     result = run("partition", "n1")
     assert result.exit_code == 2
     assert "has to be quoted" in result.stderr
@@ -76,55 +76,54 @@ def test_what_the_shell_makes_of_a_bar_is_explained(client):
 
 
 def test_isolate(three):
-    assert run("isolate", "n2").stdout == "no link of n2 works; take it back: zraft-chaos heal n2\n"
+    assert run("isolate", "n2").stdout == "isolated n2; to undo: zraft-chaos heal n2\n"
     assert links(three) == {"n2": {"*": BOTH}}
 
 
 def test_one_way(three):
-    assert run("one-way", "n1", "n3").stdout == "what n1 sends to n3 is lost; take it back: zraft-chaos heal n1\n"
+    assert run("one-way", "n1", "n3").stdout == "dropping messages from n1 to n3; to undo: zraft-chaos heal n1\n"
     assert links(three) == {"n1": {"n3": {"out": CUT}}}
     assert run("one-way", "n1", "n1").exit_code == 2
     result = run("one-way", "n1", "n9")
-    assert (result.exit_code, result.stderr) == (1, "zraft-chaos: there is no node 'n9'; there are: n1, n2, n3\n")
+    assert (result.exit_code, result.stderr) == (1, "zraft-chaos: unknown node 'n9'; the nodes are: n1, n2, n3\n")
 
 
-def test_what_is_sent_to_a_node_that_is_down_can_be_cut(three):
+def test_one_way_accepts_a_target_that_is_down(three):
     three.reports[2] = silent(3)
     assert run("one-way", "n1", "n3").exit_code == 0
 
 
 def test_delay(three):
     result = run("delay", "n1", "30", "--jitter", "40")
-    assert result.stdout == "the links of n1 take 0 to 70 ms longer, each way; take it back: zraft-chaos heal n1\n"
+    assert result.stdout == "the links of n1 take 0 to 70 ms longer, each way; to undo: zraft-chaos heal n1\n"
     assert links(three) == {"n1": {"*": {"in": {"delay_ms": [0, 70]}, "out": {"delay_ms": [0, 70]}}}}
 
 
-def test_delay_of_all_is_once_on_each_link(three):
+def test_delay_all_applies_once_per_link(three):
     result = run("delay", "all", "30")
-    assert result.stdout == "all links take 30 ms longer, each way; take it back: zraft-chaos heal\n"
+    assert result.stdout == "all links take 30 ms longer, each way; to undo: zraft-chaos heal\n"
     assert links(three) == dict.fromkeys(("n1", "n2", "n3"), {"*": {"out": {"delay_ms": [30, 30]}}})
 
 
 def test_drop(three):
     result = run("drop", "n1", "20")
-    assert result.stdout == ("the links of n1 lose 20 % of the messages, each way; take it back: zraft-chaos heal n1\n")
+    assert result.stdout == ("the links of n1 lose 20 % of the messages, each way; to undo: zraft-chaos heal n1\n")
     assert links(three) == {"n1": {"*": {"in": {"drop": 0.2}, "out": {"drop": 0.2}}}}
     assert run("drop", "all", "2.5").stdout.startswith("all links lose 2.5 %")
-    assert told(three)["n3"]["rules"] == {"*": {"out": {"drop": 0.025}}}
+    assert last_faults(three)["n3"]["rules"] == {"*": {"out": {"drop": 0.025}}}
 
 
 def test_disks(three):
     assert run("slow-disk", "n1", "50").stdout == (
-        "each write and fsync of n1 takes 50 ms longer; take it back: zraft-chaos heal n1\n"
+        "each write and fsync of n1 takes 50 ms longer; to undo: zraft-chaos heal n1\n"
     )
-    assert told(three) == {"n1": {"op": "disk", "slow_ms": [50, 50]}}
-    assert run("full-disk", "n2").stdout == "the disk of n2 is full; take it back: zraft-chaos heal n2\n"
-    assert told(three)["n2"] == {"op": "disk", "full": True}
+    assert last_faults(three) == {"n1": {"op": "disk", "slow_ms": [50, 50]}}
+    assert run("full-disk", "n2").stdout == "the disk of n2 is full; to undo: zraft-chaos heal n2\n"
+    assert last_faults(three)["n2"] == {"op": "disk", "full": True}
     assert run("fail-fsync", "n3").stdout == (
-        "n3 stops at its next fsync, which fails; before that, take it back: zraft-chaos heal n3; "
-        "after it, start it again\n"
+        "n3 will exit when its next fsync fails; then restart it; until then, to undo: zraft-chaos heal n3\n"
     )
-    assert told(three)["n3"] == {"op": "disk", "fail_sync": True}
+    assert last_faults(three)["n3"] == {"op": "disk", "fail_sync": True}
 
 
 @pytest.mark.parametrize(
@@ -157,7 +156,7 @@ def test_numbers_out_of_range_are_usage_errors(client, words):
 # --- combined faults
 
 
-def test_what_is_in_force_stays_in_force(three):
+def test_new_faults_are_added_to_active_ones(three):
     three.reports[0]["faults"] = {"links": {"n2": BOTH}, "disk": {"full": True}}
     run("delay", "n1", "30")
     late = {"delay_ms": [30, 30]}
@@ -165,51 +164,51 @@ def test_what_is_in_force_stays_in_force(three):
         "n1": {"n2": {"in": {**CUT, **late}, "out": {**CUT, **late}}, "*": {"in": late, "out": late}}
     }
     run("slow-disk", "n1", "5")
-    assert told(three) == {"n1": {"op": "disk", "full": True, "slow_ms": [5, 5]}}
+    assert last_faults(three) == {"n1": {"op": "disk", "full": True, "slow_ms": [5, 5]}}
 
 
-def test_a_number_of_zero_takes_its_own_back(three):
+def test_zero_removes_only_that_kind_of_fault(three):
     three.reports[0]["faults"] = {"links": {"*": {"in": {"drop": 0.5, "delay_ms": [5, 5]}}}, "disk": {"full": True}}
-    assert run("delay", "n1", "0").stdout == "the links of n1 take no longer than usual\n"
+    assert run("delay", "n1", "0").stdout == "the links of n1 have no added delay\n"
     assert links(three)["n1"]["*"]["in"] == {"drop": 0.5, "delay_ms": [0, 0]}
     assert run("drop", "n1", "0").stdout == "the links of n1 lose nothing, unless they are cut\n"
-    assert run("slow-disk", "n1", "0").stdout == "writes and fsyncs of n1 take no longer than usual\n"
-    assert told(three)["n1"] == {"op": "disk", "full": True, "slow_ms": [0, 0]}
+    assert run("slow-disk", "n1", "0").stdout == "writes and fsyncs of n1 have no added delay\n"
+    assert last_faults(three)["n1"] == {"op": "disk", "full": True, "slow_ms": [0, 0]}
 
 
-# --- nodes that do not answer
+# --- unresponsive nodes
 
 
-def test_members_that_no_endpoint_names_are_asked_too(three):
+def test_members_beyond_the_endpoints_are_discovered(three):
     assert run("-e", "tcp://127.0.0.1:7101", "isolate", "n3").exit_code == 0
     assert links(three) == {"n3": {"*": BOTH}}
 
 
 @pytest.mark.parametrize("words", [["partition", "n1 / n2,n3"], ["delay", "all", "5"], ["full-disk", "n3"]])
-def test_where_one_is_silent_nothing_is_done(three, words):
+def test_no_fault_is_sent_if_a_target_is_unresponsive(three, words):
     three.reports[2] = silent(3)
     result = run(*words)
     assert (result.exit_code, result.stdout) == (3, "")
-    assert result.stderr == "zraft-chaos: n3 does not answer; nodes that do: n1, n2\n"
+    assert result.stderr == "zraft-chaos: n3 is not responding; available nodes: n1, n2\n"
     assert three.faults == []
 
 
-def test_nobody_answers(three):
+def test_an_unreachable_cluster_exits_with_3(three):
     three.reports = [silent(number) for number in (1, 2, 3)]
     for words in (["heal"], ["faults"], ["isolate", "n1"], ["kill-node", "n1"]):
         result = run(*words)
         assert result.exit_code == 3
-        assert "no node answers" in result.stderr
+        assert "no node responded" in result.stderr
 
 
-def test_a_refusal_ends_with_status_1(three):
+def test_a_rejected_fault_exits_with_1(three):
     three.error = InvalidRequest("n1 accepts no injected faults: its config does not say 'chaos: true'")
     result = run("isolate", "n1")
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr == "zraft-chaos: n1 accepts no injected faults: its config does not say 'chaos: true'\n"
 
 
-def test_who_has_done_it_already_is_said(three, monkeypatch):
+def test_a_partial_failure_lists_the_changed_nodes(three, monkeypatch):
     def inject_fault(self, endpoint, fault, *, timeout=None):
         if endpoint.endswith("3"):
             raise OutcomeUnknown("n3 died")
@@ -217,33 +216,33 @@ def test_who_has_done_it_already_is_said(three, monkeypatch):
     monkeypatch.setattr(three, "inject_fault", inject_fault)
     monkeypatch.setattr("zraft.faults.inject.send.__defaults__", (0.0,))
     result = run("partition", "n1 / n2,n3")
-    assert (result.exit_code, result.stderr) == (3, "zraft-chaos: n3 died (n1, n2: done already)\n")
+    assert (result.exit_code, result.stderr) == (3, "zraft-chaos: n3 died (n1, n2: already applied)\n")
 
 
 # --- heal, faults
 
 
-def test_heal_tells_those_that_have_faults(three):
+def test_heal_contacts_only_nodes_with_faults(three):
     assert run("heal").stdout == "no faults were in force\n"
     assert three.faults == []
     three.reports[0]["faults"] = {"disk": {"full": True}}
     three.reports[2]["faults"] = {"links": {"*": BOTH}}
     assert run("heal").stdout == "healed n1, n3\n"
-    assert told(three) == {"n1": {"op": "heal"}, "n3": {"op": "heal"}}
+    assert last_faults(three) == {"n1": {"op": "heal"}, "n3": {"op": "heal"}}
     three.faults.clear()
     assert run("heal", "n3").stdout == "healed n3\n"
-    assert told(three) == {"n3": {"op": "heal"}}
+    assert last_faults(three) == {"n3": {"op": "heal"}}
 
 
-def test_heal_heals_whom_it_reaches(three):
+def test_heal_continues_past_unresponsive_nodes(three):
     three.reports[0]["faults"] = {"disk": {"full": True}}
     three.reports[2] = silent(3)
     result = run("heal")
     assert (result.exit_code, result.stdout) == (3, "healed n1\n")
-    assert result.stderr == "zraft-chaos: n3: no answer, so faults there stay in force\n"
+    assert result.stderr == "zraft-chaos: n3: no response, so any faults there remain active\n"
 
 
-IN_FORCE = {
+ACTIVE_FAULTS = {
     "links": {"n2": {"in": CUT, "out": {"drop": 0.25, "delay_ms": [10, 30]}}, "*": {"out": {"delay_ms": [5, 5]}}},
     "disk": {"slow_ms": [50, 50], "full": True, "fail_sync": True},
 }
@@ -251,7 +250,7 @@ IN_FORCE = {
 
 def test_faults_are_shown(three):
     assert run("faults").stdout == "no faults in force\n"
-    three.reports[0]["faults"] = IN_FORCE
+    three.reports[0]["faults"] = ACTIVE_FAULTS
     three.reports[1]["faults"] = {"links": {"*": BOTH}}
     rows = [line.split("\t") for line in run("faults").stdout.splitlines()]
     assert rows == [
@@ -267,11 +266,11 @@ def test_faults_are_shown(three):
 
 @pytest.mark.parametrize("words", [["--json"], ["-o", "json"]])
 def test_faults_as_json(three, words):
-    three.reports[0]["faults"] = IN_FORCE
+    three.reports[0]["faults"] = ACTIVE_FAULTS
     three.reports[2] = silent(3)
     result = run("faults", *words)
-    assert json.loads(result.stdout) == {"n1": IN_FORCE, "n2": {}, "n3": None}
-    assert (result.exit_code, result.stderr) == (3, "zraft-chaos: n3: no answer\n")
+    assert json.loads(result.stdout) == {"n1": ACTIVE_FAULTS, "n2": {}, "n3": None}
+    assert (result.exit_code, result.stderr) == (3, "zraft-chaos: n3: no response\n")
 
 
 def test_every_command_has_an_example():

@@ -28,15 +28,15 @@ SLEEPER = [sys.executable, "-c", "import time; print(flush=True); time.sleep(60)
 
 
 class Sleepers:
-    """Processes that only sleep. `start` runs one in the folder with n2.yaml."""
+    """Processes that only sleep. `start` runs one in the directory with n2.yaml."""
 
-    def __init__(self, folder):
-        self.folder = folder
+    def __init__(self, directory):
+        self.directory = directory
         self.processes = []
-        (folder / "n2.yaml").write_text(CONFIG)
+        (directory / "n2.yaml").write_text(CONFIG)
 
     def start(self, *arguments):
-        process = subprocess.Popen([*SLEEPER, *arguments], cwd=self.folder, stdout=subprocess.PIPE)
+        process = subprocess.Popen([*SLEEPER, *arguments], cwd=self.directory, stdout=subprocess.PIPE)
         self.processes.append(process)
         process.stdout.readline()  # right after its start, the system does not show the process's arguments yet
         process.stdout.close()
@@ -52,12 +52,12 @@ def sleepers(tmp_path):
         process.wait()
 
 
-def stands_for_n2(client, process):
+def report_as_n2(client, process):
     client.reports[1]["pid"] = process.pid
 
 
 def state(process):
-    """Return the state of a process as one letter; T: it is stopped."""
+    """Return the one-letter state of a process, where T means stopped."""
     shown = subprocess.check_output(["ps", "-o", "state=", "-p", str(process.pid)], text=True)
     return shown.strip()[:1]
 
@@ -67,24 +67,24 @@ def state(process):
 )
 def test_kill_node(client, sleepers, arguments):
     process = sleepers.start(*arguments)
-    stands_for_n2(client, process)
+    report_as_n2(client, process)
     result = run("kill-node", "n2")
     assert result.exit_code == 0, result.stderr
     assert result.stdout.startswith(f"killed n2 (process {process.pid}); start it again: ")
-    assert Path(shlex.split(result.stdout)[-1]).resolve() == sleepers.folder / "n2.yaml"
+    assert Path(shlex.split(result.stdout)[-1]).resolve() == sleepers.directory / "n2.yaml"
     assert process.wait(5) == -signal.SIGKILL
 
 
 def test_pause(client, sleepers, monkeypatch):
     process = sleepers.start("zraft.cli.node", "n2.yaml")
-    stands_for_n2(client, process)
+    report_as_n2(client, process)
     states = []
     monkeypatch.setattr(chaos_processes.time, "sleep", lambda seconds: states.append(f"{state(process)} {seconds}"))
     result = run("pause", "n2", "--for", "2.5")
     assert result.exit_code == 0, result.stderr
     assert re.fullmatch(
-        rf"n2 \(process {process.pid}\) stands still for 2.5 s; it goes on at once after Ctrl-C\n"
-        r"n2 goes on after \d\.\d s\n",
+        rf"n2 \(process {process.pid}\) is paused for 2.5 s; press Ctrl-C to resume it early\n"
+        r"n2 resumed after \d\.\d s\n",
         result.stdout,
     )
     assert states == ["T 2.5"]
@@ -92,9 +92,9 @@ def test_pause(client, sleepers, monkeypatch):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_a_pause_that_is_interrupted_leaves_nobody_stopped(client, sleepers, number):
+def test_an_interrupted_pause_resumes_the_node(client, sleepers, number):
     process = sleepers.start("zraft.cli.node", "n2.yaml")
-    stands_for_n2(client, process)
+    report_as_n2(client, process)
     handlers = [signal.getsignal(one) for one in (signal.SIGTERM, signal.SIGHUP)]
     slept = time.sleep
 
@@ -122,7 +122,7 @@ def background():
 
 def test_in_the_background_sigterm_ends_a_pause_and_sighup_does_not(client, sleepers, monkeypatch, background):
     process = sleepers.start("zraft.cli.node", "n2.yaml")
-    stands_for_n2(client, process)
+    report_as_n2(client, process)
     seen = []
 
     def signalled(seconds):
@@ -135,7 +135,7 @@ def test_in_the_background_sigterm_ends_a_pause_and_sighup_does_not(client, slee
     assert seen == [signal.SIGHUP, signal.SIGTERM] and state(process) != "T"
 
 
-def test_a_cluster_goes_on_when_its_user_logs_out(background):
+def test_a_cluster_under_nohup_survives_logout(background):
     with Signals() as signals:
         os.kill(os.getpid(), signal.SIGHUP)
         assert signals.stops == 0
@@ -143,9 +143,9 @@ def test_a_cluster_goes_on_when_its_user_logs_out(background):
         assert signals.stops == 1
 
 
-def test_a_node_that_ends_while_it_is_paused(client, sleepers, monkeypatch):
+def test_pause_reports_a_node_that_exits(client, sleepers, monkeypatch):
     process = sleepers.start("zraft.cli.node", "n2.yaml")
-    stands_for_n2(client, process)
+    report_as_n2(client, process)
 
     def end(seconds):
         process.kill()
@@ -153,7 +153,7 @@ def test_a_node_that_ends_while_it_is_paused(client, sleepers, monkeypatch):
 
     monkeypatch.setattr(chaos_processes.time, "sleep", end)
     result = run("pause", "n2", "--for", "1")
-    assert (result.exit_code, result.stderr) == (1, f"zraft-chaos: n2 (process {process.pid}) has ended\n")
+    assert (result.exit_code, result.stderr) == (1, f"zraft-chaos: n2 (process {process.pid}) has exited\n")
 
 
 @pytest.mark.parametrize("words", [["kill-node", "n2"], ["pause", "n2", "--for", "1"]], ids=" ".join)
@@ -169,25 +169,25 @@ def test_a_node_that_ends_while_it_is_paused(client, sleepers, monkeypatch):
     ],
     ids=" ".join,
 )
-def test_a_process_that_is_not_the_nodes_is_left_alone(client, sleepers, arguments, words):
-    (sleepers.folder / "n1.yaml").write_text(CONFIG.replace("node: n2", "node: n1"))
+def test_an_unrelated_process_is_not_signaled(client, sleepers, arguments, words):
+    (sleepers.directory / "n1.yaml").write_text(CONFIG.replace("node: n2", "node: n1"))
     process = sleepers.start(*arguments)
-    stands_for_n2(client, process)
+    report_as_n2(client, process)
     result = run(*words)
     assert (result.exit_code, result.stdout) == (1, "")
-    assert f"process {process.pid} of this machine is no zraft-node of n2" in result.stderr
+    assert f"process {process.pid} on this machine is not the zraft-node of n2" in result.stderr
     assert process.poll() is None and state(process) != "T"
 
 
-def test_a_process_that_is_not_there(client, sleepers):
+def test_a_missing_process_is_reported(client, sleepers):
     process = sleepers.start()
     process.kill()
     process.wait()
-    stands_for_n2(client, process)
-    assert "is no zraft-node of n2" in run("kill-node", "n2").stderr
+    report_as_n2(client, process)
+    assert "is not the zraft-node of n2" in run("kill-node", "n2").stderr
 
 
-def test_a_node_of_another_machine(client, sleepers):
+def test_a_remote_node_is_not_signaled(client, sleepers):
     """Its process id belongs to another process here, even if that is a node of the same name."""
     process = sleepers.start("zraft.cli.node", "n2.yaml")
     there = {"client": "tcp://192.0.2.7:7102", "peer": "tcp://192.0.2.7:7202", "id": "n2"}
@@ -196,24 +196,24 @@ def test_a_node_of_another_machine(client, sleepers):
         one["members"] = [client.reports[0]["members"][0], there]
     result = run("kill-node", "n2")
     assert (result.exit_code, result.stdout) == (1, "")
-    assert result.stderr == "zraft-chaos: n2 runs at 192.0.2.7, which is not this machine: do this there\n"
+    assert result.stderr == "zraft-chaos: n2 runs at 192.0.2.7, which is not this machine: run this command there\n"
     assert process.poll() is None
 
 
-def test_where_there_is_no_proc_ps_is_asked(client, sleepers, monkeypatch):
-    process = sleepers.start("zraft.cli.node", str(sleepers.folder / "n2.yaml"))
-    stands_for_n2(client, process)
+def test_ps_is_used_without_proc(client, sleepers, monkeypatch):
+    process = sleepers.start("zraft.cli.node", str(sleepers.directory / "n2.yaml"))
+    report_as_n2(client, process)
     monkeypatch.setattr(chaos_processes, "PROC", Path("/there is no such folder"))
     assert run("kill-node", "n2").exit_code == 0
     assert process.wait(5) == -signal.SIGKILL
-    assert "is no zraft-node of n2" in run("kill-node", "n2").stderr
+    assert "is not the zraft-node of n2" in run("kill-node", "n2").stderr
 
 
-def test_a_run_pauses_no_process_that_is_no_node(client, sleepers, monkeypatch):
-    """The port of a node in a container can be on this machine, and its process id is that of another program here."""
+def test_run_does_not_pause_an_unrelated_process(client, sleepers, monkeypatch):
+    """A node in a container can have a local port while its PID names another process on the host."""
     process = sleepers.start("some", "other", "program")
-    stands_for_n2(client, process)
+    report_as_n2(client, process)
     monkeypatch.setattr(chaos_run, "_drive", lambda plan, target, *_: target.pause("n2"))
     result = run("-e", "tcp://127.0.0.1:7101", "run", "--faults", "pauses")
     assert state(process) != "T"
-    assert result.exit_code == 2 and "is no zraft-node of n1" in result.stderr, result.stderr
+    assert result.exit_code == 2 and "is not the zraft-node of n1" in result.stderr, result.stderr

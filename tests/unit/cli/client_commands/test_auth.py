@@ -18,13 +18,18 @@ def test_credentials_can_be_created_listed_rotated_and_removed(tmp_path):
         str(directory / name) for name in ("cluster.key", "clients", "admin.key")
     ]
     assert run("auth", "init", directory).exit_code == 2
-    assert json.loads(run("auth", "add", directory, "x", "--role", "read", "-o", "json").stdout) == [str(directory / "x.key")]
+    assert json.loads(run("auth", "add", directory, "x", "--role", "read", "-o", "json").stdout) == [
+        str(directory / "x.key")
+    ]
     assert run("auth", "remove", directory, "x").exit_code == 0
     assert run("auth", "add", directory, "web", "--role", "write").stdout == f"{directory / 'web.key'}\n"
     listed = json.loads(run("-o", "json", "auth", "list", directory).stdout)
     assert [(client["name"], client["role"]) for client in listed] == [("admin", "admin"), ("web", "write")]
     before = (directory / "web.key").read_text()
-    assert run("auth", "rotate", directory).stdout.splitlines() == [str(directory / "admin.key"), str(directory / "web.key")]
+    assert run("auth", "rotate", directory).stdout.splitlines() == [
+        str(directory / "admin.key"),
+        str(directory / "web.key"),
+    ]
     assert (directory / "web.key").read_text() != before
     assert run("auth", "remove", directory, "web").exit_code == 0
     assert run("auth", "list", directory).stdout.splitlines()[1:][0].startswith("admin\tadmin\t")
@@ -35,8 +40,8 @@ def test_credentials_can_be_created_listed_rotated_and_removed(tmp_path):
 def test_no_command_prints_a_secret(tmp_path):
     directory = tmp_path / "keys"
     printed = [run("auth", "init", directory), run("auth", "add", directory, "web", "--role", "read")]
-    secrets = [line.split()[1] for path in directory.glob("*.key") for line in path.read_text().splitlines() if "ecret " in
-               line and not line.startswith("#")]  # fmt: skip
+    lines = [line for path in directory.glob("*.key") for line in path.read_text().splitlines()]
+    secrets = [line.split()[1] for line in lines if line.startswith(("secret ", "node-secret "))]
     printed += [run("auth", "list", directory), run("auth", "rotate", directory)]
     assert len(secrets) == 3
     assert not [secret for secret in secrets for result in printed if secret in result.output]
@@ -91,6 +96,6 @@ def test_init_writes_a_cluster_that_requires_authentication(tmp_path, flag):
     made = run_cluster("--init", tmp_path, flag)
     assert made.exit_code == 0
     config = load_config(tmp_path / "n2.yaml")
-    assert (config.keys, config.json, config.json_may_write) == (tmp_path / "keys", "tcp://127.0.0.1:7302", True)
-    assert sorted(path.name for path in config.keys.iterdir()) == ["admin.key", "clients", "cluster.key"]
+    assert (config.auth_dir, config.json, config.json_may_write) == (tmp_path / "keys", "tcp://127.0.0.1:7302", True)
+    assert sorted(path.name for path in config.auth_dir.iterdir()) == ["admin.key", "clients", "cluster.key"]
     assert run_cluster(flag).exit_code == 2

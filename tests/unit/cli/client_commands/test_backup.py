@@ -1,4 +1,4 @@
-"""zraft-cli compact and backup: output, requests, and what is left of a failed backup."""
+"""zraft-cli snapshot and backup: output, requests, and cleanup after a failure."""
 
 import errno
 import io
@@ -16,7 +16,7 @@ from zraft.client.requests import SavedSnapshot
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.storage import SnapshotEncoder, SnapshotHeader
 
-PIECE_BYTES = 1000
+CHUNK_BYTES = 1000
 
 
 def snapshot(index):
@@ -26,38 +26,38 @@ def snapshot(index):
 
 
 class Nodes:
-    """The snapshots and the behaviour of the nodes. Tests set `on_compact` and `on_read`, which may raise."""
+    """Fakes the nodes' snapshot requests. Tests set the hooks `on_snapshot` and `on_read`, which may raise."""
 
     def __init__(self):
         self.index = 12
-        self.compacted = []
+        self.snapshot_requests = []
         self.reads = 0
-        self.on_compact = lambda endpoint: None
+        self.on_snapshot = lambda endpoint: None
         self.on_read = lambda offset: None
 
-    def compact(self, endpoint, revision=0, timeout=None):
-        self.compacted.append((endpoint[-4:], revision))
-        self.on_compact(endpoint)
+    def snapshot(self, endpoint, revision=0, timeout=None):
+        self.snapshot_requests.append((endpoint[-4:], revision))
+        self.on_snapshot(endpoint)
         return SavedSnapshot(self.index, len(snapshot(self.index)))
 
     def read_snapshot(self, endpoint, index, offset):
         self.reads += 1
         changed = self.on_read(offset)
-        data = snapshot(index)[offset : offset + PIECE_BYTES] if changed is None else changed
+        data = snapshot(index)[offset : offset + CHUNK_BYTES] if changed is None else changed
         return data, len(snapshot(index))
 
 
 @pytest.fixture
 def nodes(client):
     made = Nodes()
-    client.compact = staticmethod(made.compact)
+    client.snapshot = staticmethod(made.snapshot)
     client.read_snapshot = staticmethod(made.read_snapshot)
     client.revision = lambda self: self._fail() or 7
     return made
 
 
 def raising(error, where=None):
-    """Return a function that raises this error, if it is called with `where`, or (None) with anything."""
+    """Return a function that raises `error`: always, or only if `where` is among its arguments."""
 
     def call(*arguments, **named):
         if where in (None, *arguments):
@@ -66,36 +66,36 @@ def raising(error, where=None):
     return call
 
 
-# --- compact
+# --- snapshot
 
 
-def test_compact_of_all_that_answer_or_of_those_named(client, nodes):
+def test_snapshot_targets_the_named_or_all_responding_nodes(client, nodes):
     client.reports.append(silent(3))
     size = len(snapshot(12))
     assert outcome(run("snapshot")) == (0, f"NODE\tSNAPSHOT\tBYTES\nn1\t12\t{size}\nn2\t12\t{size}\n", "")
     assert json.loads(run("-o", "json", "snapshot", "n2", "n2").stdout) == [{"node": "n2", "index": 12, "bytes": size}]
-    assert nodes.compacted == [("7101", 0), ("7102", 0), ("7102", 0)]
+    assert nodes.snapshot_requests == [("7101", 0), ("7102", 0), ("7102", 0)]
 
 
-def test_compact_of_a_node_that_is_not_there(nodes):
-    assert outcome(run("snapshot", "n2", "n9")) == (3, "", "zraft-cli: n9 does not answer; nodes that do: n1, n2\n")
-    assert nodes.compacted == [], "the mistake is found before anything is done"
+def test_snapshot_rejects_an_unknown_node(nodes):
+    assert outcome(run("snapshot", "n2", "n9")) == (3, "", "zraft-cli: n9 is not responding; available nodes: n1, n2\n")
+    assert nodes.snapshot_requests == [], "the mistake is found before anything is done"
 
 
 @pytest.mark.parametrize(
     ("error", "status"),
     [(InvalidRequest("no snapshot was taken: no space"), 1), (OutcomeUnknown("gone"), 3), (Unavailable("gone"), 3)],
 )
-def test_compact_that_one_node_refuses_goes_on_with_the_others(nodes, error, status):
-    nodes.on_compact = raising(error, "tcp://127.0.0.1:7101")
+def test_snapshot_continues_after_one_node_fails(nodes, error, status):
+    nodes.on_snapshot = raising(error, "tcp://127.0.0.1:7101")
     size = len(snapshot(12))
     assert outcome(run("snapshot")) == (status, f"NODE\tSNAPSHOT\tBYTES\nn2\t12\t{size}\n", f"zraft-cli: n1: {error}\n")
 
 
-def test_nobody_answers(client, nodes, tmp_path):
+def test_an_unreachable_cluster_exits_with_3(client, nodes, tmp_path):
     client.reports[:] = [silent(1)]
     for command in (("snapshot",), ("backup", str(tmp_path / "b")), ("backup", "--stale", str(tmp_path / "b"))):
-        words = "zraft-cli: no node answers; are they running, and are these their endpoints?\n"
+        words = "zraft-cli: no node responded; check that the nodes are running and the endpoints are correct\n"
         assert outcome(run(*command)) == (3, "", words)
     assert list(tmp_path.iterdir()) == []
 
@@ -103,14 +103,14 @@ def test_nobody_answers(client, nodes, tmp_path):
 # --- backup
 
 
-def test_a_node_that_was_removed_is_not_asked(client, nodes, tmp_path):
-    """It would come before the leader, and has what was written before its removal."""
+def test_a_removed_node_is_not_used(client, nodes, tmp_path):
+    """As a follower it would be preferred, but its data is stale."""
     client.reports[:] = [report("n1", 1, role="leader", members=[member(1)]), report("n2", 2, last_applied=5, term=2)]
     assert "the state of n1 " in run("backup", str(tmp_path / "b")).stdout
     assert run("snapshot").stdout.count("\n") == 2
 
 
-def test_a_backup_to_stdout_is_whole_or_nothing(nodes, tmp_path, monkeypatch):
+def test_a_failed_backup_writes_nothing_to_stdout(nodes, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     result = run("backup", "-")
     assert (result.exit_code, result.stdout_bytes) == (0, snapshot(12))
@@ -121,19 +121,19 @@ def test_a_backup_to_stdout_is_whole_or_nothing(nodes, tmp_path, monkeypatch):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_backup_is_a_followers_snapshot_of_at_least_the_present_revision(nodes, tmp_path):
+def test_backup_copies_an_up_to_date_snapshot_from_a_follower(nodes, tmp_path):
     file = tmp_path / "b"
     size = len(snapshot(12))
     assert outcome(run("backup", str(file))) == (0, f"{file}: {size} bytes, the state of n2 after log entry 12\n", "")
     assert file.read_bytes() == snapshot(12)
-    assert nodes.compacted == [("7102", 7)]
-    assert file.stat().st_mode & 0o777 == 0o600, "it holds everybody's values"
+    assert nodes.snapshot_requests == [("7102", 7)]
+    assert file.stat().st_mode & 0o777 == 0o600, "a backup contains all data"
     answer = json.loads(run("-o", "json", "backup", str(tmp_path / "c")).stdout)
     assert answer == {"file": str(tmp_path / "c"), "node": "n2", "index": 12, "bytes": size}
     assert sorted(path.name for path in tmp_path.iterdir()) == ["b", "c"]
 
 
-def test_the_node_that_is_furthest_is_asked_and_not_one_that_still_loads(client, nodes, tmp_path):
+def test_backup_prefers_the_most_current_loaded_follower(client, nodes, tmp_path):
     recovering = {"node": "n4", "role": "recovering", "endpoint": "tcp://127.0.0.1:7104"}
     client.reports[:] = [
         recovering,
@@ -146,23 +146,23 @@ def test_the_node_that_is_furthest_is_asked_and_not_one_that_still_loads(client,
     run(*endpoints, "backup", str(tmp_path / "b"))
     client.reports[:] = [recovering, client.reports[1], client.reports[2]]
     run(*endpoints, "backup", str(tmp_path / "c"))
-    assert [port for port, _ in nodes.compacted] == ["7103", "7101"]
+    assert [port for port, _ in nodes.snapshot_requests] == ["7103", "7101"]
 
 
-def test_stale_asks_no_majority(client, nodes, tmp_path):
+def test_a_stale_backup_needs_no_quorum(client, nodes, tmp_path):
     client.error = Unavailable("no leader")
     assert outcome(run("backup", str(tmp_path / "b"))) == (3, "", "zraft-cli: no leader\n")
     assert list(tmp_path.iterdir()) == []
     assert run("backup", "--stale", str(tmp_path / "b")).exit_code == 0
-    assert nodes.compacted == [("7102", 0)]
+    assert nodes.snapshot_requests == [("7102", 0)]
 
 
-def test_a_file_that_exists_is_left_as_it_is(nodes, tmp_path):
+def test_an_existing_file_is_not_overwritten(nodes, tmp_path):
     file = tmp_path / "b"
     file.write_text("mine")
-    words = f"zraft-cli: {file} exists; name another file, or remove it first\n"
+    words = f"zraft-cli: {file} already exists; choose another name, or remove it first\n"
     assert outcome(run("backup", str(file))) == (1, "", words)
-    assert nodes.compacted == []
+    assert nodes.snapshot_requests == []
     file.unlink()
 
     def appear(offset):
@@ -173,7 +173,7 @@ def test_a_file_that_exists_is_left_as_it_is(nodes, tmp_path):
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
 
 
-def test_where_no_file_can_be(nodes, tmp_path):
+def test_an_unwritable_path_fails_before_the_snapshot(nodes, tmp_path):
     file = tmp_path / "none" / "b"
     assert outcome(run("backup", str(file))) == (
         1,
@@ -181,7 +181,7 @@ def test_where_no_file_can_be(nodes, tmp_path):
         f"zraft-cli: {file}: cannot write it: No such file or directory\n",
     )
     assert run("backup", str(tmp_path)).exit_code == 2
-    assert nodes.compacted == [], "the mistake is found before anything is done"
+    assert nodes.snapshot_requests == [], "the mistake is found before anything is done"
 
 
 @pytest.mark.parametrize("failure", [errno.ENOSPC, errno.EIO])
@@ -205,42 +205,42 @@ def test_a_file_system_without_links(nodes, tmp_path, monkeypatch):
     assert (tmp_path / "c").read_text() == "mine"
 
 
-def test_it_begins_again_when_a_newer_snapshot_takes_the_place_or_an_actor_dies(nodes, tmp_path):
-    troubles = [None, InvalidRequest("gone"), None, OutcomeUnknown("restarted")]
+def test_backup_restarts_after_a_replaced_snapshot_or_actor_crash(nodes, tmp_path):
+    errors = [None, InvalidRequest("gone"), None, OutcomeUnknown("restarted")]
 
     def read(offset):
-        trouble = troubles.pop(0) if troubles else None
-        if trouble is not None:
+        error = errors.pop(0) if errors else None
+        if error is not None:
             nodes.index += 5
-            raise trouble
+            raise error
 
     nodes.on_read = read
     assert run("backup", str(tmp_path / "b")).exit_code == 0
     assert (tmp_path / "b").read_bytes() == snapshot(22)
-    assert len(nodes.compacted) == 3
+    assert len(nodes.snapshot_requests) == 3
 
 
-def test_it_gives_up_after_some_tries(nodes, tmp_path):
+def test_backup_attempts_are_limited(nodes, tmp_path):
     nodes.on_read = raising(InvalidRequest("no such snapshot"))
     result = run("backup", str(tmp_path / "b"))
     assert (result.exit_code, "try again later" in result.stderr) == (3, True)
-    assert (len(nodes.compacted), list(tmp_path.iterdir())) == (backup.TRIES, [])
+    assert (len(nodes.snapshot_requests), list(tmp_path.iterdir())) == (backup.MAX_ATTEMPTS, [])
 
 
-def test_a_node_that_can_take_no_snapshot_is_not_asked_again(nodes, tmp_path):
-    nodes.on_compact = raising(InvalidRequest("no snapshot was taken: no space"))
+def test_a_rejected_snapshot_is_not_retried(nodes, tmp_path):
+    nodes.on_snapshot = raising(InvalidRequest("no snapshot was taken: no space"))
     words = "zraft-cli: n2: no snapshot was taken: no space\n"
     assert outcome(run("backup", str(tmp_path / "b"))) == (1, "", words)
-    assert (len(nodes.compacted), list(tmp_path.iterdir())) == (1, [])
+    assert (len(nodes.snapshot_requests), list(tmp_path.iterdir())) == (1, [])
 
 
 @pytest.mark.parametrize("offset", [0, 1000])
-def test_what_is_altered_or_missing_on_its_way_is_no_backup(nodes, tmp_path, offset):
-    for changed in (b"", b"x" * PIECE_BYTES):
+def test_a_corrupt_or_truncated_transfer_is_rejected(nodes, tmp_path, offset):
+    for changed in (b"", b"x" * CHUNK_BYTES):
         nodes.on_read = lambda at, changed=changed: changed if at == offset else None
         status, stdout, stderr = outcome(run("backup", str(tmp_path / "b")))
         assert (status, stdout, stderr.count("\n"), list(tmp_path.iterdir())) == (1, "", 1, [])
-        assert stderr.startswith("zraft-cli: what n2 sent is no whole snapshot: ")
+        assert stderr.startswith("zraft-cli: n2 sent a corrupt or incomplete snapshot: ")
 
 
 def test_ctrl_c_leaves_nothing(nodes, tmp_path):
@@ -249,7 +249,7 @@ def test_ctrl_c_leaves_nothing(nodes, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_terminal_sees_the_progress():
+def test_progress_is_shown_on_a_terminal():
     terminal = io.StringIO()
     terminal.isatty = lambda: True
     with pytest.MonkeyPatch.context() as patch:
@@ -267,6 +267,6 @@ def test_compact_is_a_silent_alias_of_snapshot(nodes):
 
 
 def test_a_denied_backup_names_the_required_role(nodes, tmp_path):
-    nodes.on_compact = raising(PermissionDenied("snapshot: denied"))
+    nodes.on_snapshot = raising(PermissionDenied("snapshot: denied"))
     message = "zraft-cli: permission denied: backup requires credentials with the admin role\n"
     assert outcome(run("backup", tmp_path / "b")) == (1, "", message)

@@ -1,4 +1,4 @@
-"""Keys and values as JSON: what is printed can be read again."""
+"""Keys and values as JSON: round trips and `import`."""
 
 import io
 import json
@@ -18,28 +18,27 @@ from zraft.txn import TxnResult, put
 
 
 @given(st.binary(max_size=40) | st.text(max_size=20).filter(str.isprintable).map(str.encode))
-def test_bytes_come_back(data):
+def test_bytes_round_trip_through_json(data):
     assert to_bytes(json.loads(json.dumps(json_bytes(data))), "") == data
 
 
-def test_an_import_of_objects_that_take_several_lines_says_how_they_have_to_stand():
+def test_import_explains_that_records_must_fit_on_one_line():
     result = run_cli("import", stdin='{\n  "key": "a",\n  "value": "1"\n}\n')
     assert result.exit_code == 2 and "stdin: line 2, column 1: not JSON: " in result.stderr
     assert "write each object on one line" in result.stderr
 
 
 @pytest.mark.parametrize("lease", [7, -(2**63)])  # clients of etcd may choose any id
-def test_an_import_says_how_many_keys_it_leaves_out(client, lease):
+def test_import_reports_skipped_leased_keys(client, lease):
     client.txn = lambda _self, compare, then: TxnResult(True, [None], 9)
     lines = f'{{"key": "a", "value": "1", "lease": {lease}}}\n{{"key": "b", "value": "1"}}\n'
-    words = "1 keys belonged to a lease and are left out: whoever had the lease has to set them anew\n"
+    words = "1 keys were skipped because they were attached to a lease; their owners must set them again\n"
     assert outcome(run_cli("import", stdin=lines)) == (0, "imported 1 keys\n", words)
 
 
 @pytest.mark.parametrize("error", [Unavailable("no leader"), KeyboardInterrupt()], ids=["error", "Ctrl-C"])
 @pytest.mark.parametrize("command", [("import", "-"), ("delete", "--prefix", "k", "--yes")], ids=["import", "delete"])
-def test_a_command_that_ends_halfway_says_what_is_done(client, monkeypatch, command, error):
-    """Both work in several transactions."""
+def test_an_interrupted_bulk_command_reports_its_progress(client, monkeypatch, command, error):
     answers = [TxnResult(True, [1], 9), error]
 
     def txn(_self, compare, then):
@@ -50,20 +49,20 @@ def test_a_command_that_ends_halfway_says_what_is_done(client, monkeypatch, comm
 
     client.txn = txn
     client.data[b"k"] = b"v"
-    monkeypatch.setattr("zraft.cli.client_commands.bulk.MOST_PUTS", 1)
+    monkeypatch.setattr("zraft.cli.client_commands.bulk.MAX_PUTS", 1)
     result = run_cli(*command, stdin='{"key": "a", "value": "1"}\n{"key": "b", "value": "1"}\n')
     assert result.exit_code in (3, 130)
     assert result.stderr.startswith(f"1 keys were {command[0]}")
 
 
-def test_a_locale_that_lacks_a_character():
+def test_characters_missing_from_the_locale_are_escaped():
     code = "from zraft.cli.shared import program, output; output.print_json('€😀'); output.print_table(['ä'], [['€']])"
     done = subprocess.run([sys.executable, "-c", code], env={"PYTHONIOENCODING": "latin-1"}, capture_output=True)
     data, *table = done.stdout.decode("latin-1").splitlines()
     assert (json.loads(data), table) == ("€😀", ["ä", "\\u20ac"]), done.stderr
 
 
-def test_json_can_be_printed_into_a_text():
+def test_json_can_be_printed_to_a_string_buffer():
     with redirect_stdout(io.StringIO()) as printed:
         print_json("ä")
     assert printed.getvalue() == '"ä"\n'

@@ -1,4 +1,4 @@
-"""zraft-cli members: the list, and changes that are begun, watched, and explained if they fail."""
+"""zraft-cli members: listing members, and the progress and errors of membership changes."""
 
 import json
 
@@ -45,16 +45,16 @@ def test_members_list(client):
     assert members[1] == {"id": "n2", "role": "voter", "peer": "tcp://127.0.0.1:7202", "client": "tcp://127.0.0.1:7102"}
 
 
-def test_members_list_of_nodes_that_still_read_their_log(client):
+def test_members_list_fails_while_all_nodes_recover(client):
     client.reports[:] = [{"node": "n1", "role": "recovering", "pid": 5, "endpoint": "tcp://127.0.0.1:7101"}]
     result = run("members", "list")
-    assert (result.exit_code, result.stderr) == (3, "zraft-cli: no node that answers knows the members yet\n")
+    assert (result.exit_code, result.stderr) == (3, "zraft-cli: no reachable node knows the membership yet\n")
     assert run("status").stdout.splitlines()[1].split("\t")[:3] == ["n1", "recovering", "-"]
     client.reports[:] = [silent(1)]
-    assert "no node answers" in run("members", "list").stderr
+    assert "no node responded" in run("members", "list").stderr
 
 
-def test_members_list_tells_of_a_change_and_of_those_who_are_silent(client):
+def test_members_list_shows_a_change_and_unresponsive_members(client):
     client.reports[:] = view(
         one(1, active=True, match_index=100),
         one(2, outgoing=True, active=False, match_index=7),
@@ -62,7 +62,7 @@ def test_members_list_tells_of_a_change_and_of_those_who_are_silent(client):
         target=["n1", "n4"],
     )
     status, stdout, stderr = outcome(run("members", "list"))
-    assert (status, stderr) == (0, "a change is under way, to voters n1, n4\n")
+    assert (status, stderr) == (0, "a membership change is in progress; target voters: n1, n4\n")
     rows = [line.split("\t") for line in stdout.splitlines()[1:]]
     assert [(row[0], row[1], row[4]) for row in rows] == [
         ("n1", "leader", "100"),
@@ -124,14 +124,14 @@ def test_a_learner_is_promoted(client):
     ],
     ids=["by place", "by name"],
 )
-def test_any_set_of_voters_in_one_step(client, new):
+def test_members_set_replaces_the_voters(client, new):
     client.script += [view(*TWO, one(3), target=["n1", "n3"]), view(one(1), one(3))]
     assert outcome(run("members", "set", "n1,n3", *new))[:2] == (0, "the voting members are n1, n3\n")
     addresses = {"n3": {"peer": "tcp://127.0.0.1:7203", "client": "tcp://127.0.0.1:7103"}}
     assert client.changes == [("set", ("n1", "n3"), addresses)]
 
 
-def test_as_json(client):
+def test_a_change_prints_its_result_as_json(client):
     client.reports[:] = view(one(1), one(3))
     answer = json.loads(run("-o", "json", "members", "remove", "n2").stdout)
     assert answer == {"index": 20, "members": [{**one(1), "role": "leader"}, one(3)]}
@@ -145,7 +145,7 @@ def test_as_json(client):
         (OutcomeUnknown("members add: lost"), 3, "unknown outcome: members add: lost"),
     ],
 )
-def test_what_is_not_granted_is_told_in_one_line(client, error, status, words):
+def test_a_failed_change_is_reported_in_one_line(client, error, status, words):
     client.error = error
     assert outcome(run(*ADD)) == (status, "", f"zraft-cli: {words}\n")
     assert client.asked_all == [], "there is nothing to watch"
@@ -168,33 +168,33 @@ def test_what_is_not_granted_is_told_in_one_line(client, error, status, words):
         ("members", "set", "n1,n3", "--client", "n3=a:1", "--client", "n3=b:1", "--peer", "n3=a:2"),
     ],
 )
-def test_slips_of_the_keyboard_are_usage_errors(client, arguments):
+def test_invalid_arguments_are_usage_errors(client, arguments):
     result = run(*arguments)
     assert result.exit_code == 2 and "Traceback" not in result.output
     assert client.changes == []
 
 
-def test_without_progress_it_gives_up_after_the_timeout_and_says_what_to_do(client):
+def test_a_stuck_change_times_out_with_advice(client):
     client.reports[:] = view(*TWO, one(4, "learner", match_index=0, active=False), target=TARGET)
     status, _, stderr = outcome(run("--timeout", "0.05", *ADD))
     assert status == 3
     assert stderr.splitlines()[-1] == (
-        "zraft-cli: nothing moved for 0.05 s: n4 does not answer the leader. The change waits for it; "
+        "zraft-cli: no progress for 0.05 s: n4 is not responding to the leader. The change waits for it; "
         "`members remove n4` cancels it"
     )
     stale = one(4, "learner", match_index=0, active=False)
     client.reports[:] = view(*TWO, {**stale, "peer": "tcp://127.0.0.1:9999"}, target=TARGET)
-    assert "looks for n4 at tcp://127.0.0.1:9999, as `cluster` in its" in outcome(run("--timeout", "0.05", *ADD))[2]
+    assert "reach n4 at tcp://127.0.0.1:9999. Correct `cluster` in" in outcome(run("--timeout", "0.05", *ADD))[2]
     client.reports[:] = view(one(1), one(2, active=False), target=["n2"])
     status, _, stderr = outcome(run("--timeout", "0.05", "members", "remove", "n1"))
-    assert status == 3 and "n2 does not answer the leader. Start it, or give the change up: `members set`" in stderr
+    assert status == 3 and "n2 is not responding to the leader. Start it, or cancel the change: `members set`" in stderr
     client.reports[:] = [silent(1)]
     status, _, stderr = outcome(run("--timeout", "0.05", *ADD))
-    assert status == 3 and "there is no leader that answers" in stderr
+    assert status == 3 and "no leader responded" in stderr
 
 
 @pytest.mark.parametrize("sign", ["match", "snapshot", "load"])
-def test_as_long_as_something_moves_it_waits(client, monkeypatch, sign):
+def test_progress_extends_the_timeout(client, monkeypatch, sign):
     monkeypatch.setattr(module, "POLL_SECONDS", 0.03)
     for step in range(10):
         match = step if sign == "match" else 0
@@ -207,24 +207,27 @@ def test_as_long_as_something_moves_it_waits(client, monkeypatch, sign):
     assert run("--timeout", "0.1", *ADD).exit_code == 0
 
 
-def test_who_joins_may_be_started_again_meanwhile(client):
+def test_a_joining_node_may_restart_during_the_change(client):
     starting = {"node": "n4", "role": "recovering", "pid": 5, "endpoint": "tcp://127.0.0.1:7104"}
     client.script += [[*view(*TWO, one(4, "learner"), target=TARGET), starting], view(*TWO, one(4))]
     assert outcome(run(*ADD))[:2] == (0, "n4 is a voting member\n")
 
 
-def test_a_change_that_somebody_else_ended(client):
+def test_a_change_overridden_by_another_client_fails(client):
     client.script += [view(*TWO, one(4, "learner"), target=TARGET), view(*TWO)]
     status, _, stderr = outcome(run(*ADD))
-    assert (status, stderr.splitlines()[-1]) == (1, "zraft-cli: the change ended without that: n1 (voter), n2 (voter)")
+    assert (status, stderr.splitlines()[-1]) == (
+        1,
+        "zraft-cli: the change was canceled or overridden; members: n1 (voter), n2 (voter)",
+    )
 
 
-def test_ctrl_c_leaves_the_change_going_on(client):
+def test_ctrl_c_does_not_cancel_the_change(client):
     client.script += [view(*TWO, one(4, "learner"), target=TARGET), KeyboardInterrupt()]
     status, _, stderr = outcome(run(*ADD))
     assert status == 130
     assert stderr.splitlines()[-1] == (
-        "zraft-cli: interrupted; the change goes on without this program: see `members list`"
+        "zraft-cli: interrupted; the change continues in the cluster: see `members list`"
     )
     client.error = KeyboardInterrupt()
     assert "the change may have begun: see `members list`" in run(*ADD).stderr

@@ -1,4 +1,4 @@
-"""zraft-cli restore and zraft-node --force-new-cluster: questions, output and errors."""
+"""zraft-cli restore and zraft-node --force-new-cluster: prompts, output and errors."""
 
 import gzip
 import json
@@ -33,7 +33,7 @@ cluster:
 
 
 @pytest.fixture(autouse=True)
-def _quick_disk(monkeypatch):
+def _small_segments(monkeypatch):
     monkeypatch.setattr(WriteAheadLog, "open", partial(WriteAheadLog.open, segment_bytes=64 * 1024))
 
 
@@ -42,7 +42,7 @@ BackupOf = Callable[..., Path]
 
 @pytest.fixture
 def backup_of(tmp_path):
-    """Makes a backup of 30 entries without a key, of a cluster of these nodes."""
+    """Return a function that writes an empty backup, at log index 30, of a cluster with the given nodes."""
 
     def make(*names):
         machine = StateMachine()
@@ -92,9 +92,9 @@ force = partial(run_node, "--force-new-cluster")
 def test_restore_by_options(tmp_path, backup):
     options = ("--data-dir", tmp_path / "new", "--node", "n1", "--cluster", N1, "--cluster", N2)
     result = run("restore", backup, *options)
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
     assert result.stdout.startswith(f"{tmp_path / 'new'}: n1 of the new cluster ")
-    assert "this cluster ID is provisional" in result.stdout
+    assert "this cluster ID is provisional" in result.stderr
     assert result.stdout.endswith(" (n1, n2), 0 keys at revision 0\n")
     again = run("restore", backup, *options)
     assert (again.exit_code, again.stdout) == (1, "")
@@ -103,11 +103,12 @@ def test_restore_by_options(tmp_path, backup):
     )
 
 
-def test_restore_by_the_nodes_configuration_is_the_same_cluster(tmp_path, backup, config):
+def test_restore_from_a_config_and_from_options_agree(tmp_path, backup, config):
     made = json.loads(run("-c", config, "-o", "json", "restore", backup).stdout)
     options = ("--data-dir", tmp_path / "n2", "--node", "n2", "--cluster", N2, "--cluster", N1)
     other = json.loads(run("-o", "json", "restore", backup, *options).stdout)
     assert (made["node"], made["data_dir"], other["node"]) == ("n1", str(tmp_path / "data"), "n2")
+    assert made["provisional"] is True
     assert made["cluster_id"] == other["cluster_id"] and len(made["cluster_id"]) == 16
     assert (made["index"], made["term"], made["keys"]) == (30 + offline.INDEX_JUMP, 2, 0)
 
@@ -121,7 +122,7 @@ cluster: {n4: {client: 'tcp://127.0.0.1:7104', peer: 'tcp://127.0.0.1:7204'}}
 
 
 def restored(tmp_path, *arguments):
-    """Restore into a new directory, and return what was made."""
+    """Run a restore, delete the new directory, and return the JSON result."""
     result = run("-o", "json", *arguments)
     assert result.exit_code == 0, result.stderr
     made = json.loads(result.stdout)
@@ -130,7 +131,7 @@ def restored(tmp_path, *arguments):
 
 
 def test_a_configuration_that_was_written_before_members_changed(tmp_path, backup_of):
-    """n3 was replaced by n4. All nodes make one cluster, or none."""
+    """n3 was replaced by n4. The restored nodes must not form separate clusters."""
     backup = backup_of("n1", "n2", "n4")
     config = tmp_path / "n1.yaml"
     n3 = "  n3: {{client: 'tcp://127.0.0.1:7103', peer: 'tcp://127.0.0.1:7203'}}\n"
@@ -168,8 +169,8 @@ def test_a_backup_from_stdin_and_one_that_is_compressed(tmp_path, backup):
     assert "(it is compressed: use gunzip first)" in run("restore", backup, *new).stderr
 
 
-def test_a_backup_from_a_pipe_that_has_a_name(backup):
-    """As a shell names it for `zraft-cli inspect <(unzstd -c FILE)`."""
+def test_inspect_reads_a_pipe(backup):
+    """Shells pass such a path for `zraft-cli inspect <(unzstd -c FILE)`."""
     reader, writer = os.pipe()
     os.write(writer, backup.read_bytes())
     os.close(writer)
@@ -187,8 +188,8 @@ def test_a_backup_from_a_pipe_that_has_a_name(backup):
         (("--data-dir", "x", "--node", "n1", "--cluster", N1, "--cluster", N1), "the member n1 is named twice"),
         (("--cluster", N1, "--cluster", N1.replace("n1", "n3")), "the address tcp://127.0.0.1:7101 is named twice"),
         (("--cluster", "n1=tcp://a:1,tcp://a:1"), "the address tcp://a:1 is named twice"),
-        (("--cluster", "n1"), "expected like n1="),
-        (("--cluster", "n1=tcp://a:1"), "expected like n1="),
+        (("--cluster", "n1"), "expected a value like n1="),
+        (("--cluster", "n1=tcp://a:1"), "expected a value like n1="),
         (("--cluster", "n1=tcp://a:1,a:b"), "expected an address like"),
         (("--cluster", "n1=tcp://*:1,tcp://a:2"), "`*` is no address that others can reach"),
         (("--cluster", "n 1=tcp://a:1,tcp://a:2"), "expected a node id"),
@@ -201,7 +202,7 @@ def test_restore_with_wrong_options(tmp_path, backup, options, words):
     assert [path.name for path in tmp_path.iterdir()] == ["backup"]
 
 
-def test_restore_of_what_is_no_backup(tmp_path, backup, config):
+def test_restore_rejects_a_truncated_or_missing_backup(tmp_path, backup, config):
     backup.write_bytes(backup.read_bytes()[:-1])
     for file, words in ((backup, "this is no whole backup"), (tmp_path / "none", "cannot read this backup")):
         result = run("-c", config, "restore", file)
@@ -213,7 +214,7 @@ def test_restore_of_what_is_no_backup(tmp_path, backup, config):
 # --- --force-new-cluster
 
 
-def test_it_says_what_can_be_lost_and_asks(tmp_path, backup, config, started):
+def test_force_explains_the_risks_and_prompts(tmp_path, backup, config, started):
     run("-c", config, "restore", backup)
     result = force(config, stdin="n1\n")
     assert result.exit_code == 0 and started == ["n1"]
@@ -232,12 +233,12 @@ def test_any_other_answer_changes_nothing(tmp_path, backup, config, started, ans
     assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "data", "n1.yaml"]
 
 
-def test_it_is_done_once_only(tmp_path, backup, config, started):
-    """So the option may stay in the command line of a program that restarts the node."""
+def test_force_is_idempotent(tmp_path, backup, config, started):
+    """A service manager may restart the node with the same command line."""
     run("-c", config, "restore", backup)
     assert force(config, "--yes").exit_code == 0
     again = force(config, "--yes")
-    assert (again.exit_code, again.stderr) == (0, "n1 is the only member of its cluster already: it starts as it is\n")
+    assert (again.exit_code, again.stderr) == (0, "n1 is the only member of its cluster already; starting normally\n")
     assert started == ["n1", "n1"] and not (tmp_path / "data.old-2").exists()
 
 
@@ -249,8 +250,8 @@ def log_of(data_dir, node, members):
     log.close()
 
 
-def test_who_is_the_only_voter_of_a_change_that_the_lost_ones_decide_too_is_not_alone(tmp_path, config, started):
-    """The majority was lost during `members set n1`. Both sets of the joint configuration have to decide."""
+def test_force_proceeds_if_a_joint_configuration_needs_lost_voters(tmp_path, config, started):
+    """Quorum was lost during `members set n1`, while the old voters were still required."""
     both = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2)}
     alone = {"n1": both["n1"]}
     log_of(tmp_path / "data", "n1", Membership(5, alone, {}, both, ("n1",)))
@@ -259,15 +260,15 @@ def test_who_is_the_only_voter_of_a_change_that_the_lost_ones_decide_too_is_not_
     assert "members: n1; jointly with n1, n2" in result.stderr and "new cluster" in result.stderr
 
 
-def test_who_has_only_learners_beside_it_needs_no_new_cluster(tmp_path, config, started):
+def test_force_does_nothing_for_a_sole_voter_with_learners(tmp_path, config, started):
     at = Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")
     log_of(tmp_path / "data", "n1", Membership(5, {"n1": at}, {"n4": Address("tcp://n4:1", "tcp://n4:2")}))
     result = force(config, "--yes")
     assert (result.exit_code, started) == (0, ["n1"])
-    assert result.stderr == "n1 is the only voting member of its cluster already: it starts as it is\n"
+    assert result.stderr == "n1 is the only voting member of its cluster already; starting normally\n"
 
 
-def test_of_a_learner_the_address_is_known_too(tmp_path, started):
+def test_force_finds_the_address_of_a_learner(tmp_path, started):
     path = tmp_path / "n4.yaml"
     bind = "bind: {client: 'tcp://127.0.0.1:7104', peer: 'tcp://127.0.0.1:7204'}\njoin: true\n"
     path.write_text(CONFIG.format(node="n4") + bind)
@@ -277,12 +278,12 @@ def test_of_a_learner_the_address_is_known_too(tmp_path, started):
     assert result.exit_code == 0 and started == ["n4"] and "of n4 alone" in result.stderr
 
 
-def test_it_completes_what_was_interrupted(tmp_path, backup, config, started):
+def test_an_interrupted_force_is_completed(tmp_path, backup, config, started):
     run("-c", config, "restore", backup)
     force(config, "--yes")
     os.rename(tmp_path / "data", tmp_path / "data.new-cluster")
     again = force(config, "--yes")
-    assert again.exit_code == 0 and "it starts as it is" in again.stderr
+    assert again.exit_code == 0 and "starting normally" in again.stderr
     assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "data", "data.old-1", "n1.yaml"]
 
 
@@ -293,13 +294,13 @@ def test_damaged_snapshots_are_named(tmp_path, backup, config, started):
     assert f"{bad}: " in force(config, "--yes").stderr
 
 
-def test_yes_alone_is_a_mistake(config, started):
+def test_yes_requires_force_new_cluster(config, started):
     result = run_node("--yes", config)
     assert (result.exit_code, started) == (2, [])
-    assert "--yes goes with --force-new-cluster" in result.stderr
+    assert "--yes requires --force-new-cluster" in result.stderr
 
 
-def test_ctrl_c_at_the_question(tmp_path, backup, config, started, monkeypatch):
+def test_ctrl_c_at_the_prompt_changes_nothing(tmp_path, backup, config, started, monkeypatch):
     def interrupt(*_arguments, **_options):
         raise click.Abort
 

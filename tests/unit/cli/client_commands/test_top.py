@@ -8,7 +8,7 @@ import sys
 import termios
 
 from zraft.bus.latencies import Latencies
-from zraft.cli.client_commands.top import render, quantile
+from zraft.cli.client_commands.top import quantile, render
 
 HERE, THERE = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"
 
@@ -52,8 +52,8 @@ def test_a_restarted_node_counts_from_zero():
 def test_problems_are_listed_by_node():
     silent = {"endpoint": THERE, "error": "no answer", "node": None}
     lines = render([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent], {}, 1.0)
-    assert lines[-2:] == ["! n1 has a full disk and loads its data", "! n2 does not answer"]
-    assert render([silent], {}, 1.0)[-1] == f"! {THERE} does not answer"
+    assert lines[-2:] == ["! n1 has a full disk and is loading its data", "! n2 is not responding"]
+    assert render([silent], {}, 1.0)[-1] == f"! {THERE} is not responding"
 
 
 def test_quantiles_are_bounds():

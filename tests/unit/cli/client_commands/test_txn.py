@@ -1,4 +1,4 @@
-"""zraft-cli txn: what its JSON means, and how mistakes are told."""
+"""zraft-cli txn: the JSON format, results and input errors."""
 
 import json
 
@@ -16,7 +16,7 @@ def run(data, *options):
 
 @pytest.fixture
 def given(client):
-    """What the client was asked to do. The comparisons hold."""
+    """Records the submitted transactions. Their comparisons hold unless `client.error` is set."""
     calls = []
 
     def do(_self, compare, then, otherwise):
@@ -28,7 +28,7 @@ def given(client):
     return calls
 
 
-def test_every_part(given):
+def test_all_comparisons_and_operations_are_parsed(given):
     data = {
         "compare": [{"key": "a", "value": "1", "version": {">": 2}}, {"prefix": "b/", "count": 0}],
         "then": [
@@ -48,14 +48,14 @@ def test_every_part(given):
     assert [each.fields for each in otherwise] == [txn(then=[get("a")]).fields]
 
 
-def test_the_answer(given, client):
+def test_results_are_printed_as_text_and_json(given, client):
     assert run({}).stdout_bytes == b"done, revision 9\ndeleted 2\nv\na\t\xff\n"
     answer = json.loads(run({}, "-o", "json").stdout)
     assert (answer["succeeded"], answer["revision"], answer["results"][:3]) == (True, 9, [None, 2, "v"])
     assert answer["results"][3][0]["value"] == {"base64": "/w=="}
     client.error = ValueError()
     result = run({})
-    assert (result.exit_code, result.stderr) == (1, "a comparison does not hold, so `otherwise` was done, revision 9\n")
+    assert (result.exit_code, result.stderr) == (1, "a comparison failed, so `otherwise` ran, revision 9\n")
 
 
 @pytest.mark.parametrize(
@@ -76,18 +76,18 @@ def test_the_answer(given, client):
         ({"then": [{"get": "a", "delete": "a"}]}, "stdin: then[0]: expected one of put, delete, "),
         ({"otherwise": [{"txn": {"then": [{}]}}]}, "stdin: otherwise[0].txn.then[0]: expected one of "),
         ({"compare": [{"key": "a"}]}, "stdin: compare[0]: nothing to compare: add one of value, version"),
-        ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: expected a whole number, got "1"'),
+        ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: expected an integer, got "1"'),
         ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown field ">="; for ">= N'),
         ({"compare": [{"key": {"base64": "?"}, "version": 1}]}, "stdin: compare[0].key: not base64: "),
     ],
 )  # fmt: skip
-def test_a_mistake_is_told_with_its_place(given, data, words):
+def test_input_errors_include_their_location(given, data, words):
     result = run(data)
     assert (result.exit_code, result.stdout, given) == (2, "", [])
     assert result.stderr.startswith(f"zraft-cli: {words}") and result.stderr.count("\n") == 1, result.stderr
 
 
-def test_a_file(given, tmp_path):
+def test_a_transaction_is_read_from_a_file(given, tmp_path):
     (tmp_path / "t.json").write_bytes('{"then": [{"get": "ä"}]}'.encode("utf-16"))
     assert run_cli("txn", tmp_path / "t.json").exit_code == 0
     assert given[0][1][0].fields == get("ä").fields

@@ -20,14 +20,14 @@ JOB_SIGNALS = (signal.SIGTSTP, signal.SIGCONT, *_TERMINAL_ACCESS)
 
 
 class JobControl:
-    """`group` is always the command's process group."""
+    """Passes the terminal and stop signals between zraft-cli and `group`, the command's process group."""
 
     def __init__(self, shares_terminal: bool) -> None:
         self._own_group = os.getpgrp()
         self._is_whole_job = not shares_terminal and self._own_group == os.getpid() and os.isatty(1)
         self._stop_requested = False
         self._terminal = -1
-        with suppress(OSError):  # there may be none
+        with suppress(OSError):  # there may be no controlling terminal
             self._terminal = os.open("/dev/tty", os.O_RDWR | os.O_NONBLOCK)
 
     def close(self) -> None:
@@ -55,7 +55,7 @@ class JobControl:
         return self._move_terminal(group, self._own_group)
 
     def on_signal(self, group: int, number: int) -> None:
-        """zraft-cli has received one of `JOB_SIGNALS`."""
+        """Handle one of `JOB_SIGNALS` received by zraft-cli."""
         if number == signal.SIGCONT:
             self._resume(group)
         elif number in _TERMINAL_ACCESS and self.foreground() in (group, self._own_group):
@@ -68,7 +68,7 @@ class JobControl:
             signal_group(group, signal.SIGTSTP)
 
     def on_command_stopped(self, group: int, number: int) -> None:
-        """The command was stopped by this signal."""
+        """Handle the command having been stopped by the signal `number`."""
         if number in _TERMINAL_ACCESS:
             if not self._move_terminal(self._own_group, group) and not _stop(_OWN_GROUP, number):
                 signal_group(group, signal.SIGHUP)  # no shell is left to give it the terminal: it would wait forever
@@ -77,7 +77,7 @@ class JobControl:
         elif self._stop_requested:
             _stop(os.getpid(), signal.SIGTSTP)
         else:
-            return  # whoever stopped only the command will also continue only the command
+            return  # another process stopped just the command, and is expected to resume it
         self._resume(group)
 
     def _resume(self, group: int) -> None:
@@ -88,7 +88,7 @@ class JobControl:
     def _move_terminal(self, source: int, target: int) -> bool:
         if self.foreground() != source:
             return False
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])  # which a background process would get
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])  # `tcsetpgrp` sends it to background callers
         with suppress(OSError):  # the terminal has hung up, or the group has ended
             os.tcsetpgrp(self._terminal, target)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)

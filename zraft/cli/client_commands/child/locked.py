@@ -35,7 +35,7 @@ def run_locked(lock: Line, name: str, ttl: float, command: Sequence[str]) -> int
 
 
 def _deadlines(lock: Line, ttl: float) -> tuple[float, float]:
-    """When to send SIGTERM and SIGKILL. Both precede the lease's expiry, and leave a renewal a third of the TTL."""
+    """Return when to send SIGTERM and SIGKILL: before the lease expires, but leaving a third of the TTL to renew it."""
     expiry = now() - time.monotonic() + lock.valid_until
     kill_at = expiry - min(ttl / 10, 1.0)
     return kill_at - min(ttl / 5, GRACE_SECONDS), kill_at

@@ -16,7 +16,7 @@ from zraft.cli.client_commands.child.watchdog import EXPIRED, Watchdog, now, sig
 
 POLL_SECONDS = 0.05
 LINGER_SECONDS = 1.0
-"""How long what a command leaves behind has before SIGTERM: to flush output, as `>(tee log)` must, or to detach."""
+"""Time for a command's leftover processes to flush output (as `>(tee log)` must) or detach before SIGTERM."""
 
 
 @contextmanager
@@ -30,8 +30,8 @@ def running(
 ) -> Iterator[Child]:
     """Start a command, and terminate its process group at the end of the block. Raises `Signalled` after Ctrl-C.
 
-    `variables` are added to its environment. `deadlines`: see `Watchdog.guard`. `stdin`: None inherits ours.
-    `shares_terminal`: zraft-cli stays in the foreground, to get Ctrl-C itself, until the command uses the terminal.
+    `variables` extends the environment, `deadlines` is passed to `Watchdog.guard`, and a `stdin` of None inherits ours.
+    With `shares_terminal`, zraft-cli stays in the foreground and receives Ctrl-C until the command uses the terminal.
     """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if our parent ignores it, exit statuses would be discarded
     with signal_pipe([*FORWARDED, signal.SIGCHLD]) as signals, closing(JobControl(shares_terminal)) as job:
@@ -62,7 +62,7 @@ def running(
 
 
 class Child:
-    """A running command. Call `poll` continually. `forwarded`: the signals that were forwarded to it."""
+    """A running command. The caller must keep calling `poll`, which records forwarded signals in `forwarded`."""
 
     def __init__(
         self, process: subprocess.Popen[bytes], watchdog: Watchdog, job: JobControl, signals: int, stdin: bytes

@@ -13,7 +13,10 @@ from zraft.cli.shared.program import handling
 TERMINATING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 FOR_THE_GROUP = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGWINCH)
-"""Others go to the command alone: a server may reload on SIGHUP or SIGUSR1, which would kill its children."""
+"""Signals forwarded to the whole process group.
+
+All others go only to the command: a server may reload on SIGHUP or SIGUSR1, which would kill its children.
+"""
 
 _NOT_FORWARDED = {
     signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD,
@@ -43,7 +46,7 @@ def signal_pipe(numbers: Sequence[int]) -> Iterator[int]:
 
 
 class Signalled(KeyboardInterrupt):
-    """Within `cleanup_on_signals`: end the program by this signal. `whole_job`: also its script or pipeline."""
+    """Makes `cleanup_on_signals` exit by this signal. With `whole_job`, the calling script or pipeline gets it too."""
 
     def __init__(self, number: int, whole_job: bool = False) -> None:
         self.number = number

@@ -28,7 +28,7 @@ _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def now() -> float:
-    """The clock of deadlines."""
+    """Return the current time on the clock used for deadlines."""
     return time.clock_gettime(_CLOCK)
 
 
@@ -60,11 +60,11 @@ class Watchdog(subprocess.Popen[bytes]):
             self.stdin.write(_MESSAGE.pack(group, terminate_at, kill_at))
 
     def disarm(self) -> None:
-        """Forget the group."""
+        """Stop guarding the process group."""
         self.guard(0, inf, inf)
 
     def trigger(self) -> None:
-        """Have the group terminated now. The watchdog exits when that is done."""
+        """Terminate the process group now. The watchdog exits afterwards."""
         assert self.stdin is not None
         self.stdin.close()
 
