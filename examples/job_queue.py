@@ -1,7 +1,7 @@
-"""Jobs for any number of workers. A job of a worker that is killed goes to another one.
+"""A job queue for any number of workers. If a worker crashes, another one takes over its job.
 
-    python job_queue.py put alice bob carol
-    python job_queue.py work                 # on each machine that helps
+python job_queue.py put alice bob carol
+python job_queue.py work                 # on each worker machine
 """
 
 import logging

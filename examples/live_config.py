@@ -1,7 +1,7 @@
 """A web server whose configuration changes while it runs.
 
-    python live_config.py 8000
-    zraft-cli set config/greeting "Good morning"
+python live_config.py 8000
+zraft-cli set config/greeting "Good morning"
 """
 
 import sys
@@ -15,7 +15,7 @@ def main() -> None:
     with zraft.Client() as client, Mirror(client, "config/") as config:
 
         class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:  # noqa: N802 (its name)
+            def do_GET(self) -> None:  # noqa: N802 (http.server requires this name)
                 self.send_response(200)
                 self.end_headers()
                 self.wfile.write(config.get("config/greeting", b"Hello") + b"\n")  # from memory: no request to zraft

@@ -1,8 +1,8 @@
-"""A nightly job that cron starts on each of three machines, and that one of them does.
+"""A nightly job that cron starts on three machines, but that runs on only one of them.
 
     0 3 * * *  ZRAFT_ENDPOINTS=tcp://10.0.0.1:7101,tcp://10.0.0.2:7101 python one_of_three.py
 
-If the machine that does it dies, the next one does it. Whoever comes later finds it done.
+If that machine crashes, the next one takes over. Once the job is done, the others skip it.
 """
 
 import socket
@@ -14,7 +14,7 @@ from zraft.recipes import Lock
 
 
 def make_report(day: str) -> None:
-    """The work. It may be begun twice if a machine dies, so it must not matter if a part of it is done again."""
+    """Do the work. It must be idempotent, because it starts again if a machine crashes partway through."""
     print(f"{socket.gethostname()} makes the report of {day}")
 
 
@@ -24,7 +24,7 @@ def main() -> None:
     with zraft.Client() as client, Lock(client, "nightly-report") as lock:
         if client.get(done) is None:
             make_report(day)
-            client.set(done, socket.gethostname(), fence=lock)  # refused if another machine has the lock by now
+            client.set(done, socket.gethostname(), fence=lock)  # rejected if the lock has been lost
 
 
 if __name__ == "__main__":

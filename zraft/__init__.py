@@ -1,7 +1,7 @@
-"""zraft: a key-value store replicated by Raft.
+"""zraft: a key-value and coordination store replicated with Raft.
 
-What users import. The names are loaded when they are first used, so that a part of zraft that needs no ZeroMQ
-(``import zraft.raft``) does not load it.
+The public API consists of the names exported by `zraft`, `zraft.txn`, `zraft.recipes` and `zraft.testing`. All other
+modules are internal and may change in any release.
 """
 
 from __future__ import annotations
@@ -35,11 +35,15 @@ from zraft.errors import (
 __version__ = "0.3.0.dev0"
 
 if TYPE_CHECKING:
+    from zraft import recipes as recipes
+    from zraft import txn as txn
     from zraft.client.aio import AsyncClient, AsyncLease, AsyncTransaction, AsyncWatch
-    from zraft.client.leases import LeaseState
-    from zraft.client.requests import SavedSnapshot
+    from zraft.client.durations import Duration
+    from zraft.client.leases import LeaseId, LeaseState
+    from zraft.client.requests import Data, SavedSnapshot
     from zraft.client.sync import Client, Lease, Transaction, Watch
     from zraft.client.values import Change, ChangeBatch, Entries, KeyValue
+    from zraft.client.writes import Fence
 
 __all__ = [
     "AsyncClient",
@@ -50,27 +54,31 @@ __all__ = [
     "ChangeBatch",
     "Client",
     "Closed",
-    "ConfigError",
-    "Entries",
     "Compacted",
+    "ConfigError",
+    "Data",
+    "Duration",
+    "Entries",
+    "Fence",
+    "FutureRevision",
     "InvalidRequest",
     "KeyNotFound",
     "KeyValue",
     "Lease",
     "LeaseExists",
-    "LeaseState",
+    "LeaseId",
     "LeaseNotFound",
+    "LeaseState",
     "LockLost",
     "OutcomeUnknown",
+    "PermissionDenied",
     "RevisionCompacted",
-    "FutureRevision",
     "SavedSnapshot",
     "Transaction",
     "Unavailable",
     "Unsupported",
     "Watch",
     "ZraftError",
-    "PermissionDenied",
     "__version__",
     # Aliases
     "Forgotten",
@@ -80,6 +88,7 @@ __all__ = [
     "RevisionUnknown",
 ]
 
+# Imported on first use, so that packages such as `zraft.raft` can be imported without loading ZeroMQ.
 _LAZY = {
     "AsyncClient": "zraft.client.aio",
     "AsyncLease": "zraft.client.aio",
@@ -88,9 +97,13 @@ _LAZY = {
     "Change": "zraft.client.values",
     "ChangeBatch": "zraft.client.values",
     "Client": "zraft.client.sync",
+    "Data": "zraft.client.requests",
+    "Duration": "zraft.client.durations",
     "Entries": "zraft.client.values",
+    "Fence": "zraft.client.writes",
     "KeyValue": "zraft.client.values",
     "Lease": "zraft.client.sync",
+    "LeaseId": "zraft.client.leases",
     "LeaseState": "zraft.client.leases",
     "SavedSnapshot": "zraft.client.requests",
     "Transaction": "zraft.client.sync",
@@ -98,14 +111,16 @@ _LAZY = {
 }
 
 
-def __getattr__(name: str) -> Any:
-    if name in ("recipes", "txn"):
-        return import_module(f"zraft.{name}")
-    if name not in _LAZY:
-        raise AttributeError(f"module 'zraft' has no attribute {name!r}")
-    value = getattr(import_module(_LAZY[name]), name)
-    globals()[name] = value
-    return value
+if not TYPE_CHECKING:  # a type checker that sees `__getattr__` accepts any misspelled name
+
+    def __getattr__(name: str) -> Any:
+        if name in ("recipes", "txn"):
+            return import_module(f"zraft.{name}")
+        if name not in _LAZY:
+            raise AttributeError(f"module 'zraft' has no attribute {name!r}")
+        value = getattr(import_module(_LAZY[name]), name)
+        globals()[name] = value
+        return value
 
 
 def __dir__() -> list[str]:

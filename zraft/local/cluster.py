@@ -1,4 +1,4 @@
-"""A cluster of real nodes on this machine, into which faults can be injected."""
+"""A local cluster of real node processes, with fault injection."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from zraft.local.node import Node
 from zraft.local.ports import HOST, PortReservation
 
 START_SECONDS = 15.0
-"""This is long because other programs may keep the machine busy."""
+"""Generous, because the machine may be busy."""
 POLL_SECONDS = 0.02
 FAULT_SECONDS = 2.0
 """How long a node may take to confirm a fault."""
@@ -30,49 +30,84 @@ Found = TypeVar("Found")
 
 
 class NotInTime(ZraftError, AssertionError):
-    """A condition did not become true in time. `str()` says which, after how long, and what was seen last."""
+    """A wait timed out. The message names the condition, the timeout and the last value seen."""
+
+
+class NodeNotFound(ZraftError, KeyError):
+    """The cluster has no node with the given name. As in any `KeyError`, `args[0]` is that name."""
+
+    def __str__(self) -> str:
+        name, *known = self.args
+        return f"unknown node {name!r}: expected one of {', '.join(map(repr, known))}"
+
+
+class _NodesByName(dict[str, Node]):
+    def __missing__(self, name: str) -> Node:
+        raise NodeNotFound(name, *self)
 
 
 def eventually(what: str, condition: Callable[[], Found | None], seconds: float = START_SECONDS) -> Found:
-    """Return the first true value of `condition`, which is called repeatedly. Raises NotInTime."""
+    """Poll `condition` and return its first truthy result. Raises `NotInTime` after `seconds`."""
     deadline = time.monotonic() + seconds
     while True:
         value = condition()
         if value:
             return value
         if time.monotonic() > deadline:
-            raise NotInTime(f"not within {seconds:g} s: {what}; last: {value!r}")
+            raise NotInTime(f"timed out after {seconds:g} s waiting until {what}; last value: {value!r}")
         time.sleep(POLL_SECONDS)
 
 
 class Cluster:
-    """Nodes n1, n2.. on free ports of this machine. This is a context manager: at its end all their processes end.
+    """A cluster of node processes named n1, n2 and so on, listening on free local ports.
 
-    `folder`: for configurations, data and logs; it is created if missing. None: a temporary one, which is deleted at
-    the end. `settings`: more keys for every node's configuration file, such as `heartbeat_ms=20`. `with_keys`: only
-    those get in who have a key of the folder `keys` in `folder`; `key` is the file of one with the role admin.
+    Call `start` to run the nodes. As a context manager, the cluster kills them on exit. Methods that take a node name
+    raise `NodeNotFound` if there is no such node.
+
+    Args:
+        nodes: The number of nodes.
+        folder: The directory for configuration files, data and logs, created if missing. Defaults to a temporary
+            directory that `close` deletes.
+        auth: Whether to require authentication. The credentials are generated in `folder / "keys"`.
+        **settings: Extra settings for every node's configuration file, such as `heartbeat_ms=20`.
+
+    Attributes:
+        nodes: The `Node` objects by name.
+        folder: The directory that holds the cluster's files.
+        credentials: The path of an admin's credentials file, or None if authentication is disabled.
+
+    Raises:
+        ConfigError: A setting is invalid.
     """
 
-    def __init__(self, nodes: int = 3, folder: Path | None = None, *, with_keys: bool = False, **settings: Any) -> None:
+    def __init__(
+        self,
+        nodes: int = 3,
+        folder: Path | None = None,
+        *,
+        auth: bool = False,
+        with_keys: bool = False,
+        **settings: Any,
+    ) -> None:
         self._temporary = folder is None
         self.folder = Path(tempfile.mkdtemp(prefix="zraft-")) if folder is None else folder
         self.folder.mkdir(parents=True, exist_ok=True)
-        self.key: Path | None = None
-        if with_keys:
+        self.credentials: Path | None = None
+        if auth or with_keys:  # `with_keys` is the 0.2.0 spelling
             settings["keys"] = str(self.folder / "keys")
             settings.setdefault("json_role", "write")
             create(self.folder / "keys")
-            self.key = key_path(self.folder / "keys", ADMIN)
+            self.credentials = key_path(self.folder / "keys", ADMIN)
         self._ports = PortReservation()
         self._client: Client | None = None
         self._edges: Edges = {}
         self._settings = settings
         names = [f"n{number}" for number in range(1, nodes + 1)]
         members = {name: {"client": self._address(), "peer": self._address()} for name in names}
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, Node] = _NodesByName()
         try:
             for name in names:
-                config = {**self._own_part(name), "cluster": members, "chaos": True, **settings}
+                config = {**self._node_settings(name), "cluster": members, "chaos": True, **settings}
                 self.nodes[name] = self.make_node(config)
         except BaseException:
             self.close()
@@ -81,12 +116,16 @@ class Cluster:
     def _address(self) -> str:
         return f"tcp://{HOST}:{self._ports.take()}"
 
-    def _own_part(self, name: str) -> dict[str, Any]:
+    def _node_settings(self, name: str) -> dict[str, Any]:
         ports = {"json": self._address(), "http": self._address()}
         return {"node": name, "data_dir": str(self.folder / name), **ports}
 
     def make_node(self, config: dict[str, Any]) -> Node:
-        """Return the object for one node."""
+        """Create a `Node` without starting it. Override this to customize how nodes run.
+
+        Args:
+            config: The contents of the node's configuration file.
+        """
         return Node(self.folder, config)
 
     def __enter__(self) -> Cluster:
@@ -96,23 +135,36 @@ class Cluster:
         self.close()
 
     @property
+    def key(self) -> Path | None:
+        """Alias of `credentials`."""
+        return self.credentials
+
+    @key.setter
+    def key(self, path: Path | None) -> None:
+        self.credentials = path
+
+    @property
     def endpoints(self) -> list[str]:
-        """The endpoints of all nodes, for clients."""
+        """The client endpoints of all nodes."""
         return [node.endpoint for node in self.nodes.values()]
 
     @property
     def running(self) -> list[Node]:
-        """The nodes that have a process."""
+        """The nodes whose processes are alive, including paused ones."""
         return [node for node in self.nodes.values() if node.is_running]
 
     def start(self) -> None:
-        """Start every node, and wait until there is a leader. Raises NotInTime."""
+        """Start every node and wait for a leader.
+
+        Raises:
+            NotInTime: No leader was elected within 15 seconds.
+        """
         for node in self.nodes.values():
             node.start()
         self.leader()
 
     def close(self) -> None:
-        """End all processes at once, without waiting for anything. Closing again does nothing."""
+        """Kill all nodes and release their ports. This is safe to call more than once."""
         for node in self.running:
             node.kill()
         if self._client is not None:
@@ -123,98 +175,186 @@ class Cluster:
             shutil.rmtree(self.folder, ignore_errors=True)
 
     def client(self, timeout: float = 5.0) -> Client:
-        """Return a new client of this cluster. The caller has to close it."""
-        return Client(self.endpoints, timeout, self.key or "")
+        """Return a new client of this cluster, which the caller must close.
+
+        Args:
+            timeout: The client's default request timeout, in seconds.
+        """
+        return Client(self.endpoints, timeout, self.credentials or "")
 
     def start_joining(self, name: str) -> Node:
-        """Start another node, which waits for `Client.add_member(name, node.peer, node.endpoint)`. Raises NotInTime."""
+        """Start an extra node that waits to be added to the cluster.
+
+        Args:
+            name: The new node's name.
+
+        Returns:
+            The node. Add it with `client.add_member(name, node.peer, node.endpoint)`.
+
+        Raises:
+            ZraftError: The name is already in use.
+            NotInTime: The node did not start within 15 seconds.
+        """
         if name in self.nodes:
-            raise ZraftError(f"there is a node {name} already")
+            raise ZraftError(f"node {name!r} already exists")
         own = {name: {"client": self._address(), "peer": self._address()}}
-        node = self.make_node({**self._own_part(name), "cluster": own, "join": True, "chaos": True, **self._settings})
+        node = self.make_node(
+            {**self._node_settings(name), "cluster": own, "join": True, "chaos": True, **self._settings}
+        )
         self.nodes[name] = node
         if self._client is not None:
-            self._client.close()  # the next client also knows this node
+            self._client.close()  # the next client will include the new endpoint
             self._client = None
         node.start()
-        eventually(f"{name} waits to be added", lambda: self.statuses([node]).get(name, {}).get("role") == "joining")
+        eventually(f"{name} is ready to join", lambda: self.statuses([node]).get(name, {}).get("role") == "joining")
         return node
 
     # --- processes
 
     def kill_node(self, name: str) -> None:
-        """Kill the process of a node, with SIGKILL."""
+        """Kill a node with SIGKILL.
+
+        Args:
+            name: The node's name.
+        """
         self.nodes[name].kill()
 
     def restart_node(self, name: str) -> None:
-        """Start a node; if it runs, kill it first. Does not wait until it serves. Its faults of links and disk end."""
+        """Start a node, killing it first if it is running. This clears its link and disk faults.
+
+        The call returns before the node is ready; see `wait_following`.
+
+        Args:
+            name: The node's name.
+        """
         node = self.nodes[name]
         if node.is_running:
             node.kill()
         node.start()
 
     def pause(self, name: str) -> None:
-        """Stop the process of a node for a while, with SIGSTOP."""
+        """Suspend a node with SIGSTOP.
+
+        Args:
+            name: The node's name.
+        """
         self.nodes[name].pause()
 
     def resume(self, name: str) -> None:
-        """Let a paused process go on, with SIGCONT."""
+        """Resume a paused node with SIGCONT.
+
+        Args:
+            name: The node's name.
+        """
         self.nodes[name].resume()
 
     # --- faults within nodes
 
     def kill_actor(self, name: str, actor: str, boundary: int = 0) -> None:
-        """Kill one actor (`consensus`, `log_writer`..) of a node. The process goes on. `boundary`: how many mailbox,
-        send and disk operations the actor passes before it dies; 0: it dies between two messages."""
+        """Kill one actor of a node. The process keeps running and restarts the actor.
+
+        Args:
+            name: The node's name.
+            actor: The actor's name, such as `consensus` or `log_writer`.
+            boundary: The kill point: how many mailbox, send and disk operations the actor passes before it crashes.
+                With 0, it crashes between two messages.
+        """
         fault = {"op": "kill-actor", "actor": actor, "boundary": boundary}
-        with suppress(OutcomeUnknown):  # the answer may have died with the actor
+        with suppress(OutcomeUnknown):  # the crash may have dropped the response
             self._own_client().inject_fault(self.nodes[name].endpoint, fault, timeout=FAULT_SECONDS)
 
     def stall_actor(self, name: str, actor: str, seconds: float) -> None:
-        """Block the thread of one actor of a node for this long, and return at once. `heal` ends the stall early,
-        except that of the frontend, which cannot receive the request."""
+        """Block an actor's thread, and return immediately.
+
+        `heal` ends the stall early, unless the frontend is stalled and cannot receive the request.
+
+        Args:
+            name: The node's name.
+            actor: The actor's name, such as `consensus` or `log_writer`.
+            seconds: The duration of the stall.
+        """
         self._inject(name, inject.stall_fault(actor, seconds))
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Cut all links between nodes of different groups. Nodes in no group keep their links.
+        """Cut all links between nodes in different groups. Clients can still reach every node.
 
-        Faults of links add up until `heal`. Clients still reach every node. A node that waits to be added, or was
-        removed, has no links; a fault of all links only affects those that exist when it is injected.
+        Link faults accumulate until `heal` is called. They affect only the links that exist when they are injected;
+        joining and removed nodes have none.
+
+        Args:
+            *groups: Lists of node names. A node that is in no group keeps its links.
         """
-        self._add_links(links.partition(*groups))
+        self._add_links(links.partition(*map(self._checked_names, groups)))
 
     def isolate(self, name: str) -> None:
-        """Cut all links between a node and the others."""
-        self._add_links(links.partition([name], [other for other in self.nodes if other != name]))
+        """Cut all links between one node and the others.
+
+        Args:
+            name: The node's name.
+        """
+        self.partition([name], [other for other in self.nodes if other != name])
 
     def one_way(self, sender: str, receiver: str) -> None:
-        """Lose all frames from `sender` to `receiver`. Those in the other direction arrive."""
-        self._add_links(links.one_way(sender, receiver))
+        """Cut a link in one direction only.
+
+        Args:
+            sender: The name of the node whose frames are dropped.
+            receiver: The name of the node that no longer receives them.
+        """
+        self._add_links(links.one_way(*self._checked_names([sender, receiver])))
 
     def delay(self, least_ms: int, most_ms: int) -> None:
-        """Delay every frame between nodes by a random time, so that frames overtake each other."""
+        """Delay every frame between nodes by a random time, which also reorders frames.
+
+        Args:
+            least_ms: The minimum delay in milliseconds.
+            most_ms: The maximum delay in milliseconds.
+        """
         self._add_links(links.delay(self.nodes, least_ms, most_ms))
 
     def drop(self, share: float) -> None:
-        """Lose this share (0 to 1) of the frames between nodes."""
+        """Drop frames between nodes at random.
+
+        Args:
+            share: The fraction of frames to drop, from 0 to 1.
+        """
         self._add_links(links.drop(self.nodes, share))
 
     def slow_disk(self, name: str, least_ms: int, most_ms: int) -> None:
-        """Make each write and sync of the node's log take this much longer."""
+        """Add a random delay to every write and fsync of a node's log.
+
+        Args:
+            name: The node's name.
+            least_ms: The minimum delay in milliseconds.
+            most_ms: The maximum delay in milliseconds.
+        """
         self._add_disk(name, {"slow_ms": [least_ms, most_ms]})
 
     def full_disk(self, name: str) -> None:
-        """Make all writes of the node's log fail, because there is no space."""
+        """Make all writes to a node's log fail as if the disk were full.
+
+        Args:
+            name: The node's name.
+        """
         self._add_disk(name, {"full": True})
 
     def fail_fsync(self, name: str) -> None:
-        """Make the next fsync of the node's log fail. The node stops then, as it must."""
+        """Make the next fsync of a node's log fail. The node then exits, because it cannot guarantee durability.
+
+        Args:
+            name: The node's name.
+        """
         self.nodes[name].ended_on_purpose = True
         self._add_disk(name, {"fail_sync": True})
 
     def heal(self) -> None:
-        """Start or resume all nodes, and end link faults, disk faults and stalls. To wait until the cluster serves,
-        use `wait_for_leader` or `wait_converged`. Raises ZraftError if a node does not answer."""
+        """Start or resume all nodes, and clear all link faults, disk faults and stalls.
+
+        Use `wait_for_leader` or `wait_converged` to wait for the cluster to recover.
+
+        Raises:
+            ZraftError: A node did not respond.
+        """
         self._edges = {}
         for node in self.nodes.values():
             if node.is_running:
@@ -224,6 +364,10 @@ class Cluster:
         for name in self.nodes:
             self._inject(name, {"op": "heal"}, START_SECONDS)
 
+    def _checked_names(self, names: Iterable[str]) -> list[str]:
+        """Reject unknown names, or a typo would let a test pass without its fault."""
+        return [self.nodes[name].name for name in names]
+
     def _add_links(self, edges: Edges) -> None:
         self._edges = links.combine([self._edges, edges])
         for name, node in self.nodes.items():
@@ -232,7 +376,7 @@ class Cluster:
             rules = links.rules_of(self._edges, name)
             try:
                 self._inject(name, {"op": "links", "rules": rules})
-            except InvalidRequest:  # it has no links to nodes that wait to be added or were removed
+            except InvalidRequest:  # the node has no links to joining or removed nodes
                 report = self.statuses([node]).get(name, {})
                 members = [member["id"] for member in report.get("members", ())]
                 rules = {peer: rule for peer, rule in rules.items() if peer in members}
@@ -253,13 +397,27 @@ class Cluster:
         return self._client
 
     def statuses(self, nodes: Iterable[Node] | None = None) -> dict[str, dict[str, Any]]:
-        """Return the statuses (see `Client.status`) of those of these nodes (None: all) that answer, by name."""
+        """Query the status of nodes.
+
+        Args:
+            nodes: The `Node` objects to include. Defaults to all of them.
+
+        Returns:
+            The status (see `Client.status`) of each node that responded, by name.
+        """
         wanted = {node.name for node in (self.nodes.values() if nodes is None else nodes)}
         reports = self._own_client().status()
         return {report["node"]: report for report in reports if not report.get("error") and report["node"] in wanted}
 
     def leader(self, seconds: float = START_SECONDS) -> Node:
-        """Wait until a majority of the voters agrees on a leader, and return it. Raises NotInTime."""
+        """Wait until a quorum agrees on a leader, and return that node.
+
+        Args:
+            seconds: The timeout.
+
+        Raises:
+            NotInTime: The wait timed out.
+        """
 
         def agreed() -> Node | None:
             reports = self.statuses()
@@ -275,16 +433,35 @@ class Cluster:
         return eventually("a majority follows one leader", agreed, seconds)
 
     def wait_for_leader(self, seconds: float = START_SECONDS) -> str:
-        """Wait until a majority of the voters agrees on a leader, and return its name. Raises NotInTime."""
+        """Wait until a quorum agrees on a leader, and return its name.
+
+        Args:
+            seconds: The timeout.
+
+        Raises:
+            NotInTime: The wait timed out.
+        """
         return self.leader(seconds).name
 
     def followers(self) -> list[Node]:
-        """Return the nodes that run and do not lead. Raises NotInTime if there is no leader."""
+        """Return the running nodes other than the leader.
+
+        Raises:
+            NotInTime: No leader was elected within 15 seconds.
+        """
         leader = self.leader()
         return [node for node in self.running if node is not leader]
 
     def wait_following(self, node: Node, seconds: float = START_SECONDS) -> None:
-        """Wait until a node that was restarted follows a leader. Raises NotInTime."""
+        """Wait until a node follows a leader, for example after a restart.
+
+        Args:
+            node: The `Node` to wait for.
+            seconds: The timeout.
+
+        Raises:
+            NotInTime: The wait timed out.
+        """
 
         def follows() -> bool:
             report = self.statuses([node]).get(node.name, {})
@@ -293,8 +470,18 @@ class Cluster:
         eventually(f"{node.name} follows a leader", follows, seconds)
 
     def wait_converged(self, seconds: float = START_SECONDS) -> dict[str, dict[str, Any]]:
-        """Wait until all members have applied the whole log, and return their statuses. Nothing may write meanwhile.
-        Raises NotInTime, and AssertionError if their states differ."""
+        """Wait until all members have applied the whole log. Stop all writes before calling this.
+
+        Args:
+            seconds: The timeout.
+
+        Returns:
+            The status of each member, by name.
+
+        Raises:
+            NotInTime: The wait timed out.
+            AssertionError: The members have different states at the same log index.
+        """
 
         def converged() -> dict[str, dict[str, Any]] | None:
             all_reports = self.statuses()
@@ -308,18 +495,18 @@ class Cluster:
                 return None
             return reports
 
-        reports = eventually("all members have applied the same", converged, seconds)
+        reports = eventually("all members have applied the same entries", converged, seconds)
         hashes = {name: report["state_hash"] for name, report in reports.items()}
         if len(set(hashes.values())) > 1:
-            raise AssertionError(f"at one last_applied, the states differ: {hashes}")
+            raise AssertionError(f"the states differ at the same applied index: {hashes}")
         return reports
 
     def complaints(self) -> list[str]:
-        """Return signs of bugs, one a line: nodes that ended unexpectedly, and errors and tracebacks in their logs."""
+        """Return one line for each sign of a bug: an unexpected exit, or an error or traceback in a node's log."""
         return [line for node in self.nodes.values() for line in node.complaints()]
 
     def logs(self) -> str:
-        """Return the last lines of all logs."""
+        """Return the last 80 lines of each node's log."""
         parts = []
         for node in self.nodes.values():
             lines = node.log().splitlines()[-80:]

@@ -1,4 +1,4 @@
-"""A node as a process on this machine, which can be started, paused and killed, any number of times."""
+"""A local node process that can be started, paused and killed repeatedly."""
 
 from __future__ import annotations
 
@@ -19,8 +19,27 @@ STOP_SECONDS = 10.0
 
 
 class Node(NodeProcess):
-    """A node and its process. Its folder and ports stay the same when the process is replaced. `folder`: for its
-    configuration, data and log; it must exist. `config`: the contents of the configuration file. Raises ConfigError."""
+    """One node of a `Cluster`. It keeps its data and ports across restarts.
+
+    Args:
+        folder: An existing directory for the node's configuration file and log.
+        config: The contents of the configuration file.
+
+    Attributes:
+        name: The node's name.
+        endpoint: The address that clients connect to.
+        peer: The address that other nodes connect to.
+        peer_port: The port of `peer`.
+        json_port: The JSON lines port, or 0 if it is disabled.
+        config: The contents of the configuration file.
+        config_path: The path of the configuration file.
+        log_path: The file that receives the process's output.
+        is_paused: Whether `pause` has suspended the process.
+        ended_on_purpose: Whether an exit is expected, so that `complaints` does not report it.
+
+    Raises:
+        ConfigError: The configuration is invalid.
+    """
 
     def __init__(self, folder: Path, config: dict[str, Any]) -> None:
         path = folder / f"{config['node']}.yaml"
@@ -29,54 +48,75 @@ class Node(NodeProcess):
         super().__init__(settings)
         self.config = config
         self.endpoint = settings.cluster[settings.node].client
-        """The address for clients."""
         self.peer = settings.cluster[settings.node].peer
-        """The address for other nodes."""
         self.peer_port = _port(self.peer)
         self.json_port = _port(settings.json) if settings.json else 0
-        """The port for JSON lines; 0: there is none."""
         self.log_path = folder / f"{self.name}.log"
         self.ended_on_purpose = True
         self.is_paused = False
 
     def start(self) -> None:
-        """Start a process. Raises ZraftError if one runs already."""
+        """Start the process without waiting for it to be ready.
+
+        Raises:
+            ZraftError: The node is already running.
+        """
         if self.is_running:
-            raise ZraftError(f"{self.name} runs already (pid {self.pid})")
+            raise ZraftError(f"{self.name} is already running (pid {self.pid})")
         super().start()
         self.ended_on_purpose = self.is_paused = False
 
     def kill(self) -> None:
-        """Kill the process with SIGKILL, if it runs, and wait for its end."""
+        """Kill the process with SIGKILL if it is running, and wait for it to exit."""
         if self.is_running:
             self.signal(signal.SIGKILL)
         self.wait()
 
     def stop(self) -> int:
-        """End the process with SIGTERM, and return its exit status. Raises subprocess.TimeoutExpired after 10 s."""
+        """Stop the process with SIGTERM and return its exit status.
+
+        Raises:
+            ZraftError: The node is not running.
+            subprocess.TimeoutExpired: It did not exit within 10 seconds.
+        """
         self.signal(signal.SIGTERM)
         return self.wait()
 
     def pause(self) -> None:
-        """Stop the process with SIGSTOP. It keeps its connections, and does nothing."""
+        """Suspend the process with SIGSTOP. Its connections stay open."""
         self.signal(signal.SIGSTOP)
         self.is_paused = True
 
     def resume(self) -> None:
-        """Let a paused process go on, with SIGCONT. Does nothing if it is not paused, or has ended."""
+        """Resume the process with SIGCONT. This has no effect unless it is paused."""
         if self.is_running:
             self.signal(signal.SIGCONT)
         self.is_paused = False
 
     def signal(self, number: int) -> None:
-        """Send a signal to the process that this object started, and to no other. Raises ZraftError if none runs."""
+        """Send a signal to the process.
+
+        Args:
+            number: The signal, such as `signal.SIGHUP`.
+
+        Raises:
+            ZraftError: The node is not running.
+        """
         if self._process is None or self._process.poll() is not None:
-            raise ZraftError(f"{self.name} does not run")
+            raise ZraftError(f"{self.name} is not running")
         self.ended_on_purpose = self.ended_on_purpose or number in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT)
         self._process.send_signal(number)
 
     def wait(self, seconds: float = STOP_SECONDS) -> int:
-        """Wait for the end of the process, and return its exit status. Raises subprocess.TimeoutExpired."""
+        """Wait for the process to exit, and return its exit status.
+
+        Args:
+            seconds: The timeout.
+
+        Raises:
+            ZraftError: The node was never started.
+            subprocess.TimeoutExpired: The wait timed out.
+        """
         if self._process is None:
             raise ZraftError(f"{self.name} was never started")
         return self._process.wait(seconds)
@@ -89,14 +129,14 @@ class Node(NodeProcess):
         return 1024 * int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(self.pid)]))
 
     def log(self) -> str:
-        """Return everything that the node's processes have printed."""
+        """Return everything that the node has printed, across restarts."""
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def complaints(self) -> list[str]:
-        """Return signs of bugs, one a line: an unexpected end, tracebacks and errors in the log."""
+        """Return one line for each sign of a bug: an unexpected exit, or an error or traceback in the log."""
         found = []
         if not self.is_running and not self.ended_on_purpose:
-            found.append(f"{self.name} ended by itself: {self.how_it_ended()}")
+            found.append(f"{self.name} exited unexpectedly: {self.how_it_ended()}")
         return found + [f"{self.name}: {line}" for line in self.log().splitlines() if _is_complaint(line)]
 
 

@@ -1,4 +1,4 @@
-"""TCP ports for the nodes of a cluster. A cluster keeps its ports while its nodes are restarted."""
+"""Reserves TCP ports, so that nodes keep them across restarts."""
 
 from __future__ import annotations
 
@@ -9,15 +9,16 @@ import sys
 HOST = "127.0.0.1"
 FIRST_PORT = 10_000
 LAST_PORT = 32_000
-"""This is below the ports that systems give to outgoing connections. Otherwise, while a node is down, any client's
-connection could take its port, even one that tries to reach that node, and so connects to itself."""
+"""Below the ephemeral port range. Otherwise an outgoing connection could take a node's port while the node is down; a
+client that tries to reach that node could even connect to itself.
+"""
 
 
 class PortReservation:
-    """Finds free ports, and holds each of them with a bound socket that never listens.
+    """Finds free ports and reserves each with a bound socket that never listens.
 
-    On Linux a node can still listen on such a port, because both sockets allow the reuse of the address, while programs
-    that look for a free port do not get it. On other systems the port is free while its node is down.
+    On Linux a node can still listen on a reserved port, because both sockets set SO_REUSEADDR, but programs that search
+    for a free port skip it. On other systems the port is unprotected while its node is down.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Nodes as child processes of zraft-cluster: starts them, watches them, and ends them."""
+"""Starts, monitors and stops the child processes of zraft-cluster."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from zraft.config import Config
 from zraft.errors import ZraftError
 
 STOP_SECONDS = 10.0
-"""Nodes that take longer to end are killed."""
+"""Nodes that take longer than this to shut down are killed."""
 
 PACKAGES = Path(zraft.__file__).parents[1]
-"""The folder from which this process has the package."""
+"""The directory from which this process imported zraft."""
 
 RUN_NODE = "import sys; sys.path[:] = filter(None, sys.path); del sys.argv[0]; from zraft.cli.node import main; main()"
 
 
 def node_command(config_path: Path) -> list[str]:
-    """Return the command that runs the node of this configuration file, with the present Python.
+    """Return the command that runs a node with the current interpreter.
 
-    `python -m` searches for modules in the present folder first. That is right if it has this package. Another folder
-    could have things with the names of modules in it, and so is taken off the path.
+    `python -m` puts the working directory first on `sys.path`. Unless zraft was imported from there, that directory is
+    removed from the path, because its files could shadow modules.
     """
     if Path.cwd() == PACKAGES:
         return [sys.executable, "-m", "zraft.cli.node", str(config_path)]
@@ -38,8 +38,10 @@ def node_command(config_path: Path) -> list[str]:
 
 
 class ChildProcess:
-    """A child process in a session of its own, so that Ctrl-C in a terminal reaches only its parent. Its output is
-    appended to `log_path`."""
+    """A child process whose output is appended to `log_path`.
+
+    It runs in its own session, so that Ctrl-C reaches only the parent.
+    """
 
     def __init__(self, name: str, log_path: Path) -> None:
         self.name = name
@@ -68,16 +70,16 @@ class ChildProcess:
 
     @property
     def pid(self) -> int | None:
-        """The id of the process, also after its end; None before its start."""
+        """The ID of the most recent process, or None before the first start."""
         return None if self._process is None else self._process.pid
 
     @property
     def is_running(self) -> bool:
-        """Whether the process was started and has not ended."""
+        """Whether the process has started and not yet exited."""
         return self._process is not None and self._process.poll() is None
 
     def how_it_ended(self) -> str:
-        """Describe the end of the process, with its last log line if it ended with an error; "" while it runs."""
+        """Describe how the process exited, including its last log line after an error. Empty while it is running."""
         status = None if self._process is None else self._process.poll()
         if status is None:
             return ""
@@ -85,10 +87,10 @@ class ChildProcess:
             return f"killed by {_signal_name(-status)}"
         if status == 0:
             return "ended cleanly"
-        return f"ended with status {status}: {self._last_words()}"
+        return f"ended with status {status}: {self._last_log_line()}"
 
     def terminate(self) -> None:
-        """Ask the process to end cleanly."""
+        """Send SIGTERM without waiting for the process to exit."""
         if self._process is not None:
             self._process.terminate()
 
@@ -96,7 +98,7 @@ class ChildProcess:
         if self._process is not None:
             self._process.kill()
 
-    def _last_words(self) -> str:
+    def _last_log_line(self) -> str:
         with open(self.log_path, "rb") as log:
             log.seek(self._log_start)
             lines = [line.strip() for line in log.read().decode("utf-8", "replace").splitlines()]
@@ -104,18 +106,19 @@ class ChildProcess:
 
 
 class NodeProcess(ChildProcess):
-    """A node. Its log is beside the data directory: ``<folder of data_dir>/<node>.log``."""
+    """A zraft-node process. It logs to `NODE.log` next to its data directory."""
 
     def __init__(self, config: Config) -> None:
         super().__init__(config.node, config.data_dir.parent / f"{config.node}.log")
         self.config_path = config.source
 
     def command(self) -> list[str]:
+        """Return the command line that starts the node."""
         return node_command(self.config_path)
 
 
 class GatewayProcess(ChildProcess):
-    """A zraft-etcd beside a node. `members`: where clients reach all of them, by node."""
+    """A zraft-etcd process that serves one node. `members` maps each node's name to its gateway's URL."""
 
     def __init__(self, config: Config, members: Mapping[str, str]) -> None:
         super().__init__(f"{config.node}-etcd", config.data_dir.parent / f"{config.node}-etcd.log")
@@ -130,8 +133,10 @@ class GatewayProcess(ChildProcess):
 
 
 def stop_all(nodes: Iterable[ChildProcess], signals: Signals) -> list[str]:
-    """End all running nodes, and return the names of those that had to be killed. They have STOP_SECONDS to end
-    cleanly, unless the user asks to stop once more."""
+    """Stop all running nodes, and return the names of those that had to be killed.
+
+    They get STOP_SECONDS to shut down cleanly, unless another stop signal arrives first.
+    """
     running = [node for node in nodes if node.is_running]
     for node in running:
         node.terminate()
@@ -146,13 +151,13 @@ def stop_all(nodes: Iterable[ChildProcess], signals: Signals) -> list[str]:
 
 
 class Signals:
-    """Counts signals that ask the program to stop, in a `with` block. They, and the end of a child, end `wait`."""
+    """A context manager that counts stop signals. A stop signal or the exit of a child interrupts `wait`."""
 
     _STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
     def __init__(self) -> None:
         self.stops = 0
-        """How often the user has asked to stop."""
+        """The number of stop signals received."""
 
     def __enter__(self) -> Signals:
         self._receiver, self._sender = socket.socketpair()
@@ -160,7 +165,7 @@ class Signals:
         self._sender.setblocking(False)
         self._old_fd = signal.set_wakeup_fd(self._sender.fileno(), warn_on_full_buffer=False)
         numbers = [*self._STOPPING, signal.SIGCHLD]
-        if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # nohup: the program shall outlive its terminal
+        if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # under nohup, the program must outlive its terminal
             numbers.remove(signal.SIGHUP)
         self._old = {number: signal.signal(number, self._count) for number in numbers}
         return self
@@ -177,7 +182,7 @@ class Signals:
             self.stops += 1
 
     def wait(self, seconds: float) -> None:
-        """Sleep until the next signal, but at most this long."""
+        """Sleep until the next signal, for at most `seconds`."""
         if select.select([self._receiver], [], [], seconds)[0]:
             self._receiver.recv(4096)
 

@@ -5,7 +5,7 @@ Each recipe has a class for `Client`, and one with the prefix `Async` for `Async
 
 from zraft.recipes.acquisition import Acquisition
 from zraft.recipes.counter import AsyncCounter, Counter
-from zraft.recipes.election import AsyncElection, Election
+from zraft.recipes.election import AsyncElection, AsyncLeaders, Election, Leaders
 from zraft.recipes.locks import (
     AsyncLock,
     AsyncReadWriteLock,
@@ -23,6 +23,7 @@ __all__ = [
     "AsyncCounter",
     "AsyncElection",
     "AsyncItem",
+    "AsyncLeaders",
     "AsyncLock",
     "AsyncMirror",
     "AsyncParty",
@@ -32,6 +33,7 @@ __all__ = [
     "Counter",
     "Election",
     "Item",
+    "Leaders",
     "Lock",
     "Mirror",
     "Party",

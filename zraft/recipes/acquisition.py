@@ -67,7 +67,9 @@ class _Place:
 
 
 class Acquisition:
-    """One holder's turn. Unlike the lock object, it never refers to a later holder. It works as `fence=`.
+    """One holder's turn at a lock, which can be passed as `fence=`.
+
+    Unlike the lock object, it never refers to a later holder.
 
     Attributes:
         key: The holder's key.
@@ -81,12 +83,12 @@ class Acquisition:
         self._terms = terms
         self._value = value
         self._place: _Place | None = None
-        self._lease: AsyncLease | None = None  # the one with which the turn came
+        self._lease: AsyncLease | None = None  # set once the turn is acquired
         self._is_released = False
 
     @property
     def lost(self) -> bool:
-        """Whether the turn is over, or may be."""
+        """Whether the lock has been released or lost, or its lease may have expired."""
         return self._lease is not None and self._lease.lost
 
     @property
@@ -120,7 +122,7 @@ class Acquisition:
         if self._is_released:
             return False
         await self._withdraw(deadline.request_timeout)  # or we would wait behind our own earlier key
-        armed: list[Callable[[], object]] = []  # losing a place is no news to a caller that is still waiting
+        armed: list[Callable[[], object]] = []  # `on_lost` must not fire while the caller is still waiting
         notify = None if on_lost is None else partial(_call_if_armed, armed)
         lease = await self._client.lease(self._terms.ttl, on_lost=notify, timeout=deadline.request_timeout)
         place = self._place = _Place(self._terms.name, lease)

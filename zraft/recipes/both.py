@@ -2,7 +2,7 @@
 
 With an `AsyncClient` its coroutines run in the caller's event loop. For a `Client`, `awaited` makes the same calls
 awaitable. They block instead of waiting for an event loop, so a coroutine that awaits nothing else runs to its end in
-the calling thread: that is what `blocking` does.
+the calling thread: that is what `sync_method` does.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ T = TypeVar("T")
 S = TypeVar("S")
 
 
-def blocking(method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[S, P], T]:
+def sync_method(method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[S, P], T]:
     """Turn a recipe's coroutine method into the blocking method for `Client`."""
 
     @wraps(method)
@@ -55,7 +55,7 @@ def check_client(recipe: object, client: object, expected: type[Client] | type[A
 
 
 def waiting_for(client: AsyncClient) -> Waiting:
-    """Return how callers of the result of `awaited` wait: as threads or as tasks."""
+    """Return the wait primitives for a client from `awaited`: those of threads or those of tasks."""
     return THREADS if isinstance(client, _Awaited) else TASKS
 
 

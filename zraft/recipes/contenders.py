@@ -26,7 +26,7 @@ class Position(NamedTuple):
 
 
 async def read_position(client: AsyncClient, key: bytes, skip: bytes | None, timeout: float | None) -> Position | None:
-    """Return the position of `key`, or None if it is gone. A contender whose value is `skip` is no predecessor."""
+    """Return the position of `key`, or None if it is gone. Predecessors whose value is `skip` are ignored."""
     with suppress(Unsupported):
         found, revision = await client._run(_query(Query.POSITION, key, skip), timeout)
         if found is None:

@@ -12,7 +12,7 @@ from zraft.client.sync import Client
 from zraft.client.txn import get, key, put
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest
-from zraft.recipes.both import awaited, blocking, check_client
+from zraft.recipes.both import awaited, check_client, sync_method
 
 
 class _Counter:
@@ -96,8 +96,8 @@ class Counter(_Counter):
         check_client(self, client, Client)
         super().__init__(client, name)
 
-    add = blocking(_Counter._add)
-    value = blocking(_Counter._value)
+    add = sync_method(_Counter._add)
+    value = sync_method(_Counter._value)
 
 
 class AsyncCounter(_Counter):

@@ -14,7 +14,7 @@ from zraft.client.requests import Data
 from zraft.client.thread import FOREVER_SECONDS
 from zraft.client.values import KeyValue
 from zraft.errors import Compacted, InvalidRequest
-from zraft.recipes.both import blocking
+from zraft.recipes.both import sync_method
 from zraft.recipes.contenders import read_contenders
 from zraft.recipes.line import Line
 from zraft.recipes.waiting import Deadline, retrying
@@ -81,10 +81,10 @@ class Election(_Election):
         Election(client, "cron").run(job)  # started on every machine, the job runs on one at a time
     """
 
-    campaign = blocking(_Election._campaign)
-    proclaim = blocking(_Election._proclaim)
-    resign = blocking(_Election._leave)
-    leader = blocking(_Election._leader)
+    campaign = sync_method(_Election._campaign)
+    proclaim = sync_method(_Election._proclaim)
+    resign = sync_method(_Election._leave)
+    leader = sync_method(_Election._leader)
 
     def run(self, function: Callable[[], T], value: Data = b"") -> T:
         """Wait to become the leader, call `function`, and resign.
@@ -173,7 +173,7 @@ class _Leaders:
 class Leaders(_Leaders):
     """The iterator that `Election.observe` returns."""
 
-    __next__ = blocking(_Leaders._next)
+    __next__ = sync_method(_Leaders._next)
 
     def __iter__(self) -> Leaders:
         return self

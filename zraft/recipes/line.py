@@ -17,7 +17,7 @@ from zraft.client.sync import Client
 from zraft.client.txn import Comparison
 from zraft.errors import InvalidRequest
 from zraft.recipes.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
-from zraft.recipes.both import awaited, blocking, check_client
+from zraft.recipes.both import awaited, check_client, sync_method
 from zraft.recipes.claims import Claim, Claims
 from zraft.recipes.waiting import Deadline
 from zraft.statemachine.limits import MAX_KEY_BYTES
@@ -168,15 +168,15 @@ class Line:
             is_reentry |= claim.thread is new.thread if blocks_thread else claim.owner is new.owner
         if is_reentry:
             who = "thread" if blocks_thread else "task"
-            raise InvalidRequest(f"{self._title} is taken by this {who} already, which would wait for itself")
+            raise InvalidRequest(f"{self._title} is already held by this {who}; acquiring it again would deadlock")
 
     def _loss_handler(self, acquisition: Acquisition) -> Callable[[], object] | None:
         return self._on_lost
 
     async def _leave(self) -> None:
-        """End the caller's turn or, from a thread or task that has none, the holder's.
+        """Release the caller's acquisition. A thread or task that has none releases the current holder's.
 
-        This succeeds after a loss, and during an outage, in which case the key is deleted in the background.
+        This also succeeds after a loss or during an outage, in which case the key is deleted in the background.
 
         Raises:
             InvalidRequest: There is nothing to release.
@@ -202,8 +202,8 @@ class Line:
 class BlockingLine(Line):
     """The lock interface for `Client`."""
 
-    acquire = blocking(Line._acquire)
-    release = blocking(Line._leave)
+    acquire = sync_method(Line._acquire)
+    release = sync_method(Line._leave)
 
     def __enter__(self: Blocking) -> Blocking:
         self.acquire()

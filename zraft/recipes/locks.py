@@ -50,9 +50,10 @@ class _Semaphore(Line):
         ttl: Duration = 10.0,
         on_lost: Callable[[], object] | None = None,
     ) -> None:
-        """Create the semaphore without contacting the cluster. See `Lock` for the other arguments.
+        """Create the semaphore without contacting the cluster.
 
         Args:
+            client, name, ttl, on_lost: See `Lock`.
             limit: The maximum number of holders. All contenders must use the same limit.
 
         Raises:
@@ -63,7 +64,7 @@ class _Semaphore(Line):
         if not isinstance(limit, (int, Real)):
             raise TypeError(f"{self._title}: the limit must be an int, not {type(limit).__name__}")
         if limit < 1:
-            raise InvalidRequest(f"{self._title}: a semaphore has at least 1 holder, not {limit}")
+            raise InvalidRequest(f"{self._title}: the limit must be at least 1, not {limit}")
         limit = min(limit, UNLIMITED)
         if limit % 1:
             raise InvalidRequest(f"{self._title}: the limit must be a whole number, not {limit}")
@@ -89,7 +90,14 @@ class _ReadWriteLock(Generic[AnyLock]):
         ttl: Duration = 10.0,
         on_lost: Callable[[], object] | None = None,
     ) -> None:
-        """Create the lock without contacting the cluster. The arguments and exceptions are those of `Lock`."""
+        """Create the lock without contacting the cluster.
+
+        Args:
+            client, name, ttl, on_lost: See `Lock`.
+
+        Raises:
+            TypeError, InvalidRequest: An argument is invalid.
+        """
         check_client(self, client, self._lock._client_type)
         self._new_lock: Callable[[], AnyLock] = partial(self._lock, client, name, ttl=ttl, on_lost=on_lost)
         self._new_lock()  # validates the arguments now rather than at first use
@@ -109,7 +117,7 @@ class ReadWriteLock(_ReadWriteLock[Lock]):
     """A lock for many readers or one writer, served in order of arrival so that neither kind starves.
 
     Example:
-        lock = ReadWriteLock(client, "catalogue")
+        lock = ReadWriteLock(client, "catalog")
         with lock.reader(): ...
         with lock.writer(): ...
     """

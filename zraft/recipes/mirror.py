@@ -19,7 +19,7 @@ from zraft.client.sync import Client
 from zraft.client.values import Change
 from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Compacted, InvalidRequest, Unavailable, ZraftError
-from zraft.recipes.both import awaited, blocking, caller, check_client
+from zraft.recipes.both import awaited, caller, check_client, sync_method
 from zraft.recipes.mirror_load import load, request_progress
 from zraft.recipes.waiting import Deadline
 
@@ -225,7 +225,7 @@ class Mirror(_Mirror):
     """The keys under a prefix as a read-only dict, which a background thread updates one whole revision at a time.
 
         config = Mirror(client, "config/")
-        config["config/colour"]  # read from memory
+        config["config/color"]  # read from memory
 
     During an outage it keeps its last values and sets `error`. While the cluster rejects its requests, for example
     because the client's credentials were revoked, reads raise `InvalidRequest`.
@@ -250,7 +250,7 @@ class Mirror(_Mirror):
         _open_mirrors[id(self)] = self
         self._start()
 
-    wait_for = blocking(_Mirror._wait_for)
+    wait_for = sync_method(_Mirror._wait_for)
 
     def _start(self) -> None:
         self._thread = threading.Thread(target=finish, args=(self._follow(),), name="zraft-mirror", daemon=True)

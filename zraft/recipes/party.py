@@ -18,7 +18,7 @@ from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
 from zraft.recipes.acquisition import UNLIMITED, Acquisition
-from zraft.recipes.both import blocking
+from zraft.recipes.both import sync_method
 from zraft.recipes.contenders import read_contenders
 from zraft.recipes.line import Line
 from zraft.recipes.waiting import Deadline
@@ -117,9 +117,9 @@ class Party(_Party):
         addresses = [member.value for member in party.members()]
     """
 
-    join = blocking(_Party._join)
-    leave = blocking(_Party._leave)
-    members = blocking(_Party._members)
+    join = sync_method(_Party._join)
+    leave = sync_method(_Party._leave)
+    members = sync_method(_Party._members)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
         run_apart(partial(finish, work))

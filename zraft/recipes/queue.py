@@ -31,7 +31,7 @@ from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, Unavailable, ZraftError
-from zraft.recipes.both import awaited, blocking, check_client, guard
+from zraft.recipes.both import awaited, check_client, guard, sync_method
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
 from zraft.statemachine.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
@@ -155,8 +155,8 @@ class Item(_Item):
         token: A fencing token, which increases with each delivery.
     """
 
-    done = blocking(_Item._done)
-    give_back = blocking(_Item._give_back)
+    done = sync_method(_Item._done)
+    give_back = sync_method(_Item._give_back)
 
     def __enter__(self) -> Item:
         return self
@@ -348,7 +348,8 @@ class Queue(_Queue[Client, Item]):
         client: The client to use.
         name: The queue's name. Its keys are stored under `name/`.
         ttl: How long a worker that has crashed or lost its connection keeps its items; at least one second.
-        retry_delay: The delay after a failed attempt, or a function that computes it from `item.attempts`.
+        retry_delay: The delay after a failed attempt, or a function that computes it from `item.attempts`. By default
+            the first retry is immediate, and later ones wait 1, 2, 4... seconds, up to a minute.
         max_attempts: Move an item to `dead_letters` after this many attempts. None retries indefinitely.
 
     Raises:
@@ -359,9 +360,9 @@ class Queue(_Queue[Client, Item]):
     _client_type = Client
     _item_type = Item
 
-    put = blocking(_Queue._put)
-    size = blocking(_Queue._size)
-    close = blocking(_Queue._close)
+    put = sync_method(_Queue._put)
+    size = sync_method(_Queue._size)
+    close = sync_method(_Queue._close)
 
     @cached_property
     def dead_letters(self) -> Queue:
@@ -400,7 +401,7 @@ class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
 
     @cached_property
     def dead_letters(self) -> AsyncQueue:
-        """As `Queue.dead_letters`."""
+        """See `Queue.dead_letters`."""
         return AsyncQueue(self._given_client, self._name + b"/dead", ttl=self._ttl)
 
     @overload
@@ -408,5 +409,5 @@ class AsyncQueue(_Queue[AsyncClient, AsyncItem]):
     @overload
     async def take(self, timeout: Duration) -> AsyncItem | None: ...
     async def take(self, timeout: Duration | None = None) -> AsyncItem | None:
-        """As `Queue.take`."""
+        """See `Queue.take`."""
         return await self._take(timeout)

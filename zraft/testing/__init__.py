@@ -1,25 +1,32 @@
-"""For tests of applications that use zraft: clusters of real nodes on this machine, and faults for them.
+"""Local clusters with fault injection, for testing applications that use zraft.
 
-from zraft.testing import cluster           # in conftest.py: a pytest fixture, three nodes that have a leader
+With pytest, import the `cluster` fixture in your conftest.py:
 
-with zraft.testing.Cluster(nodes=3) as cluster:     # the same without pytest, which this does not need
-    cluster.start()
+    from zraft.testing import cluster
+
+`Cluster` also works without pytest:
+
+    with Cluster(nodes=3) as cluster:
+        cluster.start()
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from zraft.local.cluster import Cluster, NotInTime
+from zraft.local.cluster import Cluster, NodeNotFound, NotInTime
 from zraft.local.node import Node
 
-__all__ = ["Cluster", "Node", "NotInTime", "cluster"]
+__all__ = ["Cluster", "Node", "NodeNotFound", "NotInTime", "cluster"]
 
-
-def __getattr__(name: str) -> Any:
-    # Only those who use the fixture need pytest.
-    if name != "cluster":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+if TYPE_CHECKING:  # a type checker that sees `__getattr__` accepts any misspelled name
     from zraft.testing.fixture import cluster
+else:
 
-    return cluster
+    def __getattr__(name: str) -> Any:
+        # Imported lazily, because only the fixture needs pytest.
+        if name != "cluster":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from zraft.testing.fixture import cluster
+
+        return cluster

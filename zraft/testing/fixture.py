@@ -12,8 +12,13 @@ from zraft.local.cluster import Cluster
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes with a leader. At the end of the test their processes end, and their logs stay in `tmp_path`. The
-    test fails if a node met a bug, or ended unexpectedly."""
+    """A pytest fixture that provides a running three-node `Cluster` with a leader.
+
+    The nodes are killed after the test, which fails if one of them logged an error or exited unexpectedly.
+
+    Args:
+        tmp_path: Supplied by pytest. The nodes' logs remain there after the test.
+    """
     with Cluster(nodes=3, folder=tmp_path / "cluster") as started:
         started.start()
         yield started

@@ -81,7 +81,7 @@ def test_init_writes_valid_configs_and_never_overwrites(tmp_path):
     (tmp_path / "a" / "n2.yaml").write_text("mine")
     result = run("--init", str(tmp_path / "a"))
     assert result.exit_code == 2
-    assert result.stderr.startswith(f"zraft-cluster: {tmp_path / 'a' / 'n2.yaml'} exists already")
+    assert result.stderr.startswith(f"zraft-cluster: {tmp_path / 'a' / 'n2.yaml'} already exists")
     assert not (tmp_path / "a" / "n1.yaml").exists()
 
 

@@ -1,5 +1,4 @@
-"""An exception that a signal raises can end a recipe between any two lines: nothing is held then that nobody can give
-back."""
+"""A signal handler can raise between any two lines of a recipe. That must never leak a lock or a queue item."""
 
 import sys
 from contextlib import suppress
@@ -15,7 +14,7 @@ class Interrupted(BaseException):
 
 
 def is_interrupted(function, at):
-    """Call it, and raise an exception at this line of those that the recipes execute. Returns whether there is one."""
+    """Call `function` and raise at the `at`-th recipe line that it executes. Return whether it got that far."""
     lines = 0
 
     def trace(frame, event, argument):
@@ -40,13 +39,13 @@ def is_interrupted(function, at):
 
 
 def renewed_keys(client):
-    """The keys whose leases the client goes on renewing."""
+    """Return the keys whose leases the client is still renewing."""
     leases = [lease.id for lease in list(client._thread._core.leases._leases) if not lease.unwanted]
     return [key for lease in leases for key in client.show_lease(lease).keys or ()]
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_a_lock_can_be_released_or_ends_by_itself(client):
+def test_an_interrupted_lock_can_be_released_or_expires(client):
     def use():
         with lock:
             pass
@@ -63,7 +62,7 @@ def test_a_lock_can_be_released_or_ends_by_itself(client):
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_an_item_of_a_queue_goes_to_others(client):
+def test_an_interrupted_worker_gives_up_its_item(client):
     def use():
         with queue.take():
             pass

@@ -196,7 +196,7 @@ async def test_a_block_still_sees_its_loss_after_a_helper_has_released_for_it(wo
 @simulated
 async def test_reentry_raises_and_keeps_the_lock(world, kind):
     async with KINDS[kind](world.client) as lock:
-        with pytest.raises(InvalidRequest, match="would wait for itself"):
+        with pytest.raises(InvalidRequest, match="would deadlock"):
             await lock.acquire()
         await world.client.set("data", "", fence=lock)
 

@@ -1,4 +1,4 @@
-"""Recipes where answers are lost, leases end, calls are cancelled and the program forks."""
+"""Recipes under lost responses, expired leases, cancellation and forks."""
 
 import asyncio
 import threading
@@ -31,8 +31,8 @@ def is_transaction(item):
     return item[1] == RequestKind.COMMAND and decode_command(item[2])[3] == Op.TRANSACTION
 
 
-def losing_answers(node):
-    """An `intercept` that executes transactions, and has their answers lost."""
+def dropping_responses(node):
+    """Return an `intercept` that applies transactions but drops their responses."""
 
     def intercept(item):
         if not is_transaction(item):
@@ -54,7 +54,7 @@ def test_a_counter_names_the_key_that_holds_no_number(other):
 # ---- locks, elections, parties -----------------------------------------------------------------------------------
 
 
-def test_whoever_waits_for_a_lock_gives_up_in_time_without_a_cluster_too(node, other):
+def test_acquire_times_out_during_an_outage(node, other):
     node.intercept = lambda item: FakeNode.DROP
     started = time.monotonic()
     with pytest.raises(zraft.ZraftError):
@@ -66,16 +66,16 @@ def test_whoever_waits_for_a_lock_gives_up_in_time_without_a_cluster_too(node, o
     ("make", "error"),
     [
         (lambda client: Lock(client, "\ud800"), "not encodable as UTF-8"),
-        (lambda client: Semaphore(client, "a", 0), "a: a semaphore has at least 1 holder, not 0"),
+        (lambda client: Semaphore(client, "a", 0), "a: the limit must be at least 1, not 0"),
     ],
 )
-def test_what_no_recipe_can_be_made_of(client, make, error):
+def test_invalid_names_and_limits_are_rejected(client, make, error):
     with pytest.raises(zraft.InvalidRequest, match=error):
         make(client)
 
 
-def test_a_lock_whose_lease_was_lost_on_the_way_is_taken_anew(node, other):
-    """Nobody would renew the lease, so the lock would be somebody else's soon."""
+def test_acquire_retries_if_its_lease_is_lost_meanwhile(node, other):
+    """A lost lease is no longer renewed, so the lock would soon pass to another client."""
     slow = [True]
 
     def intercept(item):
@@ -90,7 +90,7 @@ def test_a_lock_whose_lease_was_lost_on_the_way_is_taken_anew(node, other):
     assert len(other.range("a/")) == 1
 
 
-def test_a_lease_that_ends_before_the_place_is_taken_is_replaced(node, other):
+def test_a_lease_that_expires_before_its_key_is_created_is_replaced(node, other):
     ended = []
 
     def intercept(item):
@@ -110,11 +110,11 @@ def test_a_lock_that_was_lost_can_be_taken_again(client, other):
     other.revoke_lease(other.leases()[0])
     eventually(lambda: election.lost)
     assert election.campaign("second") and not election.lost
-    with pytest.raises(zraft.InvalidRequest, match="taken by this thread already"):
+    with pytest.raises(zraft.InvalidRequest, match="already held by this thread"):
         election.campaign("third")
 
 
-def test_only_places_count_among_the_keys_below_a_name(other):
+def test_unrelated_keys_under_a_name_are_not_contenders(other):
     other.set("a/state", "1")
     Queue(other, "a").put("job")
     with Lock(other, "a/b"), Lock(other, "a") as lock:
@@ -148,7 +148,7 @@ def test_a_forked_process_leaves_the_lock_to_its_parent(other):
         other.set("guarded", "by the parent", fence=lock)
 
 
-def test_a_cancelled_task_leaves_no_place_of_which_it_knows_nothing(node, other):
+def test_a_canceled_acquire_with_an_unknown_outcome_leaves_no_key(node, other):
     async def run():
         async with zraft.AsyncClient([node.endpoint]) as client:
             lock = AsyncLock(client, "a")
@@ -159,11 +159,11 @@ def test_a_cancelled_task_leaves_no_place_of_which_it_knows_nothing(node, other)
             assert await lock.acquire(timeout=5.0)
             await lock.release()
 
-    node.intercept = losing_answers(node)
+    node.intercept = dropping_responses(node)
     asyncio.run(run())
 
 
-def test_whoever_observes_an_election_waits_for_the_cluster(node, client, other):
+def test_observing_an_election_survives_an_outage(node, client, other):
     leaders = Election(client, "a").observe()
     node.intercept = lambda item: FakeNode.DROP if b"a/" in item[2] else None
     timer = threading.Timer(0.8, lambda: setattr(node, "intercept", lambda item: None))
@@ -176,25 +176,25 @@ def test_whoever_observes_an_election_waits_for_the_cluster(node, client, other)
 # ---- queues ------------------------------------------------------------------------------------------------------
 
 
-def test_an_item_goes_back_if_nobody_knows_whether_it_was_taken(node, client, other):
+def test_a_claim_with_an_unknown_outcome_is_released(node, client, other):
     queue, colleague = Queue(client, "jobs"), Queue(other, "jobs")
     queue.put("1")
     queue.put("2")
     first = queue.take()
-    node.intercept = losing_answers(node)
+    node.intercept = dropping_responses(node)
     with pytest.raises(zraft.OutcomeUnknown):
         queue.take(timeout=0)
     node.intercept = lambda item: None
     second = colleague.take(timeout=5.0)
     assert second is not None and second.value == b"2"
-    assert first.done(), "what it has it keeps"
+    assert first.done(), "earlier claims are unaffected"
 
 
-async def test_the_same_for_a_cancelled_task(node, other):
+async def test_a_canceled_take_releases_its_claim(node, other):
     async with zraft.AsyncClient([node.endpoint]) as client:
         queue = AsyncQueue(client, "jobs")
         await queue.put("1")
-        node.intercept = losing_answers(node)
+        node.intercept = dropping_responses(node)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(queue.take(), 0.2)
         node.intercept = lambda item: None
@@ -202,7 +202,7 @@ async def test_the_same_for_a_cancelled_task(node, other):
         assert taken is not None and taken.value == b"1"
 
 
-def test_an_item_that_could_not_be_confirmed_goes_to_others(node, client, other):
+def test_an_item_is_redelivered_if_its_acknowledgment_fails(node, client, other):
     queue = Queue(client, "jobs")
     queue.put("1")
     with pytest.raises(zraft.ZraftError), queue.take():
@@ -212,7 +212,7 @@ def test_an_item_that_could_not_be_confirmed_goes_to_others(node, client, other)
     assert taken is not None and taken.value == b"1"
 
 
-async def test_a_task_waits_for_an_item_as_long_as_it_takes(node, other):
+async def test_an_async_take_waits_for_an_item(node, other):
     async with zraft.AsyncClient([node.endpoint]) as client:
         queue = AsyncQueue(client, "jobs")
         waiting = asyncio.create_task(queue.take())
@@ -223,7 +223,7 @@ async def test_a_task_waits_for_an_item_as_long_as_it_takes(node, other):
         assert await queue.size() == 0
 
 
-def test_a_worker_whose_lease_has_ended_takes_items_with_another(client, other):
+def test_a_worker_replaces_its_revoked_lease(client, other):
     queue = Queue(client, "jobs")
     for number in "12":
         queue.put(number)
@@ -236,7 +236,7 @@ def test_a_worker_whose_lease_has_ended_takes_items_with_another(client, other):
     assert queue.size() == 0
 
 
-def test_one_lease_serves_for_one_item_after_the_other(client):
+def test_consecutive_items_reuse_one_lease(client):
     queue = Queue(client, "jobs")
     for number in range(5):
         queue.put(str(number))
@@ -269,8 +269,8 @@ def test_a_forked_worker_has_leases_of_its_own(client, other):
 # ---- mirrors -----------------------------------------------------------------------------------------------------
 
 
-def forgetful(answers):
-    """An `intercept` after which a watch has missed changes, and the keys cannot be read for a while."""
+def compacted_then_unavailable(answers):
+    """Return an `intercept` that fails one watch with a compaction error, and drops all reads."""
 
     def intercept(item):
         if item[1] == RequestKind.WATCH and "forgotten" not in answers:
@@ -284,12 +284,12 @@ def forgetful(answers):
     return intercept
 
 
-def test_a_mirror_goes_on_after_a_time_without_the_cluster(node, client, other, monkeypatch):
+def test_a_mirror_recovers_from_an_outage(node, client, other, monkeypatch):
     monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
     other.set("c/a", "1")
     with Mirror(client, "c/") as config:
         answers = []
-        node.intercept = forgetful(answers)
+        node.intercept = compacted_then_unavailable(answers)
         eventually(lambda: "none" in answers)
         time.sleep(0.5)  # until the client gives up
         assert dict(config) == {b"c/a": b"1"}
@@ -299,11 +299,11 @@ def test_a_mirror_goes_on_after_a_time_without_the_cluster(node, client, other, 
         eventually(lambda: dict(config) == {b"c/b": b"2"})
 
 
-async def test_the_same_mirror_for_asyncio(node, other, monkeypatch):
+async def test_an_async_mirror_recovers_from_an_outage(node, other, monkeypatch):
     monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.01)
     async with zraft.AsyncClient([node.endpoint], timeout=0.2) as client, AsyncMirror(client, "c/") as config:
         answers = []
-        node.intercept = forgetful(answers)
+        node.intercept = compacted_then_unavailable(answers)
         while "none" not in answers:
             await asyncio.sleep(0.01)
         await asyncio.sleep(0.3)

@@ -1,0 +1,49 @@
+"""The arguments of `Cluster`, checked without starting any node."""
+
+import pickle
+
+import pytest
+
+from zraft.testing import Cluster, NodeNotFound
+
+
+@pytest.mark.parametrize("argument", ["auth", "with_keys"])
+def test_auth_generates_admin_credentials(argument):
+    with Cluster(1, **{argument: True}) as cluster:
+        assert cluster.credentials == cluster.key == cluster.folder / "keys" / "admin.key"
+        assert cluster.credentials.is_file()
+        assert cluster.nodes["n1"].config["keys"] == str(cluster.credentials.parent)
+
+
+def test_assigning_the_alias_sets_the_credentials(tmp_path):
+    with Cluster(1) as cluster:
+        assert cluster.credentials is None
+        cluster.key = tmp_path / "other.key"
+        assert cluster.credentials == tmp_path / "other.key"
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    [
+        ("kill_node", ["n9"]),
+        ("restart_node", ["n9"]),
+        ("pause", ["n9"]),
+        ("resume", ["n9"]),
+        ("kill_actor", ["n9", "applier"]),
+        ("stall_actor", ["n9", "applier", 1]),
+        ("partition", [["n1"], ["n2", "n9"]]),
+        ("isolate", ["n9"]),
+        ("one_way", ["n9", "n1"]),
+        ("one_way", ["n1", "n9"]),
+        ("slow_disk", ["n9", 1, 2]),
+        ("full_disk", ["n9"]),
+        ("fail_fsync", ["n9"]),
+    ],
+)
+def test_an_unknown_node_name_raises_a_key_error_that_lists_the_nodes(method, arguments):
+    with Cluster(2) as cluster, pytest.raises(KeyError) as raised:
+        getattr(cluster, method)(*arguments)
+    for error in (raised.value, pickle.loads(pickle.dumps(raised.value))):
+        assert isinstance(error, NodeNotFound)
+        assert error.args[0] == "n9"
+        assert str(error) == "unknown node 'n9': expected one of 'n1', 'n2'"
