@@ -1,6 +1,6 @@
-"""Real nodes for zraft's own tests: `zraft.testing`, with requests in the client's wire format (docs/PROTOCOL.md).
+"""Extends `zraft.testing` with raw requests in the client wire format (docs/PROTOCOL.md).
 
-They are not sent by zraft's client, so that a bug in the client cannot hide one in the nodes.
+They bypass zraft's client, so that a bug in the client cannot hide one in the nodes.
 """
 
 import json
@@ -37,21 +37,21 @@ ACTORS = (
 )
 
 STATUS_SECONDS = 3.0
-STATUS_AGAIN_SECONDS = 0.5
+STATUS_RETRY_SECONDS = 0.5
 
 
 class NoAnswer(Exception):
-    """A node did not answer in time."""
+    """A node did not respond in time."""
 
 
 def run_node(path, *options):
-    """Run zraft-node with this configuration, and wait for its end."""
+    """Run zraft-node with this configuration file and wait for it to exit."""
     command = [sys.executable, "-m", "zraft.cli.node", str(path), *options]
     return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)
 
 
 class Connection:
-    """A client's connection that follows no redirects and never repeats a request."""
+    """A raw client connection that neither follows redirects nor retries."""
 
     def __init__(self, context, endpoint):
         self._endpoint = endpoint
@@ -69,16 +69,16 @@ class Connection:
         self._socket.send(msgpack.packb([1, [[1, kind, body]]]))
 
     def receive(self, seconds=STATUS_SECONDS):
-        """Return the next answer as (ReplyStatus, body). Raises NoAnswer."""
+        """Return the next response as (ReplyStatus, body). Raises NoAnswer."""
         if not self._socket.poll(int(seconds * 1000)):
-            raise NoAnswer(f"{self._endpoint} does not answer")
+            raise NoAnswer(f"{self._endpoint} did not respond")
         version, _, [[request_id, status, answer]] = msgpack.unpackb(self._socket.recv())
         assert (version, request_id) == (1, 1)
         return status, answer
 
 
 class Node(testing.Node):
-    """A node with its configuration and process, which can be sent requests."""
+    """A node that tests can send raw requests to."""
 
     def __init__(self, context, folder, config):
         super().__init__(folder, config)
@@ -95,11 +95,11 @@ class Node(testing.Node):
             return connection.receive(seconds)
 
     def status(self, seconds=STATUS_SECONDS):
-        """Return the status. The request is repeated, as it is lost if the frontend dies. Raises NoAnswer."""
+        """Return the status, retrying because a frontend crash drops the request. Raises NoAnswer."""
         deadline = time.monotonic() + seconds
         while True:
             try:
-                status, body = self.ask(STATUS, b"", STATUS_AGAIN_SECONDS)
+                status, body = self.ask(STATUS, b"", STATUS_RETRY_SECONDS)
             except NoAnswer:
                 if time.monotonic() > deadline:
                     raise
@@ -108,14 +108,14 @@ class Node(testing.Node):
             return json.loads(body)
 
     def ask_json(self, *requests):
-        """Send all requests to the port for JSON lines at once, and return their answers."""
+        """Pipeline the requests to the JSON lines port and return the responses."""
         with socket.create_connection((HOST, self.json_port), timeout=10) as connection:
             connection.sendall(b"".join(json.dumps(request).encode() + b"\n" for request in requests))
             with connection.makefile("rb") as answers:
                 return [json.loads(answers.readline()) for _ in requests]
 
     def kill_actor(self, actor, boundary=0):
-        """Have the node kill one of its actors. The answer may be lost with it; see `incarnations`."""
+        """Kill an actor. The crash may drop the response, so use `incarnations` to confirm it."""
         fault = json.dumps({"op": "kill-actor", "actor": actor, "boundary": boundary}).encode()
         try:
             status, body = self.ask(CHAOS, fault, 0.5)
@@ -124,26 +124,26 @@ class Node(testing.Node):
         assert status == OK, (status, body)
 
     def incarnations(self):
-        """Return the present incarnation of each actor, which is the number of its starts in this process."""
+        """Return how many times each actor has been started in this process."""
         return {actor: int(report["incarnation"]) for actor, report in self.status()["actors"].items()}
 
 
 class Cluster(testing.Cluster):
-    """`size` nodes n1, n2.. on this machine. This is a context manager: at its end all processes have ended."""
+    """A local cluster of `size` nodes that accept raw requests."""
 
     def __init__(self, folder, size=3, **settings):
         self._context = zmq.Context()
         self.expected_complaints = []
-        """Log lines that contain one of these are no complaints."""
+        """`complaints` ignores log lines that contain one of these strings."""
         super().__init__(size, folder, **settings)
 
     @property
     def environment(self):
-        """The environment for programs that are to use this cluster."""
+        """The environment variables that point a program at this cluster."""
         return {**os.environ, "ZRAFT_ENDPOINTS": ",".join(self.endpoints)}
 
     def run(self, program, *arguments, status=0, stdin=None):
-        """Run zraft-cli or zraft-chaos for this cluster, in this process. Return the result with `stdout`, `stderr`."""
+        """Run zraft-cli or zraft-chaos in this process, check its exit status, and return click's result."""
         command = {"zraft-cli": main.cli, "zraft-chaos": chaos.cli}[program]
         result = CliRunner().invoke(command, arguments, stdin, self.environment, prog_name=program)
         assert result.exit_code == status, (arguments, result.output)
@@ -162,7 +162,7 @@ class Cluster(testing.Cluster):
         self._context.destroy(linger=0)
 
     def statuses(self, nodes=None):
-        """Return the statuses of the nodes that answer, by name."""
+        """Return the statuses of the nodes that respond, by name."""
         reports = {}
         for name in [node.name for node in (self.running if nodes is None else nodes)]:
             try:

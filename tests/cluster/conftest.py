@@ -18,7 +18,7 @@ def pytest_runtest_makereport(item):
 
 
 def _make(folder, size, settings):
-    """Yield a started cluster. Afterwards fail if one of its nodes met a bug."""
+    """Yield a running cluster, then fail if a node logged an error or exited unexpectedly."""
     folder.mkdir(parents=True)
     with Cluster(folder, size, **settings) as cluster:
         _clusters.append(cluster)
@@ -33,7 +33,7 @@ def _make(folder, size, settings):
 
 @pytest.fixture
 def make_cluster(tmp_path):
-    """Return a function that starts a cluster (arguments as for Cluster), which ends with the test."""
+    """Return a function that starts a `Cluster` for the duration of the test."""
     made = []
 
     def make(size=3, **settings):
@@ -46,30 +46,30 @@ def make_cluster(tmp_path):
 
 
 @pytest.fixture(scope="session")
-def _cluster_of_all(tmp_path_factory):
+def _session_cluster(tmp_path_factory):
     yield from _make(tmp_path_factory.mktemp("shared") / "cluster", 3, {})
 
 
 @pytest.fixture(scope="module")
-def _cluster_of_module(request, tmp_path_factory):
+def _module_cluster(request, tmp_path_factory):
     settings = getattr(request.module, "CLUSTER_SETTINGS", None)
     if settings is None:
-        yield request.getfixturevalue("_cluster_of_all")
+        yield request.getfixturevalue("_session_cluster")
     else:
         yield from _make(tmp_path_factory.mktemp("module") / "cluster", 3, settings)
 
 
 @pytest.fixture
-def cluster(_cluster_of_module):
-    """Three nodes with a leader and without faults, which hold the data of earlier tests. Fails if a node meets a bug.
+def cluster(_module_cluster):
+    """A healthy, shared three-node cluster that still holds earlier tests' data. Fails if a node logs an error.
 
-    A module with CLUSTER_SETTINGS has a cluster of its own, with these in the configuration. A test that leaves a node
-    unable to start, or removed from the cluster, must use `make_cluster`.
+    A module that defines CLUSTER_SETTINGS gets its own cluster with those settings. A test that removes a node, or
+    leaves one unable to start, must use `make_cluster`.
     """
-    shared = _cluster_of_module
+    shared = _module_cluster
     shared.heal()
     shared.leader()
     yield shared
     complaints = shared.complaints()
-    shared.expected_complaints += complaints  # they are told once, not after each later test as well
+    shared.expected_complaints += complaints  # so that they do not fail every later test too
     assert not complaints, "\n".join(complaints)

@@ -1,4 +1,4 @@
-"""Measures interruptions of service: small writes begin at regular intervals, whatever became of earlier ones."""
+"""Measures downtime by starting small writes at a fixed rate, whether or not earlier ones have completed."""
 
 import asyncio
 import threading
@@ -13,13 +13,12 @@ FILLER_WINDOW = 256
 
 
 class Prober:
-    """Begins a write every 10 ms inside a `with` block. Times are monotonic seconds."""
+    """Starts a write every 10 ms inside a `with` block. Times are monotonic seconds."""
 
     def __init__(self, endpoints):
         self._endpoints = endpoints
         self._stopping = threading.Event()
-        self._answers = []
-        """The times of the acknowledgements, in order."""
+        self._acknowledged_at = []
         self._failures = []
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()), name="prober", daemon=True)
 
@@ -32,7 +31,7 @@ class Prober:
         self._stopping.set()
         self._thread.join(30)
         if error is None:
-            assert not self._thread.is_alive(), "a probe never ended"
+            assert not self._thread.is_alive(), "a probe never completed"
             assert not self._failures, self._failures[:3]
 
     async def _run(self):
@@ -53,11 +52,11 @@ class Prober:
         except ZraftError as error:
             self._failures.append(str(error))
         else:
-            self._answers.append(time.monotonic())
+            self._acknowledged_at.append(time.monotonic())
 
     def longest_gap_seconds(self, since):
         """Return the longest time between two acknowledgements since the last one before `since`."""
-        answers = list(self._answers)
+        answers = list(self._acknowledged_at)
         before = [answer for answer in answers if answer < since][-1:]
         times = before + [answer for answer in answers if answer >= since] + [time.monotonic()]
         return max(after - earlier for earlier, after in zip(times, times[1:], strict=False))
@@ -70,13 +69,16 @@ class Prober:
         while True:
             time.sleep(0.02)
             now = time.monotonic()
-            if now - since > STEADY_SECONDS and sum(a > now - STEADY_SECONDS for a in self._answers[-200:]) >= wanted:
+            if (
+                now - since > STEADY_SECONDS
+                and sum(a > now - STEADY_SECONDS for a in self._acknowledged_at[-200:]) >= wanted
+            ):
                 return
             assert now < deadline, f"no steady service within {seconds:g} s; failures: {self._failures[:3]}"
 
 
 def fill(endpoints, entries):
-    """Write this many entries, because the length of the log decides how much is read again after an actor has died."""
+    """Append entries to the log, whose length determines how much is replayed after an actor crashes."""
 
     async def run():
         async with AsyncClient(endpoints, timeout=30.0) as client:

@@ -1,4 +1,4 @@
-"""The clients of `zraft-chaos run`, for tests that change a cluster while it is used."""
+"""Runs the `zraft-chaos run` workload in the background while a test disrupts the cluster."""
 
 import asyncio
 import io
@@ -21,8 +21,10 @@ _numbers = itertools.count(1)  # so that loads on the same cluster use different
 
 
 class SteadyWorker(Worker):
-    """Keeps its client, which has to follow the members by itself. `tally`: the key that only this one writes, at the
-    end."""
+    """A worker that keeps one client throughout, so that the client must track membership changes.
+
+    `tally` is the final state of the key that only this worker writes.
+    """
 
     tally: Final
 
@@ -39,8 +41,10 @@ class SteadyWorker(Worker):
 
 
 class RecordedLoad:
-    """Runs `clients` clients inside a `with` block, each with one call at a time. `check` judges their history
-    afterwards. The clients are given only these endpoints. Times are monotonic seconds."""
+    """Runs clients during a `with` block and records their history for `check`.
+
+    Each client makes one call at a time and initially knows only `endpoints`. Times are monotonic seconds.
+    """
 
     def __init__(self, endpoints, clients=6, seed=1):
         self._start = time.monotonic()
@@ -72,7 +76,7 @@ class RecordedLoad:
             worker.stop()
         self._thread.join(2 * TIMEOUT_SECONDS)
         if error is None:
-            assert not self._thread.is_alive(), "a call never ended"
+            assert not self._thread.is_alive(), "a call never returned"
             assert not self._errors, self._errors
 
     @property
@@ -85,7 +89,7 @@ class RecordedLoad:
         target = self.writes + writes
         deadline = time.monotonic() + seconds
         while self.writes < target:
-            assert time.monotonic() < deadline, f"not {writes} more writes within {seconds:g} s; {self.summary()}"
+            assert time.monotonic() < deadline, f"fewer than {writes} writes in {seconds:g} s; {self.summary()}"
             time.sleep(0.01)
 
     @property
@@ -107,9 +111,10 @@ class RecordedLoad:
         return f"{len(self._recorder.operations)} operations: {outcomes or 'none'}"
 
     def check(self, cluster):
-        """Check that no acknowledged write was lost or applied twice, that the history is linearizable, and that the
-        members' states are equal. Return a summary. The history includes the last reads of all keys, by the same
-        clients."""
+        """Check exactly-once writes, linearizability and convergence, and return a summary.
+
+        The history includes each client's final reads of all keys.
+        """
         operations = self._recorder.operations
         tallies = {self._keys.tally(worker.number): worker.tally for worker in self._workers}
         once = exactly_once(operations, tallies, {}, None)

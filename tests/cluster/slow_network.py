@@ -1,7 +1,7 @@
-"""Hosts of their own on this machine, joined by links with a bandwidth, a delay and a queue, as between towns.
+"""Emulates WAN links with limited bandwidth, latency and a bounded queue between virtual hosts.
 
-Each host is a network namespace with one TUN device. A process reads the packets of all of them and hands them on in
-time, so what is tested is the kernel's real TCP. It needs root, `ip` and /dev/net/tun: see `why_not`.
+Each host is a network namespace with one TUN device. A relay process forwards their packets on schedule, so tests
+exercise the kernel's real TCP stack. This requires root, `ip` and /dev/net/tun: see `skip_reason`.
 """
 
 from __future__ import annotations
@@ -25,33 +25,34 @@ _TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
 _READY_SECONDS = 20.0
 
 
-def why_not() -> str:
-    """Why there can be no such hosts here; "" if there can."""
+def skip_reason() -> str:
+    """Return why this machine cannot emulate the network, or an empty string if it can."""
     if not sys.platform.startswith("linux") or os.geteuid() != 0:
         return "needs root on Linux"
     if shutil.which("ip") is None or not os.path.exists("/dev/net/tun"):
         return "needs iproute2 and /dev/net/tun"
     name = f"zraft-{os.getpid()}-try"
     if subprocess.run(["ip", "netns", "add", name], capture_output=True).returncode:
-        return "no network namespace can be made here"
+        return "cannot create a network namespace"
     subprocess.run(["ip", "netns", "del", name], check=True)
     return ""
 
 
 class SlowNetwork:
-    """`hosts` at `address(host)`, alone with each other. A context manager.
+    """A context manager for an isolated network of `hosts`.
 
-    bytes_a_second, delay_ms (one way) and queue_bytes (what is more is lost) hold for each pair and direction, from
-    `slow_down` on; with `shared`, one queue takes all that a host sends. `fast`: hosts whose links have no such bounds.
+    After `slow_down`, each link is limited in each direction by `bytes_per_second`, the one-way `delay_ms` and
+    `queue_bytes`, beyond which packets are dropped. With `shared`, all of a host's outgoing traffic uses one queue. The
+    hosts in `fast` have no limits.
 
-    TCP finds its speed by what gets lost, as on most machines, whatever this one does: BBR would go on for ten seconds
-    with the delay that it saw before `slow_down`, and send far too little.
+    The hosts use loss-based congestion control, as most machines do. BBR would rely for ten seconds on the latency that
+    it measured before `slow_down`, and send far too little.
     """
 
     def __init__(
         self,
         hosts: Sequence[str],
-        bytes_a_second: float,
+        bytes_per_second: float,
         delay_ms: float,
         queue_bytes: int = 1_000_000,
         shared: bool = False,
@@ -60,10 +61,10 @@ class SlowNetwork:
         self._number = os.getpid() % 250 + 1
         self._hosts = {host: f"zraft-{os.getpid()}-{host}" for host in hosts}
         self._addresses = {host: f"10.{self._number}.7.{position}" for position, host in enumerate(hosts, 1)}
-        self._rules = [bytes_a_second, delay_ms / 1000, queue_bytes, shared, [hosts.index(host) + 1 for host in fast]]
+        self._rules = [bytes_per_second, delay_ms / 1000, queue_bytes, shared, [hosts.index(host) + 1 for host in fast]]
 
     def address(self, host: str) -> str:
-        """Its IPv4 address."""
+        """Return the host's IPv4 address."""
         return self._addresses[host]
 
     def __enter__(self) -> SlowNetwork:
@@ -83,11 +84,11 @@ class SlowNetwork:
             subprocess.run(["ip", "netns", "del", name], check=True)
 
     def slow_down(self) -> None:
-        """From now on the bounds hold."""
+        """Start enforcing the link limits."""
         self._ask("slow")
 
     def sent_bytes(self) -> dict[tuple[str, str], int]:
-        """(sender, receiver) -> the bytes of all packets that went that way since the last call."""
+        """Return the bytes sent since the last call, by (sender, receiver)."""
         hosts = list(self._hosts)
         counts = self._ask("count")
         return {(hosts[sender - 1], hosts[receiver - 1]): count for sender, receiver, count in counts}
@@ -101,7 +102,7 @@ class SlowNetwork:
 
     @contextmanager
     def inside(self, host: str) -> Iterator[None]:
-        """What this thread opens and starts meanwhile, threads and processes as well, is on that host."""
+        """Run the block on `host`, including any sockets, threads and processes that it creates."""
         with open("/proc/thread-self/ns/net") as here, open(f"/run/netns/{self._hosts[host]}") as there:
             _enter(there.fileno())
             try:
@@ -115,11 +116,11 @@ def _enter(namespace: int) -> None:
         raise OSError(ctypes.get_errno(), "setns")
 
 
-# --- the process that carries the packets -----------------------------------------------------------------------------
+# --- the relay process
 
 
 def _open_device(namespace: str, address: str, number: int) -> int:
-    """The one network device of a host, whose packets are read and written here."""
+    """Create a host's TUN device and return its file descriptor."""
     name = f"zraft{os.getpid() % 100000}-{number}"
     device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _TUN_WITHOUT_HEADER))
@@ -133,46 +134,46 @@ def _open_device(namespace: str, address: str, number: int) -> int:
     return device
 
 
-def _carry(devices: dict[int, int], rules: Sequence[float | bool | list[int]]) -> None:
-    """Hand packets on until standard input ends; a line there is answered with what went where since the last."""
-    bytes_a_second, delay, queue_bytes, shared, fast = rules
+def _relay_packets(devices: dict[int, int], rules: Sequence[float | bool | list[int]]) -> None:
+    """Forward packets until stdin closes. Respond to each input line with the byte counts since the previous one."""
+    bytes_per_second, delay, queue_bytes, shared, fast = rules
     number_of = {device: number for number, device in devices.items()}
-    free_at: dict[tuple[int, int], float] = {}  # link -> when it has sent all that waits
+    free_at: dict[tuple[int, int], float] = {}  # link -> when its queue will be empty
     counts: dict[tuple[int, int], int] = {}
-    under_way: list[tuple[float, int, int, bytes]] = []  # (arrival, order, receiver, packet)
+    in_flight: list[tuple[float, int, int, bytes]] = []  # (arrival, order, receiver, packet)
     order = 0
     is_slow = False
     while True:
-        wait = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
+        wait = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None
         readable, _, _ = select.select([sys.stdin, *number_of], [], [], wait)
         now = time.monotonic()
-        while under_way and under_way[0][0] <= now:
-            _, _, receiver, packet = heapq.heappop(under_way)
+        while in_flight and in_flight[0][0] <= now:
+            _, _, receiver, packet = heapq.heappop(in_flight)
             os.write(devices[receiver], packet)
         for source in readable:
             if source is sys.stdin:
-                question = sys.stdin.readline()
-                if not question:
+                request = sys.stdin.readline()
+                if not request:
                     return
-                is_slow = is_slow or question == "slow\n"
+                is_slow = is_slow or request == "slow\n"
                 print(json.dumps([[*pair, count] for pair, count in counts.items()]), flush=True)
                 counts.clear()
                 continue
             packet = os.read(source, 65536)
             sender, receiver = number_of[source], packet[19]
             if packet[0] >> 4 != 4 or receiver not in devices:
-                continue  # IPv6 looks for neighbours
+                continue  # IPv6 neighbor discovery
             order += 1
             arrival = now
             if is_slow and sender not in fast and receiver not in fast:
                 link = (sender, 0 if shared else receiver)
                 begin = max(now, free_at.get(link, 0.0))
-                if (begin - now) * bytes_a_second > queue_bytes:
+                if (begin - now) * bytes_per_second > queue_bytes:
                     continue
-                free_at[link] = begin + len(packet) / bytes_a_second
+                free_at[link] = begin + len(packet) / bytes_per_second
                 arrival = free_at[link] + delay
             counts[sender, receiver] = counts.get((sender, receiver), 0) + len(packet)
-            heapq.heappush(under_way, (arrival, order, receiver, packet))
+            heapq.heappush(in_flight, (arrival, order, receiver, packet))
 
 
 if __name__ == "__main__":
@@ -181,4 +182,4 @@ if __name__ == "__main__":
         number: _open_device(_namespaces[host], _addresses[host], number) for number, host in enumerate(_namespaces, 1)
     }
     print("ready", flush=True)
-    _carry(_devices, _rules)
+    _relay_packets(_devices, _rules)

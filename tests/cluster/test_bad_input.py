@@ -1,4 +1,4 @@
-"""Invalid input at each of a node's three ports: the node drops and counts it, and goes on serving."""
+"""A node drops and counts invalid input on each of its three ports, and keeps serving."""
 
 import json
 import random
@@ -16,7 +16,7 @@ from zraft import Client
 from zraft.wire.peers import PEER_VERSION
 
 CLUSTER_SETTINGS = {"election_timeout_ms": [1500, 3000]}
-"""Long, so that a new term means that bad input brought it about, not that other programs kept the machine busy."""
+"""Long enough that only bad input, and not a busy machine, can cause an election."""
 MAX_FRAME_BYTES = 8 * 1024 * 1024
 MAX_GROWTH_BYTES = 64 * 1024 * 1024
 FRAMES = 10_000
@@ -26,7 +26,7 @@ SEEDS = {"client": 1, "peer": 2, "json": 3}
 
 
 def bad_frames(rng, good):
-    """Yield invalid frames: garbage, valid frames that are cut, damaged or of another version, and other msgpack."""
+    """Yield garbage, truncated and padded frames, frames of other versions, and unrelated msgpack values."""
     for _ in range(FRAMES):
         fields = rng.choice(good)
         packed = msgpack.packb(fields)
@@ -44,7 +44,7 @@ def bad_frames(rng, good):
 
 
 def flood(address, frames):
-    """Send all frames, and some that are too large. Return how many were too large."""
+    """Send the frames, followed by oversized and multipart ones. Return the total sent."""
     context = zmq.Context()
     dealer = context.socket(zmq.DEALER)
     try:
@@ -73,7 +73,7 @@ def serves(node):
 
 @pytest.mark.essential
 @pytest.mark.parametrize("port", ["client", "peer"])
-def test_random_frames(cluster, port):
+def test_invalid_frames_are_dropped_and_counted(cluster, port):
     node, other = cluster.leader(), cluster.followers()[0]
     if port == "client":
         good = [[1, [[1, kind, b"body"]]] for kind in (1, 2, 3, 4, 5, 6, 9, 10)]
@@ -98,7 +98,7 @@ def test_random_frames(cluster, port):
 
 
 def test_random_lines_on_the_json_port(cluster):
-    """Each line gets an error as its answer, in order."""
+    """Each line gets an error response, in order."""
     rng = random.Random(SEEDS["json"])
     node = cluster.leader()
     serves(node)
@@ -131,7 +131,7 @@ def test_random_lines_on_the_json_port(cluster):
 
 
 def test_raw_bytes_on_every_port(cluster):
-    """The bytes are not ZeroMQ's protocol, or only its beginning. Many other connections send nothing."""
+    """The bytes are not ZMTP, or only a partial greeting. Meanwhile many other connections stay idle."""
     rng = random.Random(4)
     node = cluster.leader()
     ports = [int(node.endpoint.rsplit(":", 1)[1]), node.peer_port, node.json_port]
@@ -150,7 +150,7 @@ def test_raw_bytes_on_every_port(cluster):
 
 
 def test_a_client_that_never_reads(cluster):
-    """Its answers are dropped beyond a limit. Other clients are served meanwhile, and the leader stays."""
+    """Its responses are dropped beyond a limit. Other clients are still served, and the leader does not change."""
     node = cluster.leader()
     with Client(node.endpoint) as client:
         client.set("large", "x" * 16 * 1024)
@@ -177,8 +177,8 @@ def test_a_client_that_never_reads(cluster):
     assert node.status()["term"] == status["term"]
 
 
-def test_commands_that_are_none_change_nothing(cluster):
-    """They get an error as their answer, which the state machines of all nodes agree on."""
+def test_malformed_commands_change_nothing(cluster):
+    """The state machines of all nodes reject them in the same way."""
     rng = random.Random(5)
     node = cluster.leader()
     revision = node.status()["revision"]
@@ -194,8 +194,8 @@ def test_commands_that_are_none_change_nothing(cluster):
     assert {report["actors"]["applier"]["incarnation"] for report in reports.values()} == {1}
 
 
-def test_a_second_node_is_refused(cluster, tmp_path):
-    """Another node on the same directory or port ends with status 1 and one line that names it. The first goes on."""
+def test_a_node_does_not_start_on_a_directory_or_port_in_use(cluster, tmp_path):
+    """It exits with status 1 and a line that names the conflict. The running node is unaffected."""
     node = cluster.nodes["n1"]
     with Cluster(tmp_path, 1) as others:  # for its free ports
         free = others.nodes["n1"].config

@@ -1,4 +1,4 @@
-"""benchmarks/: its table, invalid arguments, and a run with zraft alone: the other stores may be missing."""
+"""Tests benchmarks/ with zraft only, because the other stores may not be installed."""
 
 import json
 import subprocess
@@ -33,7 +33,7 @@ def cell(peer, ops_per_s, others_cores):
     return {"peer": peer, "operation": "put", "in_flight": 64, "ops_per_s": ops_per_s, **latencies, **cpu}
 
 
-def test_a_table_of_old_runs_leaves_disturbed_cells_out(tmp_path):
+def test_the_table_omits_results_measured_on_a_busy_machine(tmp_path):
     rounds = []
     for zraft, etcd, others in ((3000.0, 1000.0, 0.0), (3400.0, 1100.0, 0.1), (10.0, 10.0, 1.5)):
         cells = [cell("zraft", zraft, others), cell("etcd", etcd, others)]
@@ -60,12 +60,12 @@ def test_a_table_of_old_runs_leaves_disturbed_cells_out(tmp_path):
         (["run.py"], "--show and the FILEs that it shows go together"),
     ],
 )
-def test_mistakes(arguments, words):
+def test_invalid_arguments_are_rejected(arguments, words):
     done = run("run.py", *arguments)
     assert done.returncode == 2 and words in done.stderr
 
 
-def test_zraft_is_one_of_the_stores():
+def test_measures_zraft():
     done = run("-c", LOAD_ZRAFT)
     assert done.returncode == 0, done.stderr
     put, get = json.loads(done.stdout)

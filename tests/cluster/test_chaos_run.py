@@ -1,4 +1,4 @@
-"""zraft-chaos run as users call it: it finds no fault in zraft, but finds planted bugs."""
+"""End-to-end tests of `zraft-chaos run`: zraft passes, and mutants are caught."""
 
 import json
 import os
@@ -23,14 +23,14 @@ ROWS = (
 
 
 def chaos(*arguments, mutant="", seconds=110.0):
-    """Run zraft-chaos with these arguments. `mutant`: a bug that is planted in every node that it starts."""
+    """Run zraft-chaos, applying `mutant` to every node that it starts."""
     environment = {**os.environ, "PYTHONPATH": str(MUTANTS / mutant)} if mutant else None
     command = [sys.executable, "-m", "zraft.cli.chaos", *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=seconds, env=environment)
 
 
 def seed_that_begins_with(kind, what, whom, seconds, least_s=0.0):
-    """Return a seed whose first fault is this one, begins after at least a second, and lasts `least_s`."""
+    """Return a seed whose first fault matches, starts after one second, and lasts at least `least_s`."""
 
     def begins(seed):
         first = make_schedule(seed, [kind], NODES, ACTORS, seconds)[0]
@@ -69,7 +69,7 @@ def test_a_short_run_with_every_kind_of_fault(tmp_path):
     assert not Path(folder).exists() and not processes_with(folder)
 
 
-def test_writes_that_a_disk_forgot_are_missed(tmp_path):
+def test_lost_fsyncs_are_detected(tmp_path):
     """Nodes acknowledge before they sync, and are all killed at once, so the last acknowledged writes are lost."""
     seed = seed_that_begins_with("nodes", "kill", "all", 4)
     history = tmp_path / "history.jsonl"
@@ -80,8 +80,8 @@ def test_writes_that_a_disk_forgot_are_missed(tmp_path):
     check_violation(done, history)
 
 
-def test_reads_from_a_leader_of_the_past_are_noticed(tmp_path):
-    """Nodes answer reads without asking whether they still lead, while a leader is cut off from the others."""
+def test_stale_reads_from_a_deposed_leader_are_detected(tmp_path):
+    """An isolated leader serves reads without confirming its leadership."""
     seed = seed_that_begins_with("partitions", "isolate", "leader", 6, 3.5)
     history = tmp_path / "history.jsonl"
     done = chaos(
@@ -104,12 +104,12 @@ def check_violation(done, history):
     assert not processes_with(str(folder))
 
 
-def test_who_ends_it_leaves_nothing_behind():
+def test_a_terminated_run_cleans_up():
     command = [sys.executable, "-m", "zraft.cli.chaos", "run", "--duration", "60", "--faults", "pauses,nodes"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as run:
         folder = run.stderr.readline().split(" nodes in ")[1].strip()
         while " leads " not in (line := run.stderr.readline()):
-            assert line, "it ended by itself"
+            assert line, "the run exited early"
         time.sleep(0.5)
         run.terminate()
         rest = run.stderr.read()
@@ -118,7 +118,7 @@ def test_who_ends_it_leaves_nothing_behind():
     assert not processes_with(folder) and not Path(folder).exists()
 
 
-def test_a_cluster_that_runs_already(cluster):
+def test_runs_against_an_existing_cluster(cluster):
     options = [option for endpoint in cluster.endpoints for option in ("-e", endpoint)]
     kinds = ("actors", "pauses", "partitions", "delay", "drop")
     with cluster.client() as client:

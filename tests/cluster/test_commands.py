@@ -1,4 +1,4 @@
-"""Commands of zraft-cli whose work is done by the nodes: leases, transactions, many keys at once."""
+"""zraft-cli commands that need real nodes: leases, transactions and bulk operations."""
 
 import json
 from functools import partial
@@ -13,7 +13,7 @@ def run(cluster):
     return partial(cluster.run, "zraft-cli")
 
 
-def test_a_file_comes_out_as_it_went_in(run):
+def test_binary_values_round_trip(run):
     for data in (bytes(range(256)), b"text", b"text\n", b"\xff"):
         run("set", "file", "-", stdin=data)
         assert run("get", "--raw", "file").stdout_bytes == data
@@ -39,7 +39,7 @@ def test_export_and_import(run, tmp_path):
     assert facts["keys"] >= 5000 and sorted(facts["members"]) == ["n1", "n2", "n3"]
 
 
-def test_an_import_with_a_mistake_sets_nothing(run):
+def test_an_invalid_import_writes_nothing(run):
     lines = b'{"key": "x/1", "value": "1"}\n\n{"key": "x/2", "value": 2}\n'
     assert (
         'stdin: line 3: value: expected a string or {"base64": "..."}, got 2'
@@ -48,7 +48,7 @@ def test_an_import_with_a_mistake_sets_nothing(run):
     assert run("range", "x/").stdout == ""
 
 
-def test_a_list_and_an_empty_file(run):
+def test_import_accepts_a_json_list_and_rejects_empty_input(run):
     run("import", stdin=b'{"key": "l/1", "value": "1"}')
     printed = run("range", "l/", "-o", "json").stdout.encode()
     run("delete", "l/1")
@@ -60,12 +60,12 @@ def test_a_list_and_an_empty_file(run):
     assert "stdin is empty" in run("import", status=1).stderr
 
 
-def test_a_key_twice_in_an_import(run):
+def test_the_last_duplicate_in_an_import_wins(run):
     run("import", stdin=b'{"key": "twice", "value": "1"}\n{"key": "twice", "value": "2"}\n')
     assert run("get", "twice").stdout == "2\n"
 
 
-def test_an_earlier_revision(run):
+def test_reads_at_an_earlier_revision(run):
     revision = run("set", "old", "1").stdout.strip()
     run("set", "old", "2")
     assert run("get", "old", "--revision", revision).stdout == "1\n"
@@ -92,7 +92,7 @@ def test_a_transaction(run):
     run("txn", stdin=data, status=1)
 
 
-def test_a_command_for_each_change(run, tmp_path):
+def test_watch_runs_a_command_for_each_change(run, tmp_path):
     revision = int(run("set", "site", "one").stdout)
     run("delete", "site")
     script = f'echo "$ZRAFT_WATCH_EVENT $ZRAFT_WATCH_KEY $ZRAFT_WATCH_REVISION $(cat)" >>{tmp_path}/out; exit 3'

@@ -1,4 +1,4 @@
-"""The contention benchmark runs. Its figures are not judged here."""
+"""A smoke test of the contention benchmark."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Locks, leases and queues while nodes, actors, links and disks fail in every way that zraft-chaos knows."""
+"""Locks, leases and queues under every kind of fault that zraft-chaos can inject."""
 
 import asyncio
 import os
@@ -19,12 +19,12 @@ LONG_SECONDS = float(os.environ.get("ZRAFT_TEST_STORM_SECONDS", "300"))
 ACTORS = ("frontend", "transport", "consensus", "applier", "election_timer", "log_writer", "snapshot_writer")
 TTL_SECONDS = 2.0
 LATE_SECONDS = 15.0
-"""A lease ends so long after its time at most, while the cluster fails and recovers."""
+"""How late a lease may expire while the cluster fails and recovers."""
 
 
 @asynccontextmanager
 async def all_faults(cluster, seed, seconds):
-    """Inject faults from the beginning of the block to its end."""
+    """Inject faults for the duration of the block."""
     began = time.monotonic()
     target = OwnNodes(cluster)
 
@@ -46,15 +46,15 @@ async def all_faults(cluster, seed, seconds):
         await injector.cancel()
 
 
-class Notes:
-    """What the workers saw."""
+class Workload:
+    """The workers' tasks and their observations."""
 
     def __init__(self):
         self.over = False
         self.holders = 0
         self.fenced_off = 0
         self.tokens = []  # in the order in which the writes took effect
-        self.leases = {}  # when the grant was asked for, and when it was answered
+        self.leases = {}  # key -> (request time, response time)
         self.ended = {}
         self.added = set()
         self.confirmed = Counter()
@@ -74,14 +74,14 @@ class Notes:
         async for change in await client.watch("guarded", since=0):
             self.tokens.append(int(change.value or 0))
 
-    async def let_keys_end(self, client):
+    async def set_expiring_key(self, client):
         key = b"ends/%d" % len(self.leases)
         self.leases[key] = (time.monotonic(), 0.0)
         await client.set(key, "v", ttl=TTL_SECONDS)
         self.leases[key] = (self.leases[key][0], time.monotonic())
         await asyncio.sleep(0.1)
 
-    async def watch_ends(self, client):
+    async def watch_expirations(self, client):
         async for change in await client.watch("ends/", prefix=True, since=0):
             if change.value is None:
                 self.ended[change.key] = time.monotonic()
@@ -101,13 +101,13 @@ class Notes:
                 self.perhaps_confirmed.add(item.value)
 
     async def take_snapshots(self, client):
-        """So that nodes are killed while they take or get one."""
+        """Keep requesting snapshots, so that nodes are killed while writing or receiving one."""
         for report in await client.status():
             with suppress(ZraftError):
                 await client.compact(report["endpoint"], timeout=1.0)
 
     async def repeat(self, endpoints, work):
-        """Do it again and again, with a new client after each failure."""
+        """Run `work` in a loop, with a new client after each failure."""
         while not self.over:
             async with AsyncClient(endpoints, timeout=3) as client:
                 with suppress(Unavailable, OutcomeUnknown, LeaseNotFound):
@@ -116,37 +116,45 @@ class Notes:
 
 
 async def until(condition):
-    give_up = time.monotonic() + LATE_SECONDS
+    deadline = time.monotonic() + LATE_SECONDS
     while not condition():
-        assert time.monotonic() < give_up
+        assert time.monotonic() < deadline
         await asyncio.sleep(0.05)
 
 
 async def run(cluster, seed, seconds):
-    notes = Notes()
+    workload = Workload()
     async with AsyncClient(cluster.endpoints, timeout=20) as observer:
         await observer.set("guarded", "0")
         for number in range(20):  # so that a snapshot takes a while
             await observer.set(f"large/{number}", bytes(50_000))
-        watching = [asyncio.create_task(each(observer)) for each in (notes.watch_guarded, notes.watch_ends)]
-        work = [*[notes.hold_locks] * 3, notes.let_keys_end, notes.add_jobs, notes.take_snapshots, *[notes.do_jobs] * 3]
+        watching = [
+            asyncio.create_task(each(observer)) for each in (workload.watch_guarded, workload.watch_expirations)
+        ]
+        work = [
+            *[workload.hold_locks] * 3,
+            workload.set_expiring_key,
+            workload.add_jobs,
+            workload.take_snapshots,
+            *[workload.do_jobs] * 3,
+        ]
         async with all_faults(cluster, seed, seconds) as injector:
-            working = [asyncio.create_task(notes.repeat(cluster.endpoints, each)) for each in work]
+            working = [asyncio.create_task(workload.repeat(cluster.endpoints, each)) for each in work]
             await asyncio.sleep(seconds)
             assert injector.injected
-        before = notes.holders
-        await until(lambda: notes.holders > before)
-        notes.over = True
+        before = workload.holders
+        await until(lambda: workload.holders > before)
+        workload.over = True
         await asyncio.gather(*working)
-        give_up = time.monotonic() + LATE_SECONDS
-        while await observer.range("jobs/items/"):  # those of workers that failed are free when their leases end
-            assert time.monotonic() < give_up, "a job is never free again"
-            await notes.do_jobs(observer)
-        await until(lambda: all(key in notes.ended for key, (_, answered) in notes.leases.items() if answered))
+        deadline = time.monotonic() + LATE_SECONDS
+        while await observer.range("jobs/items/"):  # jobs of failed workers return when their leases expire
+            assert time.monotonic() < deadline, "a job was never released"
+            await workload.do_jobs(observer)
+        await until(lambda: all(key in workload.ended for key, (_, answered) in workload.leases.items() if answered))
         for task in watching:
             task.cancel()
         await asyncio.gather(*watching, return_exceptions=True)
-    return notes
+    return workload
 
 
 @pytest.mark.parametrize(
@@ -155,15 +163,15 @@ async def run(cluster, seed, seconds):
 )
 def test_nothing_is_held_twice_or_lost(make_cluster, seed, seconds):
     cluster = make_cluster(snapshot={"entries": 100, "keep": 20})
-    notes = asyncio.run(run(cluster, seed, seconds))
+    workload = asyncio.run(run(cluster, seed, seconds))
     cluster.wait_converged()
     print(
-        f"\n{notes.holders} holders, {notes.fenced_off} fenced off; {len(notes.ended)} leases ended; "
-        f"{len(notes.added)} jobs, {len(notes.perhaps_confirmed)} of unknown outcome"
+        f"\n{workload.holders} holders, {workload.fenced_off} fenced off; {len(workload.ended)} leases ended; "
+        f"{len(workload.added)} jobs, {len(workload.perhaps_confirmed)} of unknown outcome"
     )
-    assert notes.tokens == sorted(notes.tokens), "a write with an older token took effect after one with a newer"
-    for key, (asked, answered) in notes.leases.items():
+    assert workload.tokens == sorted(workload.tokens), "a write with an older token took effect after one with a newer"
+    for key, (asked, answered) in workload.leases.items():
         if answered:
-            assert asked + TTL_SECONDS <= notes.ended[key] <= answered + TTL_SECONDS + LATE_SECONDS, key
-    assert max(notes.confirmed.values()) == 1, "a job was confirmed by two workers"
-    assert notes.added <= {*notes.confirmed, *notes.perhaps_confirmed}, "a job was lost"
+            assert asked + TTL_SECONDS <= workload.ended[key] <= answered + TTL_SECONDS + LATE_SECONDS, key
+    assert max(workload.confirmed.values()) == 1, "a job was confirmed by two workers"
+    assert workload.added <= {*workload.confirmed, *workload.perhaps_confirmed}, "a job was lost"

@@ -15,7 +15,7 @@ from zraft import AsyncClient, Client
 
 
 @pytest.mark.essential
-def test_leader_is_killed_and_returns(cluster):
+def test_a_killed_leader_is_replaced_and_rejoins(cluster):
     with RecordedLoad(cluster.endpoints) as load:
         old, killed = cluster.leader(), time.monotonic()
         old.kill()
@@ -27,8 +27,7 @@ def test_leader_is_killed_and_returns(cluster):
     load.check(cluster)
 
 
-def test_follower_is_killed_and_returns(cluster):
-    """The cluster serves meanwhile."""
+def test_a_follower_crash_does_not_interrupt_service(cluster):
     with RecordedLoad(cluster.endpoints) as load:
         leader, follower = cluster.leader(), cluster.followers()[0]
         term = leader.status()["term"]
@@ -36,7 +35,7 @@ def test_follower_is_killed_and_returns(cluster):
         load.wait_for(100)
         follower.start()
         cluster.wait_following(follower)
-    assert cluster.leader() is leader and leader.status()["term"] == term, "its death and return disturb nobody"
+    assert cluster.leader() is leader and leader.status()["term"] == term, "the restart caused an election"
     assert load.unknown == 0, load.summary()
     load.check(cluster)
 
@@ -54,7 +53,7 @@ def test_all_nodes_are_killed_during_writes(cluster):
     load.check(cluster)
 
 
-def test_a_node_that_was_away_for_many_entries_catches_up(cluster):
+def test_a_node_that_missed_many_entries_catches_up(cluster):
     away = cluster.followers()[0]
     away.kill()
     fill(cluster.endpoints, 6000)
@@ -66,8 +65,8 @@ def test_a_node_that_was_away_for_many_entries_catches_up(cluster):
     assert took_seconds < 10.0, f"{took_seconds:.1f} s"
 
 
-def test_a_follower_whose_data_directory_is_put_back_to_an_older_copy_stops(cluster):
-    """A restored snapshot of a virtual machine has this effect. The others go on, and the node says what to do."""
+def test_a_follower_with_a_rolled_back_data_directory_stops(cluster):
+    """Restoring a VM snapshot has this effect. The other nodes keep serving, and the error says what to do."""
     node = cluster.followers()[0]
     data_dir = Path(node.config["data_dir"])
     older, newest = data_dir.with_name("older"), data_dir.with_name("newest")
@@ -94,8 +93,8 @@ def test_a_follower_whose_data_directory_is_put_back_to_an_older_copy_stops(clus
     newest.rename(data_dir)
 
 
-def test_very_many_small_writes_are_read_back_after_a_restart_and_after_the_appliers_death(make_cluster):
-    """If entries are small, more of them are read from disk at once than fit into a message."""
+def test_many_small_entries_are_replayed_after_a_restart_and_an_applier_crash(make_cluster):
+    """One disk read returns more small entries than fit in a message."""
     cluster = make_cluster(1)
     node = cluster.nodes["n1"]
     count = 30_000
@@ -112,7 +111,7 @@ def test_very_many_small_writes_are_read_back_after_a_restart_and_after_the_appl
     before = cluster.wait_converged()["n1"]
     assert before["revision"] == count
     node.kill_actor("applier")
-    eventually("the applier has all again", lambda: node.incarnations()["applier"] == 2)
+    eventually("the applier has restarted", lambda: node.incarnations()["applier"] == 2)
     eventually("the state is back", lambda: node.status()["state_hash"] == before["state_hash"])
 
 
@@ -120,7 +119,7 @@ def test_very_many_small_writes_are_read_back_after_a_restart_and_after_the_appl
 
 
 def set_by_line(node):
-    """Send a line to the JSON port. Return whether it was answered; if the gateway dies, the connection ends."""
+    """Write through the JSON lines port and return whether it succeeded. A gateway crash closes the connection."""
     try:
         with socket.create_connection((HOST, node.json_port), timeout=10) as connection:
             connection.sendall(b'{"op":"set","key":"k","value":"v"}\n')
@@ -129,25 +128,25 @@ def set_by_line(node):
         return False
 
 
-def test_whoever_sends_lines_to_a_gateway_that_dies_is_served_by_the_next(cluster):
+def test_json_clients_are_served_after_a_gateway_crash(cluster):
     node = cluster.followers()[0]
     for boundary in range(8):
         assert set_by_line(node)
         before = node.incarnations()["json_gateway"]
         node.kill_actor("json_gateway", boundary)
         answers = [set_by_line(node) for _ in range(6)]
-        eventually("it lives again", lambda before=before: node.incarnations()["json_gateway"] == before + 1, 5.0)
+        eventually("it has restarted", lambda before=before: node.incarnations()["json_gateway"] == before + 1, 5.0)
         assert any(answers) and set_by_line(node)
 
 
 @pytest.mark.essential
-def test_all_actors_of_one_node_die_at_once(cluster):
+def test_a_node_survives_a_crash_of_all_its_actors(cluster):
     with RecordedLoad(cluster.endpoints) as load:
         for node in cluster.nodes.values():
             before = node.incarnations()
             for actor in ACTORS:
                 node.kill_actor(actor)
             after = {actor: incarnation + 1 for actor, incarnation in before.items()}
-            eventually("all live again", lambda node=node, after=after: node.incarnations() == after)
+            eventually("all have restarted", lambda node=node, after=after: node.incarnations() == after)
             load.wait_for(50)
     load.check(cluster)

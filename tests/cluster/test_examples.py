@@ -1,4 +1,4 @@
-"""The programs in examples/ do what they say."""
+"""The programs in examples/ work as documented."""
 
 import signal
 import subprocess
@@ -16,7 +16,7 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 @pytest.fixture
 def start(cluster):
-    """Return a function that starts an example. It is ended with the test."""
+    """Return a function that starts an example, which is killed after the test."""
     started = []
 
     def run(name, *arguments):
@@ -42,7 +42,7 @@ def test_one_of_three_does_the_job(start):
     assert "makes the report of 2026-01-02" in "".join(outputs)
 
 
-def test_no_job_is_lost_with_its_worker(start, cluster):
+def test_no_job_is_lost_when_a_worker_is_killed(start, cluster):
     names = [f"n{number}" for number in range(12)]
     assert start("job_queue.py", "put", *names).wait(30) == 0
     victim, survivor = start("job_queue.py", "work"), start("job_queue.py", "work")
@@ -56,7 +56,7 @@ def test_no_job_is_lost_with_its_worker(start, cluster):
     assert {f"{name}!" for name in names} <= set(greeted)
 
 
-def test_a_running_server_has_the_new_configuration(start, cluster):
+def test_a_running_server_picks_up_configuration_changes(start, cluster):
     port = PortReservation().take()
     start("live_config.py", str(port))
 

@@ -1,6 +1,6 @@
-"""How long the service is interrupted when something dies, with default timeouts; and that load elects nobody.
+"""Measures downtime after crashes with the default timeouts, and checks that load alone causes no election.
 
-The figures depend on the machine and on other programs. `pytest -s` shows them as a table.
+The results depend on the machine and its load. `pytest -s` prints them as a table.
 """
 
 import os
@@ -15,7 +15,7 @@ from tests.cluster.probe import Prober, fill
 pytestmark = pytest.mark.long
 
 KILLS = int(os.environ.get("ZRAFT_TEST_KILLS", "20"))
-"""For each actor."""
+"""The number of kills per actor."""
 LEADER_KILLS = 10
 LOG_ENTRIES = int(os.environ.get("ZRAFT_TEST_LOG_ENTRIES", "10000"))
 LOAD_SECONDS = float(os.environ.get("ZRAFT_TEST_LOAD_SECONDS", "600"))
@@ -31,8 +31,8 @@ HEADING = f"{'longest pause of writes, ms':28} kills  least median  worst"
 
 
 @pytest.mark.timeout(900)
-def test_any_actor_of_the_leader_dies(cluster):
-    """The process goes on, and the interruption is at most 1 s (the median of 20 kills of each actor), at worst 2 s."""
+def test_downtime_after_a_leader_actor_crashes(cluster):
+    """The process survives. For each actor, the median downtime is under 1 s and the maximum under 2 s."""
     fill(cluster.endpoints, LOG_ENTRIES)
     pids = {node.name: node.pid for node in cluster.running}
     gaps = {}
@@ -58,7 +58,7 @@ def test_any_actor_of_the_leader_dies(cluster):
 
 
 @pytest.mark.timeout(300)
-def test_the_leaders_process_dies(cluster):
+def test_downtime_after_the_leader_is_killed(cluster):
     """After SIGKILL, the longest time without an acknowledged write is under 600 ms (the median of 10 kills)."""
     fill(cluster.endpoints, LOG_ENTRIES)
     gaps = []
@@ -85,7 +85,7 @@ def is_caught_up(cluster, name):
 
 
 @pytest.mark.timeout(LOAD_SECONDS + 240)
-def test_full_load_elects_nobody(cluster):
+def test_full_load_causes_no_election(cluster):
     """Clients write as fast as they can and keep all cores busy. The first leader still leads at the end."""
     before = cluster.leader().status()
     until = time.monotonic() + LOAD_SECONDS

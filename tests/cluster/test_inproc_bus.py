@@ -48,7 +48,7 @@ def leader_in_this_process(**settings):
 
 @pytest.fixture
 def handled(monkeypatch):
-    """(actor, thread, whether the message had just come out of the actor's socket) for each call of a handler."""
+    """Record (actor, thread, whether the message came from the actor's socket) for each handler call."""
     calls, last = [], {}
     receive, initialize = zmq.Socket.recv, Actor.__init__
 

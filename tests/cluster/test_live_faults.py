@@ -27,8 +27,8 @@ def faults(cluster):
     return json.loads(chaos(cluster, "faults", "--json"))
 
 
-def leader_but(cluster, *others):
-    """Wait until a node leads that is none of these, and return it."""
+def leader_other_than(cluster, *others):
+    """Wait for a leader that is not among `others`, and return it."""
 
     def leads():
         leader = cluster.leader()
@@ -47,7 +47,7 @@ def serves_reads(node):
 
 
 def fastest_write_ms(client, count=10):
-    """Return the shortest time of some writes, because other programs can only make a write slower."""
+    """Return the latency of the fastest write, because machine load can only slow writes down."""
     times = []
     for number in range(count):
         started = time.monotonic()
@@ -67,21 +67,21 @@ def test_the_leader_is_partitioned_away(cluster):
         others = [node.name for node in cluster.followers()]
         eventually("the leader serves", lambda: serves_reads(old))
         chaos(cluster, "partition", old.name, "/", ",".join(others))
-        new = leader_but(cluster, old)
+        new = leader_other_than(cluster, old)
         load.wait_for(50)
         eventually("the new leader serves", lambda: serves_reads(new))
         eventually(f"{old.name} has stepped down", lambda: old.status()["role"] != "leader", 5.0)
         assert not serves_reads(old)
         term = old.status()["term"]
         time.sleep(0.5)
-        assert old.status()["term"] == term, "who is cut off raises no term"
+        assert old.status()["term"] == term, "an isolated node must not increase its term"
         assert chaos(cluster, "heal") == "healed n1, n2, n3\n"
         cluster.wait_following(old)
         eventually("the old leader serves", lambda: serves_reads(cluster.leader()))
     load.check(cluster)
 
 
-def test_delay_is_seen_in_the_time_of_a_write(cluster):
+def test_link_delay_adds_to_write_latency(cluster):
     with Client(cluster.endpoints) as client:
         assert fastest_write_ms(client) < 60
         chaos(cluster, "delay", "all", "30")
@@ -96,9 +96,9 @@ def test_faults_combine_and_outlive_every_actor_but_not_the_process(cluster):
     chaos(cluster, "partition", f"{node.name} | {other}")
     chaos(cluster, "delay", node.name, "5", "--jitter", "2")
     chaos(cluster, "slow-disk", node.name, "10")
-    in_force = faults(cluster)[node.name]
+    active = faults(cluster)[node.name]
     late = {"delay_ms": [3, 7]}
-    assert in_force["links"] == {
+    assert active["links"] == {
         other: {"in": {"drop": 1, **late}, "out": {"drop": 1, **late}},
         "*": {"in": late, "out": late},
     }
@@ -106,8 +106,8 @@ def test_faults_combine_and_outlive_every_actor_but_not_the_process(cluster):
     for actor in before:
         node.kill_actor(actor)
     after = {actor: incarnation + 1 for actor, incarnation in before.items()}
-    eventually("all live again", lambda: node.incarnations() == after)
-    assert faults(cluster)[node.name] == in_force
+    eventually("all have restarted", lambda: node.incarnations() == after)
+    assert faults(cluster)[node.name] == active
     assert chaos(cluster, "kill-node", node.name).startswith(f"killed {node.name} (process {node.pid})")
     node.ended_on_purpose = True
     node.wait()
@@ -121,23 +121,23 @@ def test_faults_combine_and_outlive_every_actor_but_not_the_process(cluster):
 
 @pytest.mark.essential
 def test_the_leaders_disk_is_full(cluster):
-    """Another node leads, writes go on, and the node catches up when there is space."""
+    """Another node takes over, writes continue, and the node catches up once it has space."""
     with RecordedLoad(cluster.endpoints) as load:
         old = cluster.leader()
         chaos(cluster, "full-disk", old.name)
-        leader_but(cluster, old)
+        leader_other_than(cluster, old)
         load.wait_for(50)
         assert faults(cluster)[old.name] == {"disk": {"full": True}}
         chaos(cluster, "heal", old.name)
     load.check(cluster)
 
 
-def test_a_very_slow_disk_is_told_and_healed_at_once(cluster):
-    """A node whose disk needs a minute for a write reports that, and the wait ends when the fault does."""
+def test_a_very_slow_disk_is_reported_and_heals_immediately(cluster):
+    """Healing interrupts a write that would otherwise take a minute."""
     with RecordedLoad(cluster.endpoints) as load:
         old = cluster.leader()
         chaos(cluster, "slow-disk", old.name, "60000")
-        leader_but(cluster, old)
+        leader_other_than(cluster, old)
         load.wait_for(20)
         assert faults(cluster)[old.name] == {"disk": {"slow_ms": [60000, 60000]}}
         started = time.monotonic()
@@ -147,8 +147,8 @@ def test_a_very_slow_disk_is_told_and_healed_at_once(cluster):
     load.check(cluster)
 
 
-def test_disks_that_stall_hold_up_writes_alone(cluster):
-    """Both followers' disks stall for many election timeouts. They still answer the leader, so it leads and reads."""
+def test_stalled_follower_disks_block_only_writes(cluster):
+    """The followers still respond to heartbeats, so the leader keeps its role and serves reads."""
     leader, followers = cluster.leader(), cluster.followers()
     with cluster.client() as client, cluster.client(timeout=30.0) as patient:
         client.set("k", "before")
@@ -220,6 +220,6 @@ def test_without_chaos_all_faults_are_refused_and_logged(make_cluster):
         assert client.range("") == [(b"k", b"v")], "a run that is refused writes nothing"
 
 
-def test_without_chaos_a_node_has_none_of_the_code():
+def test_a_node_does_not_import_fault_injection_by_default():
     program = "import zraft.node.process, sys; print([name for name in sys.modules if name.startswith('zraft.faults')])"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"

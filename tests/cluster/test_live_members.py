@@ -1,4 +1,4 @@
-"""Real clusters whose members change while they serve, refused changes, and nodes that were removed."""
+"""Membership changes on real clusters: under load, when rejected, and their effect on removed nodes."""
 
 import json
 import os
@@ -28,8 +28,8 @@ TRANSFERS = 10
 TRANSFER_GAP_SECONDS = 0.1
 
 
-def votes_alone(cluster, *names):
-    """Return whether these are the voters, and no change is under way."""
+def has_voters(cluster, *names):
+    """Return whether exactly these nodes are voters and no change is in progress."""
     for report in cluster.statuses().values():
         if report["role"] == "leader" and report["change"] is None:
             return {member["id"] for member in report["members"] if member["role"] == "voter"} == set(names)
@@ -40,7 +40,7 @@ def change(cluster, begin, *names):
     """Begin a change, and wait until these are the voters."""
     with Client(cluster.endpoints, timeout=10.0) as client:
         begin(client)
-    eventually(f"{', '.join(names)} vote", lambda: votes_alone(cluster, *names))
+    eventually(f"{', '.join(names)} vote", lambda: has_voters(cluster, *names))
 
 
 def add(cluster, name, *others):
@@ -90,42 +90,42 @@ class Steps:
         return "\n".join(f"{gap * 1000:5.0f} ms  {what}" for what, gap in self.gaps.items())
 
 
-def cut_all_logs(cluster):
-    """Write until no log begins at its first entry, so that any leader has to send a new node a snapshot."""
+def compact_all_logs(cluster):
+    """Write until every log is compacted, so that any leader must send a snapshot to a new node."""
     for _ in range(20):
         fill(cluster.endpoints, 1000)
         if all(node.status()["compacted_index"] for node in cluster.nodes.values()):
             return
-    raise AssertionError("a log is never cut")
+    raise AssertionError("a log was never compacted")
 
 
 @pytest.mark.timeout(240)
 def test_every_node_is_replaced_under_load(make_cluster):
-    """The cluster has 3, 5, 4, 3.. members until none of the first is left, and then three others at once.
+    """Replace the initial members one by one, then all three members at once.
 
-    Clients that only knew the first go on. The removed nodes run on, and harm nobody.
+    Clients that knew only the initial members keep working. Removed nodes keep running without disrupting the cluster.
     """
     cluster = make_cluster(**SETTINGS)
-    founders = list(cluster.nodes.values())
-    cut_all_logs(cluster)
+    initial_nodes = list(cluster.nodes.values())
+    compact_all_logs(cluster)
     with RecordedLoad(cluster.endpoints) as load:
         steps = Steps(cluster, load)
         steps.add("n4")
         steps.add("n5")
         steps.remove(cluster.leader().name)
-        asleep = next(node for node in cluster.followers() if node in founders and node.name in steps.members)
+        asleep = next(node for node in cluster.followers() if node in initial_nodes and node.name in steps.members)
         asleep.pause()
         steps.remove(asleep.name)
-        asleep.resume()  # nobody has told it
+        asleep.resume()  # it does not know that it was removed
         steps.add("n6")
-        (last,) = (node.name for node in founders if node.name in steps.members)
+        (last,) = (node.name for node in initial_nodes if node.name in steps.members)
         if cluster.leader().name != last:
             with Client(cluster.endpoints) as client:
                 client.transfer_leadership(last)
-            eventually("the last founder leads", lambda: cluster.leader().name == last)
+            eventually("the last initial node leads", lambda: cluster.leader().name == last)
         steps.remove(last)
         assert steps.members == ["n4", "n5", "n6"]
-        for node in founders:
+        for node in initial_nodes:
             eventually(f"{node.name} knows", lambda node=node: node.status()["role"] == "removed")
         steps.replace_all("n7", "n8", "n9")
         term = cluster.leader().status()["term"]
@@ -135,7 +135,7 @@ def test_every_node_is_replaced_under_load(make_cluster):
             assert node.status()["role"] == "removed"
             assert [node.ask(kind, b"")[0] for kind in (WRITE, READ)] == [NOT_LEADER] * 2
         with Client(removed[-1].endpoint) as client:
-            assert client.set("k", "v") > 0, "it knows who the members are"
+            assert client.set("k", "v") > 0, "a removed node redirects clients"
         assert cluster.leader().status()["term"] == term
     print(f"\nlongest time without an acknowledged write\n{steps.table()}\n{load.check(cluster)}")
     assert max(steps.gaps.values()) < STEP_GAP_SECONDS, steps.table()
@@ -143,11 +143,11 @@ def test_every_node_is_replaced_under_load(make_cluster):
     assert [node.stop() for node in removed] == [0] * len(removed)
 
 
-# --- refused changes
+# --- rejected changes
 
 
-def composition(cluster):
-    """Return who the members are, and since which log entry, from the leader's status."""
+def membership(cluster):
+    """Return the leader's view of the membership: its log index, the term and the members."""
     report = cluster.leader().status()
     return [
         report["members_index"],
@@ -157,14 +157,14 @@ def composition(cluster):
 
 
 def refused(cluster, node, peer, client):
-    """Return the error with which a node is refused. It must come soon, and the members must not change."""
-    before = composition(cluster)
+    """Try to add a node, check that this fails promptly and changes nothing, and return the error."""
+    before = membership(cluster)
     start = time.monotonic()
     done = cluster.run("zraft-cli", "members", "add", node, "--peer", peer, "--client", client, status=1)
     took = time.monotonic() - start
     assert done.stdout == ""
     assert took < REFUSED_SECONDS, f"{took:.1f} s: {done.stderr}"
-    assert composition(cluster) == before
+    assert membership(cluster) == before
     (line,) = done.stderr.splitlines()
     return line
 
@@ -179,10 +179,10 @@ def free_address():
 
 @pytest.fixture
 def n4(cluster):
-    """A new node that waits to be added. After the test it is gone, from the members as well."""
+    """A joining node, which is removed from the cluster and deleted after the test."""
     node = cluster.start_joining("n4")
     yield node
-    if "n4" in [name for name, *_ in composition(cluster)[2:]]:
+    if "n4" in [name for name, *_ in membership(cluster)[2:]]:
         remove(cluster, "n4", "n1", "n2", "n3")
     node.kill()
     assert not node.complaints()
@@ -199,7 +199,7 @@ def wipe(cluster, node):
     eventually("it waits", lambda: cluster.statuses([node]).get(node.name, {}).get("role") == "joining")
 
 
-def test_slips_of_the_keyboard_change_nothing(cluster, n4, free_address):
+def test_mistyped_names_and_addresses_change_nothing(cluster, n4, free_address):
     n2 = cluster.nodes["n2"]
     assert f"no node answers at {free_address}" in refused(cluster, "n4", free_address, n4.endpoint)
     assert f"the node at {n2.endpoint} is n2, not n4" in refused(cluster, "n4", n4.peer, n2.endpoint)
@@ -244,7 +244,7 @@ def test_a_node_that_was_wiped_after_it_was_added_is_refused(cluster, n4):
 
 
 @pytest.mark.essential
-def test_a_node_whose_disk_is_lost_is_replaced_by_a_new_one_of_its_name(cluster):
+def test_a_node_that_lost_its_disk_is_replaced_under_the_same_name(cluster):
     lost = cluster.followers()[0]
     others = [name for name in cluster.nodes if name != lost.name]
     with RecordedLoad([cluster.nodes[name].endpoint for name in others]) as load:
@@ -263,14 +263,14 @@ def test_a_node_whose_disk_is_lost_is_replaced_by_a_new_one_of_its_name(cluster)
     load.check(cluster)
 
 
-# --- transferred leadership
+# --- leadership transfer
 
 
 def test_leadership_is_handed_over_under_load(cluster):
     """The longest time without an acknowledged write is under 100 ms (the median of 10 transfers).
 
-    A leader refuses a successor that does not catch up within an election timeout, reports that, and leads on. This has
-    to happen on machines whose disks stall for longer, and such a transfer is counted like all others.
+    A leader aborts the transfer if its successor does not catch up within an election timeout. That is unavoidable
+    when a disk stalls for longer, so aborted transfers count toward the median too.
     """
     fill(cluster.endpoints, 1000)
     gaps, refusals = [], 0
@@ -288,17 +288,20 @@ def test_leadership_is_handed_over_under_load(cluster):
             prober.wait_steady()
             gaps.append(prober.longest_gap_seconds(since))
             assert (cluster.leader().name != before) is is_over
-    assert refusals <= 2, f"{refusals} of {TRANSFERS} were given up"
+    assert refusals <= 2, f"{refusals} of {TRANSFERS} were aborted"
     ordered = ", ".join(f"{gap * 1000:.0f}" for gap in sorted(gaps))
     print(f"\nlongest pause of writes while leadership is handed over, ms: {ordered}")
     assert statistics.median(gaps) < TRANSFER_GAP_SECONDS, ordered
 
 
-# --- as a user calls it
+# --- the command line
 
 
 def on_a_terminal(cluster, *arguments, interrupt_at=b""):
-    """Run zraft-cli with a terminal as stderr. Return status, stdout, stderr. `interrupt_at`: where to press Ctrl-C."""
+    """Run zraft-cli with stderr on a terminal, and return (status, stdout, stderr).
+
+    Ctrl-C is sent when `interrupt_at` appears.
+    """
     master, slave = os.openpty()
     command = [sys.executable, "-m", "zraft.cli.main", *arguments]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=slave, env=cluster.environment)
@@ -317,13 +320,13 @@ def on_a_terminal(cluster, *arguments, interrupt_at=b""):
     return process.returncode, stdout.decode(), shown.decode()
 
 
-def test_as_a_user_types_it(cluster, n4):
+def test_members_commands_show_progress_and_can_be_interrupted(cluster, n4):
     fill(cluster.endpoints, 4000)
     listed = cluster.run("zraft-cli", "-e", cluster.endpoints[0], "members", "list")
     assert [line.split("\t")[:2] for line in listed.stdout.splitlines()][0] == ["ID", "ROLE"]
     assert "n4" not in listed.stdout
 
-    cluster.slow_disk("n4", 60_000, 60_000)  # so that the change is under way until it is given up
+    cluster.slow_disk("n4", 60_000, 60_000)  # keeps the change in progress until it is canceled
     line = ["members", "add", "n4", "--peer", n4.peer, "--client", n4.endpoint]
     status, stdout, stderr = on_a_terminal(cluster, *line, interrupt_at=b"n4 has ")
     assert (status, stdout) == (130, ""), (status, stdout, stderr)

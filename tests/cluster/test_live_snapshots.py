@@ -19,7 +19,7 @@ from zraft.statemachine.history import MAX_WEIGHT, SAVED_WEIGHT
 
 OFTEN = {"entries": 200, "keep": 50}
 SEGMENT_BYTES = 16 * 1024 * 1024
-# of 512 KiB each: those of the four keys, and those in the history of changes
+# The number of 512 KiB values in a snapshot: four current ones, plus those in the history.
 SNAPSHOT_VALUES = 4 + SAVED_WEIGHT // MAX_WEIGHT
 
 
@@ -29,12 +29,12 @@ def snapshots_of(node):
 
 
 def disk_bytes(node):
-    """Return the size of a node's data directory, with the segment that is prepared for later."""
+    """Return the size of a node's data directory, including the preallocated segment."""
     return sum(path.stat().st_size for path in Path(node.config["data_dir"]).iterdir())
 
 
 def contents(endpoints):
-    """Return all keys with everything that a range returns for them."""
+    """Return all keys with their values and metadata."""
     with Client(endpoints, timeout=20.0) as client:
         return [
             (entry.key, entry.value, entry.create_revision, entry.mod_revision, entry.version)
@@ -48,8 +48,8 @@ def flip_a_byte(path):
     path.write_bytes(data)
 
 
-def test_the_log_ends(make_cluster):
-    """There are 64 MiB of writes to a state of 2 MiB. Segments before a snapshot are deleted."""
+def test_log_compaction_bounds_disk_usage(make_cluster):
+    """Write 64 MiB to a 2 MiB state. Segments older than a snapshot are deleted."""
     cluster = make_cluster(snapshot={"entries": 8, "bytes": 4 * 1024 * 1024, "keep": 4})
     value = bytes(512 * 1024)
     with Client(cluster.endpoints, timeout=30.0) as client:
@@ -71,14 +71,16 @@ def test_the_log_ends(make_cluster):
 
 
 def gets_a_snapshot(cluster, node):
-    """Return whether a node receives or loads a snapshot from a leader, or has begun to."""
+    """Return whether a node has started to receive or install a leader's snapshot."""
     report = cluster.statuses([node]).get(node.name, {})
     return "received" in report.get("snapshots_unfinished", {}) or "adopts a snapshot" in node.log()
 
 
 def catch_up(cluster, writes):
-    """Let a follower that has missed this many writes catch up under load. It is killed while it gets a snapshot.
-    Return how many seconds it took after that."""
+    """Make a follower miss `writes` writes, and kill it during the snapshot transfer that follows, under load.
+
+    Return how many seconds it then takes to catch up.
+    """
     leader, away = cluster.leader(), cluster.followers()[0]
     with cluster.client() as client:
         for number in range(40):  # so that it takes a while to send the state
@@ -88,10 +90,10 @@ def catch_up(cluster, writes):
     missed = leader.status()["last_index"]
     fill(cluster.endpoints, writes)
     with cluster.client(timeout=20.0) as client:
-        for _ in range(2):  # the log is kept from the older of two snapshots on
+        for _ in range(2):  # the log is compacted only up to the older of two snapshots
             client.set("small", "")
             client.compact(leader.endpoint)
-    eventually("the log behind is gone", lambda: leader.status()["compacted_index"] > missed)
+    eventually("the missed entries are compacted", lambda: leader.status()["compacted_index"] > missed)
     term = leader.status()["term"]
     with RecordedLoad(cluster.endpoints) as load:
         committed = leader.status()["commit_index"]
@@ -117,13 +119,13 @@ def catch_up(cluster, writes):
 
 
 @pytest.mark.essential
-def test_a_follower_that_was_away_catches_up_by_snapshot_under_load(make_cluster):
+def test_a_lagging_follower_catches_up_from_a_snapshot_under_load(make_cluster):
     catch_up(make_cluster(snapshot=OFTEN), 1_000)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_a_follower_that_was_away_for_200_000_writes(make_cluster):
+def test_a_follower_catches_up_after_missing_200_000_writes(make_cluster):
     """The nodes have the default settings."""
     print(f"up to date after {catch_up(make_cluster(), 200_000):.1f} s")
 
@@ -182,7 +184,7 @@ def wipe_and_restore(cluster, file):
 
 @pytest.mark.essential
 def test_backup_wipe_restore(make_cluster, tmp_path):
-    """Keys and revisions are the same as before, and a client of the old cluster goes on working."""
+    """Keys and revisions are the same as before, and a client of the old cluster keeps working."""
     cluster = make_cluster(snapshot=OFTEN)
     file = tmp_path / "backup"
     with Client(cluster.endpoints, timeout=20.0) as client:
@@ -226,7 +228,7 @@ def test_writes_that_discover_a_restore_get_correct_results(make_cluster, tmp_pa
         writer._run(restore_after_the_grant(), 120.0)
 
 
-def test_a_second_restore_of_one_backup_is_another_history(make_cluster, tmp_path):
+def test_each_restore_of_a_backup_starts_a_new_history(make_cluster, tmp_path):
     cluster = make_cluster(1)
     file = tmp_path / "backup"
     with cluster.client(timeout=20.0) as old:
@@ -259,7 +261,7 @@ def leads(cluster, node):
     return cluster.statuses([node]).get(node.name, {}).get("role") == "leader"
 
 
-def test_force_new_cluster_on_the_one_that_is_left(make_cluster):
+def test_force_new_cluster_recovers_the_last_surviving_node(make_cluster):
     cluster = make_cluster(snapshot=OFTEN)
     with Client(cluster.endpoints, timeout=10.0) as client:
         for number in range(500):

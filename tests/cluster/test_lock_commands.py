@@ -21,7 +21,7 @@ def start(cluster, *arguments):
     return subprocess.Popen(command, env=cluster.environment, text=True, **pipes)
 
 
-def test_a_command_has_the_token_and_its_status_is_returned(cluster):
+def test_the_command_receives_the_token_and_sets_the_exit_status(cluster):
     process = start(cluster, "lock", "report", "--", "sh", "-c", "echo $ZRAFT_LOCK_TOKEN; exit 7")
     output, errors = process.communicate(timeout=20)
     assert (process.returncode, errors) == (7, "")
@@ -36,7 +36,7 @@ def test_a_command_can_fence_its_writes(cluster):
     cluster.run("zraft-cli", "set", "--fence", fence, "fenced", "2", status=1)
 
 
-def test_whoever_does_not_wait_is_told_that_the_lock_is_held(cluster):
+def test_a_wait_that_times_out_reports_that_the_lock_is_held(cluster):
     with cluster.client() as client, Lock(client, "held") as lock:
         process = start(cluster, "lock", "held", "--wait", "0.1", "--", "echo", "never")
         output, errors = process.communicate(timeout=20)
@@ -160,7 +160,7 @@ def test_a_watch_reuses_its_watchdog_and_replaces_a_dead_one(cluster):
     assert first == second != third
 
 
-def test_a_signal_is_the_commands(cluster, tmp_path):
+def test_signals_are_forwarded_to_the_command(cluster, tmp_path):
     marker = tmp_path / "began"
     script = f"trap 'exit 9' TERM; touch {marker}; while :; do sleep 0.05; done"
     process = start(cluster, "lock", "signals", "--", "sh", "-c", script)
@@ -170,6 +170,6 @@ def test_a_signal_is_the_commands(cluster, tmp_path):
     assert process.returncode == 9
 
 
-def test_a_command_that_there_is_not_is_named(cluster):
+def test_a_missing_command_is_reported(cluster):
     refused = cluster.run("zraft-cli", "lock", "none", "--", "no-such-program", status=2)
     assert refused.stderr == "zraft-cli: no-such-program: No such file or directory\n"

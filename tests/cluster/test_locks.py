@@ -21,7 +21,7 @@ def pool():
 
 @pytest.fixture
 def client(cluster, pool):
-    """It closes before the pool does, which ends any waits that a failed test leaves behind."""
+    """A client that closes before the pool does, which interrupts any waits that a failed test leaves behind."""
     with cluster.client(timeout=20) as client:
         yield client
 
@@ -42,7 +42,7 @@ def test_threads_share_an_object(client, pool, limit):
     assert len(set(pool.map(work, range(18)))) == 18
 
 
-def test_a_thread_that_lost_the_lock_cannot_use_that_of_the_next(client, pool):
+def test_a_thread_that_lost_the_lock_cannot_fence_as_the_next_holder(client, pool):
     lost = threading.Event()
     with Lock(client, "broken", ttl=600, on_lost=lost.set) as lock:
         client.delete(lock.key)
@@ -87,7 +87,7 @@ def test_closing_the_client_ends_a_wait(client, pool):
         waiter.result(20)
 
 
-def test_more_data_under_a_name_than_fits_into_a_response(make_cluster):
+def test_recipes_work_when_their_prefix_exceeds_the_response_limit(make_cluster):
     with make_cluster(1).client(timeout=30) as client:
         client.set_many({f"orders/{number}": bytes(1_000_000) for number in range(5)})
         with Lock(client, "orders") as lock:

@@ -22,7 +22,7 @@ def fetch(node, page):
         return error.code, error.read().decode()
 
 
-def test_a_node_without_a_majority_lives_and_is_not_ready(cluster):
+def test_a_node_without_a_quorum_is_live_but_not_ready(cluster):
     with cluster.client() as client:
         client.set("k", "v")
         keys = len(client.range(""))
@@ -38,7 +38,7 @@ def test_a_node_without_a_majority_lives_and_is_not_ready(cluster):
     with ExitStack() as silent:
         for _ in range(300):
             silent.enter_context(socket.create_connection(address))
-        assert fetch(survivor, "livez") == (200, "ok\n"), "who connects and asks nothing takes no place from others"
+        assert fetch(survivor, "livez") == (200, "ok\n"), "idle connections must not block other clients"
 
 
 def samples(node):
@@ -47,14 +47,14 @@ def samples(node):
 
 
 @pytest.fixture
-def cluster_with_keys(tmp_path):
-    with Cluster(folder=tmp_path / "cluster", with_keys=True) as cluster:
+def cluster_with_auth(tmp_path):
+    with Cluster(folder=tmp_path / "cluster", auth=True) as cluster:
         cluster.start()
         yield cluster
 
 
-def test_what_happens_shows_in_the_metrics(cluster_with_keys):
-    cluster = cluster_with_keys
+def test_metrics_reflect_activity(cluster_with_auth):
+    cluster = cluster_with_auth
     leader, follower = cluster.leader(), cluster.followers()[0]
     before = samples(leader)
     with (
@@ -86,12 +86,12 @@ def test_what_happens_shows_in_the_metrics(cluster_with_keys):
         for name in names:
             eventually(f"{name} has grown", lambda name=name: samples(leader).get(name, 0) > before.get(name, 0))
 
-        def stranger_is_counted():  # not if the client hears first that it needs a key, and hangs up
+        def stranger_is_counted():  # retried, because the client may disconnect before the node counts it
             with pytest.raises(ZraftError):
                 stranger.get("k")
             return samples(leader)['zraft_refusals_total{reason="no_key"}'] > 0
 
-        eventually("the client without a key is counted", stranger_is_counted)
+        eventually("the unauthenticated client is counted", stranger_is_counted)
         client.transfer_leadership(follower.name)
         eventually("there is another leader", lambda: samples(leader)["zraft_leader_changes_total"] == 1)
     eventually("the lock is free", lambda: samples(leader)["zraft_locks"] == 0)

@@ -1,4 +1,4 @@
-"""Locks, elections, queues and the like, on a real cluster, with either client."""
+"""All recipes on a real cluster, with both clients."""
 
 import asyncio
 import threading
@@ -62,7 +62,7 @@ def test_a_lock_has_one_holder_at_a_time(cluster, client):
     assert client.range("balance-lock/") == []
 
 
-def test_whoever_waits_longest_is_next_and_tokens_grow(client):
+def test_waiters_acquire_in_order_with_increasing_tokens(client):
     order = []
 
     def wait(name):
@@ -73,7 +73,7 @@ def test_whoever_waits_longest_is_next_and_tokens_grow(client):
         threads = []
         for name in "abc":
             threads.append(in_thread(lambda name=name: wait(name)))
-            eventually("it stands in line", lambda: len(client.range("fair/")) == len(threads) + 1)
+            eventually("the thread is waiting", lambda: len(client.range("fair/")) == len(threads) + 1)
         assert order == []
         token = first.token
     for thread in threads:
@@ -82,7 +82,7 @@ def test_whoever_waits_longest_is_next_and_tokens_grow(client):
     assert token < order[0][1] < order[1][1] < order[2][1]
 
 
-def test_a_lock_that_did_not_come_in_time_leaves_no_place_in_the_line(client):
+def test_a_timed_out_acquire_leaves_no_key(client):
     late = Lock(client, "busy")
     with Lock(client, "busy"):
         answers = []
@@ -95,8 +95,8 @@ def test_a_lock_that_did_not_come_in_time_leaves_no_place_in_the_line(client):
         late.release()
 
 
-def test_to_take_a_lock_twice_in_one_thread_is_an_error(client):
-    with Lock(client, "once"), pytest.raises(InvalidRequest, match="would wait for itself"):
+def test_acquiring_twice_in_one_thread_is_an_error(client):
+    with Lock(client, "once"), pytest.raises(InvalidRequest, match="would deadlock"):
         Lock(client, "once").acquire()
     with Lock(client, "once"):
         pass
@@ -116,7 +116,7 @@ def test_a_holder_whose_lease_is_gone_learns_that_the_lock_is_lost(client, other
         eventually("the holder knows", lambda: lock.lost, 3)
 
 
-def test_a_lock_of_a_program_that_died_goes_to_the_next(client, other):
+def test_a_crashed_holders_lock_passes_to_the_next_waiter(client, other):
     lease = other.grant_lease(1)
     other.set(b"dead/%x" % lease.id, b"", lease=lease)
     began = time.monotonic()
@@ -124,7 +124,7 @@ def test_a_lock_of_a_program_that_died_goes_to_the_next(client, other):
         assert 0.5 < time.monotonic() - began < 4
 
 
-def test_many_locks_outlive_the_leader(cluster):
+def test_locks_survive_a_leader_crash(cluster):
     with cluster.client(timeout=20) as client, cluster.client(timeout=20) as rival:
         locks = [Lock(client, f"lock-{number}", ttl=2) for number in range(30)]
         assert all(lock.acquire() for lock in locks)
@@ -140,7 +140,7 @@ def test_many_locks_outlive_the_leader(cluster):
             lock.release()
 
 
-def test_a_semaphore_has_so_many_holders(client):
+def test_a_semaphore_limits_its_holders(client):
     with Semaphore(client, "pool", 2) as first, Semaphore(client, "pool", 2):
         third = Semaphore(client, "pool", 2)
         assert not third.acquire(timeout=0.2)
@@ -150,7 +150,7 @@ def test_a_semaphore_has_so_many_holders(client):
         first.acquire()
 
 
-def test_readers_share_and_a_writer_is_alone(client):
+def test_readers_share_and_writers_are_exclusive(client):
     lock = ReadWriteLock(client, "catalogue")
     entered = threading.Event()
 
@@ -179,7 +179,7 @@ def test_readers_share_and_a_writer_is_alone(client):
     assert entered.is_set()
 
 
-def test_an_election_has_one_leader_whom_everybody_sees(client, other):
+def test_an_election_has_one_observable_leader(client, other):
     election, rival = Election(client, "boss"), Election(other, "boss")
     assert election.leader() is None
     seen = []
@@ -192,7 +192,7 @@ def test_an_election_has_one_leader_whom_everybody_sees(client, other):
     eventually("the new value was seen", lambda: seen == [b"n1", b"n1, ready"])
     ran = []
     successor = in_thread(lambda: rival.run(lambda: ran.append("n2") or time.sleep(0.3), "n2"))
-    eventually("the rival stands in line", lambda: len(client.range("boss/")) == 2)
+    eventually("the rival is waiting", lambda: len(client.range("boss/")) == 2)
     assert ran == []
     election.resign()
     successor.join(10)
@@ -202,7 +202,7 @@ def test_an_election_has_one_leader_whom_everybody_sees(client, other):
         election.proclaim("still here")
 
 
-def test_a_job_is_done_once_and_comes_back_from_a_worker_that_failed(client, other):
+def test_a_job_is_redelivered_after_a_failure_and_acknowledged_once(client, other):
     queue, worker = Queue(client, "jobs"), Queue(other, "jobs")
     for number in range(3):
         queue.put(str(number))
@@ -212,7 +212,7 @@ def test_a_job_is_done_once_and_comes_back_from_a_worker_that_failed(client, oth
     taken = worker.take()
     with queue.take() as second:
         assert (taken.value, second.value, queue.size()) == (b"0", b"1", 3)
-    worker.close()  # as if it had died: its lease ends
+    worker.close()  # ends its lease, as a crash would
     again = queue.take(timeout=5)
     assert again is not None and again.value == b"0" and again.token > taken.token
     assert (again.done(), taken.done()) == (True, False), "only one worker confirms it"
@@ -227,7 +227,7 @@ def test_a_job_is_done_once_and_comes_back_from_a_worker_that_failed(client, oth
     queue.close()
 
 
-def test_an_item_that_was_dropped_goes_to_others(client, other):
+def test_a_garbage_collected_item_is_redelivered(client, other):
     queue = Queue(client, "dropped", ttl=1)
     queue.put("x")
     assert queue.take().value == b"x"
@@ -235,7 +235,7 @@ def test_an_item_that_was_dropped_goes_to_others(client, other):
     assert again is not None and again.done()
 
 
-def test_a_party_lists_who_is_there(client, other):
+def test_a_party_lists_its_members(client, other):
     party, guest = Party(client, "workers"), Party(other, "workers")
     party.join("a")
     guest.join("b")
@@ -275,7 +275,7 @@ def test_a_mirror_follows_its_prefix(client):
     assert dict(mirror) == {b"mirrored/b": b"2"}
 
 
-async def test_all_of_them_with_asyncio(cluster):
+async def test_all_recipes_work_with_asyncio(cluster):
     async with AsyncClient(cluster.endpoints) as client:
         order = []
 

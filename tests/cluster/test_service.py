@@ -45,7 +45,7 @@ def test_frames_do_not_wait_for_the_nodes_other_threads(cluster):
             for task in tasks
         }
         if not any(slices.values()):
-            pytest.skip("this kernel does not tell the time slices of threads")
+            pytest.skip("this kernel does not report the time slices of threads")
         given = {name: int(found[1]) for name, found in slices.items() if found}
         assert given.pop("ZMQbg/IO/0") == SLICE_NS
         given.pop("ZMQbg/Reaper")
@@ -71,7 +71,7 @@ def test_status_of_each_node(make_cluster):
         assert report["dropped"] == 0, report
 
 
-def test_what_a_watch_was_told_before_its_client_was_closed_is_told_once(cluster):
+def test_a_watch_delivers_buffered_changes_once_after_its_client_closes(cluster):
     with Client(cluster.endpoints) as client:
         since = client.revision()
         for number in range(3):
@@ -108,8 +108,8 @@ def test_every_operation_by_json_lines(cluster):
     assert nothing["entries"] == []
 
 
-def test_json_lines_pipelined_by_many(cluster):
-    """Answers come in the order of the lines, even if others use the port, too."""
+def test_json_lines_can_be_pipelined_on_concurrent_connections(cluster):
+    """Each connection receives its responses in request order."""
     failures = []
 
     def talk(number):
@@ -130,8 +130,8 @@ def test_json_lines_pipelined_by_many(cluster):
 
 
 @pytest.mark.essential
-def test_a_leader_that_is_stopped_hands_over(cluster):
-    """After SIGTERM the status is 0, and writes go on without waiting for an election timeout."""
+def test_a_stopping_leader_transfers_leadership(cluster):
+    """After SIGTERM the node exits with status 0, and writes continue without an election timeout."""
     with RecordedLoad(cluster.endpoints) as load:
         leader = cluster.leader()
         assert leader.stop() == 0
@@ -144,8 +144,8 @@ def test_a_leader_that_is_stopped_hands_over(cluster):
     load.check(cluster)
 
 
-def test_every_node_ends_cleanly(cluster):
-    """The nodes end one after the other. The last one has no successor and no quorum."""
+def test_every_node_shuts_down_cleanly(cluster):
+    """The nodes stop one after the other. The last one has no successor and no quorum."""
     with Client(cluster.endpoints) as client:
         client.set("k", "v")
     for node in list(cluster.nodes.values()):
@@ -159,7 +159,7 @@ def test_without_a_quorum_nothing_is_acknowledged(cluster):
     for follower in cluster.followers():
         follower.kill()
     (alone,) = cluster.running
-    eventually("the leader has given up", lambda: alone.status()["role"] != "leader")
+    eventually("the leader has stepped down", lambda: alone.status()["role"] != "leader")
     with Client(cluster.endpoints, timeout=1.0) as client:
         with pytest.raises(Unavailable):
             client.set("k", "v")
@@ -167,5 +167,5 @@ def test_without_a_quorum_nothing_is_acknowledged(cluster):
             client.get("k")
     term = alone.status()["term"]
     time.sleep(1.0)
-    assert alone.status()["term"] == term, "who reaches no quorum raises no term"
+    assert alone.status()["term"] == term, "a node without a quorum must not increase its term"
     assert alone.ask(STATUS)[0] == 0

@@ -1,5 +1,7 @@
-"""A node with the sockets that deploy/zraft.service allows. Run as a program, this file restricts itself and then runs
-the command in its arguments."""
+"""A node starts with only the address families that deploy/zraft.service allows.
+
+Run as a script, this file applies that restriction and then executes the command in its arguments.
+"""
 
 import ctypes
 import errno
@@ -23,7 +25,7 @@ SECONDS = 20.0
 
 
 def allow_only(families):
-    """Refuse sockets of other address families to this process and its children, as systemd does; see seccomp(2)."""
+    """Restrict this process and its children to these address families, as systemd does; see seccomp(2)."""
     load, jump_if_equal, end = 0x20, 0x15, 0x06
     number_of_call, first_argument = 0, 16
     allowed, refused = 0x7FFF0000, 0x00050000 | errno.EAFNOSUPPORT
@@ -46,7 +48,7 @@ class RestrictedNode(Node):
         return [sys.executable, __file__, families, *super().command()]
 
 
-@pytest.mark.skipif(sys.platform != "linux" or SOCKET_CALL is None, reason="the filter is for Linux on two processors")
+@pytest.mark.skipif(sys.platform != "linux" or SOCKET_CALL is None, reason="requires Linux on x86_64 or aarch64")
 def test_the_service_file_allows_the_sockets_of_a_node(tmp_path, monkeypatch):
     ports = PortReservation()
     client, peer, http = (f"tcp://127.0.0.1:{ports.take()}" for _ in range(3))
@@ -62,7 +64,7 @@ def test_the_service_file_allows_the_sockets_of_a_node(tmp_path, monkeypatch):
             while "READY=1" not in said:
                 said = manager.recv(4096).decode()
         except TimeoutError:
-            pytest.fail(f"it never was ready: {node.log()}")
+            pytest.fail(f"the node never became ready: {node.log()}")
         finally:
             node.kill()
             ports.close()

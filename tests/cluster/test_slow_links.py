@@ -1,4 +1,4 @@
-"""Large messages between hosts that are joined by slow links: nothing is cut, sent again or elected because of them."""
+"""Large messages on slow links cause no disconnects, retransmissions or elections."""
 
 import threading
 import time
@@ -7,22 +7,22 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.slow_network import SlowNetwork, why_not
+from tests.cluster.slow_network import SlowNetwork, skip_reason
 from zraft import Client
 from zraft.local.cluster import eventually
 from zraft.testing import Node
 
-BYTES_A_SECOND = 500_000
+BYTES_PER_SECOND = 500_000
 DELAY_MS = 20
-VALUE = bytes(range(256)) * 4096  # 1 MiB, so more than two seconds
-# Shorter than that, and long enough for a machine whose processors are busy.
+VALUE = bytes(range(256)) * 4096  # 1 MiB, which takes over two seconds to send
+# Shorter than that transfer, but long enough for a busy machine.
 TIMEOUTS = {"election_timeout_ms": [1_000, 2_000], "heartbeat_ms": 200}
 MEMBERS = ("n1", "n2", "n3")
-AWAY, NEAR = "away", "near"  # hosts of clients: behind slow links, and not
+AWAY, NEAR = "away", "near"  # client hosts with slow and with fast links
 
 
 class SlowCluster:
-    """Three nodes on hosts of their own, and n4, which waits to be added."""
+    """Three members and the joining node n4, each on its own host."""
 
     def __init__(self, network: SlowNetwork, folder: Path) -> None:
         self.network = network
@@ -43,7 +43,7 @@ class SlowCluster:
             self.nodes[name].start()
 
     def client(self, host: str) -> Client:
-        """It opens its connections with the first call."""
+        """Return a client on `host`. The initial request makes it connect from that namespace."""
         with self.network.inside(host):
             client = Client(self.endpoints, timeout=60)
             client.get("first")
@@ -55,9 +55,9 @@ class SlowCluster:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[SlowCluster]:
-    if reason := why_not():
+    if reason := skip_reason():
         pytest.skip(reason)
-    with SlowNetwork([*MEMBERS, "n4", AWAY, NEAR], BYTES_A_SECOND, DELAY_MS, fast=[NEAR]) as network:
+    with SlowNetwork([*MEMBERS, "n4", AWAY, NEAR], BYTES_PER_SECOND, DELAY_MS, fast=[NEAR]) as network:
         cluster = SlowCluster(network, tmp_path)
         try:
             for name in MEMBERS:
@@ -70,13 +70,13 @@ def cluster(tmp_path: Path) -> Iterator[SlowCluster]:
                     node.kill()
 
 
-def test_large_values_are_carried_once_and_elect_nobody(cluster: SlowCluster) -> None:
+def test_large_values_are_sent_once_and_cause_no_election(cluster: SlowCluster) -> None:
     with cluster.client(NEAR) as near, cluster.client(AWAY) as away:
         cluster.network.slow_down()
         near.set("small", "")
         before = cluster.elections()
         cluster.network.sent_bytes()
-        # With the second value TCP knows the link, and would fill its queue at once.
+        # By the second value TCP has left slow start, and could fill the link's queue at once.
         writer = threading.Thread(target=lambda: [away.set("large", VALUE) for _ in range(2)])
         writer.start()
         slowest = 0.0
@@ -88,7 +88,7 @@ def test_large_values_are_carried_once_and_elect_nobody(cluster: SlowCluster) ->
         assert away.get("large") == VALUE
         sent = cluster.network.sent_bytes()
     assert cluster.elections() == before
-    assert slowest < 8, "a small write waits for the large one before it, and for no more"
+    assert slowest < 8, "a small write waits for at most one large write"
     leader = max(MEMBERS, key=lambda name: sent[AWAY, name])
     assert len(VALUE) <= sent[leader, AWAY] <= 1.3 * len(VALUE)
     for pair in ((AWAY, leader), *((leader, other) for other in MEMBERS if other != leader)):
@@ -99,7 +99,7 @@ def test_a_new_member_is_sent_a_snapshot_once(cluster: SlowCluster) -> None:
     with cluster.client(NEAR) as near:
         for number in range(2):
             near.set(f"large{number}", VALUE)
-        for _ in range(2):  # the log is kept from the older of two snapshots on
+        for _ in range(2):  # the log is compacted only up to the older of two snapshots
             near.set("small", "")
             for endpoint in cluster.endpoints:
                 near.compact(endpoint)

@@ -63,7 +63,7 @@ def test_a_paused_process_is_not_stalled(make_cluster):
 
 
 def test_new_clients_are_served_while_the_authenticator_of_the_leader_is_stalled():
-    with Cluster(with_keys=True) as cluster:
+    with Cluster(auth=True) as cluster:
         cluster.start()
         cluster.stall_actor(cluster.wait_for_leader(), "authenticator", 600)
         with cluster.client(20) as client:

@@ -1,4 +1,4 @@
-"""zraft.testing as users have it: the example in docs/GUIDE.md, and `Cluster` without pytest."""
+"""End-to-end tests of zraft.testing: the example in docs/GUIDE.md, and `Cluster` without pytest."""
 
 import os
 import re
@@ -31,12 +31,12 @@ def test_the_example_in_the_documentation(tmp_path):
     assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout
 
 
-def test_a_node_that_ends_by_itself_fails_the_users_test(tmp_path):
+def test_an_unexpected_node_exit_fails_the_users_test(tmp_path):
     test = "import os, signal\ndef test_mine(cluster):\n    os.kill(cluster.nodes['n2'].pid, signal.SIGKILL)\n"
     test += "    cluster.nodes['n2'].wait()\n"
     conftest = "from zraft.testing import cluster\n"
     done = run_pytest(tmp_path, ("conftest.py", conftest), ("test_mine.py", test))
-    assert done.returncode == 1 and "n2 ended by itself" in done.stdout, done.stdout
+    assert done.returncode == 1 and "n2 exited unexpectedly" in done.stdout, done.stdout
 
 
 def test_pytest_is_not_needed_without_the_fixture():
@@ -50,8 +50,8 @@ def voters_of(cluster):
     return set() if report["change"] else {member["id"] for member in report["members"] if member["role"] == "voter"}
 
 
-def test_faults_of_links_while_a_node_waits_to_be_added_and_after_one_was_removed():
-    """Nodes have no links to non-members, except to removed ones that ask for votes, and refuse rules for others."""
+def test_link_faults_tolerate_joining_and_removed_nodes():
+    """Nodes reject link rules for non-members, except for removed nodes that still request votes."""
     with Cluster(nodes=3) as cluster:
         cluster.start()
         joining = cluster.start_joining("n4")

@@ -1,13 +1,13 @@
-"""What users have keeps working: programs, data and clusters of every release (`released.RELEASES`).
+"""Backward compatibility with the programs, data and clusters of every release (`released.RELEASES`).
 
 - test_interface: every name, argument, command and option is still there (data/interface-*.jsonl);
 - test_old_programs, test_old_commands, test_old_setups: programs, scripts and configuration files do what they did;
-- test_old_data, test_old_coordination_data: data directories and backups of 0.1.0 and 0.2.0 open whole;
+- test_old_data, test_old_coordination_data: data directories and backups of 0.1.0 and 0.2.0 load completely;
 - test_old_credentials: credential files of 0.2.0 still authenticate;
 - test_shared_recipes: clients of 0.2.0 and current clients share locks and queues, on nodes of either version;
 - test_rolling_upgrade: nodes are replaced one at a time while clients of both versions work.
 
-If one of these fails, mend the code, not the test. Only a corrected wrong result may change what is expected.
+If one of these fails, fix the code, not the test. Only a corrected wrong result may change what is expected.
 For a new release, add it to RELEASES and record its interface, as interface.py says.
 """
 
@@ -23,7 +23,7 @@ from tests.compatibility.released import PRESENT_CODE, RELEASES, Cluster, unpack
 
 @pytest.fixture(scope="session")
 def releases(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """The folder that holds the package `zraft` of each release."""
+    """The directory that contains each release's `zraft` package, by version."""
     return {version: unpack_released_code(version, tmp_path_factory.mktemp("released")) for version in RELEASES}
 
 
@@ -35,9 +35,9 @@ def released_code(releases: dict[str, Path], request: pytest.FixtureRequest) -> 
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
-    """Three nodes of the present version, which every test leaves as it found them: up, without faults."""
+    """Three nodes of the current version. Every test must leave them running and free of faults."""
     with Cluster(PRESENT_CODE) as cluster:
         cluster.start()
         yield cluster
-        # A node may log errors of its disk, which the tests cause.
+        # Disk errors are expected, because the tests inject them.
         assert [line for line in cluster.complaints() if " ERROR " not in line] == []

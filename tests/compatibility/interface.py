@@ -33,11 +33,11 @@ PUBLIC = {
         "links_fault", "one_way", "partition", "send", "survey",
     ),
 }  # fmt: skip
-"""What the README, the pages in docs/ and the docstrings name for users to import, by the module they name."""
+"""The documented names, by the module that users import them from."""
 
 MADE_BY_METHODS = (
-    "Watch", "AsyncWatch", "SavedSnapshot", "Lease", "AsyncLease", "Item", "AsyncItem", "Transaction",
-    "AsyncTransaction", "Attribute", "Comparison", "Operation",
+    "Acquisition", "Leaders", "AsyncLeaders", "Watch", "AsyncWatch", "SavedSnapshot", "Lease", "AsyncLease",
+    "Item", "AsyncItem", "Transaction", "AsyncTransaction", "Attribute", "Comparison", "Operation",
 )  # fmt: skip
 """Classes that users get from a client's methods and never construct."""
 
@@ -53,7 +53,7 @@ PROGRAMS = {
 
 
 def python_interface() -> dict[str, Any]:
-    """Each public name, and each public attribute of a class, with what it is. Without those that are missing."""
+    """Describe each public name and class attribute that exists in this version."""
     found: dict[str, Any] = {}
     for module, names in PUBLIC.items():
         for name in names:
@@ -69,15 +69,15 @@ def python_interface() -> dict[str, Any]:
 
 
 def public_attributes(kind: type) -> list[str]:
-    """Names of its methods, properties and fields, but for those that exceptions and tuples of any kind have."""
+    """Return the names of public methods, properties and fields, except those inherited from built-in types."""
     builtin = {name for base in kind.__mro__ if base.__module__ == "builtins" for name in vars(base)}
     return sorted(name for name in dir(kind) if not name.startswith("_") and name not in builtin)
 
 
 def describe(value: Any) -> dict[str, Any]:
-    """What a user relies on: of functions and classes the parameters, of classes also what they can be caught as."""
+    """Describe what callers depend on: the kind of object, its parameters and its base classes."""
     if inspect.isclass(value):
-        # What an error is caught as, and that some values are tuples.
+        # These bases matter to `except` clauses and tuple unpacking.
         bases = [base.__name__ for base in value.__mro__[1:] if issubclass(base, (BaseException, tuple))]
         return {"is": "class", "bases": bases, "parameters": parameters(value)}
     if isinstance(value, (classmethod, staticmethod)):
@@ -89,12 +89,12 @@ def describe(value: Any) -> dict[str, Any]:
 
 
 def parameters(function: Any) -> list[dict[str, Any]]:
-    """In their order: name, kind, and default if there is one."""
+    """Return the name, kind and default of each parameter, in order."""
     if getattr(function, "__name__", "") in MADE_BY_METHODS:
         return []
     try:
         signature = inspect.signature(function)
-    except ValueError:  # of a class that is written in C
+    except ValueError:  # a class implemented in C
         return []
     return [
         {"name": one.name, "kind": one.kind.name} | ({} if one.default is one.empty else {"default": repr(one.default)})
@@ -103,7 +103,7 @@ def parameters(function: Any) -> list[dict[str, Any]]:
 
 
 def command_interface() -> dict[str, Any]:
-    """Each command of each program, with its options and arguments, in their order."""
+    """Describe the options and arguments of every command."""
     found: dict[str, Any] = {}
     for program, module in PROGRAMS.items():
         add_command(found, program, import_module(module).cli)
@@ -111,14 +111,14 @@ def command_interface() -> dict[str, Any]:
 
 
 def add_command(found: dict[str, Any], name: str, command: click.Command) -> None:
-    """The command, and those below it."""
+    """Add a command and its subcommands to `found`."""
     found[name] = [describe_parameter(one) for one in command.params]
     for sub, inner in getattr(command, "commands", {}).items():
         add_command(found, f"{name} {sub}", inner)
 
 
 def describe_parameter(parameter: click.Parameter) -> dict[str, Any]:
-    """An option by its flags, an argument by its place."""
+    """Describe an option, which is identified by its flags, or an argument, which is identified by position."""
     is_option = isinstance(parameter, click.Option)
     plain = isinstance(parameter.default, (str, int, float, bool))
     return {
@@ -127,14 +127,14 @@ def describe_parameter(parameter: click.Parameter) -> dict[str, Any]:
         "values": parameter.nargs,
         "repeatable": getattr(parameter, "multiple", False),
         "required": parameter.required,
-        # What is no plain value, or false, says "none given" in a way that differs between versions of click.
+        # Versions of click represent a missing default differently: as False or as a sentinel.
         "default": repr(parameter.default) if plain and parameter.default is not False else None,
         "choices": [str(one.value if isinstance(one, enum.Enum) else one) for one in choices(parameter)],
     }
 
 
 def choices(parameter: click.Parameter) -> list[Any]:
-    """What the value has to be one of; []: anything. The mutants of zraft-sim change with the code that they alter."""
+    """Return the allowed values, if they are restricted. Mutant names are exempt, because they follow the code."""
     return [] if parameter.name == "mutant" else list(getattr(parameter.type, "choices", ()))
 
 

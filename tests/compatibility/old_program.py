@@ -1,7 +1,7 @@
-"""A program written for the released version, by its README, docs and docstrings. Whatever it does keeps working.
+"""A program written against the documented API of 0.1.0, which must keep working.
 
-Usage: old_program.py SITUATION, a JSON object (see `Situation`). It runs each function whose name begins with `use_`,
-and prints a JSON object: the name of each, and what went wrong there or null. Add to this file; change nothing in it.
+Usage: old_program.py SITUATION, a JSON object (see `Situation`). It runs every `use_` function and prints a JSON object
+that maps each name to a traceback or null. Code may be added to this file, but never changed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from zraft.errors import ConfigError
 
 
 class Situation(NamedTuple):
-    """The cluster to work on: three members, a node that waits to be added, and an address at which nobody is."""
+    """The test environment: three members, a joining node, and an address where nothing listens."""
 
     endpoints: list[str]
     joining: str
@@ -32,7 +32,7 @@ class Situation(NamedTuple):
 
 
 def raised(kind: type[Exception], call, *arguments, **named) -> Exception:
-    """The error of that kind that the call raises, as it has to."""
+    """Assert that the call raises `kind`, and return the exception."""
     try:
         result = call(*arguments, **named)
     except kind as error:
@@ -41,7 +41,7 @@ def raised(kind: type[Exception], call, *arguments, **named) -> Exception:
 
 
 def until(condition) -> None:
-    """Wait until it is true."""
+    """Wait until `condition` is true."""
     deadline = time.monotonic() + 10.0
     while not condition():
         assert time.monotonic() < deadline, inspect.getsource(condition)
@@ -180,7 +180,7 @@ def use_status_and_members(given: Situation) -> None:
 
 
 def wait_for_members(client: zraft.Client, voters: set[str], learners: set[str]) -> None:
-    """Until they are these, and nothing is to change any more."""
+    """Wait until the cluster has exactly these members and no change is in progress."""
 
     def are_there() -> bool:
         roles = {(member["id"], member["role"]) for member in client.members()}
@@ -260,7 +260,7 @@ def use_snapshots(given: Situation) -> None:
 
 
 async def araised(kind: type[Exception], awaited) -> None:
-    """As `raised`, for what is awaited."""
+    """The async version of `raised`."""
     try:
         result = await awaited
     except kind:
@@ -336,7 +336,7 @@ def main(situation: str) -> None:
             else:
                 part(given)
             outcome[name] = None
-        except Exception:  # whatever it is, the test is to show it
+        except Exception:  # the test reports it
             outcome[name] = traceback.format_exc()
     print(json.dumps(outcome))
 

@@ -1,4 +1,4 @@
-"""Released code beside the present one: unpacked from the history, and run in processes of its own."""
+"""Extracts released versions from the git history and runs them in subprocesses."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ PRESENT_CODE = Path(__file__).parents[2]
 
 
 def unpack_released_code(version: str, folder: Path) -> Path:
-    """Put the released package `zraft` into `folder`, which is returned. Skips the test in a source package."""
+    """Extract a release's `zraft` package into `folder` and return that. Skips the test outside a git clone."""
     commit = RELEASES[version]
     if not (PRESENT_CODE / ".git").exists():
-        pytest.skip(f"the released code is in the history, which is only in a clone (commit {commit})")
+        pytest.skip(f"requires a git clone that contains commit {commit}")
     command = ["git", "-C", str(PRESENT_CODE), "archive", commit, "zraft"]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode != 0:
@@ -41,13 +41,13 @@ def unpack_released_code(version: str, folder: Path) -> Path:
 
 
 def run_python(code: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run Python with the zraft in `code` to its end."""
+    """Run Python with the zraft in `code`, and wait for it to exit."""
     with using(code):
         return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=60, check=False)
 
 
 def start_python(code: Path, *arguments: str) -> subprocess.Popen[str]:
-    """Start Python with the zraft in `code`; it is asked and answers by lines."""
+    """Start Python with the zraft in `code`, and with pipes for stdin and stdout."""
     with using(code):
         return subprocess.Popen([sys.executable, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
@@ -79,8 +79,8 @@ def interpreter(code: Path, cluster: testing.Cluster) -> Iterator[Callable[[str]
 
 @contextmanager
 def using(code: Path) -> Iterator[None]:
-    """Processes that are started meanwhile import the zraft in `code`."""
-    # `python -m` looks into the current folder first, everything else into PYTHONPATH.
+    """Make processes started in this block import the zraft in `code`."""
+    # `python -m` searches the working directory first; scripts rely on PYTHONPATH.
     folder, path = os.getcwd(), os.environ.get("PYTHONPATH")
     os.chdir(code)
     os.environ["PYTHONPATH"] = str(code)
@@ -100,13 +100,12 @@ class Node(testing.Node):
     code: Path
 
     def start(self) -> None:
-        """Begin a process."""
         with using(self.code):
             super().start()
 
 
 class Cluster(testing.Cluster):
-    """Nodes that run the zraft in `code`, until theirs is changed."""
+    """A cluster that runs the zraft in `code`. Each node's `code` can be changed individually."""
 
     nodes: dict[str, Node]
 
@@ -115,8 +114,7 @@ class Cluster(testing.Cluster):
         super().__init__(nodes, folder, **settings)
 
     def make_node(self, config: dict[str, Any]) -> Node:
-        """One that runs the cluster's version."""
-        config.pop("http", None)  # a key that 0.1.0 does not know
+        config.pop("http", None)  # 0.1.0 rejects this setting
         node = Node(self.folder, config)
         node.code = self.code
         return node

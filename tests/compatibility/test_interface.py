@@ -1,7 +1,7 @@
-"""Programs written for the released version find every name, argument, command and option that they use.
+"""Every released name, argument, command and option still exists.
 
-`data/interface-*.jsonl` list those of each release. Additions are free: new names, new arguments with a default,
-new options. What fails here breaks somebody's program: keep the old way beside the new one.
+`data/interface-*.jsonl` list those of each release. New names, optional arguments and options are allowed. A failure
+here means that existing programs would break: keep the old spelling as an alias.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ def test_name_in_python(name: str, old: Fields) -> None:
     assert new is not None, f"{name} is gone"
     assert new["is"] == old["is"], f"{name} was a {old['is']} and is a {new['is']} now"
     lost = set(old.get("bases", ())) - set(new.get("bases", ()))
-    assert not lost, f"{name} is no {', '.join(lost)} any more"
+    assert not lost, f"{name} no longer inherits from {', '.join(lost)}"
     problems = parameter_problems(old.get("parameters", []), new.get("parameters", []))
     assert not problems, f"{name}: {'; '.join(problems)}"
 
 
 def parameter_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[str]:
-    """What calls that were right do not get any more."""
+    """Return the signature changes that would break existing calls."""
     problems = []
     by_name = {one["name"]: one for one in new_ones}
     for place, old in enumerate(old_ones):
@@ -61,7 +61,7 @@ def parameter_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[s
         elif new["kind"] != old["kind"]:
             problems.append(f"the argument {name} was {old['kind']} and is {new['kind']}")
         elif old["kind"] == "POSITIONAL_OR_KEYWORD" and list(by_name).index(name) != place:
-            problems.append(f"the argument {name} has moved to another place")
+            problems.append(f"the argument {name} has changed position")
         if "default" in old and new.get("default") != old["default"]:
             problems.append(f"without {name}, it was {old['default']} and is {new.get('default', 'an error')}")
     known = {one["name"] for one in old_ones}
@@ -80,7 +80,7 @@ def test_command(name: str, old: list[Fields]) -> None:
 
 
 def option_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[str]:
-    """Options that are gone, mean something else or have to be given now."""
+    """Return the options that were removed, changed incompatibly or became required."""
     problems = []
     by_flag = {flag: option for option in new_ones for flag in option["flags"]}
     for old in old_ones:
@@ -96,7 +96,7 @@ def option_problems(old_ones: list[Fields], new_ones: list[Fields]) -> list[str]
 
 
 def argument_problems(old_command: list[Fields], new_command: list[Fields]) -> list[str]:
-    """The same for arguments, which are known by their place."""
+    """Return the incompatible changes to positional arguments."""
     old_ones, new_ones = ([one for one in all_of if not one["flags"]] for all_of in (old_command, new_command))
     if len(new_ones) < len(old_ones):
         return [f"it took {len(old_ones)} arguments and takes {len(new_ones)}"]
@@ -106,7 +106,7 @@ def argument_problems(old_command: list[Fields], new_command: list[Fields]) -> l
 
 
 def changes(what: str, old: Fields, new: Fields) -> list[str]:
-    """What a command line that was right meets now."""
+    """Return the changes to one parameter that would break existing command lines."""
     problems = [
         f"{what}: {field} was {old[field]} and is {new[field]}"
         for field in ("takes_value", "values", "default")

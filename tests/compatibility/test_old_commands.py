@@ -1,4 +1,4 @@
-"""Command lines of scripts written for the released version: same words, same output for programs, same exit status."""
+"""Released command lines still work, with the same machine-readable output and exit status."""
 
 from __future__ import annotations
 
@@ -20,14 +20,15 @@ from tests.compatibility.released import PRESENT_CODE, Cluster
 
 DONE, NO, USAGE, NO_ANSWER = range(4)
 
-Type = Callable[..., str]
+RunCommand = Callable[..., str]
 
 
 @pytest.fixture
-def typed(monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]) -> Type:
-    """typed("zraft-cli get k", 1): runs the command, whose exit status has to be that; returns what it printed.
+def typed(monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]) -> RunCommand:
+    """Return a function that runs a command line, checks its exit status and returns its stdout.
 
-    In this process, as the installed programs do it: `main` of the module that the package names."""
+    It calls the program's `main` in this process, as the installed entry point would.
+    """
 
     def run(line: str, status: int = DONE, stdin: bytes = b"") -> str:
         program, *arguments = shlex.split(line)
@@ -43,8 +44,8 @@ def typed(monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[b
 
 
 @pytest.fixture
-def at(typed: Type, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Type:
-    """The same with the cluster in ZRAFT_ENDPOINTS."""
+def at(typed: RunCommand, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> RunCommand:
+    """Like `typed`, with ZRAFT_ENDPOINTS pointing at the cluster."""
     monkeypatch.setenv("ZRAFT_ENDPOINTS", ",".join(cluster.endpoints))
     return typed
 
@@ -52,7 +53,7 @@ def at(typed: Type, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Type:
 # ---- zraft-cli ---------------------------------------------------------------------------------------------------
 
 
-def test_keys(at: Type) -> None:
+def test_keys(at: RunCommand) -> None:
     revision = int(at("zraft-cli set a/1 one"))
     assert int(at("zraft-cli set a/2 -", stdin=b"two\n")) == revision + 1
     assert at("zraft-cli get a/1") == "one\n" and at("zraft-cli get a/2") == "two\n\n"
@@ -64,7 +65,7 @@ def test_keys(at: Type) -> None:
     assert at("zraft-cli set -- -dash -value") and at("zraft-cli get -- -dash") == "-value\n"
 
 
-def test_keys_as_json(at: Type) -> None:
+def test_keys_as_json(at: RunCommand) -> None:
     revision = json.loads(at("zraft-cli -o json set j/1 one"))["revision"]
     entry = {"key": "j/1", "value": "one", "create_revision": revision, "mod_revision": revision, "version": 1}
     assert json.loads(at("zraft-cli --output json get j/1")) == entry
@@ -76,7 +77,7 @@ def test_keys_as_json(at: Type) -> None:
     assert json.loads(at("zraft-cli -o json get j/2"))["value"] == {"base64": "/w=="}
 
 
-def test_watch(at: Type) -> None:
+def test_watch(at: RunCommand) -> None:
     revision = int(at("zraft-cli set w/1 one"))
     at("zraft-cli delete w/1")
     printed = f"{revision}\tset\tw/1\tone\n{revision + 1}\tdeleted\tw/1\n"
@@ -85,14 +86,14 @@ def test_watch(at: Type) -> None:
     assert first == {"revision": revision, "key": "w/1", "value": "one", "create_revision": revision, "version": 1}
 
 
-def test_which_cluster(typed: Type, cluster: Cluster) -> None:
+def test_connection_options(typed: RunCommand, cluster: Cluster) -> None:
     node = cluster.nodes["n2"]
     assert typed(f"zraft-cli -e {node.endpoint} --timeout 5 set k v")
     assert typed(f"zraft-cli --endpoint {cluster.endpoints[0]} -e {node.endpoint} get k") == "v\n"
     assert typed(f"zraft-cli -c {node.config_path} get k") == typed(f"zraft-cli --config {node.config_path} get k")
 
 
-def test_status_and_members(at: Type, cluster: Cluster) -> None:
+def test_status_and_members(at: RunCommand, cluster: Cluster) -> None:
     head, *rows = at("zraft-cli status").splitlines()
     columns = ["NODE", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "LAST", "REVISION", "STATE", "PID"]
     assert head.split("\t")[: len(columns)] == columns and len(rows) == 3
@@ -103,7 +104,7 @@ def test_status_and_members(at: Type, cluster: Cluster) -> None:
     assert roles.pop(cluster.wait_for_leader()) == "leader" and set(roles.values()) == {"voter"}
 
 
-def test_changes_of_the_members(at: Type) -> None:
+def test_membership_changes(at: RunCommand) -> None:
     with Cluster(PRESENT_CODE, nodes=0) as others:
         n4 = others.start_joining("n4")
         at(f"zraft-cli members add n4 --peer {n4.peer} --client {n4.endpoint} --learner")
@@ -114,7 +115,7 @@ def test_changes_of_the_members(at: Type) -> None:
     at("zraft-cli members add n4", USAGE)
 
 
-def test_leader_transfer(at: Type, cluster: Cluster) -> None:
+def test_leader_transfer(at: RunCommand, cluster: Cluster) -> None:
     assert re.match(r"n\d leads, term \d+\n", at("zraft-cli leader transfer"))
     leader = cluster.wait_for_leader()
     at(f"zraft-cli leader transfer {leader}", NO)
@@ -122,7 +123,7 @@ def test_leader_transfer(at: Type, cluster: Cluster) -> None:
     assert json.loads(at(f"zraft-cli -o json leader transfer {other}"))["leader"] == other
 
 
-def test_snapshots_and_backups(at: Type, typed: Type, cluster: Cluster, tmp_path: Path) -> None:
+def test_snapshots_and_backups(at: RunCommand, typed: RunCommand, cluster: Cluster, tmp_path: Path) -> None:
     at("zraft-cli set b 1")
     assert at("zraft-cli compact n1").startswith("NODE\tSNAPSHOT\tBYTES\nn1\t")
     assert [saved["node"] for saved in json.loads(at("zraft-cli -o json compact"))] == ["n1", "n2", "n3"]
@@ -138,12 +139,12 @@ def test_snapshots_and_backups(at: Type, typed: Type, cluster: Cluster, tmp_path
     typed(f"zraft-cli restore {tmp_path}/backup", USAGE)
 
 
-def test_completion(typed: Type) -> None:
+def test_completion(typed: RunCommand) -> None:
     for shell in ("bash", "zsh", "fish"):
         assert f"{shell}_source" in typed(f"zraft-cli completion {shell}")
 
 
-def test_exit_statuses_without_an_answer(typed: Type, cluster: Cluster) -> None:
+def test_exit_status_on_timeout(typed: RunCommand, cluster: Cluster) -> None:
     cluster.pause("n1")
     try:
         for command in ("get k", "set k v", "status"):
@@ -156,7 +157,7 @@ def test_exit_statuses_without_an_answer(typed: Type, cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_help_version_and_usage(typed: Type, program: str) -> None:
+def test_help_version_and_usage(typed: RunCommand, program: str) -> None:
     assert typed(f"{program} --help") == typed(f"{program} -h")
     assert re.fullmatch(rf"{program} \d+\.\d+\S*\n", typed(f"{program} --version"))
     typed(f"{program} --no-such-option", USAGE)
@@ -171,7 +172,7 @@ def test_run_as_a_module(program: str) -> None:
 # ---- zraft-chaos -------------------------------------------------------------------------------------------------
 
 
-def test_faults(at: Type, cluster: Cluster) -> None:
+def test_faults(at: RunCommand, cluster: Cluster) -> None:
     def in_force() -> dict[str, dict[str, object]]:
         faults: dict[str, dict[str, object]] = json.loads(at("zraft-chaos faults --json"))
         assert json.loads(at("zraft-chaos faults -o json")) == faults
@@ -204,7 +205,7 @@ def test_faults(at: Type, cluster: Cluster) -> None:
     cluster.wait_for_leader()
 
 
-def test_faults_of_actors_and_processes(at: Type, cluster: Cluster) -> None:
+def test_faults_of_actors_and_processes(at: RunCommand, cluster: Cluster) -> None:
     assert at("zraft-chaos kill-actor n1 consensus").startswith("killed consensus of n1")
     at("zraft-chaos kill-actor n1 applier --mid-handler")
     at("zraft-chaos pause n2 --for 0.1")
@@ -220,7 +221,7 @@ def test_faults_of_actors_and_processes(at: Type, cluster: Cluster) -> None:
     cluster.wait_converged()
 
 
-def test_check_of_a_history(typed: Type, tmp_path: Path) -> None:
+def test_check_of_a_history(typed: RunCommand, tmp_path: Path) -> None:
     line = '{"client":1,"op":"%s","key":"a","args":[%s],"result":%s,"call":%d,"ret":%d,"outcome":"ok"}\n'
     history = tmp_path / "history.jsonl"
     history.write_text(line % ("set", '"1"', "null", 1, 2) + line % ("get", "", '"1"', 3, 4))
@@ -230,7 +231,7 @@ def test_check_of_a_history(typed: Type, tmp_path: Path) -> None:
     typed("zraft-chaos check -", 2, stdin=b"no history")
 
 
-def test_chaos_run(typed: Type, cluster: Cluster, tmp_path: Path) -> None:
+def test_chaos_run(typed: RunCommand, cluster: Cluster, tmp_path: Path) -> None:
     options = "--duration 1 --seed 3 --faults actors --clients 1 --keys 1 -o json"
     files = f"--report {tmp_path}/report.html --history {tmp_path}/history.jsonl"
     typed(f"zraft-chaos -c {cluster.nodes['n1'].config_path} run {options} {files}")
@@ -240,18 +241,18 @@ def test_chaos_run(typed: Type, cluster: Cluster, tmp_path: Path) -> None:
 # ---- zraft-bench, zraft-sim, zraft-cluster, zraft-node -------------------------------------------------------------
 
 
-def test_bench(at: Type, cluster: Cluster) -> None:
+def test_bench(at: RunCommand, cluster: Cluster) -> None:
     options = "-n 2 --clients 1 --rate 100 --keys 10 --value-size 8 --duration 0.2 --warm-up 0 --json"
     assert json.loads(at(f"zraft-bench -e {cluster.endpoints[0]} mixed --reads 50 {options}"))
 
 
-def test_sim(typed: Type) -> None:
+def test_sim(typed: RunCommand) -> None:
     assert typed("zraft-sim --seed 1 --seconds 1 --nodes 3")
     assert "lost" in typed("zraft-sim --scenario naive --seed 1")
     typed("zraft-sim", USAGE)
 
 
-def test_cluster_in_one_terminal(typed: Type, tmp_path: Path) -> None:
+def test_cluster_in_one_terminal(typed: RunCommand, tmp_path: Path) -> None:
     typed(f"zraft-cluster --init {tmp_path}/made")
     assert sorted(path.name for path in (tmp_path / "made").iterdir()) == ["n1.yaml", "n2.yaml", "n3.yaml"]
     with Cluster(PRESENT_CODE, nodes=1, folder=tmp_path / "own") as own:  # for its free ports
@@ -264,7 +265,7 @@ def test_cluster_in_one_terminal(typed: Type, tmp_path: Path) -> None:
         assert program.returncode == DONE
 
 
-def test_node(typed: Type, tmp_path: Path) -> None:
+def test_node(typed: RunCommand, tmp_path: Path) -> None:
     (tmp_path / "bad.yaml").write_text("node: n1\n")
     typed(f"zraft-node {tmp_path}/bad.yaml", USAGE)
     typed(f"zraft-node {tmp_path}/bad.yaml --yes", USAGE)

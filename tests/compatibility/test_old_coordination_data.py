@@ -1,4 +1,4 @@
-"""A data directory and a backup that 0.2.0 wrote open whole, with their leases, held locks and queue items."""
+"""A data directory and a backup from 0.2.0 load completely, including leases, held locks and queue items."""
 
 from __future__ import annotations
 

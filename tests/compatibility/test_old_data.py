@@ -1,4 +1,4 @@
-"""What 0.1.0 stored opens whole: a node's data directory and a backup (see old_data.py)."""
+"""A data directory and a backup from 0.1.0 load completely (see old_data.py)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SESSION_UNKNOWN = 1
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the archive was unpacked."""
+    """The directory that contains the extracted archive."""
     folder = tmp_path_factory.mktemp("old")
     with tarfile.open(old_data.ARCHIVE) as archive:
         archive.extractall(folder)
@@ -31,15 +31,15 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def expected(folder: Path) -> dict[str, Any]:
-    """What the released version found in its data."""
+    """The results that 0.1.0 read from its data."""
     expected: dict[str, Any] = json.loads((folder / "expected.json").read_text())
     return expected
 
 
 @pytest.fixture(scope="module")
 def found(folder: Path, expected: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """What the present version finds there, and the address at which it goes on."""
-    # The configuration names n4, too: else n1 would look for it where it was when the data was made.
+    """The results that the current version reads from that data, and the endpoint of the running node."""
+    # The configuration includes n4, or n1 would connect to the address that is recorded in the archive.
     with Cluster(PRESENT_CODE, 4, folder) as cluster:
         node = cluster.nodes["n1"]
         node.start()
@@ -60,15 +60,15 @@ def test_data_directory(found: dict[str, Any], expected: dict[str, Any], what: s
 
 
 @pytest.mark.parametrize("place", [0, 1], ids=["in the snapshot", "in the log behind it"])
-def test_commands_that_are_sent_again_get_their_old_answers(
+def test_retried_commands_return_their_original_results(
     found: dict[str, Any], expected: dict[str, Any], place: int
 ) -> None:
-    """Those that were refused, too: a text that is worded anew makes nodes of two versions disagree on the state."""
+    """This includes rejections: rewording an error would make the states of two versions diverge."""
     session, answers = list(expected["sessions"].items())[place]
     assert old_data.answers(found["endpoint"], int(session)) == answers
 
 
-def test_old_sessions_go_on_and_ended_ones_stay_ended(found: dict[str, Any], expected: dict[str, Any]) -> None:
+def test_open_sessions_continue_and_closed_ones_stay_closed(found: dict[str, Any], expected: dict[str, Any]) -> None:
     def set_in(session: int) -> list[int]:
         command = (session, 1000, 0, old_data.SET, b"more", b"1")
         result: list[int] = msgpack.unpackb(bytes.fromhex(old_data.write(found["endpoint"], *command)))

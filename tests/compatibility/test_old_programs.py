@@ -1,4 +1,4 @@
-"""Programs written for the released version work on, whichever side is upgraded first: the client or the nodes."""
+"""Programs written for a release keep working, whether the client or the nodes are upgraded first."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ PROGRAM = str(Path(old_program.__file__).resolve())
 
 
 def run_program(client_code: Path, cluster: Cluster) -> dict[str, str | None]:
-    """What became of each part of the program."""
+    """Run the program, and return each part's traceback or None."""
     with cluster.client() as client:
-        for key, _ in client.range(""):  # of an earlier run
+        for key, _ in client.range(""):  # left by an earlier run
             client.delete(key)
     with Cluster(cluster.code, nodes=0) as others, socket.socket() as nobody:
         node = others.start_joining("n4")
-        nobody.bind(("127.0.0.1", 0))  # and does not listen
+        nobody.bind(("127.0.0.1", 0))  # reserves a port without listening
         address = f"tcp://127.0.0.1:{nobody.getsockname()[1]}"
         given = old_program.Situation(cluster.endpoints, node.name, node.peer, node.endpoint, address)
         done = run_python(client_code, PROGRAM, json.dumps(given._asdict()))
@@ -31,28 +31,28 @@ def run_program(client_code: Path, cluster: Cluster) -> dict[str, str | None]:
 
 
 @pytest.fixture(scope="module")
-def present_client(cluster: Cluster) -> dict[str, str | None]:
-    """The program with everything upgraded."""
+def current_client(cluster: Cluster) -> dict[str, str | None]:
+    """The results with a current client and current nodes."""
     return run_program(PRESENT_CODE, cluster)
 
 
 @pytest.fixture(scope="module")
 def old_client(cluster: Cluster, released_code: Path) -> dict[str, str | None]:
-    """The program where the nodes were upgraded."""
+    """The results with a released client and current nodes."""
     return run_program(released_code, cluster)
 
 
 @pytest.fixture(scope="module")
 def old_nodes(released_code: Path) -> dict[str, str | None]:
-    """The program where its own zraft was upgraded."""
+    """The results with a current client and released nodes."""
     with Cluster(released_code) as old_cluster:
         old_cluster.start()
         return run_program(PRESENT_CODE, old_cluster)
 
 
 @pytest.mark.parametrize("part", old_program.PARTS)
-def test_everything_upgraded(present_client: dict[str, str | None], part: str) -> None:
-    assert present_client[part] is None, present_client[part]
+def test_everything_upgraded(current_client: dict[str, str | None], part: str) -> None:
+    assert current_client[part] is None, current_client[part]
 
 
 @pytest.mark.parametrize("part", old_program.PARTS)

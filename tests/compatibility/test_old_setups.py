@@ -1,5 +1,4 @@
-"""What surrounds programs that were written for the released version: configuration files, the protocol for clients in
-other languages, the port for JSON lines, the clusters of zraft.testing, the simulator as docs/TESTING.md shows it."""
+"""Compatibility of configuration files, the wire protocol, the JSON lines port, zraft.testing and the simulator."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ import pytest
 from tests.compatibility.old_data import ask
 from zraft.testing import Cluster, Node, NotInTime
 
-EVERY_KEY = """
+EVERY_SETTING = """
 node: {node}
 data_dir: data
 cluster:
@@ -29,14 +28,14 @@ threads: [[frontend, transport, consensus, applier, election_timer, log_writer],
 snapshot: {{entries: 10000, bytes: 67108864, keep: 5000}}
 join: false
 """
-"""All keys that the README of the released version has."""
+"""Every setting that the README of 0.1.0 documents."""
 
 
-def test_a_configuration_with_every_key(tmp_path: Path) -> None:
+def test_a_configuration_with_every_setting(tmp_path: Path) -> None:
     with Cluster(nodes=1, folder=tmp_path / "ports") as unused:  # for its free ports
         (node,) = unused.nodes.values()
         names = {"node": "n1", "client": node.endpoint, "peer": node.peer, "json": node.config["json"]}
-        node.config_path.write_text(EVERY_KEY.format(**names))
+        node.config_path.write_text(EVERY_SETTING.format(**names))
         unused.start()
         with unused.client() as client:
             assert client.set("k", "v") == 1
@@ -45,7 +44,7 @@ def test_a_configuration_with_every_key(tmp_path: Path) -> None:
 
 
 def test_every_kind_of_request(cluster: Cluster) -> None:
-    """By the numbers of docs/PROTOCOL.md."""
+    """Uses the numeric codes from docs/PROTOCOL.md."""
     write, read, status, transfer, chaos, ping, compact, snapshot, members, endpoints, read_in_term, term, watch = (
         range(1, 14)
     )
@@ -102,7 +101,7 @@ def test_json_lines(cluster: Cluster) -> None:
         assert [(answer["ok"], type(answer["error"])) for answer in answers[3:]] == [(False, str)] * 2
 
 
-def test_what_a_cluster_for_tests_tells(cluster: Cluster) -> None:
+def test_attributes_and_queries_of_a_test_cluster(cluster: Cluster) -> None:
     n1 = cluster.nodes["n1"]
     assert isinstance(n1, Node) and n1.name == "n1" and n1.endpoint == cluster.endpoints[0]
     assert n1.is_running and n1.pid and n1.log() and n1.peer.startswith("tcp://") and not n1.is_paused
@@ -114,7 +113,7 @@ def test_what_a_cluster_for_tests_tells(cluster: Cluster) -> None:
     assert cluster.complaints() == [] and "n1" in cluster.logs()
 
 
-def test_what_a_cluster_for_tests_does(cluster: Cluster) -> None:
+def test_fault_injection_of_a_test_cluster(cluster: Cluster) -> None:
     with cluster.client(timeout=15.0) as client:
         cluster.partition(["n1"], ["n2", "n3"])
         cluster.isolate("n1")

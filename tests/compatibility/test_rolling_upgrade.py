@@ -1,4 +1,4 @@
-"""Nodes of the released version are replaced one at a time by the present one while clients of both versions work."""
+"""Rolling upgrades from each release, under load from clients of both versions."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LONGEST_CALL_SECONDS = 2.0
 
 @contextmanager
 def busy_clients(cluster: Cluster, released_code: Path) -> Iterator[None]:
-    """Clients of both versions work meanwhile: no call fails or is slow, and each is told every change once."""
+    """Run clients of both versions during the block. No call may fail or be slow, and no watch may miss a change."""
     codes = {"old": released_code, "new": PRESENT_CODE}
     endpoints = ",".join(cluster.endpoints)
     programs = {name: start_python(code, BUSY_CLIENT, name, endpoints) for name, code in codes.items()}
@@ -48,7 +48,7 @@ def busy_clients(cluster: Cluster, released_code: Path) -> Iterator[None]:
 
 
 def replace(cluster: Cluster, node: Node, code: Path) -> None:
-    """End a node and start it with another version; wait until it has caught up. Then all states are equal."""
+    """Restart a node with another version, wait for it to catch up, and check that all states are equal."""
     assert node.stop() == 0, node.log()
     node.code = code
     node.start()
@@ -66,7 +66,7 @@ def replace(cluster: Cluster, node: Node, code: Path) -> None:
 
 
 def replace_all(cluster: Cluster, code: Path, leader_first: bool) -> None:
-    """One after the other: always the leader, as long as it has the other version, or the leader at last."""
+    """Replace the nodes one at a time, choosing the leader as early or as late as possible."""
     waiting = dict(cluster.nodes)
     while waiting:
         leader = cluster.wait_for_leader()
@@ -83,8 +83,8 @@ def test_upgrade_with_the_leader_first(released_code: Path) -> None:
         assert cluster.complaints() == []
 
 
-def test_upgrade_with_the_leader_last_and_the_way_back(released_code: Path) -> None:
-    """Back as long as nothing is used that the released version has not."""
+def test_upgrade_with_the_leader_last_and_roll_back(released_code: Path) -> None:
+    """Rollback is possible as long as no new feature has been used."""
     with Cluster(released_code) as cluster:
         cluster.start()
         with busy_clients(cluster, released_code):
@@ -113,9 +113,11 @@ def test_locks_and_queues_work_through_an_upgrade_and_a_rollback(releases: dict[
         assert cluster.complaints() == []
 
 
-def test_either_version_takes_in_a_new_node_of_the_other(released_code: Path) -> None:
-    """The log behind a snapshot is gone, so that the new node is sent one. Refused commands, whose answers are part of
-    the state, leave all nodes with the same one."""
+def test_either_version_can_add_a_node_of_the_other(released_code: Path) -> None:
+    """The log is compacted, so the new node needs a snapshot.
+
+    The results of rejected commands are replicated state, and must be identical on both versions.
+    """
     with Cluster(released_code, snapshot={"entries": 50, "keep": 1}) as cluster:
         cluster.nodes["n2"].code = PRESENT_CODE
         cluster.start()
@@ -147,7 +149,7 @@ TRANSACTION, PUT, DELETE = 7, 1, 2
 
 
 def transact(cluster: Cluster, session: int, number: int) -> tuple[int, Any]:
-    """Ask the leader for a transaction of two changes; (status, result or text)."""
+    """Send a two-operation transaction to the leader, and return (status, result or error text)."""
     command = [session, number, number - 1, TRANSACTION, [], [[PUT, b"k", b"%d" % number], [DELETE, b"old", None]], []]
     reply = old_data.ask(cluster.nodes[cluster.wait_for_leader()].endpoint, COMMAND, msgpack.packb(command))
     assert reply is not None
@@ -156,14 +158,14 @@ def transact(cluster: Cluster, session: int, number: int) -> tuple[int, Any]:
 
 
 def lead(cluster: Cluster, name: str) -> None:
-    """Have that node lead."""
+    """Transfer leadership to this node."""
     with cluster.client(timeout=10.0) as client:
         while cluster.wait_for_leader() != name:
             client.transfer_leadership(name)
 
 
 @pytest.mark.essential
-def test_transactions_wait_for_the_last_node_and_then_there_is_no_way_back(releases: dict[str, Path]) -> None:
+def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases: dict[str, Path]) -> None:
     released_code = releases["0.1.0"]
     with Cluster(released_code) as cluster:
         cluster.start()
@@ -176,9 +178,9 @@ def test_transactions_wait_for_the_last_node_and_then_there_is_no_way_back(relea
         lead(cluster, "n1")
         status, text = transact(cluster, session, 1)
         assert status == REFUSED and text.startswith("n3 runs an older version"), text
-        replace(cluster, n3, released_code)  # nothing was logged that it does not know
+        replace(cluster, n3, released_code)  # the log has no entries of a newer level yet
 
-        # n3 is off while the level rises: its leader knows that its version was the present one.
+        # n3 is down when the feature level rises. The leader remembers that it last ran the current version.
         replace(cluster, n3, PRESENT_CODE)
         assert n3.stop() == 0
         lead(cluster, "n1")
@@ -186,7 +188,7 @@ def test_transactions_wait_for_the_last_node_and_then_there_is_no_way_back(relea
         _, (code, revision, holds, _) = transact(cluster, session, 2)
         assert (code, holds) == (0, True)
 
-        # The older version can read its own log there, but is told nothing more until it is the present one again.
+        # The old version can still read this log, but receives no new entries until it is upgraded again.
         n3.code = released_code
         n3.start()
         with cluster.client() as client:

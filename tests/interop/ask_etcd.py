@@ -1,14 +1,14 @@
-#!/usr/bin/env python3
-"""Ask any etcd v3 HTTP/JSON endpoint many small questions and write down what it answers.
+"""Send many small requests to an etcd v3 HTTP/JSON endpoint and record the responses.
 
-    ask_etcd.py URL > answers.txt              a transcript, the same for every server that behaves the same
-    ask_etcd.py URL --compare answers.txt      print each difference; exit 1 if there is one
-    ask_etcd.py URL --only range txn           some groups only (with --compare too)
+    python -m tests.interop.ask_etcd URL > answers.txt          write a transcript
+    python -m tests.interop.ask_etcd URL --compare answers.txt  print the differences; exit 1 if there are any
+    python -m tests.interop.ask_etcd URL --only range txn       run only these groups
 
-The server should hold nothing else and have no other user while this runs: keys under `pr/` are deleted.
-What may differ between servers is written as a placeholder. `<r+3>` is a revision, three above the one that the
-group of cases began with; a header of four fields that are all as they should be is written as its revision alone.
-Bytes are written as b'text' where the answer had their base64. Lines that begin with `#` are not compared.
+The server should be empty and have no other clients. Keys under `pr/` are deleted.
+
+Server-specific values appear as placeholders, so servers that behave alike produce the same transcript. `<r+3>` is the
+group's initial revision plus three. A valid header is reduced to its revision. Base64 fields are shown as b'text'.
+Lines that start with `#` are not compared.
 """
 
 import argparse
@@ -31,7 +31,7 @@ def read_transcript(text: str) -> dict[str, list[str]]:
 
 
 def differences(wanted: dict[str, list[str]], found: dict[str, list[str]]) -> dict[str, list[str]]:
-    """The cases that differ, each as a diff: `-` the transcript's and `+` the server's lines."""
+    """Return a diff for each case that differs, with `-` for the transcript and `+` for the server."""
     differing = {}
     for title in wanted | found:
         old, new = (
@@ -53,13 +53,13 @@ def main() -> int:
     options = parser.parse_args()
     probe = Probe(options.url)
     if probe.send("/version", method="GET").status == 0:
-        parser.exit(2, f"no HTTP answer from {options.url}\n")
+        parser.exit(2, f"no HTTP response from {options.url}\n")
     for group in options.only:
         try:
             probe.begin(group)
             GROUPS[group](probe)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            probe.write("broken off by an answer of another shape", [f"{type(error).__name__}: {error}"])
+            probe.write("aborted by an unexpected response", [f"{type(error).__name__}: {error}"])
     if options.compare:
         transcript = read_transcript(options.compare.read_text())
         wanted = {title: lines for title, lines in transcript.items() if title.split("/")[0] in options.only}
@@ -69,7 +69,7 @@ def main() -> int:
         print(f"{len(probe.cases)} cases, {len(differing)} differ")
         return 1 if differing else 0
     version = probe.send("/version", method="GET").json.get("etcdserver")
-    print(f"# What etcd {version} answers; ask_etcd.py says how to read it.\n")
+    print(f"# Responses of etcd {version}; ask_etcd.py explains the format.\n")
     for title, lines in probe.cases.items():
         print(f"== {title}", *lines, "", sep="\n")
     return 0

@@ -1,4 +1,4 @@
-"""The questions that ask_etcd.py asks, in groups. Keys lie under `pr/`; each group starts without any."""
+"""The groups of requests that ask_etcd.py sends. All keys are under `pr/`, and each group starts with none."""
 
 import base64
 import time

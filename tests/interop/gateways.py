@@ -1,4 +1,4 @@
-"""Three nodes, and beside each a gateway for programs that speak etcd."""
+"""Runs one zraft-etcd gateway for each node of a cluster."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from zraft.testing import Cluster
 
 
 class Gateways:
-    """`urls` and `processes`: of the gateways, in the order of the nodes. Each asks the node beside it first. `key`: a
-    file with the key of all."""
+    """Gateways that each prefer their own node and share a credentials file.
+
+    `urls` and `processes` are in node order.
+    """
 
     def __init__(self, cluster: Cluster, key: Path | None = None) -> None:
         ports = PortReservation()

@@ -1,4 +1,4 @@
-"""Programs that speak etcd do with zraft what they do with etcd."""
+"""Real etcd clients work with zraft-etcd."""
 
 import shutil
 import subprocess
@@ -15,14 +15,14 @@ from zraft.recipes import Lock
 
 CLIENTS = Path(__file__).parent / "clients"
 GO_PACKAGES = Path("/usr/share/gocode")
-"""Where Debian puts them: golang-etcd-server-dev."""
+"""Where Debian's golang-etcd-server-dev installs its Go packages."""
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
 def python() -> Iterator[str]:
-    """A Python with the clients' packages. It is where every user may read: PostgreSQL does not run as root."""
+    """An interpreter with the client packages. It is world-readable, because PostgreSQL cannot run as root."""
     folder = Path(tempfile.mkdtemp(prefix="etcd-clients-"))
     folder.chmod(0o755)
     subprocess.run([shutil.which("python3", path="/usr/bin") or sys.executable, "-m", "venv", folder], check=True)
@@ -71,7 +71,7 @@ def test_python_clients(gateways: Gateways, python: str, client: str) -> None:
 @pytest.mark.skipif(not list(Path("/usr/lib/postgresql").glob("*/bin")), reason="needs PostgreSQL")
 @pytest.mark.parametrize("is_all_at_once", [False, True])
 def test_patroni_fails_over(gateways: Gateways, python: str, is_all_at_once: bool) -> None:
-    """Also when the leader of zraft and a gateway are killed together with that of PostgreSQL."""
+    """Failover also works if zraft's leader and a gateway are killed together with the PostgreSQL primary."""
     leader = gateways.cluster.leader()
     gateway = gateways.processes[list(gateways.cluster.nodes).index(leader.name)]
     kills = [f"--kill={leader.pid}", f"--kill={gateway.pid}"] if is_all_at_once else []

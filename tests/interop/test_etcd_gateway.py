@@ -37,10 +37,10 @@ def test_watches_and_leases_outlive_their_node(gateways: Gateways) -> None:
     assert probe.send(RANGE, key("leased")).json["count"] == "1"
 
 
-def test_the_role_of_its_key_limits_a_gateway() -> None:
-    with Cluster(with_keys=True) as cluster:
-        assert cluster.key is not None
-        reader = folder.add(cluster.key.parent, "reader", Role.READ)
+def test_a_gateway_is_limited_to_the_role_of_its_credentials() -> None:
+    with Cluster(auth=True) as cluster:
+        assert cluster.credentials is not None
+        reader = folder.add(cluster.credentials.parent, "reader", Role.READ)
         cluster.start()
         with cluster.client() as client:
             client.set("pr/a", "1")

@@ -1,4 +1,4 @@
-"""A real Prometheus scrapes three nodes, answers what the dashboard asks, and its alerts fire and end."""
+"""With a real Prometheus scraping three nodes, the dashboard has data, and the alerts fire and resolve."""
 
 import json
 import re
@@ -82,8 +82,8 @@ def prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
 
 
 @pytest.fixture
-def quick_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
-    """Its rules are the shipped ones, but what is a minute there takes two seconds."""
+def fast_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
+    """Prometheus with the shipped rules, in which every minute is shortened to two seconds."""
     rules = tmp_path / "rules.yml"
     rules.write_text(re.sub(r"\b(\d+)m\b", lambda minutes: f"{2 * int(minutes[1])}s", RULES.read_text()))
     yield from run_prometheus(tmp_path, cluster, rules)
@@ -115,7 +115,7 @@ def test_the_dashboard_has_data_and_a_rolling_restart_fires_no_alert(
 ) -> None:
     panels = json.loads((DEPLOY / "grafana" / "dashboard.json").read_text())["panels"]
     expressions = {target["expr"] for panel in panels for target in panel["targets"]}
-    expressions = {expression.removesuffix(" > 0") for expression in expressions}  # restarts: none is as it should be
+    expressions = {expression.removesuffix(" > 0") for expression in expressions}  # a healthy node has 0 restarts
 
     def unanswered() -> set[str]:
         return {each for each in expressions if not prometheus.get("query", query=each).get("result")}
@@ -135,12 +135,12 @@ def separate_all(cluster: Cluster) -> None:
     cluster.partition(*([name] for name in cluster.nodes))
 
 
-def end_a_node(cluster: Cluster) -> None:
+def kill_a_node(cluster: Cluster) -> None:
     cluster.kill_node("n1")
 
 
 def write_without_one_member(cluster: Cluster) -> None:
-    """The entries hold no valid command, but they are entries."""
+    """Make a member fall behind. Invalid commands suffice, because they still become log entries."""
     cluster.isolate(cluster.followers()[0].name)
     leader = cluster.leader()
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
@@ -168,7 +168,7 @@ def depose_leaders(cluster: Cluster) -> None:
 
 def use_up_files(cluster: Cluster) -> None:
     node = cluster.nodes["n1"]
-    limit = len(list(Path(f"/proc/{node.pid}/fd").iterdir())) + 4  # so that it can still be asked
+    limit = len(list(Path(f"/proc/{node.pid}/fd").iterdir())) + 4  # enough to accept scrapes
     resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (limit, limit))
 
 
@@ -178,10 +178,10 @@ def restart(cluster: Cluster) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("alert", "harm", "mend"),
+    ("alert", "cause", "fix"),
     [
         ("ZraftNoLeader", separate_all, Cluster.heal),
-        ("ZraftNodeDown", end_a_node, restart),
+        ("ZraftNodeDown", kill_a_node, restart),
         ("ZraftMemberBehind", write_without_one_member, Cluster.heal),
         ("ZraftDiskFull", fill_a_disk, Cluster.heal),
         ("ZraftDiskSlow", slow_a_disk, Cluster.heal),
@@ -189,21 +189,21 @@ def restart(cluster: Cluster) -> None:
         ("ZraftOpenFiles", use_up_files, restart),
     ],
 )
-def test_alerts_fire_and_end(
+def test_alerts_fire_and_resolve(
     cluster: Cluster,
-    quick_prometheus: Prometheus,
+    fast_prometheus: Prometheus,
     load: None,
     alert: str,
-    harm: Callable[[Cluster], None],
-    mend: Callable[[Cluster], None],
+    cause: Callable[[Cluster], None],
+    fix: Callable[[Cluster], None],
 ) -> None:
     scraped = "count(zraft_keys > 0) == 3"
-    eventually("all nodes are scraped", lambda: quick_prometheus.get("query", query=scraped).get("result"), 60)
-    assert quick_prometheus.firing() == set()
+    eventually("all nodes are scraped", lambda: fast_prometheus.get("query", query=scraped).get("result"), 60)
+    assert fast_prometheus.firing() == set()
     times = []
-    for change, expected in ((harm, {alert}), (mend, set())):
+    for change, expected in ((cause, {alert}), (fix, set())):
         change(cluster)
         began = time.monotonic()
-        eventually(f"{expected} fire", lambda expected=expected: quick_prometheus.firing() == expected, 60)
+        eventually(f"{expected} fire", lambda expected=expected: fast_prometheus.firing() == expected, 60)
         times.append(time.monotonic() - began)
     print("{} fired after {:.0f} s, and ended after {:.0f} s".format(alert, *times))

@@ -314,7 +314,7 @@ async def test_an_async_mirror_recovers_from_an_outage(node, other, monkeypatch)
         assert config["c/b"] == b"2"
 
 
-def test_a_key_can_be_deleted_while_somebody_iterates_over_a_mirror(client):
+def test_a_key_can_be_deleted_during_iteration_over_a_mirror(client):
     client.set_many({"c/b": "2", "c/a": "1"})
     with Mirror(client, "c/") as config:
         items, values = iter(config.items()), iter(config.values())
@@ -324,7 +324,7 @@ def test_a_key_can_be_deleted_while_somebody_iterates_over_a_mirror(client):
         assert (list(items), list(values)) == ([(b"c/b", b"2")], [b"2"])
 
 
-def test_a_mirror_goes_on_in_a_forked_process(client):
+def test_a_mirror_keeps_updating_in_a_forked_process(client):
     with Mirror(client, "c/") as config:
 
         def in_child():

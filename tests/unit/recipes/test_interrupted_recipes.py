@@ -10,7 +10,7 @@ from zraft.recipes import Lock, Queue
 
 
 class Interrupted(BaseException):
-    """Raised at a line of the recipes."""
+    """Simulates an exception from a signal handler."""
 
 
 def is_interrupted(function, at):

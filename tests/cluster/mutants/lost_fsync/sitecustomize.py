@@ -1,7 +1,7 @@
-"""If this folder is on PYTHONPATH, nodes acknowledge writes before they are synced, and SIGKILL loses those.
+"""With this directory on PYTHONPATH, nodes acknowledge writes before they are synced, and SIGKILL loses those.
 
-What a node writes into its preallocated files stays in memory until it is 300 ms old, even if the node syncs it. This
-is how a disk with an unsafe cache behaves when the machine loses power.
+Writes to preallocated files stay in memory for 300 ms even after an fsync, like those to a disk whose volatile cache
+is lost in a power failure.
 """
 
 import os

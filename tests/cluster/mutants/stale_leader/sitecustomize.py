@@ -1,4 +1,4 @@
-"""If this folder is on PYTHONPATH, leaders answer reads without asking other nodes, and never step down."""
+"""With this directory on PYTHONPATH, leaders serve reads without confirming a quorum, and never step down."""
 
 import sys
 

@@ -1,6 +1,6 @@
-"""A cluster with keys, as plain ZeroMQ sockets find it: nothing gets in that should not.
+"""Authentication and authorization on a real cluster.
 
-The sockets are not those of zraft's client, so that a bug in the client cannot hide one in the nodes.
+The tests use plain ZeroMQ sockets, so that a bug in zraft's client cannot hide one in the nodes.
 """
 
 import json
@@ -13,7 +13,7 @@ import msgpack
 import pytest
 import zmq
 
-from zraft.auth import directory as keys
+from zraft.auth import directory as auth_directory
 from zraft.auth.files import read_client_key, read_cluster_key
 from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
@@ -23,17 +23,17 @@ from zraft.testing import Cluster
 from zraft.wire import ReplyStatus, RequestKind
 
 SECONDS = 5.0
-SHUT_OUT_SECONDS = 1.0
-"""How long a test waits to see that nothing comes. A handshake on this machine takes milliseconds."""
-FOLLOW_SECONDS = 2.0
-"""How soon a node follows a change of its file `clients`."""
+NO_RESPONSE_SECONDS = 1.0
+"""How long to wait to confirm that no response arrives. A local handshake takes milliseconds."""
+RELOAD_SECONDS = 2.0
+"""How long a node may take to reload its access list."""
 
 NODES = 3
 
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    with Cluster(NODES, tmp_path_factory.mktemp("keys") / "cluster", with_keys=True) as cluster:
+    with Cluster(NODES, tmp_path_factory.mktemp("keys") / "cluster", auth=True) as cluster:
         cluster.start()
         yield cluster
         complaints = cluster.complaints()
@@ -49,8 +49,8 @@ def cluster(running):
     return running
 
 
-class Keys:
-    """Adds and removes clients of the cluster, and connects them."""
+class Clients:
+    """Edits the access list and opens raw connections."""
 
     def __init__(self, cluster):
         self.folder = cluster.folder / "keys"
@@ -59,24 +59,24 @@ class Keys:
         self.sockets = []
 
     def add(self, name, role=Role.WRITE):
-        """Returns the key of a new client, once all nodes let it in."""
-        path = keys.add(self.folder, name, role)
-        fingerprint = keys.read_clients(self.folder).fingerprint()
+        """Add a client, wait until all nodes accept it, and return its credentials."""
+        path = auth_directory.add(self.folder, name, role)
+        fingerprint = auth_directory.read_clients(self.folder).fingerprint()
         self.wait(fingerprint)
         return read_client_key(path)
 
     def remove(self, name):
-        keys.remove(self.folder, name)
+        auth_directory.remove(self.folder, name)
 
     def wait(self, fingerprint):
         def follow():
             reports = self.cluster.statuses().values()
             return len(reports) == NODES and {report["access"]["fingerprint"] for report in reports} == {fingerprint}
 
-        eventually("all nodes follow the file", follow, FOLLOW_SECONDS + SECONDS)
+        eventually("all nodes have reloaded the access list", follow, RELOAD_SECONDS + SECONDS)
 
     def connect(self, endpoint, security):
-        """A socket with this key, which may be none."""
+        """Return a socket that connects with the credentials `security`, which may be None."""
         dealer = self.context.socket(zmq.DEALER)
         dealer.linger = 0
         if security is not None:
@@ -90,20 +90,20 @@ class Keys:
 
 
 @pytest.fixture
-def people(cluster):
-    made = Keys(cluster)
+def clients(cluster):
+    made = Clients(cluster)
     yield made
     made.close()
 
 
 def send(dealer, kind, body=b""):
-    """A socket whose connection was refused takes nothing, and would wait for ever."""
+    """Send without blocking, because a socket whose handshake was rejected would block forever."""
     with suppress(zmq.Again):
         dealer.send(msgpack.packb([1, [[1, int(kind), body]]]), zmq.NOBLOCK)
 
 
 def ask(dealer, kind, body=b"", seconds=SECONDS):
-    """(status, body) of the answer; None: there was none."""
+    """Send a request and return the response as (status, body), or None on timeout."""
     send(dealer, kind, body)
     return answer(dealer, seconds)
 
@@ -115,35 +115,35 @@ def answer(dealer, seconds=SECONDS):
     return ReplyStatus(status), body
 
 
-def known(cluster):
-    return read_client_key(cluster.key)
+def admin_credentials(cluster):
+    return read_client_key(cluster.credentials)
 
 
 @pytest.mark.essential
-def test_only_a_known_key_gets_in(cluster, people):
-    admin = known(cluster)
+def test_only_known_credentials_are_accepted(cluster, clients):
+    admin = admin_credentials(cluster)
     stranger = ClientSecurity(new_pair(), admin.cluster)
     leader = cluster.leader()
-    assert ask(people.connect(leader.endpoint, admin), RequestKind.PING) == (ReplyStatus.OK, b"")
+    assert ask(clients.connect(leader.endpoint, admin), RequestKind.PING) == (ReplyStatus.OK, b"")
     before = leader_status(cluster)
-    shut_out = [
-        people.connect(leader.endpoint, None),
-        people.connect(leader.endpoint, stranger),
-        people.connect(leader.endpoint, ClientSecurity(admin.pair, new_pair().public)),
-        people.connect(leader.peer, None),
-        people.connect(leader.peer, stranger),
-        people.connect(leader.peer, admin),
+    rejected = [
+        clients.connect(leader.endpoint, None),
+        clients.connect(leader.endpoint, stranger),
+        clients.connect(leader.endpoint, ClientSecurity(admin.pair, new_pair().public)),
+        clients.connect(leader.peer, None),
+        clients.connect(leader.peer, stranger),
+        clients.connect(leader.peer, admin),
     ]
-    for dealer in shut_out:
+    for dealer in rejected:
         send(dealer, RequestKind.PING)
-    time.sleep(SHUT_OUT_SECONDS)
-    assert [dealer.poll(0) for dealer in shut_out] == [0] * len(shut_out)
+    time.sleep(NO_RESPONSE_SECONDS)
+    assert [dealer.poll(0) for dealer in rejected] == [0] * len(rejected)
     after = leader_status(cluster)
-    assert after["access_refused"] - before["access_refused"] >= 3  # the others do not come as far as that
+    assert after["access_refused"] - before["access_refused"] >= 3  # the rest fail earlier in the handshake
     assert after["peer_dropped_in"] == before["peer_dropped_in"]
     # Its address is not known if the connection is closed before the node has looked at it.
-    told = re.compile("refused a client at (127.0.0.1|an unknown address): it presents no key")
-    eventually("the log tells who had no key", lambda: told.search(leader.log()))
+    pattern = re.compile("refused a client at (127.0.0.1|an unknown address): it presents no key")
+    eventually("the log tells who had no key", lambda: pattern.search(leader.log()))
 
 
 def leader_status(cluster):
@@ -151,35 +151,34 @@ def leader_status(cluster):
 
 
 @pytest.mark.essential
-def test_a_removed_key_is_refused_on_its_open_connection_and_where_it_waits(cluster, people):
-    key = people.add("leaver")
+def test_revoked_credentials_are_rejected_on_open_connections_and_watches(cluster, clients):
+    credentials = clients.add("leaver")
     leader = cluster.leader()
-    idle, watching = people.connect(leader.endpoint, key), people.connect(leader.endpoint, key)
+    idle, watching = clients.connect(leader.endpoint, credentials), clients.connect(leader.endpoint, credentials)
     assert ask(idle, RequestKind.PING)[0] == ReplyStatus.OK
     with cluster.client() as client:
         revision = client.set("watched", "before")
         query = encode_query(Query.WATCH, revision, b"watched", b"watched\0")
         send(watching, RequestKind.WATCH, query)
         assert watching.poll(300) == 0
-        people.remove("leaver")
+        clients.remove("leaver")
         began = time.monotonic()
         assert answer(watching)[0] == ReplyStatus.FORBIDDEN
-        assert time.monotonic() - began < FOLLOW_SECONDS
+        assert time.monotonic() - began < RELOAD_SECONDS
         client.set("watched", "after")
     status, body = ask(idle, RequestKind.PING)
     assert (status, body) == (ReplyStatus.FORBIDDEN, b"this node does not know the key of this client (any more)")
     assert watching.poll(300) == 0
-    assert ask(people.connect(leader.endpoint, key), RequestKind.PING, seconds=SHUT_OUT_SECONDS) is None
+    assert ask(clients.connect(leader.endpoint, credentials), RequestKind.PING, seconds=NO_RESPONSE_SECONDS) is None
 
-    again = people.add("leaver", Role.ADMIN)
+    again = clients.add("leaver", Role.ADMIN)
     assert ask(idle, RequestKind.PING)[0] == ReplyStatus.FORBIDDEN
-    assert ask(people.connect(leader.endpoint, again), RequestKind.PING)[0] == ReplyStatus.OK
+    assert ask(clients.connect(leader.endpoint, again), RequestKind.PING)[0] == ReplyStatus.OK
 
 
-def test_while_the_authenticator_is_dead_nobody_new_gets_in_and_open_connections_go_on(cluster, people):
-    """It is killed whenever it has something to do, so that it never answers."""
-    leader, key = cluster.leader(), known(cluster)
-    open_one = people.connect(leader.endpoint, key)
+def test_an_authenticator_crash_keeps_connections_open_and_admits_no_unknown_client(cluster, clients):
+    leader, credentials = cluster.leader(), admin_credentials(cluster)
+    open_one = clients.connect(leader.endpoint, credentials)
     assert ask(open_one, RequestKind.PING)[0] == ReplyStatus.OK
     fault = json.dumps({"op": "kill-actor", "actor": "authenticator", "boundary": 0}).encode()
     incarnation = leader_status(cluster)["actors"]["authenticator"]["incarnation"]
@@ -188,21 +187,23 @@ def test_while_the_authenticator_is_dead_nobody_new_gets_in_and_open_connections
     eventually(
         "it is started again", lambda: leader_status(cluster)["actors"]["authenticator"]["incarnation"] > incarnation
     )
-    assert ask(people.connect(leader.endpoint, ClientSecurity(new_pair(), key.cluster)), 6, seconds=0.5) is None
-    assert ask(people.connect(leader.endpoint, key), RequestKind.PING)[0] == ReplyStatus.OK
+    assert (
+        ask(clients.connect(leader.endpoint, ClientSecurity(new_pair(), credentials.cluster)), 6, seconds=0.5) is None
+    )
+    assert ask(clients.connect(leader.endpoint, credentials), RequestKind.PING)[0] == ReplyStatus.OK
     assert ask(open_one, RequestKind.STATUS)[0] == ReplyStatus.OK
 
 
-def test_a_killed_frontend_learns_the_roles_again(cluster, people):
-    leader, key = cluster.leader(), people.add("reader", Role.READ)
-    dealer = people.connect(leader.endpoint, key)
+def test_roles_are_enforced_after_a_frontend_crash(cluster, clients):
+    leader, credentials = cluster.leader(), clients.add("reader", Role.READ)
+    dealer = clients.connect(leader.endpoint, credentials)
     assert ask(dealer, RequestKind.WRITE, b"x")[0] == ReplyStatus.FORBIDDEN
     cluster.kill_actor(leader.name, "frontend")
     eventually("it serves again", lambda: (ask(dealer, RequestKind.PING, seconds=0.5) or [None])[0] == ReplyStatus.OK)
     assert ask(dealer, RequestKind.WRITE, b"x")[0] == ReplyStatus.FORBIDDEN
 
 
-def test_json_lines_do_what_the_config_allows(cluster):
+def test_the_json_port_has_the_configured_role(cluster):
     with socket.create_connection(("127.0.0.1", cluster.nodes["n2"].json_port), SECONDS) as connection:
         connection.sendall(b'{"op": "set", "key": "j", "value": "1"}\n')
         assert json.loads(connection.makefile().readline())["ok"]

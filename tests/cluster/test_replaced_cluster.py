@@ -1,4 +1,4 @@
-"""A new, empty cluster replaces an earlier one at the same addresses, while clients of the earlier one go on."""
+"""An empty cluster replaces an earlier one at the same addresses, while the old clients keep running."""
 
 import shutil
 import threading
@@ -9,11 +9,11 @@ import pytest
 from zraft import Compacted, OutcomeUnknown, Unavailable
 
 NOTICE_SECONDS = 20.0
-"""How long a watch may take to notice it, on a busy machine."""
+"""How long a watch may take to detect the replacement on a busy machine."""
 
 
 class Writer(threading.Thread):
-    """Sets each key once. `acknowledged`: (key, number of the cluster at the call, number at the answer)."""
+    """Sets each key once. `acknowledged` lists (key, cluster number at the request, cluster number at the response)."""
 
     def __init__(self, trial, client, name):
         super().__init__(name=name)
@@ -36,29 +36,28 @@ class Writer(threading.Thread):
 
 
 class Watcher(threading.Thread):
-    """Watches one cluster. `told`: the keys of its changes. `is_forgotten`: set when it learns that the cluster is
-    gone."""
+    """Collects changed keys in `received`, and sets `is_compacted` when the watch detects that its cluster is gone."""
 
     def __init__(self, client):
         super().__init__()
         self.watch = client.watch(b"", prefix=True)
-        self.told = []
-        self.is_told = threading.Event()
-        self.is_forgotten = threading.Event()
+        self.received = []
+        self.has_received = threading.Event()
+        self.is_compacted = threading.Event()
 
     def run(self):
         try:
             for change in self.watch:
-                self.told.append(change.key)
-                self.is_told.set()
+                self.received.append(change.key)
+                self.has_received.set()
         except Compacted:
-            self.is_forgotten.set()
+            self.is_compacted.set()
         except Unavailable:
             return  # the test is over
 
 
 class Trial:
-    """The clusters that replace each other. `number`: of the present one; 0: there is none."""
+    """A sequence of clusters. `number` identifies the current one, and is 0 during a replacement."""
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -67,7 +66,7 @@ class Trial:
         self.writers = []
         self.seen = set()
 
-    def found_anew(self, number):
+    def replace_cluster(self, number):
         self.number = 0
         for node in self.cluster.nodes.values():
             node.kill()
@@ -92,7 +91,7 @@ class Trial:
 
 
 @pytest.mark.parametrize("times", [2, pytest.param(20, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
-def test_clients_and_watches_of_earlier_clusters(make_cluster, times):
+def test_clients_and_watches_handle_a_replaced_cluster(make_cluster, times):
     cluster = make_cluster()
     trial = Trial(cluster)
     clients = [cluster.client(timeout=20.0)]
@@ -103,18 +102,18 @@ def test_clients_and_watches_of_earlier_clusters(make_cluster, times):
     try:
         for number in range(1, times + 2):
             if number > 1:
-                trial.found_anew(number)
-                assert watchers[-1].is_forgotten.wait(NOTICE_SECONDS), "it is silent"
+                trial.replace_cluster(number)
+                assert watchers[-1].is_compacted.wait(NOTICE_SECONDS), "the watch missed the replacement"
                 clients.append(cluster.client(timeout=20.0))
                 writers.append(Writer(trial, clients[-1], f"client {number}"))
                 writers[-1].start()
-                watchers.append(Watcher(clients[number % len(clients)]))  # of this client, or of an earlier one
+                watchers.append(Watcher(clients[number % len(clients)]))  # on this client or an earlier one
                 watchers[-1].start()
-            assert watchers[-1].is_told.wait(NOTICE_SECONDS)
+            assert watchers[-1].has_received.wait(NOTICE_SECONDS)
             time.sleep(0.5)
             trial.check(clients[0])
         failed = sum(writer.failed for writer in writers)
-        assert failed <= times * len(writers), "more than the calls that were under way"
+        assert failed <= times * len(writers), "only calls in flight may fail"
     finally:
         trial.over = True
         for writer in writers:

@@ -1,4 +1,4 @@
-"""A cluster of 0.1.0 is given keys, as docs/SECURITY.md says, and later others."""
+"""Enables authentication on a 0.1.0 cluster as docs/SECURITY.md describes, then rotates its credentials."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ THREADS = [
     ["snapshot_writer"],
     ["json_gateway"],
 ]
-"""The list that 0.1.0 documents. It knows no authenticator."""
+"""The thread layout that 0.1.0 documents, which has no authenticator."""
 VALUES = {f"k{number}": str(number).encode() for number in range(50)}
 PAUSE_SECONDS = 15.0
-"""Longer than a change takes even on a busy machine."""
+"""An upper bound on the downtime, even on a busy machine."""
 
 
-def change_over(cluster: Cluster, at_once: bool) -> None:
-    """Give the nodes of the cluster the present version and the keys in its folder, by a restart of each."""
+def restart_with_auth(cluster: Cluster, at_once: bool) -> None:
+    """Restart every node with the current version and the credentials in the cluster's directory."""
     for node in cluster.nodes.values():
         node.code = PRESENT_CODE
         node.config["keys"] = str(cluster.folder / "keys")
@@ -41,8 +41,8 @@ def change_over(cluster: Cluster, at_once: bool) -> None:
             node.start()
 
 
-def pause(cluster: Cluster, change: Callable[[], None]) -> float:
-    """Make a change, and return how many seconds after its begin a client with the new key reads all values."""
+def measure_downtime(cluster: Cluster, change: Callable[[], None]) -> float:
+    """Make a change, and return the seconds until a client with the new credentials can read all values."""
     began = time.monotonic()
     change()
     while True:
@@ -55,14 +55,14 @@ def pause(cluster: Cluster, change: Callable[[], None]) -> float:
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_released_cluster_is_given_keys_and_later_others(releases: dict[str, Path], at_once: bool) -> None:
+def test_authentication_is_enabled_and_credentials_are_rotated(releases: dict[str, Path], at_once: bool) -> None:
     with Cluster(releases["0.1.0"], insecure=True, threads=THREADS) as cluster:
         cluster.start()
         with cluster.client() as client:
             for key, value in VALUES.items():
                 client.set(key, value)
         keys.create(cluster.folder / "keys")
-        first = pause(cluster, lambda: change_over(cluster, at_once))
+        first = measure_downtime(cluster, lambda: restart_with_auth(cluster, at_once))
         assert "`insecure: true` changes nothing" in cluster.nodes["n1"].log()
         with (
             pytest.raises(ZraftError, match="only lets in who has a key"),
@@ -75,8 +75,8 @@ def test_a_released_cluster_is_given_keys_and_later_others(releases: dict[str, P
         with Client(cluster.endpoints, PAUSE_SECONDS, key) as client:
             assert client.get("k1") == VALUES["k1"]
             keys.renew(cluster.folder / "keys")
-            second = pause(cluster, lambda: change_over(cluster, at_once))
-            assert client.get("k1") == VALUES["k1"], "a program follows its file"
+            second = measure_downtime(cluster, lambda: restart_with_auth(cluster, at_once))
+            assert client.get("k1") == VALUES["k1"], "a client reloads its credentials"
         (cluster.folder / "old.key").write_text(old)
         with Client(cluster.endpoints, 1.0, cluster.folder / "old.key") as client, pytest.raises(ZraftError):
             client.get("k1")
