@@ -79,6 +79,9 @@ def describe(value: Any) -> dict[str, Any]:
     if inspect.isclass(value):
         # These bases matter to `except` clauses and tuple unpacking.
         bases = [base.__name__ for base in value.__mro__[1:] if issubclass(base, (BaseException, tuple))]
+        # A renamed exception can still be caught under its alias.
+        errors = vars(import_module("zraft.errors"))
+        bases += [name for name, error in errors.items() if error in value.__mro__[1:] and name not in bases]
         return {"is": "class", "bases": bases, "parameters": parameters(value)}
     if isinstance(value, (classmethod, staticmethod)):
         value = value.__func__
