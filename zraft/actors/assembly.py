@@ -22,6 +22,7 @@ from zraft.actors.transport import Transport
 from zraft.bus.actor import ActorSpec, Context
 from zraft.messages import FaultRequest
 from zraft.raft import Address, Membership, Settings
+from zraft.status import ProcessStatus
 from zraft.storage import SnapshotStore, WriteAheadLog
 
 if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
@@ -74,7 +75,7 @@ class Parts(NamedTuple):
     """Tells the service manager how the node is; None: there is none."""
     parse_fault: Callable[[bytes], FaultRequest] | None = None
     """Reads a request to inject a fault; None: the node accepts none."""
-    facts: Mapping[str, Any] = {}
+    facts: ProcessStatus = {}
     """What the node's status says besides what the actors know."""
     classes: Classes = Classes()
     history_bytes: int | None = None
@@ -122,7 +123,7 @@ def actor_specs(parts: Parts) -> list[ActorSpec]:
         keys = parts.keys
         specs.append(ActorSpec("authenticator", lambda c: Authenticator(c, keys), {"zap": parts.zap}))
     if parts.http is not None or parts.notify is not None:
-        facts = {"node": node, **parts.facts}
+        facts: ProcessStatus = {"node": node, **parts.facts}
         others = [*(spec.name for spec in specs), "supervisor"]
         specs.append(ActorSpec("monitor", lambda c: Monitor(c, others, facts, parts.notify), parts.http or {}))
     names = [spec.name for spec in specs]

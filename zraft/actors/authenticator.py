@@ -7,12 +7,13 @@ next incarnation still answers what was asked meanwhile.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from zraft.auth.access import RefusalLog
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.bus.actor import Actor, Context
 from zraft.messages import KnownKeys
+from zraft.status import AuthenticatorStatus
 
 if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
     from zraft.auth.node import NodeKeys
@@ -72,7 +73,7 @@ class Authenticator(Actor):
                 reason = _REASONS.get(question.domain, "")
                 self.refusals.add(self.context.now_ms(), question.address, f"the key {question.key}", reason)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> AuthenticatorStatus:
         """Tell which `clients` is in force, and what is wrong with the file."""
         clients = self.keys.clients
         return {

@@ -19,6 +19,7 @@ from zraft.client import requests, txn
 from zraft.client.pages import read_pages
 from zraft.client.protocol.core import ClientCore
 from zraft.errors import InvalidRequest, OutcomeUnknown, ZraftError
+from zraft.status import JsonGatewayStatus
 
 TIMEOUT_SECONDS = 5.0
 MAX_LINE_BYTES = 2 * 1024 * 1024
@@ -211,7 +212,7 @@ class JsonGateway(Actor):
     def now(self) -> float:
         return self.context.now_ms() / 1000
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> JsonGatewayStatus:
         return {"json_connections": len(self.connections), "json_dropped_in": self.dropped}
 
 

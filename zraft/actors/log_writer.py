@@ -28,6 +28,7 @@ from zraft.messages import (
     Recovered,
     SaveClusterId,
 )
+from zraft.status import LogWriterStatus
 from zraft.storage import Batch, BatchFields, HardState, WriteAheadLog
 from zraft.storage import DiskFull as NoSpace
 
@@ -190,7 +191,7 @@ class LogWriter(Actor):
     def on_stop(self) -> None:
         self.log.close()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> LogWriterStatus:
         return {
             "log_writes": self.writes,
             "log_write_times": self.write_times.report(),

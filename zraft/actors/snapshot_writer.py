@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import Literal
 
 from zraft.bus.actor import Actor, Context
 from zraft.messages import (
@@ -20,6 +20,7 @@ from zraft.messages import (
     SnapshotWritten,
     WriteSnapshot,
 )
+from zraft.status import SnapshotWriterStatus
 from zraft.storage import CorruptSnapshot, DiskFull, SnapshotStore, UnsupportedVersion
 
 Kind = Literal["local", "received"]
@@ -121,11 +122,12 @@ class SnapshotWriter(Actor):
     def on_stop(self) -> None:
         self.store.close()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> SnapshotWriterStatus:
         newest = self.store.newest
-        pending = {kind: {"index": index, "bytes": size} for kind, (index, _, size) in self.unfinished.items()}
         return {
             "snapshot_bytes": newest.size if newest else 0,
             "snapshot_age_seconds": (self.context.now_ms() - self.saved_ms) // 1000,
-            "snapshots_unfinished": pending,
+            "snapshots_unfinished": {
+                kind: {"index": index, "bytes": size} for kind, (index, _, size) in self.unfinished.items()
+            },
         }

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from zraft.bus.actor import Actor, Context
-from zraft.levels import HIGHEST_LEVEL
+from zraft.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, NodeFound, Outbound, WhoAreYou
 from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
+from zraft.status import TransportStatus
 from zraft.wire import WireError
 from zraft.wire.parts import LARGE_BYTES, LEVEL_WITH_PARTS, Part, Receiving, Sending
 from zraft.wire.peers import (
@@ -59,7 +60,12 @@ class Transport(Actor):
         self.taken: dict[tuple[str, int], int] = {}  # (peer, its store id) -> the last part that has arrived
         self.levels: dict[str, int] = {}  # the feature levels of other nodes, as consensus was told them
         self.new_levels: list[tuple[str, int]] = []
-        self.counts = {"peer_frames_in": 0, "peer_frames_out": 0, "peer_dropped_in": 0, "peer_dropped_out": 0}
+        self.counts: TransportStatus = {
+            "peer_frames_in": 0,
+            "peer_frames_out": 0,
+            "peer_dropped_in": 0,
+            "peer_dropped_out": 0,
+        }
         self.refused: set[str] = set()  # reasons that were logged once
         self.handlers |= {Outbound: self.on_outbound, Identity: self.on_identity, FindNode: self.on_find_node}
 
@@ -70,7 +76,7 @@ class Transport(Actor):
         self.identity = message
         self.alternate_addresses.clear()
         # Consensus may have been restarted, and then takes every node to know level 1 only.
-        self.new_levels += [(node, level) for node, level in self.levels.items() if level > 1]
+        self.new_levels += [(node, level) for node, level in self.levels.items() if level > LEVEL_1]
         known = {address for address, _ in message.peers.values()}
         self.temporary_links = {
             name: address
@@ -250,7 +256,7 @@ class Transport(Actor):
 
     def goes_in_parts(self, peer: str, bodies: list[bytes]) -> bool:
         """Leave these messages to `Sending` if they have to go in parts, or to wait for one that does."""
-        if self.levels.get(peer, 1) < LEVEL_WITH_PARTS:
+        if self.levels.get(peer, LEVEL_1) < LEVEL_WITH_PARTS:
             return False
         if peer not in self.sending:
             self.sending[peer] = Sending(self.context.rng)
@@ -278,7 +284,7 @@ class Transport(Actor):
         self.counts["peer_frames_out" if sent else "peer_dropped_out"] += 1
         return sent
 
-    def status(self) -> dict[str, Any]:
-        counts = dict(self.counts)
+    def status(self) -> TransportStatus:
+        counts = self.counts.copy()
         counts["peer_dropped_in"] += self.port.surplus_parts
         return counts

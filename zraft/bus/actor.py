@@ -83,12 +83,12 @@ class Actor:
     def on_stop(self) -> None:
         """Called when the node stops: release files and connections."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Mapping[str, object]:
         """Return this actor's part of the node's status."""
         return {}
 
     def _on_status_request(self, sender: str, request: StatusRequest) -> None:
-        self.context.send(sender, StatusReply(request.token, self.status()))
+        self.context.send(sender, StatusReply(request.token, dict(self.status())))
 
 
 def earliest(*times_ms: int | None) -> int | None:

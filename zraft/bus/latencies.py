@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
+from zraft.status import LatencyHistogram
+
 BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000)
 
 
@@ -21,5 +23,5 @@ class Latencies:
         self.counts[bisect_left(BOUNDS_MS, took_ms)] += times
         self.sum_ms += took_ms * times
 
-    def report(self) -> dict[str, list[int] | int]:
+    def report(self) -> LatencyHistogram:
         return {"counts": list(self.counts), "sum_ms": self.sum_ms}

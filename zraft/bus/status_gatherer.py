@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, cast
 
 from zraft.bus.actor import Context
 from zraft.messages import Stalled, StatusReply, StatusRequest
+from zraft.status import NodeStatus
 
 DISK_OWNERS = frozenset({"log_writer", "snapshot_writer"})
 DISK_PATIENCE_MS = 300
@@ -15,7 +16,7 @@ their metrics would otherwise be missing just when they matter."""
 PATIENCE_MS = 2_000
 """The timeout for the other actors."""
 
-Done = Callable[[dict[str, Any], set[str]], None]
+Done = Callable[[NodeStatus, set[str]], None]
 """Receives all fields, and the names of the actors that did not respond in time."""
 
 
@@ -40,7 +41,7 @@ class StatusGatherer:
     `sources` names the other actors, and `own` returns the status of the actor itself.
     """
 
-    def __init__(self, context: Context, sources: Sequence[str], own: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, context: Context, sources: Sequence[str], own: Callable[[], Mapping[str, object]]) -> None:
         self._context = context
         self._sources = sources
         self._own = own
@@ -95,4 +96,4 @@ class StatusGatherer:
             query.fields |= self._last_of_disks[name]
         if "consensus" in query.missing and "consensus" in self.stalled:
             query.fields["role"] = "stalled"
-        query.done(query.fields, query.missing)
+        query.done(cast(NodeStatus, query.fields), query.missing)  # each part was type-checked in its actor

@@ -34,6 +34,7 @@ from zraft.messages import (
     StopHost,
     StopRequest,
 )
+from zraft.status import SupervisorStatus
 from zraft.wire import ReplyStatus
 
 MAX_DEATHS = 5  # this many deaths of one actor are tolerated, not counting kills on request,
@@ -301,7 +302,7 @@ class Supervisor(Actor):
         self.exit_status = self._status
         self.context.send("main", StopHost())
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> SupervisorStatus:
         return {
             "faults": self.active_faults(),
             "actors": {

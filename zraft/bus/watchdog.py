@@ -10,10 +10,10 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any
 
 from zraft.bus.actor import Context
 from zraft.messages import HostBusy, Probe, ProbeReply
+from zraft.status import MailboxStatus
 
 PROBE_INTERVAL_MS = 500
 MIN_STALL_MS = 4_000
@@ -78,5 +78,5 @@ class Watchdog:
             self._received.update(reply.received)
         self._backlog = sent - self._received
 
-    def status_of(self, actor: str) -> dict[str, Any]:
+    def status_of(self, actor: str) -> MailboxStatus:
         return {"messages": self._received[actor], "queue": self._backlog[actor], "stalled": actor in self.stalled}

@@ -16,6 +16,7 @@ from zraft.messages import Appended, Apply, Propose, Replies, Timestamps
 from zraft.profiling import stages
 from zraft.profiling.stages import Stages, Stopwatch
 from zraft.raft import Output, Write
+from zraft.status import FrontendStatus
 
 SEND_INTERVAL_MS = 50
 """Timestamps are sent in batches, because a message per write would distort the measurement."""
@@ -65,7 +66,7 @@ class ProfiledFrontend(_Profiled, Frontend):
         """Return the tokens of the writes in this batch."""
         return [token for kind in (WRITE, COMMAND) for token, _ in self.gathered.get(kind, ())]
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> FrontendStatus:
         return {**super().status(), "profile": {"every": self.stopwatch.every, **self.stages.report()}}
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.actors.test_frontend import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
-from zraft.actors.frontend.actor import SNAPSHOT_PIECE_BYTES
+from zraft.actors.frontend.actor import BACKUP_CHUNK_BYTES
 from zraft.actors.frontend.pending import MAX_PENDING_BYTES
 from zraft.messages import ReadSnapshot, Replies, SnapshotRead, TakeSnapshot
 from zraft.wire import unpack_piece
@@ -31,8 +31,8 @@ def test_bytes_of_a_snapshot_come_from_the_snapshot_writer(scene):
     sent = scene.ask((1, SNAPSHOT, READ_START), (2, SNAPSHOT, b'{"index": 20, "offset": 1000}'))
     last = scene.actor.pending.last_token
     assert sent == [
-        ("snapshot_writer", ReadSnapshot(str(last - 1), 0, 0, SNAPSHOT_PIECE_BYTES)),
-        ("snapshot_writer", ReadSnapshot(str(last), 20, 1000, SNAPSHOT_PIECE_BYTES)),
+        ("snapshot_writer", ReadSnapshot(str(last - 1), 0, 0, BACKUP_CHUNK_BYTES)),
+        ("snapshot_writer", ReadSnapshot(str(last), 20, 1000, BACKUP_CHUNK_BYTES)),
     ]
     scene.say("snapshot_writer", SnapshotRead(str(last), 20, 1000, b"rest", 1004))
     [(number, status, body)] = scene.answers()
@@ -81,12 +81,12 @@ def test_the_largest_numbers_can_be_sent_on(scene):
 
 
 def test_what_large_answers_may_wait_at_once_is_bounded(scene):
-    for number in range(2 * MAX_PENDING_BYTES // SNAPSHOT_PIECE_BYTES):
+    for number in range(2 * MAX_PENDING_BYTES // BACKUP_CHUNK_BYTES):
         scene.ask((number, SNAPSHOT, READ_START))
     refused = scene.answers()
     assert {status for _, status, _ in refused} == {BUSY}
     waiting = list(scene.actor.pending.by_token)
-    assert len(waiting) * SNAPSHOT_PIECE_BYTES <= MAX_PENDING_BYTES + SNAPSHOT_PIECE_BYTES
+    assert len(waiting) * BACKUP_CHUNK_BYTES <= MAX_PENDING_BYTES + BACKUP_CHUNK_BYTES
     scene.say("snapshot_writer", *(SnapshotRead(str(token), 20, 0, b"x", 1) for token in waiting))
     assert scene.actor.pending.load.size_bytes == 0
     assert len(scene.ask((1, SNAPSHOT, READ_START))) == 1

@@ -15,6 +15,7 @@ from zraft.actors.monitor.metrics import expose
 from zraft.bus.latencies import Latencies
 from zraft.bus.status_gatherer import DISK_PATIENCE_MS, PATIENCE_MS
 from zraft.messages import StatusReply, StatusRequest
+from zraft.status import NodeStatus
 
 SOURCES = ("log_writer", "consensus", "applier", "supervisor")
 HEALTHY = {"role": "follower", "leader": "n2", "commit_index": 9, "last_applied": 9, "disk_full": False}
@@ -37,6 +38,7 @@ class Scene:
 
     def say(self, silent=(), **fields):
         """All actors but the silent ones answer the question that was asked last."""
+        assert {*HEALTHY, *fields} <= NodeStatus.__optional_keys__  # mypy does not check the names in `status.get`
         asked = [(to, message.token) for to, message in self.context.taken() if isinstance(message, StatusRequest)]
         messages = [(name, StatusReply(token, {**HEALTHY, **fields})) for name, token in asked if name not in silent]
         run_batch(self.actor, *messages)
@@ -149,11 +151,11 @@ def test_metrics_have_help_type_and_values():
     times.add(20_000)
     scene = Scene()
     scene.get("/metrics?name=x")
-    scene.say(log_write_times=times.report(), actors={"applier": {"incarnation": 3, "queue": 7}})
+    scene.say(log_write_times=times.report(), actors={"applier": {"incarnation": 3, "queue": 7, "stalled": False}})
     status, text = scene.answer()
     assert status == 200
     for line in (
-        "# HELP zraft_has_leader 1 if the node knows a leader that reaches a majority, else 0.",
+        "# HELP zraft_has_leader 1 if the node has a leader with a quorum, else 0.",
         "# TYPE zraft_has_leader gauge",
         "zraft_has_leader 1",
         'zraft_actor_restarts_total{actor="applier"} 2',
@@ -266,3 +268,12 @@ def test_a_node_that_can_open_no_further_file_says_so():
 def test_a_machine_that_does_not_say_when_it_was_booted_has_metrics_all_the_same(monkeypatch):
     monkeypatch.setattr(metrics, "Path", lambda path: SimpleNamespace(read_text=lambda: "cpu 1 2 3"))
     assert "zraft_term 1" in expose({"term": 1})
+
+
+@pytest.mark.parametrize(
+    ("sum_ms", "seconds"), [(0, "0"), (123_456_701, "123456.701"), (10**13 + 1, "10000000000.001")]
+)
+def test_histogram_sums_keep_millisecond_precision(sum_ms, seconds):
+    times = Latencies()
+    times.add(sum_ms)
+    assert f"zraft_fsync_duration_seconds_sum {seconds}" in expose({"log_write_times": times.report()}).splitlines()

@@ -87,7 +87,7 @@ RULES = {
 
 
 LAYERS = (
-    "errors enums levels linux",
+    "errors enums levels status linux",
     "messages statemachine storage checker",
     "wire raft",
     "net",

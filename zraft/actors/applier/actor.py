@@ -7,7 +7,6 @@ how far that reaches, and consensus sends it the log from there.
 from __future__ import annotations
 
 import logging
-from typing import Any
 
 from zraft.actors.applier.reads import Reads
 from zraft.actors.applier.snapshot_loader import SnapshotLoader
@@ -36,6 +35,7 @@ from zraft.messages import (
 from zraft.raft.applying import MAX_APPLYING_RUNS
 from zraft.raft.membership import epoch_of, level_of
 from zraft.statemachine.machine import StateMachine
+from zraft.status import ApplierStatus
 from zraft.storage.snapshots.format import SnapshotHeader
 from zraft.wire import ReplyStatus
 from zraft.wire.peers import unpack_rows
@@ -269,7 +269,7 @@ class Applier(Actor):
         else:
             self.wakeup_ms = earliest(self.taker.next_ms, self.watches.next_ms if is_complete else None)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ApplierStatus:
         """Return how far the log is applied, and what the state is there."""
         machine, taking = self.machine, self.taker.taking
         return {

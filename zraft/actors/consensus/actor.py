@@ -24,6 +24,7 @@ from zraft.actors.consensus.stalls import Stalls
 from zraft.actors.consensus.status import report_of
 from zraft.actors.consensus.term_reads import Conditions, state_term
 from zraft.bus.actor import Actor, Context
+from zraft.levels import LEVEL_1
 from zraft.messages import (
     Append,
     Appended,
@@ -64,6 +65,7 @@ from zraft.messages import (
 )
 from zraft.raft import NOTHING, Address, Membership, Output, Raft, SavedSnapshot, Settings, Write
 from zraft.raft.change import ChangeRefused
+from zraft.status import ConsensusStatus
 from zraft.wire import ReplyStatus, WireError
 from zraft.wire.peers import EntriesCache, unpack_peer
 
@@ -281,7 +283,7 @@ class Consensus(Actor):
             self.answers.refuse(raft, tokens)
             return
         try:
-            now_ms = self.context.now_ms() if message.level > 1 else 0
+            now_ms = self.context.now_ms() if message.level > LEVEL_1 else 0
             first = raft.propose(commands, message.level, now_ms) if raft is not None else None
         except ChangeRefused as refusal:
             self.answers.add(ReplyStatus.REFUSED, tokens, str(refusal).encode())
@@ -388,11 +390,11 @@ class Consensus(Actor):
         tokens = tuple(self.proposals.take(first + len(entries) - 1)) if self.proposals.waiting else ()
         self.context.send("applier", Apply(first, self.cache.pack(entries), tokens))
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> ConsensusStatus:
         """Return the role, the term, the indices and the members."""
         if self.raft is None:
             return {"role": "recovering"}
-        own = {
+        own: ConsensusStatus = {
             "peer_undecodable": self.undecodable,
             "leader_changes": self.reachability.leader_changes,
             "stalled_peers": self.stalls.report(),

@@ -9,6 +9,7 @@ from typing import Any
 from zraft.bus.latencies import Latencies
 from zraft.messages import HeartbeatReply
 from zraft.raft import Raft
+from zraft.status import LatencyHistogram
 from zraft.wire.peers import EntriesCache, pack_peer
 
 
@@ -41,6 +42,6 @@ class RoundTrips:
                 self.waiting.remove(peer)
                 self.times[peer].add(self.now_ms() - self.sent_ms)
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> dict[str, LatencyHistogram]:
         """For the node's status."""
         return {peer: times.report() for peer, times in self.times.items()}

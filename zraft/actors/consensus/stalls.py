@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from zraft.bus.actor import Context
 from zraft.bus.watchdog import PROBE_INTERVAL_MS
+from zraft.levels import LEVEL_3
 from zraft.messages import Stalled, StallNotice
 from zraft.raft import Raft
 
 NEEDED_TO_LEAD = ("frontend", "transport", "log_writer", "applier", "election_timer", "authenticator")
-NOTICE_LEVEL = 3
+NOTICE_LEVEL = LEVEL_3
 """Nodes that know a lower feature level would log each StallNotice as malformed."""
 NOTICE_EXPIRY_MS = 4 * PROBE_INTERVAL_MS
 

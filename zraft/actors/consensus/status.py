@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from zraft.raft import Address, Membership, Raft, Role
+from zraft.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
 
 AddressOf = Callable[[Membership, str], Address]
 
@@ -21,7 +21,7 @@ def role_of(raft: Raft) -> str:
     return "joining" if raft.is_sticky() or not raft.membership.voters else "removed"
 
 
-def member_report(raft: Raft, node: str, address: Address) -> dict[str, Any]:
+def member_report(raft: Raft, node: str, address: Address) -> MemberStatus:
     """Return what is known of one member. Only a leader knows `match_index` and `active`."""
     membership, leader = raft.membership, raft.leader
     match_index, active = None, None
@@ -31,16 +31,17 @@ def member_report(raft: Raft, node: str, address: Address) -> dict[str, Any]:
         active = is_self or node in leader.active_peers()
     return {
         "id": node,
-        **address._asdict(),
+        "client": address.client,
+        "peer": address.peer,
         "role": "learner" if node in membership.learners else "voter",
-        "outgoing": node in membership.outgoing and node not in membership.voters,  # it votes until the change ends
-        "match_index": match_index,  # the member holds the log durably up to here
-        "active": active,  # whether it was heard from within an election timeout
+        "outgoing": node in membership.outgoing and node not in membership.voters,
+        "match_index": match_index,
+        "active": active,
         "feature_level": raft.level_of(node),
     }
 
 
-def change_report(membership: Membership) -> dict[str, Any] | None:
+def change_report(membership: Membership) -> MembershipChangeStatus | None:
     """Return the change of members that is under way: the voters that it leads to, and whether the old ones still vote
     with them. None: there is no change."""
     if not membership.is_changing:
@@ -48,7 +49,7 @@ def change_report(membership: Membership) -> dict[str, Any] | None:
     return {"target": list(membership.target or membership.voters), "joint": bool(membership.outgoing)}
 
 
-def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) -> dict[str, Any]:
+def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) -> ConsensusStatus:
     """Return role, term, indices and members. `address`: returns where a member is reached."""
     return {
         "role": role_of(raft),

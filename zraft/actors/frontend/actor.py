@@ -40,6 +40,7 @@ from zraft.messages import (
     TransferLeadership,
     Watch,
 )
+from zraft.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
 from zraft.wire import (
     MAX_REQUESTS_PER_FRAME,
     ReplyStatus,
@@ -58,7 +59,7 @@ MAX_COMMAND_BYTES = 2_200_000  # a cas with the longest key and the two largest 
 
 REPLY_FRAME_BYTES = 1024 * 1024
 
-SNAPSHOT_PIECE_BYTES = 256 * 1024
+BACKUP_CHUNK_BYTES = 256 * 1024
 MAX_INTEGER = (1 << 63) - 1  # in the JSON of a request
 TOO_MANY_CLIENTS = b"it has as many clients as its limit of open files allows"
 
@@ -81,7 +82,7 @@ class Frontend(Actor):
         node: str,
         actors: Sequence[str],
         parse_fault: Callable[[bytes], FaultRequest] | None,
-        facts: dict[str, Any],
+        facts: ProcessStatus,
         has_keys: bool = False,
     ) -> None:
         super().__init__(context)
@@ -100,7 +101,12 @@ class Frontend(Actor):
         # By kind, (token, body) of the requests of this batch that go in one message for each kind.
         self.gathered: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
         self.replies: dict[bytes, list[tuple[int, int, bytes]]] = {}
-        self.counts = {"client_frames_in": 0, "client_dropped_in": 0, "client_requests": 0, "client_refused": 0}
+        self.counts: FrontendStatus = {
+            "client_frames_in": 0,
+            "client_dropped_in": 0,
+            "client_requests": 0,
+            "client_refused": 0,
+        }
         self.handlers |= {
             Replies: self.on_replies,
             Endpoints: self.on_endpoints,
@@ -241,11 +247,11 @@ class Frontend(Actor):
             self.refuse(connection, request_id, f"expected a JSON object with numbers {' and '.join(names)}")
             return
         # The size of the answer counts, so that no client can have many large answers wait here.
-        token = self.token(connection, request_id, kind, SNAPSHOT_PIECE_BYTES if kind == SNAPSHOT else 0)
+        token = self.token(connection, request_id, kind, BACKUP_CHUNK_BYTES if kind == SNAPSHOT else 0)
         if kind == COMPACT:
             self.context.send("applier", TakeSnapshot(token, values[0]))
         else:
-            self.context.send("snapshot_writer", ReadSnapshot(str(token), values[0], values[1], SNAPSHOT_PIECE_BYTES))
+            self.context.send("snapshot_writer", ReadSnapshot(str(token), values[0], values[1], BACKUP_CHUNK_BYTES))
 
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
         """Answer with a piece of a snapshot."""
@@ -266,9 +272,9 @@ class Frontend(Actor):
         """Answer without the actors that did not answer in time."""
         self.statuses.on_wakeup(now_ms)
 
-    def answer_status(self, token: int, fields: dict[str, Any]) -> None:
+    def answer_status(self, token: int, fields: NodeStatus) -> None:
         """Answer with what the actors have reported."""
-        dropped = {name: count for name, count in fields.items() if "dropped" in name or "undecodable" in name}
+        dropped = drop_counters(fields)
         answer = {"node": self.node, **self.facts, **fields, "dropped": sum(dropped.values())}
         self.on_replies(self.name, Replies(((token, ReplyStatus.OK, json.dumps(answer).encode()),)))
 
@@ -353,9 +359,9 @@ class Frontend(Actor):
             if name in KINDS[kind].answered_by:
                 self.answer(token, ReplyStatus.UNKNOWN, b"")
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> FrontendStatus:
         """Return the numbers of frames and requests, and how many wait."""
-        counts = dict(self.counts)
+        counts = self.counts.copy()
         counts["client_dropped_in"] += self.port.surplus_parts
         return {
             **counts,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping
-from typing import Any
 
 from zraft.bus.latencies import Latencies
+from zraft.status import LatencyHistogram
 from zraft.wire import ReplyStatus, RequestKind
 
 # Beyond these limits further requests are answered BUSY. Watch requests are counted apart, because they may wait for
@@ -67,9 +67,9 @@ class PendingRequests:
             if kind != _WATCH:  # which waits for changes, not for this node
                 self.times[kind, status].add(now_ms - came_ms, count)
 
-    def report_times(self) -> dict[str, dict[str, Any]]:
+    def report_times(self) -> dict[str, dict[str, LatencyHistogram]]:
         """Return how long requests took, by the names of kind and status."""
-        report: defaultdict[str, dict[str, Any]] = defaultdict(dict)
+        report: defaultdict[str, dict[str, LatencyHistogram]] = defaultdict(dict)
         for (kind, status), times in self.times.items():
             report[RequestKind(kind).name.lower()][ReplyStatus(status).name.lower()] = times.report()
         return report

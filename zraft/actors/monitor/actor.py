@@ -7,7 +7,7 @@ It asks the other actors for each request, so it answers also while there is no 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from zraft.actors.monitor.health import why_not_alive, why_not_ready
@@ -15,6 +15,7 @@ from zraft.actors.monitor.metrics import expose
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.messages import Stalled, StatusReply
+from zraft.status import NodeStatus, ProcessStatus
 
 MAX_REQUEST_BYTES = 16 * 1024
 CATCH_UP_MS = 2_000
@@ -46,7 +47,7 @@ class Monitor(Actor):
     name = "monitor"
 
     def __init__(
-        self, context: Context, sources: Sequence[str], facts: Mapping[str, Any], notify: Callable[[str], None] | None
+        self, context: Context, sources: Sequence[str], facts: ProcessStatus, notify: Callable[[str], None] | None
     ) -> None:
         super().__init__(context)
         self.tcp: Any = context.ports.get("http")  # None: only the service manager is told
@@ -90,7 +91,7 @@ class Monitor(Actor):
         announce_ms = None if self.notify is None else self.announce_ms
         self.wakeup_ms = earliest(self.statuses.next_wakeup(), self.ask_ms if self.readers else None, announce_ms)
 
-    def announce(self, fields: dict[str, Any], missing: set[str]) -> None:
+    def announce(self, fields: NodeStatus, missing: set[str]) -> None:
         """Tell the service manager what is new. The service counts as started once the data is loaded: the first of
         three machines must not wait for the others."""
         assert self.notify is not None
@@ -131,7 +132,7 @@ class Monitor(Actor):
         else:
             self.readers.append(Reader(connection, method, path, None, self.context.now_ms() + CATCH_UP_MS))
 
-    def on_status(self, readers: Sequence[Reader], fields: dict[str, Any], missing: set[str]) -> None:
+    def on_status(self, readers: Sequence[Reader], fields: NodeStatus, missing: set[str]) -> None:
         """The actors have answered."""
         metrics = ""
         for reader in readers:
@@ -143,7 +144,7 @@ class Monitor(Actor):
                 metrics = metrics or expose({**self.facts, **fields, "disk_busy": "log_writer" in missing})
                 self.answer(reader.connection, reader.method, "200 OK", metrics, METRICS_TYPE)
 
-    def answer_readiness(self, reader: Reader, fields: dict[str, Any], missing: set[str]) -> None:
+    def answer_readiness(self, reader: Reader, fields: NodeStatus, missing: set[str]) -> None:
         """Answer `/readyz` once the state has what was committed when it was asked for first, or the time is over."""
         reason = why_not_ready(fields, missing)
         if not reason:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from zraft.bus.status_gatherer import DISK_OWNERS
+from zraft.status import NodeStatus
 
 
 def why_not_alive(missing: set[str]) -> str:
@@ -13,9 +12,9 @@ def why_not_alive(missing: set[str]) -> str:
     return f"{', '.join(stuck)} did not answer within 2 s" if stuck else ""
 
 
-def why_not_ready(status: dict[str, Any], missing: set[str]) -> str:
+def why_not_ready(status: NodeStatus, missing: set[str]) -> str:
     """Why this node cannot serve now; "": it can. It knows a leader only while that reaches a majority."""
-    if stalled := [name for name, actor in status.get("actors", {}).items() if actor.get("stalled")]:
+    if stalled := [name for name, actor in status.get("actors", {}).items() if actor["stalled"]]:
         return f"stalled: {', '.join(stalled)}"
     if stuck := why_not_alive(missing):
         return stuck

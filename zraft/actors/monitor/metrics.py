@@ -7,118 +7,113 @@ import os
 import resource
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from zraft.bus.latencies import BOUNDS_MS
+from zraft.status import ActorStatus, LatencyHistogram, MemberStatus, NodeStatus, drop_counters
 
-Status = Mapping[str, Any]
-Samples = Iterable[tuple[Mapping[str, str], float]]
+Labels = Mapping[str, str]
+Samples = Iterable[tuple[Labels, float | LatencyHistogram]]
+Sampler = Callable[[NodeStatus], Samples]
 
 
 class Metric(NamedTuple):
-    """`kind`: counter, gauge or histogram. `samples`: makes (labels, value) of a node's status; of a histogram
-    (labels, the report of `Latencies`). A field that is missing leaves the metric out."""
+    """A counter, gauge or histogram. `samples` extracts its (labels, value) pairs from a node's status."""
 
     name: str
     kind: str
     help: str
-    samples: Callable[[Status], Iterable[tuple[Mapping[str, str], Any]]]
+    samples: Sampler
 
 
-def field(name: str) -> Callable[[Status], Samples]:
-    """The samples of a metric that is a field of the status."""
-    return lambda status: [({}, float(status[name]))]
+def single(value_of: Callable[[NodeStatus], float | LatencyHistogram]) -> Sampler:
+    """Return a sampler for a metric without labels. It takes a function so that mypy checks the field names."""
+    return lambda status: [({}, value_of(status))]
 
 
-def by(label: str, name: str, part: str = "") -> Callable[[Status], Iterable[tuple[Mapping[str, str], Any]]]:
-    """The samples of a metric that has one value for each key of a field, or `part` of that value."""
-    return lambda status: [({label: key}, value[part] if part else value) for key, value in status[name].items()]
+def per_actor(value_of: Callable[[ActorStatus], float]) -> Sampler:
+    return lambda status: [({"actor": name}, value_of(actor)) for name, actor in status["actors"].items()]
 
 
-def members(part: str) -> Callable[[Status], Samples]:
-    """The samples of a metric with one value for each other member, which only a leader knows."""
-    return lambda status: [
-        ({"peer": member["id"]}, float(member[part]))
-        for member in status["members"]
-        if member["id"] != status["node"] and member[part] is not None
-    ]
+def peers(status: NodeStatus) -> list[MemberStatus]:
+    return [member for member in status["members"] if member["id"] != status["node"]]
 
 
-def unapplied(status: Status) -> Samples:
-    """The applier may have answered later than consensus, and so have applied entries that were not committed then."""
-    return [({}, float(max(0, status["commit_index"] - status["last_applied"])))]
+def unapplied(status: NodeStatus) -> int:
+    # The applier may report later than consensus, so `last_applied` can exceed `commit_index`.
+    return max(0, status["commit_index"] - status["last_applied"])
 
 
-def dropped(status: Status) -> Samples:
-    """The samples for dropped frames, by where they came from."""
-    names = (name for name in status if "_dropped_" in name or "undecodable" in name)
-    return [({"field": name}, float(status[name])) for name in names]
-
-
-def refusals(status: Status) -> Samples:
-    """The samples for refusals by reason. Without keys nobody counts unknown ones."""
-    counts = {**status["refusals"], "unknown_key": status.get("access_refused", 0)}
-    return [({"reason": reason}, float(count)) for reason, count in counts.items()]
+def refusals(status: NodeStatus) -> Samples:
+    counts = {**status["refusals"], "unknown_key": status.get("access_refused", 0)}  # absent without authentication
+    return [({"reason": reason}, count) for reason, count in counts.items()]
 
 
 METRICS = (
-    Metric("zraft_info", "gauge", "1, with the node's name, its role and its version.",
-           lambda status: [({name: str(status[name]) for name in ("node", "role", "version")}, 1.0)]),
-    Metric("zraft_has_leader", "gauge", "1 if the node knows a leader that reaches a majority, else 0.",
-           lambda status: [({}, float(bool(status.get("leader"))))]),
-    Metric("zraft_is_leader", "gauge", "1 if the node leads, else 0.",
-           lambda status: [({}, float(status.get("role") == "leader"))]),
-    Metric("zraft_leader_changes_total", "counter", "How often the node has seen another leader since it started.",
-           field("leader_changes")),
-    Metric("zraft_term", "gauge", "The present term of Raft: it grows with each election.", field("term")),
-    Metric("zraft_members", "gauge", "How many members the cluster has.",
-           lambda status: [({}, float(len(status["members"])))]),
-    Metric("zraft_peer_active", "gauge", "Of the leader: 1 if it has heard from the member lately, else 0.",
-           members("active")),
-    Metric("zraft_peer_lag_entries", "gauge", "Of the leader: how many entries of its log the member does not hold.",
-           lambda status: [(label, status["last_index"] - index) for label, index in members("match_index")(status)]),
-    Metric("zraft_peer_round_trip_seconds", "histogram", "Of the leader: time until the member answered a heartbeat.",
-           by("peer", "round_trips")),
-    Metric("zraft_requests_total", "counter", "Answered requests of clients, by kind and outcome.",
-           lambda status: [({"kind": kind, "outcome": outcome}, float(sum(times["counts"])))
+    Metric("zraft_info", "gauge", "Always 1. The labels give the node's name, role and version.",
+           lambda status: [({"node": status["node"], "role": status["role"], "version": status["version"]}, 1)]),
+    Metric("zraft_has_leader", "gauge", "1 if the node has a leader with a quorum, else 0.",
+           single(lambda status: "leader" in status and bool(status["leader"]))),
+    Metric("zraft_is_leader", "gauge", "1 if the node is the leader, else 0.",
+           single(lambda status: "role" in status and status["role"] == "leader")),
+    Metric("zraft_leader_changes_total", "counter", "Leader changes seen since the node started.",
+           single(lambda status: status["leader_changes"])),
+    Metric("zraft_term", "gauge", "The current Raft term, which increases with each election.",
+           single(lambda status: status["term"])),
+    Metric("zraft_members", "gauge", "Number of cluster members.", single(lambda status: len(status["members"]))),
+    Metric("zraft_peer_active", "gauge", "1 if the peer has responded recently, else 0 (leader only).",
+           lambda status: [({"peer": peer["id"]}, peer["active"])
+                           for peer in peers(status) if peer["active"] is not None]),
+    Metric("zraft_peer_lag_entries", "gauge", "Log entries not yet replicated to the peer (leader only).",
+           lambda status: [({"peer": peer["id"]}, status["last_index"] - peer["match_index"])
+                           for peer in peers(status) if peer["match_index"] is not None]),
+    Metric("zraft_peer_round_trip_seconds", "histogram", "Round-trip time of heartbeats to the peer (leader only).",
+           lambda status: [({"peer": peer}, times) for peer, times in status["round_trips"].items()]),
+    Metric("zraft_requests_total", "counter", "Completed client requests, by kind and outcome.",
+           lambda status: [({"kind": kind, "outcome": outcome}, sum(times["counts"]))
                            for kind, outcomes in status["requests"].items() for outcome, times in outcomes.items()]),
-    Metric("zraft_request_duration_seconds", "histogram", "How long answered requests took in the node, by kind.",
+    Metric("zraft_request_duration_seconds", "histogram", "Latency of successful requests inside the node, by kind.",
            lambda status: [({"kind": kind}, outcomes[outcome]) for kind, outcomes in status["requests"].items()
                            for outcome in outcomes if outcome in ("ok", "in_term")]),
-    Metric("zraft_requests_waiting", "gauge", "Requests of clients that have no answer yet, without watches.",
-           field("client_pending")),
+    Metric("zraft_requests_waiting", "gauge", "Pending client requests, excluding watches.",
+           single(lambda status: status["client_pending"])),
     Metric("zraft_refusals_total", "counter",
-           "Refused requests, by reason. For the reasons no_key and unknown_key: attempts to connect.", refusals),
-    Metric("zraft_surplus_connections", "gauge", "Connections of clients beyond the limit of open files.",
-           field("client_surplus")),
-    Metric("zraft_frames_dropped_total", "counter", "Frames that made no sense, or came while queues were full.",
-           dropped),
-    Metric("zraft_watches", "gauge", "Watches of clients that wait at this node.", field("client_watches")),
-    Metric("zraft_fsync_duration_seconds", "histogram", "How long it took to write to the log and sync it.",
-           lambda status: [({}, status["log_write_times"])]),
-    Metric("zraft_disk_busy", "gauge", "1 if the log's disk has been busy with one thing for 0.3 s, else 0.",
-           field("disk_busy")),
-    Metric("zraft_disk_full", "gauge", "1 if the log's disk is full, else 0.", field("disk_full")),
-    Metric("zraft_uncommitted_entries", "gauge", "Entries in the node's log that it does not know to be committed.",
-           lambda status: [({}, float(status["last_index"] - status["commit_index"]))]),
-    Metric("zraft_unapplied_entries", "gauge", "Committed entries that the node's state does not have yet.", unapplied),
-    Metric("zraft_log_bytes", "gauge", "Size of the log on disk.", field("log_bytes")),
-    Metric("zraft_snapshot_bytes", "gauge", "Size of the newest snapshot.", field("snapshot_bytes")),
-    Metric("zraft_snapshot_age_seconds", "gauge", "Seconds since a snapshot was saved, or the node started.",
-           field("snapshot_age_seconds")),
-    Metric("zraft_keys", "gauge", "Keys in the store.", field("keys")),
-    Metric("zraft_revision", "gauge", "The store's revision: how many changes it has seen.", field("revision")),
-    Metric("zraft_sessions", "gauge", "Sessions of clients.", field("sessions")),
-    Metric("zraft_leases", "gauge", "Leases, those of locks among them.", field("leases")),
-    Metric("zraft_locks", "gauge", "Locks, semaphores and elections that somebody holds.", field("locks")),
-    Metric("zraft_actor_restarts_total", "counter", "How often each actor was restarted.",
-           lambda status: [({"actor": name}, float(max(0, actor["incarnation"] - 1)))
-                           for name, actor in status["actors"].items()]),
-    Metric("zraft_actor_queue_messages", "gauge", "Messages that wait for each actor.", by("actor", "actors", "queue")),
+           "Rejected requests, by reason. The reasons no_key and unknown_key count connection attempts.", refusals),
+    Metric("zraft_surplus_connections", "gauge", "Client connections beyond the open file limit.",
+           single(lambda status: status["client_surplus"])),
+    Metric("zraft_frames_dropped_total", "counter", "Frames dropped because they were invalid or a queue was full.",
+           lambda status: [({"field": name}, count) for name, count in drop_counters(status).items()]),
+    Metric("zraft_watches", "gauge", "Pending watch requests on this node.",
+           single(lambda status: status["client_watches"])),
+    Metric("zraft_fsync_duration_seconds", "histogram", "Latency of log writes, including the fsync.",
+           single(lambda status: status["log_write_times"])),
+    Metric("zraft_disk_busy", "gauge", "1 if an operation on the log's disk has been running for 0.3 s, else 0.",
+           single(lambda status: status["disk_busy"])),
+    Metric("zraft_disk_full", "gauge", "1 if the log's disk is full, else 0.",
+           single(lambda status: status["disk_full"])),
+    Metric("zraft_uncommitted_entries", "gauge", "Entries in the node's log that are not known to be committed.",
+           single(lambda status: status["last_index"] - status["commit_index"])),
+    Metric("zraft_unapplied_entries", "gauge", "Committed entries that are not applied yet.", single(unapplied)),
+    Metric("zraft_log_bytes", "gauge", "Size of the log on disk.", single(lambda status: status["log_bytes"])),
+    Metric("zraft_snapshot_bytes", "gauge", "Size of the newest snapshot.",
+           single(lambda status: status["snapshot_bytes"])),
+    Metric("zraft_snapshot_age_seconds", "gauge", "Seconds since the node last saved a snapshot or started.",
+           single(lambda status: status["snapshot_age_seconds"])),
+    Metric("zraft_keys", "gauge", "Number of keys in the store.", single(lambda status: status["keys"])),
+    Metric("zraft_revision", "gauge", "The current revision of the store.", single(lambda status: status["revision"])),
+    Metric("zraft_sessions", "gauge", "Number of client sessions.", single(lambda status: status["sessions"])),
+    Metric("zraft_leases", "gauge", "Number of leases, including those used by locks.",
+           single(lambda status: status["leases"])),
+    Metric("zraft_locks", "gauge", "Locks, semaphores and elections that currently have a holder.",
+           single(lambda status: status["locks"])),
+    Metric("zraft_actor_restarts_total", "counter", "Restarts of each actor.",
+           per_actor(lambda actor: max(0, actor["incarnation"] - 1))),
+    Metric("zraft_actor_queue_messages", "gauge", "Messages queued for each actor.",
+           per_actor(lambda actor: actor["queue"])),
     Metric("zraft_actor_messages_total", "counter", "Messages that each actor has received over the bus.",
-           by("actor", "actors", "messages")),
-    Metric("zraft_actor_stalled", "gauge", "1 if the actor makes no progress, else 0.",
-           by("actor", "actors", "stalled")),
+           per_actor(lambda actor: actor["messages"])),
+    Metric("zraft_actor_stalled", "gauge", "1 if the actor is making no progress, else 0.",
+           per_actor(lambda actor: actor["stalled"])),
 )  # fmt: skip
 
 
@@ -153,13 +148,13 @@ def process_metrics() -> Iterator[tuple[Metric, Samples]]:
         yield Metric(name, kind, text, lambda _: ()), [({}, float(value))]
 
 
-def expose(status: Status) -> str:
+def expose(status: NodeStatus) -> str:
     """The metrics of a node with this status. What no actor has told is missing."""
     lines: list[str] = []
     for metric in METRICS:
         try:
             samples = list(metric.samples(status))
-        except (KeyError, TypeError):
+        except KeyError:  # the actor that owns the field has not reported it
             continue
         lines += _lines(metric, samples)
     for metric, values in process_metrics():
@@ -167,22 +162,22 @@ def expose(status: Status) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _lines(metric: Metric, samples: Iterable[tuple[Mapping[str, str], Any]]) -> Iterator[str]:
+def _lines(metric: Metric, samples: Samples) -> Iterator[str]:
     yield f"# HELP {metric.name} {metric.help}"
     yield f"# TYPE {metric.name} {metric.kind}"
     for labels, value in samples:
-        if metric.kind != "histogram":
+        if isinstance(value, int | float):
             yield f"{metric.name}{_text_of(labels)} {_number(value)}"
             continue
         total = 0
         for bound, count in zip((*(f"{ms / 1000:g}" for ms in BOUNDS_MS), "+Inf"), value["counts"], strict=True):
             total += count
             yield f"{metric.name}_bucket{_text_of({**labels, 'le': bound})} {total}"
-        yield f"{metric.name}_sum{_text_of(labels)} {value['sum_ms'] / 1000:g}"
+        yield f"{metric.name}_sum{_text_of(labels)} {_number(value['sum_ms'] / 1000)}"
         yield f"{metric.name}_count{_text_of(labels)} {total}"
 
 
-def _text_of(labels: Mapping[str, str]) -> str:
+def _text_of(labels: Labels) -> str:
     pairs = [f'{name}="{_escaped(value)}"' for name, value in labels.items()]
     return "{" + ",".join(pairs) + "}" if pairs else ""
 

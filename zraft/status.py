@@ -1,0 +1,172 @@
+"""The schema of a node's status. At run time a status is a plain dict.
+
+Each actor reports one part, and `NodeStatus` is the union of all parts. Top-level fields are optional because an actor
+may be disabled, still starting or stalled. Clients receive the field names as JSON, so a released name must not change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, TypedDict
+
+
+class LatencyHistogram(TypedDict):
+    counts: list[int]  # per bucket of `bus.latencies.BOUNDS_MS`, then the overflow bucket; not cumulative
+    sum_ms: int
+
+
+class ProcessStatus(TypedDict, total=False):
+    """The fields that are constant while the process runs."""
+
+    node: str
+    version: str
+    pid: int
+    threads: Sequence[Sequence[str]]  # the actors of each thread
+
+
+class MemberStatus(TypedDict):
+    """A cluster member, as seen by the reporting node. `match_index` and `active` are None except on the leader."""
+
+    id: str
+    client: str
+    peer: str
+    role: str  # "voter" or "learner"
+    outgoing: bool  # the member votes only until the current membership change completes
+    match_index: int | None  # the last entry known to be durable on the member
+    active: bool | None  # the member responded within an election timeout
+    feature_level: int
+
+
+class MembershipChangeStatus(TypedDict):
+    target: list[str]  # the voters after the change
+    joint: bool  # the cluster is in joint consensus
+
+
+class ConsensusStatus(TypedDict, total=False):
+    """The Raft state. While the role is "recovering" or "stalled", all other fields are absent."""
+
+    role: str
+    term: int
+    leader: str | None
+    commit_index: int
+    last_index: int
+    durable_index: int
+    snapshot_index: int
+    compacted_index: int
+    cluster_id: str
+    store_id: str
+    members: list[MemberStatus]
+    members_index: int
+    feature_level: int
+    available_feature_level: int | None  # None except on the leader
+    change: MembershipChangeStatus | None
+    peer_undecodable: int
+    leader_changes: int
+    stalled_peers: dict[str, list[str]]  # peer -> its stalled actors
+    round_trips: dict[str, LatencyHistogram]  # by peer
+
+
+class ApplierStatus(TypedDict, total=False):
+    last_applied: int
+    revision: int
+    state_hash: str
+    keys: int
+    sessions: int
+    leases: int
+    locks: int
+    loading: bool  # a snapshot is being loaded
+    taking_snapshot: int | None  # the index of the snapshot in progress
+
+
+class LogWriterStatus(TypedDict, total=False):
+    log_writes: int
+    log_write_times: LatencyHistogram
+    log_bytes: int
+    disk_full: bool
+
+
+class SnapshotProgress(TypedDict):
+    index: int
+    bytes: int
+
+
+class SnapshotWriterStatus(TypedDict, total=False):
+    snapshot_bytes: int
+    snapshot_age_seconds: int
+    snapshots_unfinished: dict[str, SnapshotProgress]  # by origin: "local" or "received"
+
+
+class TransportStatus(TypedDict, total=False):
+    peer_frames_in: int
+    peer_frames_out: int
+    peer_dropped_in: int
+    peer_dropped_out: int
+
+
+class FrontendStatus(TypedDict, total=False):
+    client_frames_in: int
+    client_dropped_in: int
+    client_requests: int
+    client_refused: int
+    client_pending: int
+    client_watches: int
+    client_surplus: int  # connections beyond the open file limit
+    requests: dict[str, dict[str, LatencyHistogram]]  # by request kind, then by outcome
+    refusals: dict[str, int]  # by reason
+    profile: dict[str, Any]  # only with `profile: N` in the config
+
+
+class JsonGatewayStatus(TypedDict, total=False):
+    json_connections: int
+    json_dropped_in: int
+
+
+class AccessListStatus(TypedDict):
+    clients: int
+    fingerprint: str
+    trouble: str  # why the file could not be reloaded, or ""
+
+
+class AuthenticatorStatus(TypedDict, total=False):
+    access: AccessListStatus
+    access_refused: int
+
+
+class MailboxStatus(TypedDict):
+    messages: int  # received so far
+    queue: int
+    stalled: bool
+
+
+class ActorStatus(MailboxStatus):
+    incarnation: int
+
+
+class SupervisorStatus(TypedDict, total=False):
+    faults: dict[str, Any]  # the active injected faults
+    actors: dict[str, ActorStatus]
+
+
+class NodeStatus(
+    ProcessStatus,
+    ConsensusStatus,
+    ApplierStatus,
+    LogWriterStatus,
+    SnapshotWriterStatus,
+    TransportStatus,
+    FrontendStatus,
+    JsonGatewayStatus,
+    AuthenticatorStatus,
+    SupervisorStatus,
+    total=False,
+):
+    """The status of one node."""
+
+    dropped: int  # only in responses to clients: the sum of `drop_counters`
+    disk_busy: bool  # only for metrics: log_writer did not respond in time
+
+
+def drop_counters(status: NodeStatus) -> dict[str, int]:
+    """Return the counters of dropped frames and undecodable messages, by field name."""
+    counters = {name: value for name, value in status.items() if isinstance(value, int)}
+    return {name: count for name, count in counters.items() if "_dropped_" in name or "undecodable" in name}
