@@ -222,7 +222,7 @@ def test_nodes_that_hold_data_are_refused(cluster, n4, make_cluster):
     add(cluster, "n4", "n1", "n2", "n3")
     remove(cluster, "n4", "n1", "n2", "n3")
     for _ in range(2):
-        assert "it has data of an earlier life" in refused(cluster, "n4", n4.peer, n4.endpoint)
+        assert "it has existing data" in refused(cluster, "n4", n4.peer, n4.endpoint)
         n4.kill()
         n4.start()
         eventually("it answers", lambda: cluster.statuses([n4]))
@@ -232,7 +232,7 @@ def test_a_node_that_was_wiped_after_it_was_added_is_refused(cluster, n4):
     """Its votes are lost with its data. When it is removed and added again, it is a new member."""
     add(cluster, "n4", "n1", "n2", "n3")
     wipe(cluster, n4)
-    eventually("it says so", lambda: "by another data directory than this one" in n4.log())
+    eventually("it says so", lambda: "to have a different data directory" in n4.log())
     assert "remove n4 from the cluster and add it again" in n4.log()
     with RecordedLoad(cluster.endpoints[:3]) as load:
         report = n4.status()
@@ -282,7 +282,7 @@ def test_leadership_is_handed_over_under_load(cluster):
                 client.transfer_leadership()
                 is_over = True
             except InvalidRequest as error:
-                assert "did not take over in time; this node leads on" in str(error)
+                assert "did not take over in time; this node remains the leader" in str(error)
                 is_over = False
                 refusals += 1
             prober.wait_steady()

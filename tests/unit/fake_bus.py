@@ -1,4 +1,4 @@
-"""What a test of one actor needs: a Context that records what the actor sends, ports, and a clock that it moves."""
+"""Fakes for testing a single actor: a recording Context, ports and a manual clock."""
 
 from collections import deque
 from random import Random
@@ -15,16 +15,15 @@ class Clock:
 
 
 class FakePort:
-    """Replaces any port of `zraft.bus.ports`. The test puts frames into `inbox`, and finds in `sent` what the actor
-    sent.
+    """A fake for any port in `zraft.bus.ports`, with incoming frames in `inbox` and outgoing frames in `sent`.
 
-    `accepts`: whether sends succeed. `on_send` is called for those that do.
+    Sends succeed while `accepts` is True, and each successful send calls `on_send`.
     """
 
     def __init__(self, on_send=lambda to, frame: None):
         self.inbox = deque()
         self.sent = []
-        self.bulky = []  # of those in `sent`, in the same order
+        self.bulky = []  # the `bulky` flag of each frame in `sent`
         self.accepts = True
         self.peers = {}
         self.surplus_parts = self.without_key = 0
@@ -56,8 +55,7 @@ class FakePort:
 
 
 class FakeTcpPort(FakePort):
-    """Replaces `zraft.bus.tcp_port`. Frames are (connection number, bytes). `finished`: connections that the actor has
-    closed."""
+    """A fake `TcpPort`. Frames are (connection number, bytes), and `finished` lists the closed connections."""
 
     def __init__(self):
         super().__init__()
@@ -108,7 +106,7 @@ class FakeContext(Incarnation):
         self.boundaries += 1
 
     def spare(self):
-        """Withdraw a kill."""
+        """Cancel a scheduled kill."""
         self.kill_points_left = NO_KILL
 
     def has_credit(self, to):
@@ -133,8 +131,7 @@ class FakeContext(Incarnation):
 
 
 def killed_at_each_point(begin, act):
-    """Kill the actor of a scene of `begin` at the first kill point of `act(scene)`, then that of another scene at the
-    second, and so on until one gets through. Yield each scene after its kill."""
+    """For each kill point of `act(scene)`, create a scene with `begin`, kill its actor there and yield the scene."""
     for kill_points in range(100):
         scene = begin()
         scene.context.kill(kill_points)
@@ -144,7 +141,7 @@ def killed_at_each_point(begin, act):
             yield scene
         else:
             return
-    raise AssertionError("it never gets through")
+    raise AssertionError("the action did not finish within 100 kill points")
 
 
 def run_batch(actor, *messages):

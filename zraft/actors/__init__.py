@@ -1,1 +1,1 @@
-"""The actors of a node, one file each. None imports another: what they know of each other is in `zraft.messages`."""
+"""The actors of a node. They never import each other and communicate only through `zraft.messages`."""

@@ -1,7 +1,4 @@
-"""Which actors a node has, and how each is made.
-
-A real node, the simulator and the unit tests differ only in the sockets, disks and settings that they pass in.
-"""
+"""Defines which actors a node runs and how to construct them."""
 
 from __future__ import annotations
 
@@ -25,14 +22,14 @@ from zraft.raft import Address, Membership, Settings
 from zraft.status import ProcessStatus
 from zraft.storage import SnapshotStore, WriteAheadLog
 
-if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
+if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.auth.node import NodeKeys
 
 Boundary = Callable[[], None]
 
 
 class Classes(NamedTuple):
-    """The classes of the actors that a config can replace: by ones with injected faults, or with time stamps."""
+    """The actor classes that a config can replace with fault-injecting or profiling subclasses."""
 
     frontend: Callable[..., Frontend] = Frontend
     consensus: Callable[..., Consensus] = Consensus
@@ -41,53 +38,53 @@ class Classes(NamedTuple):
 
 
 class Parts(NamedTuple):
-    """What a node is made of."""
+    """The settings and resources that a node's actors need."""
 
     node: str
-    """Its id."""
+    """The node's ID."""
     own: Address
-    """The addresses at which others reach it."""
+    """The node's advertised addresses."""
     founding: Membership
-    """The members, if its log names none."""
+    """The bootstrap membership, used until the log contains one."""
     addresses: Mapping[str, Address]
-    """Addresses that go before those in the log, where there are proxies."""
+    """Overrides for the addresses in the log, for use with proxies."""
     settings: Settings
     snapshot_policy: SnapshotPolicy
     open_log: Callable[[Boundary], WriteAheadLog]
-    """Called by each incarnation of the log's owner, with a function to call around every disk operation."""
+    """Opens the log for each log_writer incarnation. Its argument is a hook to call around every disk operation."""
     open_snapshots: Callable[[Boundary], SnapshotStore]
-    """Likewise, for the snapshots."""
+    """Opens the snapshot store for each snapshot_writer incarnation. It takes the same hook as `open_log`."""
     peers: Any
-    """The port towards the other nodes."""
+    """The port for peer traffic."""
     clients: Any
-    """The port towards the clients."""
+    """The port for client traffic."""
     unix_us: Callable[[], int]
     """Reads the wall clock, in microseconds since 1970."""
     json: Mapping[str, Any] | None = None
-    """The ports of the JSON lines gateway; None: the node has none."""
+    """The ports of the JSON lines gateway, or None if it is disabled."""
     json_endpoints: list[str] = []
-    """Where that gateway reaches the cluster."""
+    """The client endpoints that the JSON lines gateway connects to."""
     json_may_write: bool = True
-    """Whether it takes `set`."""
+    """Whether the JSON lines gateway accepts writes."""
     http: Mapping[str, Any] | None = None
-    """The port for health checks and metrics; None: the node has none."""
+    """The port for health checks and metrics, or None if it is disabled."""
     notify: Callable[[str], None] | None = None
-    """Tells the service manager how the node is; None: there is none."""
+    """Sends a notification to the service manager, if there is one."""
     parse_fault: Callable[[bytes], FaultRequest] | None = None
-    """Reads a request to inject a fault; None: the node accepts none."""
+    """Parses a fault injection request. None disables fault injection."""
     facts: ProcessStatus = {}
-    """What the node's status says besides what the actors know."""
+    """The status fields that no actor reports."""
     classes: Classes = Classes()
     history_bytes: int | None = None
-    """How much memory the latest changes may take; None: 32 MiB."""
+    """The memory limit of the change history. None selects the default of 32 MiB."""
     keys: NodeKeys | None = None
-    """The keys of the node and of its clients; None: it has none."""
+    """The node's credentials and access list, or None if authentication is disabled."""
     zap: Any = None
-    """The port at which ZeroMQ asks who may connect."""
+    """The port that receives ZeroMQ authentication (ZAP) requests."""
 
 
 def _disk_step(context: Context) -> Boundary:
-    """Return the function to call between disk operations. A slow disk is not a stalled one."""
+    """Return the hook to call between disk operations. It keeps a slow disk from being reported as a stall."""
 
     def step() -> None:
         context.report_progress()

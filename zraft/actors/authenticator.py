@@ -1,7 +1,7 @@
-"""Decides who may connect to a node with keys, and tells the frontend which role each client has.
+"""Authenticates new connections and sends the frontend each client's role.
 
-While it is dead, nobody new gets in, and open connections go on. ZeroMQ waits a few seconds for an answer, so that its
-next incarnation still answers what was asked meanwhile.
+While this actor is down, open connections keep working and new ones wait. ZeroMQ allows a few seconds for a response,
+so the next incarnation can still handle the requests that arrived in the meantime.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from zraft.bus.actor import Actor, Context
 from zraft.messages import KnownKeys
 from zraft.status import AuthenticatorStatus
 
-if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
+if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.auth.node import NodeKeys
     from zraft.bus.zap_port import KeyQuestion, ZapPort
 
-LOOK_MS = 500
-"""Between two looks at the file `clients`. A change counts after two."""
+RELOAD_INTERVAL_MS = 500
+"""The polling interval for the access list file. A change takes effect after two polls."""
 
 _REASONS = {
-    CLIENTS_DOMAIN: "it is not in the file `clients` of this node",
-    PEERS_DOMAIN: "it is not the key of the nodes, and wants to connect as one",
+    CLIENTS_DOMAIN: "it is not in this node's access list (the `clients` file)",
+    PEERS_DOMAIN: "the peer port requires the node credentials",
 }
 
 log = logging.getLogger(__name__)
 
 
 class Authenticator(Actor):
-    """`keys`: outlives the incarnations, and so do the last clients that could be read."""
+    """Handles ZeroMQ authentication (ZAP) requests. `keys` holds the last valid access list across actor restarts."""
 
     name = "authenticator"
 
@@ -43,38 +43,35 @@ class Authenticator(Actor):
         self.refused = 0
 
     def on_start(self) -> None:
-        """Tell the frontend, and begin to look at the file."""
-        self.tell_frontend()
-        self.wakeup_ms = self.context.now_ms() + LOOK_MS
+        self.send_access_list()
+        self.wakeup_ms = self.context.now_ms() + RELOAD_INTERVAL_MS
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Tell the next incarnation of the frontend, which knows no client."""
+        """Resend the access list to a restarted frontend."""
         if name == "frontend":
-            self.tell_frontend()
+            self.send_access_list()
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Look whether the file `clients` has changed."""
-        self.wakeup_ms = now_ms + LOOK_MS
+        """Reload the access list if its file has changed."""
+        self.wakeup_ms = now_ms + RELOAD_INTERVAL_MS
         if self.keys.refresh():
-            self.tell_frontend()
+            self.send_access_list()
 
-    def tell_frontend(self) -> None:
-        """Send the clients and their roles."""
+    def send_access_list(self) -> None:
         known = {key: (client.name, int(client.role)) for key, client in self.keys.known().items()}
         self.context.send("frontend", KnownKeys(known))
 
     def receive_frames(self, port: str, frames: list[KeyQuestion]) -> None:
-        """Answer ZeroMQ."""
-        for question in frames:
-            is_known = self.keys.may_connect(question.key, question.domain)
-            self.port.answer(question, is_known)
+        for request in frames:
+            is_known = self.keys.may_connect(request.key, request.domain)
+            self.port.answer(request, is_known)
             if not is_known:
                 self.refused += 1
-                reason = _REASONS.get(question.domain, "")
-                self.refusals.add(self.context.now_ms(), question.address, f"the key {question.key}", reason)
+                reason = _REASONS.get(request.domain, "")
+                self.refusals.add(self.context.now_ms(), request.address, f"the key {request.key}", reason)
 
     def status(self) -> AuthenticatorStatus:
-        """Tell which `clients` is in force, and what is wrong with the file."""
+        """Report the active access list and any error from reloading it."""
         clients = self.keys.clients
         return {
             "access": {

@@ -7,7 +7,7 @@ from zraft.messages import Arm, Tick
 
 
 class ElectionTimer(Actor):
-    """Sends Ticks to consensus, as often as that has asked for. While this actor is dead, time stands still."""
+    """Sends periodic Ticks to consensus. Raft time does not advance while this actor is down."""
 
     name = "election_timer"
 
@@ -17,7 +17,7 @@ class ElectionTimer(Actor):
         self.handlers[Arm] = self.on_arm
 
     def on_arm(self, sender: str, message: Arm) -> None:
-        """Start to send Ticks, or change their interval."""
+        """Start sending Ticks, or change their interval."""
         self.interval_ms = message.interval_ms
         self.wakeup_ms = self.context.now_ms()
 

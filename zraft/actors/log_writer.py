@@ -1,10 +1,10 @@
-"""Owns the write-ahead log. Everything that must be durable goes through this actor, in order, one fdatasync per batch.
+"""Owns the write-ahead log. All durable writes go through this actor, in order, with one fdatasync per batch.
 
-An Append carries the replies to peers that depend on it. They are sent only when it, and everything before it, is
-durable (durable-before-said; the idea is from etcd-io/raft's asynchronous storage writes).
+An Append carries the peer responses that depend on it. They are sent only once it and all earlier writes are durable
+(durable-before-said; the idea comes from etcd-io/raft's asynchronous storage writes).
 
-An I/O error stops the node: if the log were read again after a failed fsync, lost data could be taken for durable
-(failed-sync-stops-the-node). Only a full disk is waited out (no-leader-without-disk).
+An I/O error stops the node, because rereading the log after a failed fsync could make lost data look durable
+(failed-sync-stops-the-node). Only writes to a full disk are retried (no-leader-without-disk).
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from zraft.storage import Batch, BatchFields, HardState, WriteAheadLog
 from zraft.storage import DiskFull as NoSpace
 
 RETRY_FULL_DISK_MS = 200
-TAIL_BYTES = 4 * 1024 * 1024  # how much of the end of the log a new consensus gets
+TAIL_BYTES = 4 * 1024 * 1024  # the size of the log tail that consensus receives on recovery
 TAIL_ENTRIES = 8192
-MAX_WRITE_BYTES = 8 * 1024 * 1024  # in one write, unless a single Append has more
+MAX_WRITE_BYTES = 8 * 1024 * 1024  # per write, unless a single Append is larger
 
 
 log = logging.getLogger(__name__)
@@ -44,8 +44,7 @@ log = logging.getLogger(__name__)
 class LogWriter(Actor):
     """Writes and reads the log for consensus.
 
-    `open_log`: opens the log again for each incarnation, after closing it for the one before. All that it then contains
-    is durable.
+    `open_log` closes the previous incarnation's log and reopens it. Everything in the reopened log is durable.
     """
 
     name = "log_writer"
@@ -55,10 +54,10 @@ class LogWriter(Actor):
         self.open_log = open_log
         self.pending: list[Append] = []  # received, but not written yet
         self.full = False
-        self.retry_ms: int | None = None  # when to try again after the disk was full; nothing is written before
+        self.retry_ms: int | None = None  # while the disk is full, writes are paused until this time
         self.writes = 0
         self.write_times = Latencies()
-        self.compact_through = 0  # a snapshot covers the entries up to here, which may still have segments
+        self.compact_through = 0  # segments up to this index are covered by a snapshot and await removal
         self.handlers |= {
             Recover: self.on_recover,
             Append: self.on_append,
@@ -71,16 +70,15 @@ class LogWriter(Actor):
         self.log = self.open_log()
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Drop what a dead consensus wanted written, with its replies. This is the fence that Recover promises."""
+        """Drop the pending writes and responses of a crashed consensus. `Recover` relies on this fencing."""
         if name == "consensus":
             self.pending.clear()
             self.full = False
             self.retry_ms = self.wakeup_ms = None
-            self.compact_through = 0  # the next consensus takes the log to begin where it does now
+            self.compact_through = 0  # the new consensus assumes that the start of the log does not move
 
     def on_recover(self, sender: str, message: Recover) -> None:
-        """Report what is durable. Consensus sends Recover before its first Append, so nothing of its own is pending
-        here."""
+        """Report the durable state. No writes are pending, because consensus sends Recover before its first Append."""
         log = self.log
         hard_state = log.hard_state or HardState(0, None)
         answer = Recovered(
@@ -112,13 +110,13 @@ class LogWriter(Actor):
         self.pending.append(message)
 
     def end_batch(self) -> None:
-        """Write all queued Appends and send their replies. There is one fdatasync, unless it is very much data."""
+        """Write all queued Appends and send their responses, with one fdatasync per MAX_WRITE_BYTES."""
         writes = self.writes
         if not self.pending:
             self.log.prepare_ahead()
         while self.pending and self.retry_ms is None:
             self.write()
-        # What was written is announced before a segment is removed, because that takes some milliseconds.
+        # Removing a segment takes milliseconds, so it waits until completed writes have been acknowledged.
         more = self.compact_through and (self.writes > writes or self.compact())
         self.wakeup_ms = 0 if more else self.retry_ms
 
@@ -138,7 +136,7 @@ class LogWriter(Actor):
         batches: list[BatchFields] = []
         replies: list[tuple[str, int, bytes]] = []
         for append in self.pending:
-            if size >= MAX_WRITE_BYTES or (append.reset and count):  # a write begins with its reset, if it has one
+            if size >= MAX_WRITE_BYTES or (append.reset and count):  # a reset must start its own write
                 break
             count += 1
             sequence = append.sequence
@@ -157,7 +155,7 @@ class LogWriter(Actor):
             self.retry_ms = self.context.now_ms() + RETRY_FULL_DISK_MS
             if not self.full:
                 self.full = True
-                log.error("%s; until then this node acknowledges nothing and does not lead", error)
+                log.error("%s; this node cannot acknowledge writes or lead while the disk is full", error)
                 self.context.send("consensus", DiskFull(True))
             return
         self.writes += 1
@@ -171,7 +169,7 @@ class LogWriter(Actor):
             self.context.send("consensus", DiskFull(False))
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Allow the next write after the disk was full. end_batch follows, and goes on with writes and compaction."""
+        """Allow a retry after a full disk. `end_batch` then resumes writing and compaction."""
         if self.retry_ms is not None and now_ms >= self.retry_ms:
             self.retry_ms = None
 
@@ -180,12 +178,12 @@ class LogWriter(Actor):
         self.context.send(sender, LogRead(message.reader, message.first_index, tuple(batches)))
 
     def on_compact_log(self, sender: str, message: CompactLog) -> None:
-        """Note what may be removed. end_batch does it when there is nothing to write."""
+        """Schedule log compaction, which `end_batch` performs when there is nothing to write."""
         self.compact_through = max(self.compact_through, message.through)
 
     def on_save_cluster_id(self, sender: str, message: SaveClusterId) -> None:
-        """Store the cluster's id with the data. This happens once for each data directory."""
-        with suppress(NoSpace):  # consensus sends it again when it starts next; until then the id is known from the log
+        """Persist the cluster ID. This happens once per data directory."""
+        with suppress(NoSpace):  # the ID is also in the log, and consensus resends it on its next start
             self.log.set_cluster_id(message.cluster_id)
 
     def on_stop(self) -> None:

@@ -1,7 +1,7 @@
-"""Owns the snapshot files. It has a thread of its own, so that a long fsync delays no vote and no append.
+"""Owns the snapshot files. It runs in its own thread, so that a long fsync does not delay votes or appends.
 
-Snapshots are written and read in pieces, and the next piece follows when the last one was answered. If this actor dies,
-the sender of an unfinished snapshot begins again.
+Snapshots are written and read in chunks, each of which is acknowledged. If this actor crashes, the sender of an
+unfinished snapshot starts over.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 class SnapshotWriter(Actor):
     """Writes and reads the snapshot files for the other actors.
 
-    `open_store`: opens the files again for each incarnation, and verifies them.
+    `open_store` reopens and verifies the files for each incarnation.
     """
 
     name = "snapshot_writer"
@@ -39,7 +39,7 @@ class SnapshotWriter(Actor):
     def __init__(self, context: Context, open_store: Callable[[], SnapshotStore]) -> None:
         super().__init__(context)
         self.open_store = open_store
-        self.saved_ms = context.now_ms()  # when the newest one was saved, or this began
+        self.saved_ms = context.now_ms()  # the time of the last save, initially the actor's start time
         self.unfinished: dict[Kind, tuple[int, int, int]] = {}  # kind -> (index, term, bytes so far)
         self.handlers |= {
             Recover: self.on_recover,
@@ -64,9 +64,9 @@ class SnapshotWriter(Actor):
         return SnapshotSaved(source, index, term, config, newest.size, older_index, self.store.free_bytes)
 
     def on_write_snapshot(self, sender: str, message: WriteSnapshot) -> None:
-        """Write a piece, if it is the next one of its snapshot.
+        """Write a chunk if it is the next one of its snapshot.
 
-        A snapshot that is not newer than the newest one is not needed; the sender is told of that one instead.
+        If an equally new snapshot already exists, report that one to the sender instead.
         """
         source, index, term, offset, data, is_last = message
         newest = self.store.newest
@@ -92,7 +92,7 @@ class SnapshotWriter(Actor):
             except (CorruptSnapshot, DiskFull, UnsupportedVersion) as error:
                 self.unfinished.pop(kind, None)
                 size = 0
-                log.error("snapshot of %d entries from %s: %s", index, source or "this node", error)
+                log.error("cannot save the snapshot of %d entries from %s: %s", index, source or "this node", error)
                 if not isinstance(error, CorruptSnapshot):
                     self.context.send(sender, SnapshotFailed(source, index, str(error)))
                     return

@@ -1,4 +1,4 @@
-"""The links to the other nodes. If this actor dies, or the network fails, messages are lost, which Raft tolerates."""
+"""Exchanges messages with peers. A crash of this actor loses messages like a network failure, which Raft tolerates."""
 
 from __future__ import annotations
 
@@ -23,20 +23,26 @@ from zraft.wire.peers import (
     unpack_peer_frame,
 )
 
-if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
+if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.bus.ports import PeerPort
 
 MAX_BODIES_BYTES = 1_000_000  # in one frame, unless a single message is larger
 MAX_TEMPORARY_LINKS = MAX_MEMBERS
-"""A change of the members may add this many nodes, and all are asked at once who they are. The link to each must stay
-until it is asked again, because the first request is lost while the link is being made."""
+"""A membership change probes up to this many joining nodes at once. Each link must survive until the retry, because the
+first probe is lost while the link is connecting.
+"""
 
 log = logging.getLogger(__name__)
 
 
 class Transport(Actor):
-    """`node`: this node's id, which stands on every frame and must be the receiver of those that come in. `own`: the
-    addresses at which others reach it; "" if unknown. `level`: the highest feature level that it supports."""
+    """Batches outgoing peer messages into frames, and validates incoming frames.
+
+    Args:
+        node: This node's ID. Incoming frames must be addressed to it.
+        own: This node's advertised addresses, which are empty if unknown.
+        level: The highest feature level that this node supports.
+    """
 
     name = "transport"
 
@@ -47,18 +53,18 @@ class Transport(Actor):
         self.level = level
         self.port: PeerPort = context.ports["peers"]
         self.identity = Identity(0, 0, False, {})
-        # Links to nodes that are no peers: to answer members of which this node has not heard yet, by id, and to nodes
-        # that ask who this node is or are asked the same, by address. The oldest is replaced first.
+        # Links to nodes that are not peers, evicted oldest first. They are keyed by ID for members that this node has
+        # not learned about yet, and by address for identity probes.
         self.temporary_links: dict[str, str] = {}
-        # Addresses on the frames of peers whose data directory is not the one that the configuration names: they may
-        # have moved with it. Answers go to this address, too.
+        # The advertised addresses of peers whose store ID differs from the configuration. Such a peer may also have
+        # moved, so responses go to both addresses.
         self.alternate_addresses: dict[str, str] = {}
         self.outbound: dict[tuple[str, int, bool], list[bytes]] = {}  # by (peer, store id as in Outbound, is bulky)
         self.inbound: list[tuple[str, int, int, tuple[bytes, ...]]] = []
-        self.sending: dict[str, Sending] = {}  # by peer, once there was a large message for it
+        self.sending: dict[str, Sending] = {}  # by peer, created for its first large message
         self.receiving = Receiving()
-        self.taken: dict[tuple[str, int], int] = {}  # (peer, its store id) -> the last part that has arrived
-        self.levels: dict[str, int] = {}  # the feature levels of other nodes, as consensus was told them
+        self.pending_acks: dict[tuple[str, int], int] = {}  # (peer, its store id) -> the last part that has arrived
+        self.levels: dict[str, int] = {}  # the feature levels of other nodes, as reported to consensus
         self.new_levels: list[tuple[str, int]] = []
         self.counts: TransportStatus = {
             "peer_frames_in": 0,
@@ -66,16 +72,16 @@ class Transport(Actor):
             "peer_dropped_in": 0,
             "peer_dropped_out": 0,
         }
-        self.refused: set[str] = set()  # reasons that were logged once
+        self.refused: set[str] = set()  # warnings that have already been logged
         self.handlers |= {Outbound: self.on_outbound, Identity: self.on_identity, FindNode: self.on_find_node}
 
     def on_identity(self, sender: str, message: Identity) -> None:
         for peer, ids in self.identity.peers.items():
             if message.peers.get(peer) != ids:
-                self.sending.pop(peer, None)  # what waits is meant for the earlier data directory
+                self.sending.pop(peer, None)  # the queued data was meant for the peer's previous store
         self.identity = message
         self.alternate_addresses.clear()
-        # Consensus may have been restarted, and then takes every node to know level 1 only.
+        # After a restart, consensus assumes that every node supports only level 1.
         self.new_levels += [(node, level) for node, level in self.levels.items() if level > LEVEL_1]
         known = {address for address, _ in message.peers.values()}
         self.temporary_links = {
@@ -99,16 +105,16 @@ class Transport(Actor):
         self.connect()
 
     def on_outbound(self, sender: str, message: Outbound) -> None:
-        """Gather messages by peer, for `end_batch`."""
+        """Group messages by peer for `end_batch` to send."""
         for peer, store_id, body in message.messages:
             self.outbound.setdefault((peer, store_id, is_bulky(body)), []).append(body)
 
     def receive_frames(self, port: str, frames: list[bytes]) -> None:
-        """Take frames from peers, or from anything else that has found the port."""
+        """Validate incoming frames, which may come from any sender, and queue them for consensus."""
         if not self.identity.store_id:
-            return  # the ids of this node are not known yet: to the others it is still down
+            return  # until it knows its own identity, this node appears to be down
         if not self.context.has_credit("consensus"):
-            self.counts["peer_dropped_in"] += len(frames)  # as packet loss, which Raft tolerates
+            self.counts["peer_dropped_in"] += len(frames)  # treated as packet loss, which Raft tolerates
             return
         for data in frames:
             try:
@@ -133,32 +139,32 @@ class Transport(Actor):
                 if frame.address != peer[0]:
                     self.link_temporarily(frame.address, frame.address)
             if frame.level != self.levels.get(frame.sender):
-                self.sending.pop(frame.sender, None)  # another version runs there, which may not understand parts
+                self.sending.pop(frame.sender, None)  # the peer's new version may not support multipart messages
                 self.levels[frame.sender] = frame.level
                 self.new_levels.append((frame.sender, frame.level))
             self.counts["peer_frames_in"] += 1
-            bodies = self.take_part(frame) if frame.part else frame.bodies
+            bodies = self.receive_part(frame) if frame.part else frame.bodies
             if bodies:
                 self.inbound.append((frame.sender, frame.store_id, frame.receiver_store_id, bodies))
 
-    def take_part(self, frame: PeerFrame) -> tuple[bytes, ...]:
-        """Take a part of a large message, or the acknowledgement of one. Returns the message if it is whole now."""
+    def receive_part(self, frame: PeerFrame) -> tuple[bytes, ...]:
+        """Handle a part of a large message, or its acknowledgment. Return the message once it is complete."""
         if not frame.bodies:
             if frame.sender in self.sending:
                 self.sending[frame.sender].acknowledged(frame.part[0], self.context.now_ms())
             return ()
         number, offset, size = frame.part
-        self.taken[frame.sender, frame.store_id] = number
+        self.pending_acks[frame.sender, frame.store_id] = number
         body = self.receiving.add(frame.sender, Part(number, offset, size, frame.bodies[0]))
         return () if body is None else (body,)
 
     def why_refused(self, frame: PeerFrame) -> str:
-        """Return why a frame is dropped; "" if it belongs to this cluster and is meant for this node."""
+        """Return the reason to drop a frame, or "" if it is from this cluster and addressed to this node."""
         identity = self.identity
         if frame.receiver != self.node:
-            return f"it takes this node ({self.node}) for {frame.receiver}: check the addresses"
+            return f"it is addressed to {frame.receiver}, but this node is {self.node}: check the addresses"
         if frame.sender == self.node:
-            return "it goes by the name of this node: check the configs"
+            return "the sender has the same name as this node: check the configs"
         if frame.cluster_id not in (0, identity.cluster_id, identity.provisional_id) and identity.cluster_id:
             if identity.cluster_id == identity.provisional_id:  # only a cluster that admitted it knows its store id
                 if frame.receiver_store_id == identity.store_id:
@@ -170,18 +176,18 @@ class Transport(Actor):
             return f"it belongs to cluster {frame.cluster_id:016x}, this node to {identity.cluster_id:016x}"
         if frame.sender in identity.peers:
             return ""
-        if identity.waiting:  # a cluster that adds a node has asked it who it is
+        if identity.waiting:  # a cluster learns the store ID by probing the node before adding it
             if frame.receiver_store_id and frame.receiver_store_id != identity.store_id:
                 return (
-                    f"it knows {self.node} by another data directory than this one, which is no member. If the data of "
-                    f"{self.node} was lost, remove {self.node} from the cluster and add it again"
+                    f"the sender expects {self.node} to have a different data directory, so this node is not a member. "
+                    f"If its data was lost, remove {self.node} from the cluster and add it again"
                 )
-            return "" if frame.receiver_store_id else "it has not asked who this node is"
-        # A node of this cluster that is no peer was added by an entry which this node does not have yet, or removed by
-        # one which that node does not have. If it knows this data directory, it has the log of this cluster, whose id
-        # this node may not know yet.
+            return "" if frame.receiver_store_id else "the sender's cluster has not added this node"
+        # The sender is not a peer, but this node may lack the entry that added it, or the sender may lack the entry
+        # that removed it. A sender that knows this node's store ID has this cluster's log, even if this node does not
+        # know the cluster ID yet.
         is_ours = frame.cluster_id == identity.cluster_id or frame.receiver_store_id == identity.store_id
-        return "" if is_ours else "it is no member of this cluster"
+        return "" if is_ours else "the sender is not a member of this cluster"
 
     def refuse(self, sender: str, why: str) -> None:
         """Drop and count a frame, and log each reason once."""
@@ -191,14 +197,13 @@ class Transport(Actor):
             self.refused.add(text)
             log.warning("%s", text)
 
-    # --- asking nodes who they are
+    # --- identity probes
 
     def on_find_node(self, sender: str, message: FindNode) -> None:
         self.introduce(message.address, WhoAreYou(message.address))
 
     def introduce(self, address: str, message: WhoAreYou | IAm) -> None:
-        """Send this to the node that listens at an address. It is lost if there is no link yet: the other side repeats
-        its request."""
+        """Send an identity probe or its response. It is lost if the link is not up yet, so the prober retries."""
         self.link_temporarily(address, address)
         identity = self.identity
         body = pack_peer(message, EntriesCache())
@@ -207,7 +212,7 @@ class Transport(Actor):
         self.port.send(address, pack_peer_frame(frame))
 
     def on_introduction(self, frame: PeerFrame) -> None:
-        """Answer a node that asks who this node is, or pass on such an answer."""
+        """Respond to an identity probe, or forward a probe's response to consensus."""
         for body in frame.bodies:
             try:
                 message = unpack_peer(body)
@@ -240,9 +245,9 @@ class Transport(Actor):
                 is_one_frame = len(bodies) == 1 or sum(map(len, bodies)) <= MAX_BODIES_BYTES
                 for group in [bodies] if is_one_frame else zip(bodies):
                     self.send_frame(peer, store_id, bulky, tuple(group))
-        if self.taken:
-            taken, self.taken = self.taken, {}
-            for (peer, store_id), number in taken.items():
+        if self.pending_acks:
+            pending_acks, self.pending_acks = self.pending_acks, {}
+            for (peer, store_id), number in pending_acks.items():
                 self.context.kill_point()
                 self.send_frame(peer, store_id, False, (), (number,))
         for peer, sending in self.sending.items():
@@ -255,7 +260,7 @@ class Transport(Actor):
                     break
 
     def goes_in_parts(self, peer: str, bodies: list[bytes]) -> bool:
-        """Leave these messages to `Sending` if they have to go in parts, or to wait for one that does."""
+        """Queue messages in `Sending` if they need splitting or must follow one that does. Return True if queued."""
         if self.levels.get(peer, LEVEL_1) < LEVEL_WITH_PARTS:
             return False
         if peer not in self.sending:
@@ -265,8 +270,10 @@ class Transport(Actor):
     def send_frame(
         self, peer: str, store_id: int, bulky: bool, bodies: tuple[bytes, ...], part: tuple[int, ...] = ()
     ) -> bool:
-        """Return whether there is a connection that has taken the frame. `store_id`: see Outbound. `part`: see
-        PeerFrame."""
+        """Send a frame and return whether a connection accepted it.
+
+        See `Outbound` for `store_id` and `PeerFrame` for `part`.
+        """
         identity = self.identity
         if not identity.store_id:  # as in receive_frames
             self.counts["peer_dropped_out"] += 1
@@ -274,12 +281,12 @@ class Transport(Actor):
         alternate = self.alternate_addresses.get(peer) if store_id else None
         store_id = store_id or identity.peers.get(peer, ("", 0))[1]
         if store_id == VACANT and identity.cluster_id != identity.provisional_id:
-            return False  # it would take this for a frame of another cluster
+            return False  # the peer would reject the frame as coming from another cluster
         own = (identity.cluster_id, self.node, identity.store_id, self.own.peer)
         frame = PeerFrame(*own, peer, store_id, bodies, self.level, part)
         data = pack_peer_frame(frame)
         sent = self.port.send(peer, data, bulky)
-        if alternate in self.temporary_links:  # this node may not reach it there, so the frame goes to both addresses
+        if alternate in self.temporary_links:  # either address may be unreachable, so use both
             sent = self.port.send(alternate, data, bulky) or sent
         self.counts["peer_frames_out" if sent else "peer_dropped_out"] += 1
         return sent

@@ -1,4 +1,4 @@
-"""The actors that a write passes, with timestamps. Nodes with `profile: N` in their configuration run these.
+"""Instrumented versions of the actors on the write path, used by nodes with `profile: N` in their config.
 
 They are subclasses, so that other nodes pay nothing for the measurement.
 """
@@ -38,7 +38,7 @@ class _Profiled(Actor):
 
 
 class ProfiledFrontend(_Profiled, Frontend):
-    """Also combines the timestamps of all actors, and reports the result in the node's status."""
+    """A frontend that combines the timestamps of all actors and reports the result in the node's status."""
 
     def __init__(self, histograms: Stages, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -71,7 +71,7 @@ class ProfiledFrontend(_Profiled, Frontend):
 
 
 class ProfiledConsensus(_Profiled, Consensus):
-    """Also times every log write, on followers too."""
+    """A consensus actor that times sampled proposals and every log write, including those on followers."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)

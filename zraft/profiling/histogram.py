@@ -1,4 +1,4 @@
-"""A histogram of durations in buckets: quantiles to within 1 %, in little memory, for any number of durations."""
+"""A log-linear histogram of durations. It gives quantiles to within 1% in bounded memory."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def middle_us(bucket: int) -> int:
 
 
 class Histogram:
-    """`counts`: bucket -> how many. `count`, `total_us`, `max_us`: of all durations, exact."""
+    """Counts durations per bucket. `count`, `total_us` and `max_us` are exact."""
 
     def __init__(self) -> None:
         self.counts: dict[int, int] = {}
@@ -44,7 +44,7 @@ class Histogram:
         self.max_us = max(self.max_us, other.max_us)
 
     def since(self, earlier: Histogram) -> Histogram:
-        """Return what was counted after `earlier`, a copy of this histogram. Its max_us is that of a bucket."""
+        """Return the difference from an earlier copy of this histogram. The result's `max_us` is approximate."""
         later = Histogram()
         for bucket, count in self.counts.items():
             count -= earlier.counts.get(bucket, 0)
@@ -56,7 +56,7 @@ class Histogram:
         return later
 
     def quantile_us(self, share: float) -> int:
-        """Return the duration that this share (0 to 1) of all durations does not exceed; 0 if there are none."""
+        """Return the quantile for `share` (0 to 1), or 0 if the histogram is empty."""
         rank = share * self.count
         seen = 0
         for bucket in sorted(self.counts):
@@ -66,11 +66,11 @@ class Histogram:
         return self.max_us
 
     def mean_us(self) -> float:
-        """Return the mean of all durations; 0 if there are none."""
+        """Return the mean duration, or 0 if the histogram is empty."""
         return self.total_us / self.count if self.count else 0.0
 
     def figures(self) -> dict[str, float]:
-        """Return quantiles and so on, in microseconds, for reports."""
+        """Return the quantiles, maximum and mean in microseconds, and the count."""
         quantiles = {name: self.quantile_us(share) for name, share in QUANTILES.items()}
         return {**quantiles, "max": self.max_us, "mean": self.mean_us(), "count": self.count}
 

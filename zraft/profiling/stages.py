@@ -1,7 +1,8 @@
-"""Times a sample of the writes as they pass the actors of a node, if its configuration says `profile: N`.
+"""Times a sample of writes as they pass through the actors of a node with `profile: N` in its config.
 
-Every Nth token of the frontend is sampled, so any actor that sees a token can tell. Each actor records timestamps with
-its own `Stopwatch` and sends them to the frontend, where `Stages` combines them. `bench.profiled` has these actors.
+Every Nth request token is sampled, so the actors agree on the sample without coordination. Each actor records
+timestamps with its own `Stopwatch` and sends them to the frontend, where `Stages` combines them. The instrumented
+actors are in `zraft.profiling.actors`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from zraft.messages import Timestamps
 from zraft.profiling.histogram import Histogram
 
 MAX_OPEN = 4096
-"""The limit of writes with incomplete timestamps. A refused or interrupted write never gets all of them."""
+"""The maximum number of writes with incomplete timestamps. A rejected or interrupted write never completes."""
 
 # The points that a write passes on the leader, in order (see docs/PERFORMANCE.md).
 ARRIVED, PROPOSED, TAKEN, SENT, DURABLE, COMMITTED, APPLYING, APPLIED, ANSWERED, REPLIED = range(10)
@@ -30,7 +31,7 @@ STAGES: dict[str, tuple[int, int]] = {
     "reply": (ANSWERED, REPLIED),
     "node": (ARRIVED, REPLIED),
 }
-"""Stage -> the points between which it lies. log and network run at the same time; -1 is when both are done."""
+"""Stage -> (start point, end point). "log" and "network" run concurrently, and point -1 is when both are done."""
 
 
 class Stopwatch:

@@ -1,4 +1,4 @@
-"""Consensus of one node whose neighbours are played by the test."""
+"""A harness for the consensus actor, in which the test plays all other actors."""
 
 from tests.unit.fake_bus import Clock, FakeContext
 from zraft.actors.consensus.actor import Consensus
@@ -36,8 +36,8 @@ def members(count):
     return {f"n{number}": Address(f"client {number}", f"peer {number}") for number in range(1, count + 1)}
 
 
-def standing(last_applied):
-    """The applier's answer to Recover or RestoreSnapshot."""
+def applied_response(last_applied):
+    """Return the applier's response to Recover or RestoreSnapshot."""
     return Applied(last_applied, 0, True)
 
 
@@ -46,11 +46,11 @@ def progress(last_applied):
 
 
 class Scene:
-    """Consensus of n1 in a cluster of `size`. `writes`, `to_peers`, `replies` say what it sent since they last did."""
+    """Node n1 in a cluster of `size` nodes. `writes`, `to_peers` and `replies` drain the messages that it has sent."""
 
     def __init__(self, size=3, recovered=FRESH, applied=0, snapshot=NO_SNAPSHOT, settings=None):
         self.clock = Clock()
-        self.stores = {}  # the data directories that peers name
+        self.stores = {}  # the store ID that each peer reports
         self.context = FakeContext("consensus", clock=self.clock)
         founding = members(size)
         self.actor = Consensus(self.context, "n1", Membership(0, founding), founding, settings or Settings(), lambda: 0)
@@ -60,8 +60,8 @@ class Scene:
             self.say("log_writer", recovered)
             self.say("snapshot_writer", snapshot)
             if applied is not None:
-                self.say("applier", standing(applied))
-                if self.context.taken_for("snapshot_writer"):  # is there a snapshot that was not heard of?
+                self.say("applier", applied_response(applied))
+                if self.context.taken_for("snapshot_writer"):  # the barrier read of `ApplierProgress`
                     self.say("snapshot_writer", SnapshotRead("", 0, 0, b"", 0))
 
     def taken(self):
@@ -98,7 +98,7 @@ class Scene:
         return [item for message in taken if type(message) is Replies for item in message.replies]
 
     def sync(self):
-        """The log_writer finishes all that it was given. Returns the replies that it releases."""
+        """Complete all pending log writes, and return the peer responses that were waiting for them."""
         writes = self.writes()
         if writes:
             self.say("log_writer", Appended(writes[-1].sequence))
@@ -109,7 +109,7 @@ class Scene:
         return self.actor.raft
 
     def elect(self, *voters):
-        """Become leader of the next term by these votes; without any named, by everybody's."""
+        """Win the next election with these votes, or with all votes if none are given."""
         voters = voters or [name for name in self.actor.founding.voters if name != "n1"]
         self.tick()
         while self.raft.role is Role.FOLLOWER:
@@ -128,7 +128,7 @@ class Scene:
         return self
 
     def commit_all(self):
-        """Disk and n2 hold everything, and the applier applies what it is given."""
+        """Make all entries durable, replicate them to n2 and apply them."""
         self.sync()
         if len(self.actor.founding.voters) > 1:
             self.peers_say(("n2", AppendReply(1, True, self.raft.log.last_index, 0, 0)))

@@ -1,4 +1,4 @@
-"""A simulated cluster (`zraft.sim`) in which faults come when a test says so, with all its invariants."""
+"""A simulated cluster (`zraft.sim`) with all invariant checks, whose faults are injected by the test."""
 
 from contextlib import contextmanager
 from itertools import pairwise
@@ -20,15 +20,15 @@ ACTORS = ("log_writer", "snapshot_writer", "applier", "election_timer", "transpo
 NEVER_MS = 1_000_000_000
 STEP_US = 500
 PIECE_BYTES = 150
-# Snapshots are taken, and segments of the log removed, all the time. The first 8 KiB of a segment are a header.
+# Snapshots and log compaction run constantly. The first 8 KiB of a segment are its header.
 OPTIONS = Options(
     spares=0, clients=2, think_ms=4, read_parts=(0.3,), client_timeout_ms=(20_000, 20_000), faults=("kill-actor",),
     fault_interval_ms=NEVER_MS, segment_bytes=9_000, snapshot_entries=6, snapshot_keep=2, piece_bytes=PIECE_BYTES,
 )  # fmt: skip
 
 
-class Asker:
-    """A client that asks what a test wants, and nothing else. `answers`: (value, error) of each call."""
+class ScriptedClient:
+    """A client that sends only the test's requests. `answers` collects the (value, error) of each."""
 
     is_idle = True  # it has no effect on the faults of a run
 
@@ -39,7 +39,7 @@ class Asker:
         cluster.operators["asker"] = self
 
     def ask(self, *wanted, node=""):
-        """Submit requests at the same time. `node`: ask it, not the leader."""
+        """Submit requests concurrently to `node`, or to the leader by default."""
         endpoint = self._cluster.shared.endpoint_of[node] if node else None
         for request in wanted:
             self._core.submit(request, self._now() + 60, lambda *answer: self.answers.append(answer), endpoint)
@@ -95,7 +95,7 @@ class Scene:
         return [operation for client in self.cluster.clients.values() for operation in client.history]
 
     def acknowledged_ms(self):
-        """When each write was acknowledged."""
+        """Return the times at which writes were acknowledged."""
         return sorted(1000 * each.ret for each in self.history if each.ret and each.outcome == "ok" and is_write(each))
 
     def serve(self, writes):
@@ -116,7 +116,7 @@ class Scene:
     # --- the nodes
 
     def leader(self):
-        """Who leads the newest term, once its first entry has committed."""
+        """Return the leader of the latest term, or None until its first entry has committed."""
         rafts = [raft for raft in map(raft_of, self.machines.values()) if raft is not None]
         leading = [raft for raft in rafts if raft.leader is not None]
         best = max(leading, key=lambda raft: raft.current_term, default=None)
@@ -143,19 +143,18 @@ def process_of(machine):
 
 
 def incarnations(machine):
-    """How often each actor was started."""
+    """Return the number of times that each actor has started."""
     return dict(process_of(machine).supervisor.incarnations)
 
 
 def actor(machine, name):
-    """The present incarnation; None while it is dead."""
+    """Return the actor's current incarnation, or None while it is down."""
     return process_of(machine).actor(name)
 
 
 @contextmanager
-def tiny_pieces():
-    """Snapshots travel in so small pieces that every kill happens amid one. Messages between actors are encoded, as
-    between threads."""
+def tiny_chunks():
+    """Use tiny snapshot chunks so that every kill interrupts a transfer, and encode bus messages as real threads do."""
     push = SimContext._push
     with small_sizes(PIECE_BYTES), pytest.MonkeyPatch.context() as patch:
         patch.setattr(SimContext, "_push", lambda self, to, sent: push(self, to, unpack_bus(pack_bus(*sent))))

@@ -1,5 +1,4 @@
-"""An applier and a real snapshot_writer on a disk in memory. The test passes on every message, and so chooses the
-order."""
+"""An applier and a real snapshot_writer on an in-memory disk. The test controls the order of message delivery."""
 
 from functools import cache
 
@@ -98,22 +97,22 @@ class Scene:
         run_batch(self.writer, *(("applier", message) for message in messages))
         return messages
 
-    def to_applier(self, most=1_000):
-        """Pass on up to `most` answers to the applier, and return them."""
+    def to_applier(self, limit=1_000):
+        """Deliver up to `limit` responses to the applier, and return them."""
         messages = self.writer_context.taken_for("applier")
-        self.writer_context.sent = [("applier", message) for message in messages[most:]]
-        run_batch(self.applier, *(("snapshot_writer", message) for message in messages[:most]))
-        return messages[:most]
+        self.writer_context.sent = [("applier", message) for message in messages[limit:]]
+        run_batch(self.applier, *(("snapshot_writer", message) for message in messages[:limit]))
+        return messages[:limit]
 
     def deliver(self):
-        """Pass on messages until there are none, and nothing else is due before a pause between snapshots ends."""
+        """Deliver messages and wakeups until both actors are idle, without waiting for a cooldown to end."""
         for _ in range(100_000):
             carried = self.to_writer() + self.to_applier()
             if self.applier.wakeup_ms is not None and not self.only_cools_down():
                 self.wake()
             elif not carried:
                 return
-        raise AssertionError("they do not come to rest")
+        raise AssertionError("the actors never became idle")
 
     def only_cools_down(self):
         taker = self.applier.taker

@@ -1,4 +1,4 @@
-"""applier: entries in order and no gaps, answers for tokens, reads that wait for their index, Recover."""
+"""The applier applies entries in order, responds by token, and holds reads until their index is applied."""
 
 import pytest
 
@@ -43,8 +43,8 @@ def progress(last_applied):
     return ("consensus", Applied(last_applied, 100, 0))
 
 
-def standing(last_applied, questions=1):
-    return ("consensus", Applied(last_applied, 100 if last_applied else 0, questions))
+def applied_response(last_applied, requests=1):
+    return ("consensus", Applied(last_applied, 100 if last_applied else 0, requests))
 
 
 class Scene:
@@ -66,7 +66,7 @@ class Scene:
 @pytest.fixture
 def scene():
     scene = Scene()
-    assert scene.say(Recover()) == [standing(0)]
+    assert scene.say(Recover()) == [applied_response(0)]
     return scene
 
 
@@ -78,7 +78,7 @@ def test_commands_are_applied_in_order_and_answered_by_token(scene):
     ]
 
 
-def test_a_bad_command_is_an_answer_like_any_other(scene):
+def test_a_malformed_command_gets_an_error_result(scene):
     [(_, replies)] = scene.say(entries(1, b"\xc1 no command", tokens={1: 9}))
     [(token, status, body)] = replies.replies
     assert (token, status, decode_result(body)[0]) == (9, ReplyStatus.OK, ResultCode.BAD_COMMAND)
@@ -86,14 +86,14 @@ def test_a_bad_command_is_an_answer_like_any_other(scene):
 
 
 @pytest.mark.parametrize("first", [1, 2, 4])
-def test_a_gap_or_a_repetition_is_impossible(scene, first):
+def test_a_gap_or_a_repeated_entry_violates_an_invariant(scene, first):
     scene.say(entries(1, None, None))
     with pytest.raises(ImpossibleState, match=f"first_index={first}, last_applied=2"):
         scene.actor.receive("consensus", entries(first, None))
 
 
-def test_consensus_is_told_when_half_of_a_window_is_applied(scene):
-    """So it always may hand on more before it has to wait; once for a batch, however many there are in it."""
+def test_progress_is_reported_after_half_a_window(scene):
+    """This keeps consensus from waiting. There is at most one report per batch."""
     assert 2 * ANNOUNCED_RUNS <= MAX_APPLYING_RUNS
     for index in range(1, ANNOUNCED_RUNS):
         assert scene.say(entries(index, None)) == []
@@ -103,9 +103,9 @@ def test_consensus_is_told_when_half_of_a_window_is_applied(scene):
     assert scene.say() == []
 
 
-def test_the_answer_to_recover_says_it_too(scene):
+def test_the_response_to_recover_counts_as_a_progress_report(scene):
     scene.say(*(entries(index, None) for index in range(1, ANNOUNCED_RUNS)))
-    assert scene.say(Recover()) == [standing(ANNOUNCED_RUNS - 1)]
+    assert scene.say(Recover()) == [applied_response(ANNOUNCED_RUNS - 1)]
     assert scene.say(entries(ANNOUNCED_RUNS, None)) == []
 
 
@@ -119,7 +119,7 @@ def test_a_read_waits_for_its_index(scene):
     assert decode_result(body)[1][1] == b"late"
 
 
-def test_a_condition_goes_before_the_answer(scene):
+def test_the_response_to_a_term_read_starts_with_its_condition(scene):
     scene.say(entries(1, OPEN, put(1, 1, b"v")))
     [(_, replies)] = scene.say(ReadAt(1, ((70, GET_K), (71, GET_K)), b"if so: "), ReadAt(1, ((72, GET_K),)))
     [plain] = [body for token, _, body in replies.replies if token == 72]
@@ -127,19 +127,19 @@ def test_a_condition_goes_before_the_answer(scene):
     assert replies.replies == ((70, *in_term), (71, *in_term), (72, ReplyStatus.OK, plain))
 
 
-def test_recover_makes_waiting_reads_void(scene):
+def test_recover_drops_pending_reads(scene):
     scene.say(entries(1, None), ReadAt(2, ((70, GET_K),)))
-    assert scene.say(Recover()) == [standing(1)]
+    assert scene.say(Recover()) == [applied_response(1)]
     assert scene.say(entries(2, None)) == []
 
 
-def test_other_neighbours_new_incarnations_void_nothing(scene):
+def test_an_unrelated_restart_keeps_pending_reads(scene):
     scene.actor.receive("consensus", ReadAt(1, ((70, GET_K),)))
     scene.actor.on_neighbour_restarted("transport")
     assert scene.say(entries(1, None))[0][0] == "frontend"
 
 
-def test_status(scene):
+def test_status_describes_the_applied_state(scene):
     scene.say(entries(1, OPEN, put(1, 1, b"v")))
     [(to, reply)] = scene.say(StatusRequest(3))
     state_hash = scene.actor.machine.state_hash
@@ -148,7 +148,7 @@ def test_status(scene):
     assert (to, reply) == ("consensus", StatusReply(3, fields))
 
 
-def test_many_large_reads_are_answered_in_slices_so_that_others_get_a_turn(scene):
+def test_large_reads_are_spread_over_several_batches(scene):
     value = bytes(1_000_000)
     scene.say(entries(1, None, OPEN, put(2, 1, value)))
     reads = tuple((token, GET_K) for token in range(12))
@@ -167,33 +167,35 @@ def test_many_large_reads_are_answered_in_slices_so_that_others_get_a_turn(scene
 # ---- feature level 2 ---------------------------------------------------------------------------------------------
 
 
-def later(first, *datas, time_ms=1_000):
-    """An Apply of commands, or of what names the feature level."""
+def level_2_entries(first, *datas, time_ms=1_000):
+    """Return an Apply of commands and CONFIG entries. Data that starts with a brace is a CONFIG entry."""
     kinds = [EntryKind.CONFIG if data.startswith(b"{") else EntryKind.COMMAND for data in datas]
     return Apply(first, pack_entries([Entry(1, time_ms, *entry) for entry in zip(kinds, datas, strict=True)]), ())
 
 
-def test_consensus_is_told_when_the_next_lease_ends(scene):
-    def told(*messages):
+def test_the_next_lease_expiry_is_reported_to_consensus(scene):
+    def reported(*messages):
         return [message.lease_ends_ms for _, message in scene.say(*messages) if type(message) is Applied]
 
-    assert told(later(1, b'{"level": 2}', OPEN)) == []
-    assert told(later(3, encode_command(2, 1, 0, Op.GRANT, 7, 5_000))) == [6_000]
-    assert told(later(4, encode_command(2, 2, 0, Op.GRANT, 8, 9_000))) == [], "it ends later"
-    assert told(later(5, encode_command(2, 3, 0, Op.GRANT, 9, 1_000))) == [2_000]
-    assert told(later(6, encode_command(2, 4, 0, Op.RENEW, (9,)), time_ms=1_900)) == [], "it need not know at once"
-    assert told(later(7, b"", time_ms=2_000)) == [2_900]
-    assert told(later(8, b"", time_ms=2_900)) == [6_000] and scene.actor.machine.lease_count == 2
-    assert told(Recover()) == [6_000]
+    assert reported(level_2_entries(1, b'{"level": 2}', OPEN)) == []
+    assert reported(level_2_entries(3, encode_command(2, 1, 0, Op.GRANT, 7, 5_000))) == [6_000]
+    assert reported(level_2_entries(4, encode_command(2, 2, 0, Op.GRANT, 8, 9_000))) == [], "it ends later"
+    assert reported(level_2_entries(5, encode_command(2, 3, 0, Op.GRANT, 9, 1_000))) == [2_000]
+    assert reported(level_2_entries(6, encode_command(2, 4, 0, Op.RENEW, (9,)), time_ms=1_900)) == [], (
+        "renewals can wait"
+    )
+    assert reported(level_2_entries(7, b"", time_ms=2_000)) == [2_900]
+    assert reported(level_2_entries(8, b"", time_ms=2_900)) == [6_000] and scene.actor.machine.lease_count == 2
+    assert reported(Recover()) == [6_000]
 
 
-def test_a_lease_has_less_time_left_by_the_leaders_clock(scene):
-    scene.say(later(1, b'{"level": 2}', OPEN, encode_command(2, 1, 0, Op.GRANT, 7, 5_000)))
+def test_the_remaining_ttl_uses_the_leader_clock(scene):
+    scene.say(level_2_entries(1, b'{"level": 2}', OPEN, encode_command(2, 1, 0, Op.GRANT, 7, 5_000)))
     [(_, replies)] = scene.say(ReadAt(3, ((1, encode_query(Query.LEASE, 7)),), b"", 4_000))
     assert decode_result(replies.replies[0][2])[:3] == (0, 5_000, 2_000)
 
 
-def test_what_this_node_has_is_read_without_waiting_for_anything_but_a_state(scene):
+def test_a_local_read_needs_only_a_loaded_state(scene):
     assert scene.say(ReadAt(0, ((1, GET_K),))) == [("frontend", Replies(((1, ReplyStatus.BUSY, b""),)))]
     scene.say(entries(1, OPEN, put(1, 1, b"a")), ReadAt(9, ((2, GET_K),)))
     [(_, replies)] = scene.say(ReadAt(0, ((3, GET_K),)))

@@ -1,4 +1,4 @@
-"""applier and snapshots: loading one at the beginning of an incarnation, or in place of the present state."""
+"""The applier loads a snapshot when it starts, or when the leader's snapshot replaces its state."""
 
 import json
 from functools import cache
@@ -40,7 +40,7 @@ def image_with_snapshot(last):
 
 
 def taken(last):
-    """A disk with a snapshot of that many entries."""
+    """Return a disk with a snapshot at index `last`."""
     return image_with_snapshot(last).after_crash("kept")
 
 
@@ -58,7 +58,7 @@ def test_an_incarnation_begins_with_the_newest_snapshot():
     assert scene.applier.machine.last_applied == 1_501
 
 
-def test_its_own_next_snapshot_has_members_and_term_of_the_one_that_it_loaded():
+def test_the_next_snapshot_inherits_the_loaded_membership_and_term():
     scene = Scene(disk=taken(20)).begin()
     scene.say(entries(21, 21), TakeSnapshot(9, 0))
     scene.deliver()
@@ -67,7 +67,7 @@ def test_its_own_next_snapshot_has_members_and_term_of_the_one_that_it_loaded():
 
 
 @pytest.mark.parametrize("room", [0, 1 << 50])
-def test_a_large_one_is_loaded_and_the_log_behind_it_applied_without_the_next(room, monkeypatch):
+def test_loading_a_large_snapshot_starts_a_cooldown_if_the_disk_has_room(room, monkeypatch):
     monkeypatch.setattr(snapshot_policy, "LARGE_SNAPSHOT_BYTES", 50_000)
     disk = taken(1_500)
     disk.room = room
@@ -76,7 +76,7 @@ def test_a_large_one_is_loaded_and_the_log_behind_it_applied_without_the_next(ro
     scene.clock.now_ms += 10
     scene.deliver()
     assert scene.applier.taker.snapshot_bytes > 1_000_000
-    scene.applier.taker.snapshot_bytes = 100_000  # else it takes long to write as much again
+    scene.applier.taker.snapshot_bytes = 100_000  # lowers the log growth that the next snapshot needs
     scene.say(entries(1_501, 1_560))
     assert (scene.applier.taker.taking is None) == bool(room)
     if room:
@@ -85,15 +85,15 @@ def test_a_large_one_is_loaded_and_the_log_behind_it_applied_without_the_next(ro
         assert scene.applier.taker.taking is not None
 
 
-def test_the_history_has_the_size_of_the_config_whatever_was_loaded():
+def test_the_configured_history_limit_survives_loading():
     scene = Scene(history_bytes=5_000_000)
     assert scene.applier.machine.history.most_bytes == 5_000_000
     scene = Scene(disk=taken(30), history_bytes=5_000_000).begin()
     assert (scene.applier.machine.last_applied, scene.applier.machine.history.most_bytes) == (30, 5_000_000)
 
 
-def test_every_question_is_counted_in_the_answer():
-    """Else consensus would take the answer to the first one for that to the second, and hand entries on twice."""
+def test_the_response_counts_every_request_that_it_covers():
+    """Otherwise consensus would mistake the first response for the second and send entries twice."""
     scene = Scene(disk=taken(30))
     scene.say(Recover(), RestoreSnapshot(30))
     scene.deliver()
@@ -102,7 +102,7 @@ def test_every_question_is_counted_in_the_answer():
     scene.say(entries(31, 31))
 
 
-def test_questions_of_an_older_consensus_do_not_count():
+def test_requests_from_a_previous_consensus_are_not_counted():
     scene = Scene(disk=taken(30))
     scene.say(Recover())
     scene.applier.on_neighbour_restarted("consensus")
@@ -112,7 +112,7 @@ def test_questions_of_an_older_consensus_do_not_count():
 
 
 @pytest.mark.parametrize("carried", range(14))
-def test_a_snapshot_writer_that_begins_anew_while_one_is_loaded(carried):
+def test_loading_survives_a_snapshot_writer_restart(carried):
     scene = Scene(disk=taken(1_500))
     for _ in range(carried):
         scene.to_writer()
@@ -122,7 +122,7 @@ def test_a_snapshot_writer_that_begins_anew_while_one_is_loaded(carried):
     assert scene.applier.machine.state_hash == machine_after(1_500).state_hash
 
 
-def test_a_snapshot_that_is_gone_in_the_middle_gives_way_to_the_newest():
+def test_loading_switches_to_the_newest_snapshot_if_its_file_disappears():
     disk = taken(1_500)
     scene = Scene(disk=disk)
     scene.to_writer()
@@ -135,7 +135,7 @@ def test_a_snapshot_that_is_gone_in_the_middle_gives_way_to_the_newest():
     assert not scene.applier.loader.discarded
 
 
-def test_reads_wait_until_it_is_loaded():
+def test_reads_wait_until_the_snapshot_is_loaded():
     scene = Scene(disk=taken(30))
     scene.say(Recover(), ReadAt(25, ((70, encode_query(Query.GET, b"key %06d" % 20)),)))
     assert scene.replies() == []
@@ -153,9 +153,9 @@ def behind(last, snapshot):
     scene.say(entries(1, last))
     data = files_of(taken(snapshot))[snapshot]
     for offset in range(0, len(data), 100_000):
-        piece = data[offset : offset + 100_000]
-        last_piece = offset + len(piece) == len(data)
-        message = WriteSnapshot("n2", snapshot, command(snapshot).term, offset, piece, last_piece)
+        chunk = data[offset : offset + 100_000]
+        is_last = offset + len(chunk) == len(data)
+        message = WriteSnapshot("n2", snapshot, command(snapshot).term, offset, chunk, is_last)
         run_batch(scene.writer, ("consensus", message))
     assert list(scene.files()) == [snapshot]
     scene.writer_context.taken()
@@ -178,7 +178,7 @@ def test_restoring_replaces_the_state_and_frees_the_old_one_in_slices(monkeypatc
     assert scene.applier.machine.state_hash == machine_after(1_500).state_hash
 
 
-def test_restoring_ends_a_snapshot_that_is_being_taken():
+def test_restoring_aborts_the_snapshot_in_progress():
     scene = behind(1_000, 1_500)
     scene.say(TakeSnapshot(9, 998), sender="frontend")
     scene.wake()
@@ -191,8 +191,8 @@ def test_restoring_ends_a_snapshot_that_is_being_taken():
     assert list(scene.files()) == [1_500]
 
 
-def test_reads_of_this_nodes_state_are_not_answered_while_it_is_replaced(monkeypatch):
-    monkeypatch.setattr(reads, "MAX_ANSWER_BYTES", 0)  # one read in each batch
+def test_local_reads_wait_while_the_state_is_replaced(monkeypatch):
+    monkeypatch.setattr(reads, "MAX_RESPONSE_BYTES", 0)  # one read in each batch
     scene = behind(1_000, 1_500)
     query = encode_query(Query.GET, b"key %06d" % 20)
     scene.say(ReadAt(0, ((70, query), (71, query))), sender="frontend")
@@ -201,14 +201,14 @@ def test_reads_of_this_nodes_state_are_not_answered_while_it_is_replaced(monkeyp
     assert scene.replies() == [(71, OK, machine_after(1_000).query(query)), (70, OK, machine_after(1_500).query(query))]
 
 
-def test_a_state_that_is_as_far_is_kept():
+def test_restoring_keeps_a_state_that_is_up_to_date():
     scene = behind(1_500, 1_500)
     machine = scene.applier.machine
     assert scene.say(RestoreSnapshot(1_500)) == [Applied(1_500, 1_600, 1)]
     assert scene.applier.machine is machine
 
 
-def test_restoring_while_that_very_one_or_a_newer_one_is_loaded_goes_on_with_it():
+def test_restoring_continues_a_load_that_is_recent_enough():
     scene = Scene(disk=taken(1_500))
     scene.to_writer()
     scene.to_applier()
@@ -220,7 +220,7 @@ def test_restoring_while_that_very_one_or_a_newer_one_is_loaded_goes_on_with_it(
     assert scene.context.taken_for("consensus") == [Applied(1_500, 1_600, 3)]
 
 
-def test_restoring_while_an_older_one_is_loaded_begins_with_the_newest():
+def test_restoring_aborts_the_load_of_an_older_snapshot():
     scene = Scene(disk=taken(1_000))
     scene.to_writer()
     scene.to_applier()
@@ -228,13 +228,13 @@ def test_restoring_while_an_older_one_is_loaded_begins_with_the_newest():
     run_batch(scene.writer, ("consensus", WriteSnapshot("n2", 1_500, 31, 0, data, True)))
     restoring = scene.applier.loader.loading.restoring if scene.applier.loader.loading else None
     scene.say(RestoreSnapshot(1_500))
-    assert scene.applier.loader.discarded == [restoring], "what was loaded of it is freed in slices"
+    assert scene.applier.loader.discarded == [restoring], "the partial state is freed incrementally"
     scene.deliver()
     assert scene.applier.machine.last_applied == 1_500
     assert not scene.applier.loader.discarded
 
 
-def test_late_answers_for_another_snapshot_or_place_are_not_taken_in():
+def test_stale_chunks_are_ignored():
     scene = Scene(disk=taken(1_500))
     scene.to_writer()
     [first] = scene.writer_context.taken_for("applier")
@@ -246,23 +246,23 @@ def test_late_answers_for_another_snapshot_or_place_are_not_taken_in():
     assert scene.applier.machine.last_applied == 1_500
 
 
-def test_a_whole_snapshot_of_a_state_that_is_not_known_stops_the_node_in_words():
-    """Another incarnation of the applier would fail of it, too."""
+def test_an_undecodable_snapshot_stops_the_node_with_an_explanation():
+    """Restarting the applier would not help."""
     encoder = SnapshotEncoder(SnapshotHeader(9, 3, b"the members"))
     data = encoder.begin() + encoder.add(b"\x91\x63") + encoder.finish()
     scene = Scene()
-    with pytest.raises(NodeMustStop, match="first 9 entries is whole, but no state that this version knows"):
+    with pytest.raises(NodeMustStop, match="first 9 entries is intact, but this version cannot decode it"):
         scene.say(SnapshotRead("", 9, 0, data, len(data)), sender="snapshot_writer")
 
 
-def test_reads_ask_for_pieces_of_bounded_size():
+def test_snapshots_are_read_in_bounded_chunks():
     scene = Scene(disk=taken(1_500))
     [ask] = scene.context.taken_for("snapshot_writer")
     assert ask == ReadSnapshot("", 0, 0, PIECE_BYTES)
 
 
 def test_large_reads_and_a_snapshot_take_turns():
-    """One alarm clock serves them all."""
+    """Both share the actor's single wakeup timer."""
     scene = Scene().begin()
     big = encode_command(2, 1, 0, Op.SET, b"k", bytes(1_000_000))
     scene.say(entries(1, 2), Apply(3, pack_entries([Entry(1, 100, EntryKind.COMMAND, big)]), ()))

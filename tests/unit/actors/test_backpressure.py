@@ -1,4 +1,4 @@
-"""Actors send nothing unbounded to a mailbox without credit, and report progress during long batches."""
+"""Actors apply backpressure when a mailbox has no credit, and report progress during long batches."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""consensus hosts the Raft object. It starts by asking its neighbours, and answers UNKNOWN to what it cannot know."""
+"""The consensus actor: recovery, restarts of other actors, disk handling and ticks."""
 
 from itertools import permutations
 
@@ -10,9 +10,9 @@ from tests.unit.actors.consensus_scene import (
     NOT_LEADER,
     UNKNOWN,
     Scene,
+    applied_response,
     members,
     propose,
-    standing,
     stored,
 )
 from zraft.messages import (
@@ -49,7 +49,7 @@ from zraft.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entri
 
 PEERS = {"n2": ("peer 2", 0), "n3": ("peer 3", 0)}
 
-# ---- the beginning of an incarnation -------------------------------------------------------------------------------
+# --- recovery
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def scene():
     return Scene().lead()
 
 
-def test_until_the_owners_of_the_disk_have_answered_it_takes_part_in_nothing():
+def test_consensus_is_inactive_until_both_writers_have_responded():
     scene = Scene(recovered=None)
     scene.peers_say(("n2", RequestVote(5, 0, 0, False, False)))
     scene.tick(10_000)
@@ -71,17 +71,17 @@ def test_until_the_owners_of_the_disk_have_answered_it_takes_part_in_nothing():
     scene.say("log_writer", FRESH)
     assert scene.actor.raft is None
     assert scene.taken() == []
-    scene.say("applier", standing(0))
-    assert scene.actor.raft is None, "where the state stands says nothing of the disk"
+    scene.say("applier", applied_response(0))
+    assert scene.actor.raft is None, "the applier's response is not enough"
     assert scene.taken() == []
     scene.say("snapshot_writer", NO_SNAPSHOT)
     assert scene.actor.raft is not None
 
 
 @pytest.mark.parametrize("order", list(permutations(("log_writer", "snapshot_writer", "applier"))), ids="-".join)
-def test_whoever_answers_first_it_then_tells_who_it_is_and_wants_ticks(order):
+def test_recovery_completes_in_any_order_of_responses(order):
     scene = Scene(recovered=None)
-    answers = {"log_writer": FRESH, "snapshot_writer": NO_SNAPSHOT, "applier": standing(0)}
+    answers = {"log_writer": FRESH, "snapshot_writer": NO_SNAPSHOT, "applier": applied_response(0)}
     for name in order:
         scene.say(name, answers[name])
     assert scene.raft.applying.is_ready
@@ -92,7 +92,7 @@ def test_whoever_answers_first_it_then_tells_who_it_is_and_wants_ticks(order):
     ]
 
 
-def test_it_begins_as_a_follower_of_what_is_durable_and_applied():
+def test_consensus_starts_as_a_follower_from_the_recovered_state():
     scene = Scene(recovered=stored(5), applied=3)
     raft = scene.raft
     assert (raft.role, raft.current_term, raft.voted_for) == (Role.FOLLOWER, 4, "n1")
@@ -100,8 +100,8 @@ def test_it_begins_as_a_follower_of_what_is_durable_and_applied():
     assert scene.taken()[0] == ("transport", Identity(9, 77, False, PEERS))
 
 
-def test_a_leader_appends_an_entry_when_the_lease_ends_that_the_applier_told_of_last(scene):
-    scene.tick(Settings().longest_tick_ms)  # the log's clock has stood still
+def test_a_leader_appends_an_entry_at_the_reported_lease_expiry(scene):
+    scene.tick(Settings().longest_tick_ms)  # log time has not advanced yet
     last = scene.raft.log.last_index
     scene.say("applier", Applied(last, 0, 0, lease_ends_ms=scene.raft.leader.log_now_ms + 50))
     scene.tick(50)
@@ -109,17 +109,17 @@ def test_a_leader_appends_an_entry_when_the_lease_ends_that_the_applier_told_of_
 
 
 @pytest.mark.parametrize(("voted_for", "granted"), [("", True), ("n2", False)])
-def test_in_the_term_that_it_found_it_votes_only_if_it_had_not(voted_for, granted):
+def test_a_recovered_vote_prevents_a_second_vote_in_the_same_term(voted_for, granted):
     scene = Scene(recovered=stored(5, voted_for=voted_for))
     scene.taken()
     scene.peers_say(("n3", RequestVote(4, 9, 3, False, True)))
     assert [*scene.to_peers(), *scene.sync()] == [("n3", VoteReply(4, granted, False))]
 
 
-# ---- neighbours that begin anew ------------------------------------------------------------------------------------
+# --- restarts of other actors
 
 
-def test_a_new_log_writer_is_given_nothing_before_it_has_said_what_it_has_and_then_the_rest(scene):
+def test_lost_writes_are_resent_once_a_restarted_log_writer_has_recovered(scene):
     scene.say("frontend", propose(1))
     [lost] = scene.writes()
     scene.restarted("log_writer")
@@ -136,7 +136,7 @@ def test_a_new_log_writer_is_given_nothing_before_it_has_said_what_it_has_and_th
     assert scene.raft.log.durable_index == 3
 
 
-def test_a_new_log_writer_that_comes_while_consensus_itself_recovers():
+def test_recovery_survives_a_log_writer_restart():
     scene = Scene(recovered=None)
     scene.restarted("log_writer")
     assert scene.taken() == [("log_writer", Recover())]
@@ -145,36 +145,36 @@ def test_a_new_log_writer_that_comes_while_consensus_itself_recovers():
     assert scene.raft is not None
 
 
-def test_a_new_applier_is_given_nothing_before_it_has_said_where_it_stands_and_then_everything(scene):
+def test_entries_are_replayed_once_a_restarted_applier_has_reported_its_index(scene):
     scene.say("frontend", propose(1))
     scene.restarted("applier")
     scene.commit_all()
     assert scene.context.taken_for("applier") == []
     scene.restarted("applier")
     assert scene.context.taken_for("applier") == [Recover()]
-    scene.say("applier", standing(0))
+    scene.say("applier", applied_response(0))
     [apply] = scene.apply()
     assert apply.first_index == 1
     assert len(unpack_entries(apply.entries)) == 2
-    assert apply.tokens == ((2, 1),), "who still waits is answered"
+    assert apply.tokens == ((2, 1),), "the pending request still gets its response"
     scene.say("frontend", propose(2))
     scene.commit_all()
     assert scene.raft.applying.applied_index == 3
 
 
-def test_an_applier_that_begins_anew_while_consensus_recovers_is_waited_for():
+def test_an_applier_restart_during_recovery_invalidates_its_response():
     scene = Scene(recovered=None)
-    scene.say("applier", standing(7))
+    scene.say("applier", applied_response(7))
     scene.restarted("applier")
     scene.say("log_writer", stored(9))
     scene.say("snapshot_writer", NO_SNAPSHOT)
-    assert not scene.raft.applying.is_ready, "what its former incarnation held is gone"
+    assert not scene.raft.applying.is_ready, "the previous incarnation's state is gone"
     assert scene.raft.commit_index == 0
-    scene.say("applier", standing(0))
+    scene.say("applier", applied_response(0))
     assert scene.raft.applying.is_ready
 
 
-def test_a_new_transport_and_a_new_timer_are_told_again(scene):
+def test_a_restarted_transport_or_timer_is_configured_again(scene):
     scene.restarted("transport")
     cluster_id = scene.raft.membership.cluster_id
     assert scene.taken() == [("transport", Identity(cluster_id, 77, False, PEERS))]
@@ -182,10 +182,10 @@ def test_a_new_transport_and_a_new_timer_are_told_again(scene):
     assert scene.taken() == [("election_timer", Arm(50))]
 
 
-def test_a_leader_and_who_hears_one_want_a_tick_for_each_heartbeat_and_others_two():
+def test_the_tick_rate_doubles_without_a_leader():
     scene = Scene()
     assert scene.context.taken_for("election_timer") == [Arm(25)]
-    for _ in range(2):  # as long as nobody else is heard
+    for _ in range(2):  # no peer has sent anything yet
         scene.tick()
         assert scene.context.taken_for("election_timer") == []
     scene.lead()
@@ -199,14 +199,14 @@ def test_a_leader_and_who_hears_one_want_a_tick_for_each_heartbeat_and_others_tw
     assert scene.context.taken_for("election_timer") == [Arm(25)], "it has missed a heartbeat"
 
 
-def test_before_it_has_begun_there_is_nothing_to_tell_them():
+def test_nothing_is_announced_before_recovery():
     scene = Scene(recovered=None)
     scene.restarted("transport")
     scene.restarted("election_timer")
     assert scene.taken() == []
 
 
-def test_a_new_frontend_waits_for_nothing(scene):
+def test_a_frontend_restart_drops_pending_requests(scene):
     scene.say("frontend", propose(1), TransferLeadership(2, "n3"))
     scene.restarted("frontend")
     scene.sync()
@@ -230,7 +230,7 @@ def test_the_vote_goes_with_the_write_that_makes_it_durable():
     assert [(peer, unpack_peer(body)) for peer, _, body in write.replies] == [("n2", VoteReply(5, True, False))]
 
 
-def test_a_full_disk_costs_the_leadership(scene):
+def test_a_leader_with_a_full_disk_steps_down(scene):
     scene.say("frontend", propose(1))
     scene.say("log_writer", DiskFull(True))
     assert scene.raft.role is Role.FOLLOWER
@@ -239,7 +239,7 @@ def test_a_full_disk_costs_the_leadership(scene):
     assert not scene.raft.disk_full
 
 
-def test_the_cluster_s_id_is_saved_once_it_is_committed():
+def test_the_cluster_id_is_saved_once_it_is_committed():
     scene = Scene()
     scene.lead()
     other = Scene(recovered=stored(2, cluster_id=0))
@@ -252,8 +252,8 @@ def test_the_cluster_s_id_is_saved_once_it_is_committed():
     assert scene.actor.announcer.cluster_id == scene.raft.membership.cluster_id
 
 
-def test_what_has_left_memory_is_read_for_the_applier():
-    """A log of which only the last entry came along. What is read begins earlier than the applier needs."""
+def test_entries_not_in_memory_are_read_from_disk_for_the_applier():
+    """Only the last entry is in memory, and the batch on disk starts before the first entry needed."""
     entries = [Entry(3, 0, EntryKind.CONFIG, Membership(9, members(3)).encode())]
     entries += [Entry(3, 0, EntryKind.COMMAND, b"%d" % index) for index in range(2, 6)]
     head, tail = (1, 4, 3, pack_entries(entries[:4]), True), (5, 1, 3, pack_entries(entries[4:]), False)
@@ -272,8 +272,8 @@ def test_what_has_left_memory_is_read_for_the_applier():
 # ---- time and peers ------------------------------------------------------------------------------------------------
 
 
-def test_what_peers_said_comes_before_the_time():
-    """A stall: the heartbeat that waited is handled before the tick that would have begun an election."""
+def test_peer_messages_are_handled_before_the_tick():
+    """After a stall, a queued heartbeat must prevent the election that the tick would start."""
     scene = Scene(recovered=stored(2))
     scene.tick()
     scene.taken()
@@ -294,7 +294,7 @@ def test_only_the_last_tick_of_a_batch_counts():
     assert scene.raft.now_ms == scene.clock.now_ms + 9
 
 
-def test_what_cannot_be_decoded_is_dropped_and_counted():
+def test_undecodable_messages_are_dropped_and_counted():
     scene = Scene()
     body = pack_peer(RequestVote(5, 0, 0, True, False), EntriesCache())
     scene.taken()
@@ -305,7 +305,7 @@ def test_what_cannot_be_decoded_is_dropped_and_counted():
     assert reply.fields["peer_undecodable"] == 2
 
 
-def test_status(scene):
+def test_status_describes_the_role_and_the_members(scene):
     scene.say("frontend", StatusRequest(1))
     [reply] = scene.context.taken_for("frontend")
     fields = reply.fields

@@ -1,4 +1,4 @@
-"""consensus and its clients: tokens find their entries, reads wait for a majority, leadership is handed on."""
+"""How consensus handles client requests: proposals, reads and leadership transfers."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def scene():
     return Scene().lead()
 
 
-def test_a_batch_of_proposals_is_one_write_one_message_and_each_token_goes_with_its_index(scene):
+def test_a_batch_of_proposals_shares_one_write_and_one_message(scene):
     scene.say("frontend", propose(10, 11), propose(12))
     [write] = scene.writes()
     [(first, count, term, blob, marked)] = write.batches
@@ -44,7 +44,7 @@ def test_a_batch_of_proposals_is_one_write_one_message_and_each_token_goes_with_
     assert (apply.first_index, apply.tokens) == (2, ((2, 10), (3, 11), (4, 12)))
 
 
-def test_tokens_of_a_proposal_that_commits_in_parts_go_with_their_parts(scene):
+def test_a_partly_committed_proposal_releases_only_its_committed_tokens(scene):
     scene.say("frontend", propose(10, 11, 12))
     scene.sync()
     scene.peers_say(("n2", AppendReply(1, True, 3, 0, 0)))
@@ -53,7 +53,7 @@ def test_tokens_of_a_proposal_that_commits_in_parts_go_with_their_parts(scene):
     assert [(apply.first_index, apply.tokens) for apply in scene.apply()] == [(4, ((4, 12),))]
 
 
-def test_who_does_not_lead_says_who_does():
+def test_a_follower_redirects_requests_to_the_leader():
     scene = Scene(recovered=stored(2))
     scene.tick()
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
@@ -63,7 +63,7 @@ def test_who_does_not_lead_says_who_does():
     assert scene.replies() == [(number, NOT_LEADER, b"client 2") for number in range(1, 7)]
 
 
-def test_a_deposed_leader_cannot_tell_what_becomes_of_what_waits(scene):
+def test_a_deposed_leader_reports_pending_writes_as_unknown(scene):
     scene.say("frontend", propose(1, 2), Read(((3, b"q"),)))
     assert scene.replies() == []
     scene.peers_say(("n3", Heartbeat(2, 0, 0)))
@@ -72,12 +72,12 @@ def test_a_deposed_leader_cannot_tell_what_becomes_of_what_waits(scene):
     assert scene.replies() == []
 
 
-def test_a_leader_that_hands_over_takes_no_proposals(scene):
+def test_proposals_are_rejected_during_a_leadership_transfer(scene):
     scene.say("frontend", TransferLeadership(1, "n2"), propose(2))
     assert scene.replies() == [(2, BUSY, b"")]
 
 
-def test_a_read_is_handed_on_when_a_majority_has_confirmed_the_leader(scene):
+def test_a_read_waits_for_a_quorum_to_confirm_the_leader(scene):
     scene.say("frontend", Read(((5, b"query"),)), Read(((6, b"other"),)))
     rounds = {message.round for _, message in scene.to_peers() if type(message) is Heartbeat}
     assert scene.context.taken_for("applier") == []
@@ -86,7 +86,7 @@ def test_a_read_is_handed_on_when_a_majority_has_confirmed_the_leader(scene):
     assert scene.context.taken_for("applier") == [ReadAt(1, ((5, b"query"), (6, b"other")))]
 
 
-def test_the_leader_raises_the_feature_level_and_says_so_with_what_it_writes(scene):
+def test_a_raised_feature_level_is_included_in_the_log_write(scene):
     scene.tick()
     scene.peers_say(("n2", HeartbeatReply(1, 1)), ("n3", HeartbeatReply(1, 1)))
     later = propose(1)._replace(level=2)
@@ -103,20 +103,20 @@ def test_the_leader_raises_the_feature_level_and_says_so_with_what_it_writes(sce
     assert kinds == [EntryKind.COMMAND, EntryKind.CONFIG, EntryKind.COMMAND]
 
 
-# ---- transfers and the end -----------------------------------------------------------------------------------------
+# --- leadership transfer and shutdown
 
 
-def test_a_transfer_is_answered_when_another_leads(scene):
+def test_a_transfer_completes_when_there_is_a_new_leader(scene):
     scene.say("frontend", TransferLeadership(1, "n2"))
     assert ("n2", TimeoutNow(1)) in scene.to_peers()
     scene.peers_say(("n2", RequestVote(2, 1, 1, False, True)))
-    assert scene.replies() == [], "nobody leads yet"
+    assert scene.replies() == [], "there is no leader yet"
     scene.sync()
     scene.peers_say(("n2", Heartbeat(2, 0, 0)))
     assert scene.replies() == [(1, OK, b"n2")]
 
 
-def test_a_transfer_that_fails_is_refused_in_the_end(scene):
+def test_a_transfer_that_times_out_is_rejected(scene):
     scene.say("frontend", TransferLeadership(1, "n2"))
     for _ in range(40):
         scene.peers_say(("n2", HeartbeatReply(1, 0)), ("n3", HeartbeatReply(1, 0)))
@@ -127,12 +127,12 @@ def test_a_transfer_that_fails_is_refused_in_the_end(scene):
 
 
 @pytest.mark.parametrize(("target", "status"), [("n1", OK), ("n9", REFUSED)])
-def test_transfers_that_are_answered_at_once(scene, target, status):
+def test_a_transfer_to_self_or_an_unknown_node_completes_immediately(scene, target, status):
     scene.say("frontend", TransferLeadership(1, target))
     assert [(token, got) for token, got, _ in scene.replies()] == [(1, status)]
 
 
-def test_a_node_that_ends_hands_over_first(scene):
+def test_a_leader_transfers_leadership_before_shutdown(scene):
     scene.say("supervisor", HandOver())
     assert scene.context.taken_for("supervisor") == []
     assert any(type(message) is TimeoutNow for _, message in scene.to_peers())
@@ -140,7 +140,7 @@ def test_a_node_that_ends_hands_over_first(scene):
     assert scene.context.taken_for("supervisor") == [HandedOver()]
 
 
-def test_a_hand_over_that_nobody_takes_ends_as_well(scene):
+def test_shutdown_proceeds_if_the_transfer_times_out(scene):
     scene.say("supervisor", HandOver())
     for _ in range(40):
         scene.peers_say(("n2", HeartbeatReply(1, 0)), ("n3", HeartbeatReply(1, 0)))
@@ -148,7 +148,7 @@ def test_a_hand_over_that_nobody_takes_ends_as_well(scene):
     assert scene.context.taken_for("supervisor") == [HandedOver()]
 
 
-def test_who_does_not_lead_or_is_alone_has_nothing_to_hand_over():
+def test_a_follower_or_single_node_shuts_down_without_a_transfer():
     for scene in (Scene(), Scene(size=1).lead()):
         scene.taken()
         scene.say("supervisor", HandOver())

@@ -1,4 +1,4 @@
-"""consensus: changes of the members, from a client's request to its answer, and who is told of them."""
+"""How consensus handles membership changes and announces them to the other actors."""
 
 import json
 import re
@@ -51,7 +51,7 @@ def adding(scene):
     return scene
 
 
-def test_who_shall_join_is_asked_who_he_is_before_anything_is_logged():
+def test_a_joining_node_is_probed_before_anything_is_logged():
     scene = Scene().lead()
     last = scene.raft.log.last_index
     ask(scene, ADD)
@@ -61,7 +61,7 @@ def test_who_shall_join_is_asked_who_he_is_before_anything_is_logged():
     assert asked(scene) == [], "not with every tick"
     for _ in range(5):
         scene.tick()
-    assert asked(scene) == [FindNode("peer 4")], "but again: the link may not have been there"
+    assert asked(scene) == [FindNode("peer 4")], "retried, because the link may not have been up"
     assert scene.raft.log.last_index == last
     scene.say("transport", FOUND)
     assert scene.raft.log.last_index == last + 1
@@ -76,11 +76,11 @@ def test_who_shall_join_is_asked_who_he_is_before_anything_is_logged():
     [
         (FOUND._replace(node="n7"), "n4: the node at peer 4 is n7, not n4"),
         (FOUND._replace(cluster_id=5), "n4: it belongs to another cluster .0000000000000005; this one is"),
-        (FOUND._replace(waiting=False), "n4: it does not wait to be added"),
-        (FOUND._replace(client="client 9"), "reach it at client 9, not at client 4"),
+        (FOUND._replace(waiting=False), "n4: it is not waiting to be added"),
+        (FOUND._replace(client="client 9"), "client address client 9, not client 4"),
     ],
 )
-def test_who_does_not_fit_is_refused_in_words(found, why):
+def test_an_unsuitable_node_is_rejected_with_a_reason(found, why):
     scene = adding(Scene().lead())
     last = scene.raft.log.last_index
     scene.say("transport", found)
@@ -89,7 +89,7 @@ def test_who_does_not_fit_is_refused_in_words(found, why):
     assert scene.raft.log.last_index == last and asked(scene) == []
 
 
-def test_an_address_at_which_nobody_answers_is_refused_after_a_while():
+def test_an_unreachable_node_is_rejected_after_a_timeout():
     scene = adding(Scene().lead())
     scene.peers_say(("n2", Heartbeat(0, 0, 0)))
     for _ in range(ADMISSION_MS // 100 + 1):
@@ -101,25 +101,25 @@ def test_an_address_at_which_nobody_answers_is_refused_after_a_while():
     assert replies[0][1] == REFUSED and b"no node answers at peer 4" in replies[0][2]
 
 
-def test_an_answer_that_nobody_waits_for_means_nothing():
+def test_an_unsolicited_probe_response_is_ignored():
     scene = Scene().lead()
     scene.say("transport", FOUND)
     assert scene.raft.log.last_index == 1 and scene.taken() == []
 
 
-def test_what_makes_no_sense_is_refused_at_once():
+def test_an_invalid_change_is_rejected_immediately():
     scene = Scene().lead()
     ask(scene, {"op": "remove", "id": "n9"})
     assert "n9 is not a member" in refusal(scene)
 
 
-def test_what_cannot_be_begun_now_is_refused_as_well():
+def test_a_change_that_would_lose_the_quorum_is_rejected():
     scene = Scene().lead()
     ask(scene, {"op": "remove", "id": "n2"})
     assert "n3 do not answer now" in refusal(scene), "it has not answered this leader yet"
 
 
-def test_a_follower_sends_them_to_the_leader_and_a_leader_that_has_just_begun_asks_for_patience():
+def test_a_follower_redirects_changes_and_a_new_leader_is_busy():
     scene = Scene(recovered=stored(5))
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
     scene.taken()
@@ -136,8 +136,7 @@ def depose(scene):
     assert scene.raft.role is Role.FOLLOWER
 
 
-def test_a_leader_that_is_deposed_says_what_it_knows():
-    """Before anything was logged: surely nothing changed. Afterwards: nobody can tell."""
+def test_a_deposed_leader_reports_unknown_only_for_logged_changes():
     scene = adding(Scene().lead())
     depose(scene)
     assert scene.replies() == [(1, NOT_LEADER, b"client 2")]
@@ -147,7 +146,7 @@ def test_a_leader_that_is_deposed_says_what_it_knows():
     assert scene.replies() == [(1, UNKNOWN, b"")]
 
 
-def test_a_new_frontend_waits_for_nothing_and_is_told_the_endpoints():
+def test_a_frontend_restart_drops_admissions_and_resends_the_endpoints():
     scene = adding(Scene().lead())
     scene.restarted("frontend")
     cluster_id = scene.raft.membership.cluster_id
@@ -157,7 +156,7 @@ def test_a_new_frontend_waits_for_nothing_and_is_told_the_endpoints():
     assert scene.raft.log.last_index == 1 and scene.replies() == []
 
 
-def test_nor_is_it_told_of_a_change_that_its_predecessor_was_asked_for():
+def test_a_restarted_frontend_gets_no_response_to_an_earlier_change():
     scene = Scene().lead()
     ask(scene, {"op": "remove", "id": "n3"})
     scene.tick()
@@ -167,15 +166,15 @@ def test_nor_is_it_told_of_a_change_that_its_predecessor_was_asked_for():
     assert scene.replies() == []
 
 
-def test_no_change_while_leadership_is_handed_over():
+def test_changes_are_rejected_during_a_leadership_transfer():
     scene = Scene().lead()
     scene.say("frontend", TransferLeadership(7, "n2"))
     ask(scene, {"op": "remove", "id": "n3"})
     assert scene.replies() == [(1, BUSY, b"")]
 
 
-def test_who_waits_to_be_added_learns_the_cluster_with_its_first_entry():
-    """It founds none itself, so it need not wait until that is committed; from then on it does not wait any more."""
+def test_a_joining_node_learns_the_cluster_id_from_its_first_entry():
+    """A joining node bootstraps no cluster of its own, so it need not wait for that entry to commit."""
     scene = Scene(size=0)
     assert ("transport", Identity(0, 77, True, {})) in scene.taken()
     learning = Membership(9, {"n2": members(2)["n2"]}, {"n1": members(1)["n1"]}, stores={"n1": 77, "n2": 22})
@@ -186,16 +185,16 @@ def test_who_waits_to_be_added_learns_the_cluster_with_its_first_entry():
     assert ("frontend", Endpoints(("client 2", "client 1"), 9)) in taken
 
 
-def test_a_founder_keeps_and_tells_the_clusters_id_once_that_is_certain():
+def test_a_bootstrap_member_saves_and_announces_the_cluster_id_after_commit():
     scene = Scene()
     config = Entry(5, 0, EntryKind.CONFIG, Membership(9, members(3)).encode())
     scene.peers_say(("n2", RequestVote(5, 0, 0, False, False)))
     scene.sync()
     scene.peers_say(("n2", AppendEntries(5, 0, 0, 0, (config,))))
-    told = [("log_writer", SaveClusterId(9)), ("frontend", Endpoints(("client 1", "client 2", "client 3"), 9))]
-    assert not [item for item in scene.taken() if item in told]
+    announcements = [("log_writer", SaveClusterId(9)), ("frontend", Endpoints(("client 1", "client 2", "client 3"), 9))]
+    assert not [item for item in scene.taken() if item in announcements]
     scene.peers_say(("n2", Heartbeat(5, 1, 0)))
-    assert [item for item in scene.taken() if item in told] == told
+    assert [item for item in scene.taken() if item in announcements] == announcements
 
 
 def test_transport_and_frontend_follow_the_members():
@@ -209,15 +208,15 @@ def test_transport_and_frontend_follow_the_members():
     assert ("frontend", Endpoints(("client 1", "client 2", "client 3", "client 4"), cluster_id)) in taken
 
 
-def test_addresses_in_the_config_go_before_those_in_the_log(caplog):
-    """Where a node is reached another way from here: through a proxy, or address translation."""
+def test_configured_addresses_override_those_in_the_log(caplog):
+    """This supports proxies and NAT."""
     scene = Scene(recovered=stored(5))
     scene.actor.addresses.overrides = {"n2": Address("proxy c", "proxy p")}
     scene.taken()
     for name in ("transport", "frontend", "frontend"):
         scene.restarted(name)
     assert caplog.messages == [
-        "the configuration has n2 at proxy p, which overrides peer 2, as the log has it: correct it if n2 moved"
+        "the configuration has n2 at proxy p, which overrides peer 2 from the log: update it if n2 has moved"
     ]
     taken = scene.taken()
     assert ("transport", Identity(9, 77, False, {"n2": ("proxy p", 0), "n3": ("peer 3", 0)})) in taken
@@ -227,16 +226,16 @@ def test_addresses_in_the_config_go_before_those_in_the_log(caplog):
     assert scene.replies() == [(1, NOT_LEADER, b"proxy c")]
 
 
-def test_answers_go_to_the_data_directory_that_asked_and_questions_to_the_members():
+def test_responses_go_to_the_requesting_store_and_requests_to_the_configured_store():
     scene = Scene(recovered=stored(5))
     scene.raft.unknown_stores["n2"] = 99
-    answer, question = VoteReply(5, False, False), RequestVote(5, 1, 1, True, False)
-    packed = scene.actor.packed([("n2", answer), ("n2", Removed(4, 3)), ("n2", question), ("n3", answer)])
+    answer, request = VoteReply(5, False, False), RequestVote(5, 1, 1, True, False)
+    packed = scene.actor.packed([("n2", answer), ("n2", Removed(4, 3)), ("n2", request), ("n3", answer)])
     assert [(peer, store_id) for peer, store_id, _ in packed] == [("n2", 99), ("n2", 99), ("n2", 0), ("n3", 0)]
 
 
-def test_the_link_to_a_leader_that_leaves_stays_until_that_is_committed():
-    """It waits for the acknowledgement of just this entry."""
+def test_a_departing_leader_stays_connected_until_its_removal_commits():
+    """The leader needs this node's acknowledgment to commit its own removal."""
     scene = Scene(recovered=stored(5))
     others = {name: at for name, at in members(3).items() if name != "n2"}
     entry = Entry(5, 0, EntryKind.CONFIG, scene.raft.membership._replace(voters=others).encode())

@@ -1,9 +1,8 @@
-"""consensus and snapshots: how it starts with one, sends one to a peer and gets one from a leader, and what is lost
-with each neighbour."""
+"""How consensus starts from, sends and receives snapshots, including across restarts of other actors."""
 
 import pytest
 
-from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, members, progress, propose, standing, stored
+from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, applied_response, members, progress, propose, stored
 from zraft.errors import NodeMustStop
 from zraft.messages import (
     Append,
@@ -38,7 +37,7 @@ def saved(index, source="", older=0, term=3):
 
 
 def log(base, last, term=4):
-    """A log that begins after `base`; all of it, and what is before it, is of term 3."""
+    """Return a recovered log that starts after `base`. All entries have term 3."""
     tail = ()
     if last > base:
         run = [Entry(3, 0, EntryKind.COMMAND, b"%d" % index) for index in range(base + 1, last + 1)]
@@ -47,7 +46,7 @@ def log(base, last, term=4):
     return Recovered(term, "", False, (base, 3), last, runs, (), tail, 9, 77)
 
 
-# ---- the beginning of an incarnation -------------------------------------------------------------------------------
+# --- recovery
 
 
 @pytest.fixture
@@ -55,7 +54,7 @@ def scene():
     return follower()
 
 
-def test_an_incarnation_on_a_snapshot_and_the_log_behind_it():
+def test_consensus_recovers_from_a_snapshot_and_the_following_log():
     scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=70))
     raft = scene.raft
     assert (raft.log.base_index, raft.log.last_index, raft.commit_index, raft.applying.applied_index) == (
@@ -64,7 +63,7 @@ def test_an_incarnation_on_a_snapshot_and_the_log_behind_it():
         100,
         100,
     )
-    assert list(raft.membership.voters) == ["n1", "n2", "n3"], "which are in no entry that is left"
+    assert list(raft.membership.voters) == ["n1", "n2", "n3"], "the membership comes from the snapshot"
     assert (raft.membership.cluster_id, scene.actor.announcer.cluster_id) == (9, 9)
     scene.tick()
     scene.peers_say(("n2", AppendEntries(5, 120, 3, 110, ())))
@@ -75,7 +74,7 @@ def test_an_incarnation_on_a_snapshot_and_the_log_behind_it():
 
 
 def follower(last=5):
-    """In term 5, led by n2, all of its log applied."""
+    """Return a follower of n2 in term 5 that has applied its whole log."""
     scene = Scene(recovered=stored(last), applied=last)
     scene.tick()
     scene.peers_say(("n2", Heartbeat(5, last, 0)))
@@ -97,41 +96,45 @@ def test_a_snapshot_from_the_leader_resets_the_log_and_the_state(scene):
     assert not scene.raft.applying.is_ready
     scene.say("applier", progress(5))
     assert scene.raft.applying.applied_index == 5
-    scene.say("applier", standing(100))
+    scene.say("applier", applied_response(100))
     assert scene.raft.applying.applied_index == 100 and scene.raft.applying.is_ready
 
 
-def hand_on(scene):
-    """The leader sends two entries behind 100. Returns where what the applier is handed begins."""
+def replicate(scene):
+    """Replicate two entries after index 100, and return the first index of each resulting Apply."""
     entries = (Entry(5, 0, EntryKind.COMMAND, b"x"), Entry(5, 0, EntryKind.COMMAND, b"y"))
     scene.peers_say(("n2", AppendEntries(5, 100, 3, 102, entries)))
     scene.sync()
     return [apply.first_index for apply in scene.context.taken_for("applier")]
 
 
-def test_an_answer_that_another_question_has_overtaken_hands_on_nothing():
-    """Recover and RestoreSnapshot are both under way; each will be answered, perhaps at once, perhaps one by one."""
-    for answers in ([standing(100), standing(100)], [standing(5), standing(100)], [standing(100)._replace(answers=2)]):
+def test_a_superseded_applier_response_releases_no_entries():
+    """Recover and RestoreSnapshot are both outstanding. The applier may respond to them together or separately."""
+    for answers in (
+        [applied_response(100), applied_response(100)],
+        [applied_response(5), applied_response(100)],
+        [applied_response(100)._replace(answers=2)],
+    ):
         scene = follower()
         scene.restarted("applier")
         install(scene, 100)
         assert scene.context.taken_for("applier") == [Recover(), RestoreSnapshot(100)]
         handed = []
         for answer in answers:
-            handed += hand_on(scene)
+            handed += replicate(scene)
             scene.say("applier", answer)
             handed += [getattr(message, "first_index", message) for message in scene.context.taken_for("applier")]
         assert handed == [101], answers
 
 
-def test_an_answer_in_the_batch_of_the_news_is_one_to_an_older_question(scene):
+def test_an_applier_response_in_the_same_batch_as_a_new_snapshot_is_stale(scene):
     scene.restarted("applier")
     scene.actor.receive("snapshot_writer", saved(100, "n2"))
-    scene.actor.receive("applier", standing(100))
+    scene.actor.receive("applier", applied_response(100))
     scene.actor.end_batch()
     assert scene.context.taken_for("applier") == [Recover(), RestoreSnapshot(100)]
-    assert hand_on(scene) == []
-    scene.say("applier", standing(100))
+    assert replicate(scene) == []
+    scene.say("applier", applied_response(100))
     assert [message.first_index for message in scene.context.taken_for("applier")] == [101]
 
 
@@ -140,34 +143,34 @@ def test_an_applier_that_dies_while_it_restores_is_asked_again(scene):
     scene.taken()
     scene.restarted("applier")
     assert scene.context.taken_for("applier") == [Recover()]
-    scene.say("applier", standing(60))  # the newest was damaged
+    scene.say("applier", applied_response(60))  # the newest was damaged
     assert scene.context.taken_for("applier") == [RestoreSnapshot(100)]
-    scene.say("applier", standing(100))
-    assert hand_on(scene) == [101]
+    scene.say("applier", applied_response(100))
+    assert replicate(scene) == [101]
 
 
 @pytest.mark.parametrize("news_first", [True, False])
 def test_a_new_applier_may_know_of_a_snapshot_before_consensus_does(scene, news_first):
-    """It has loaded what the snapshot_writer has just stored; that is no disk that has lost its log."""
+    """The applier has loaded a snapshot that was just saved. This must not be mistaken for a lost log."""
     scene.restarted("applier")
-    scene.say("applier", standing(100))
+    scene.say("applier", applied_response(100))
     assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("", 0, 0, 1)]
     news, answer = saved(100, "n2"), SnapshotRead("", 100, 0, b"x", 1_000)
     if news_first:
         scene.say("snapshot_writer", news)
         scene.say("snapshot_writer", answer)
-    else:  # the snapshot_writer dies before it has told; its successor does
+    else:  # snapshot_writer crashes before announcing the snapshot, so its successor does
         scene.restarted("snapshot_writer")
         assert scene.context.taken_for("snapshot_writer") == [Recover(), ReadSnapshot("", 0, 0, 1)]
         scene.say("snapshot_writer", saved(100), answer)
     assert scene.context.taken_for("applier")[1:] == [RestoreSnapshot(100)]
-    scene.say("applier", standing(100))
-    assert hand_on(scene) == [101]
+    scene.say("applier", applied_response(100))
+    assert replicate(scene) == [101]
 
 
-def test_a_disk_that_has_lost_what_was_applied_still_stops_the_node(scene):
+def test_losing_applied_entries_from_disk_stops_the_node(scene):
     scene.restarted("applier")
-    scene.say("applier", standing(100))
+    scene.say("applier", applied_response(100))
     with pytest.raises(NodeMustStop, match="100 entries were applied, those up to 5 are there"):
         scene.say("snapshot_writer", saved(3), SnapshotRead("", 3, 0, b"x", 1_000))
 
@@ -175,12 +178,12 @@ def test_a_disk_that_has_lost_what_was_applied_still_stops_the_node(scene):
 # ---- a snapshot from the leader ------------------------------------------------------------------------------------
 
 
-def piece(offset, size, data, index=100, term=5):
+def chunk(offset, size, data, index=100, term=5):
     return InstallSnapshot(term, index, 3, offset, size, data)
 
 
-def test_pieces_go_to_the_snapshot_writer_and_its_answers_to_the_leader(scene):
-    scene.peers_say(("n2", piece(0, 10, b"abcdef")), ("n2", piece(6, 10, b"ghij")))
+def test_chunks_go_to_the_snapshot_writer_and_acknowledgments_to_the_leader(scene):
+    scene.peers_say(("n2", chunk(0, 10, b"abcdef")), ("n2", chunk(6, 10, b"ghij")))
     assert scene.context.taken_for("snapshot_writer") == [
         WriteSnapshot("n2", 100, 3, 0, b"abcdef", False),
         WriteSnapshot("n2", 100, 3, 6, b"ghij", True),
@@ -191,15 +194,15 @@ def test_pieces_go_to_the_snapshot_writer_and_its_answers_to_the_leader(scene):
     assert scene.to_peers() == [("n2", AppendReply(5, True, 100, 0, 0))]
 
 
-def test_before_consensus_has_begun_pieces_are_dropped():
+def test_chunks_are_dropped_before_recovery():
     scene = Scene(recovered=None)
-    scene.peers_say(("n2", piece(0, 10, b"abcdef")))
+    scene.peers_say(("n2", chunk(0, 10, b"abcdef")))
     answers = SnapshotWritten("n2", 100, 6), SnapshotRead("n2", 100, 0, b"x", 1), SnapshotFailed("n2", 100, "no space")
     scene.say("snapshot_writer", *answers)
     assert scene.taken() == []
 
 
-def test_a_new_log_writer_is_told_of_a_reset_that_died_with_the_old_one(scene):
+def test_a_lost_log_reset_is_resent_to_a_restarted_log_writer(scene):
     install(scene, 100)
     scene.taken()
     scene.restarted("log_writer")
@@ -208,14 +211,14 @@ def test_a_new_log_writer_is_told_of_a_reset_that_died_with_the_old_one(scene):
     assert (write.reset, write.hard_state) == ((100, 3), (5, ""))
     scene.restarted("log_writer")
     scene.say("log_writer", log(100, 100, term=5))
-    assert [write.reset for write in scene.writes()] == [()], "and not once more if it had been written"
+    assert [write.reset for write in scene.writes()] == [()], "a durable reset is not repeated"
 
 
 # ---- a snapshot for a follower -------------------------------------------------------------------------------------
 
 
-def leader_without_the_log_s_beginning():
-    """n1 leads term 5 with a log behind 80; n2 has all of it, n3 has nothing."""
+def leader_with_compacted_log():
+    """Return the leader of term 5, whose log starts after index 80. n2 is up to date and n3 is empty."""
     scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90), settings=SHORT)
     scene.elect("n2")
     scene.peers_say(("n2", AppendReply(5, True, 121, 0, 0)))
@@ -225,8 +228,8 @@ def leader_without_the_log_s_beginning():
     return scene
 
 
-def test_a_follower_whose_entries_have_left_the_log_is_sent_the_snapshot():
-    scene = leader_without_the_log_s_beginning()
+def test_a_follower_that_needs_compacted_entries_is_sent_the_snapshot():
+    scene = leader_with_compacted_log()
     assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("n3", 100, 0, SNAPSHOT_PIECE_BYTES)]
     scene.say("snapshot_writer", SnapshotRead("n3", 100, 0, b"x" * 1_000, 1_000))
     assert ("n3", InstallSnapshot(5, 100, 3, 0, 1_000, b"x" * 1_000)) in scene.to_peers()
@@ -236,14 +239,14 @@ def test_a_follower_whose_entries_have_left_the_log_is_sent_the_snapshot():
     assert sent == [("n3", 100, 21)]
 
 
-def test_the_log_is_compacted_behind_the_older_snapshot_once_followers_have_it():
+def test_the_log_is_compacted_up_to_the_older_snapshot_once_followers_catch_up():
     scene = Scene(settings=SHORT).lead()
     for number in range(20):
         scene.say("frontend", propose(number))
     scene.commit_all()
     for index, older in ((8, 0), (16, 8)):
         scene.say("snapshot_writer", SnapshotSaved("", index, 1, CONFIG, 1_000, older))
-    assert scene.raft.log.base_index == 0, "n3 has answered nothing, and was there a moment ago"
+    assert scene.raft.log.base_index == 0, "n3 is still active and has acknowledged nothing"
     scene.peers_say(("n3", AppendReply(1, True, 21, 0, 0)))
     scene.taken()
     scene.say("snapshot_writer", SnapshotSaved("", 20, 1, CONFIG, 1_000, 16))
@@ -251,8 +254,8 @@ def test_the_log_is_compacted_behind_the_older_snapshot_once_followers_have_it()
     assert scene.raft.log.base_index == 16
 
 
-def test_a_snapshot_that_is_not_whole_any_more_stops_the_node():
-    """The snapshot_writer began a new incarnation, and found the newest one damaged: nothing may rest on it."""
+def test_a_snapshot_that_becomes_corrupt_stops_the_node():
+    """A restarted snapshot_writer finds that the newest snapshot, which consensus relies on, is corrupt."""
     scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90))
     scene.taken()
     scene.say("snapshot_writer", saved(100, older=90))

@@ -1,8 +1,7 @@
-"""What a batch of writes costs in a cluster of three, counted: bus messages, frames, syncs, encodings.
+"""Counts the bus messages, frames, fsyncs and encodings that a batch costs in a three-node cluster.
 
-These are exact, and the same on every machine. Where a change makes one of them another, the number here is changed on
-purpose, or the change is a mistake. The clock's ticks and heartbeats are left out: they come whether anybody writes or
-not; and what the applier has applied, of which it tells once for many batches.
+The counts are exact and independent of the machine, so any difference is either intentional or a regression. Ticks,
+heartbeats and progress reports are excluded because they do not occur per batch.
 """
 
 import sys
@@ -11,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.actors.simulated import NEVER_MS, OPTIONS, Asker, Scene
+from tests.unit.actors.simulated import NEVER_MS, OPTIONS, Scene, ScriptedClient
 from zraft.client import requests
 from zraft.client.protocol import term_check
 from zraft.messages import AppendEntries, AppendReply, Applied, Arm, Heartbeat, Inbound, Outbound, Probe, Tick
@@ -28,7 +27,7 @@ REPLICATION = (AppendEntries, AppendReply)
 
 
 class Costs:
-    """Counts from its making on, in all nodes; `spent` returns them and begins anew."""
+    """Counts operations on all nodes."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.counts: Counter[str] = Counter()
@@ -36,7 +35,7 @@ class Costs:
         send, send_peer, send_client, sync = SimContext.send, Network.send_peer, Network.send_client, SimDisk.sync
 
         def count_message(context: SimContext, to: str, message: Any) -> None:
-            if not is_idle_talk(message):
+            if not is_background_traffic(message):
                 self.counts[f"bus: {type(message).__name__}"] += 1
             send(context, to, message)
 
@@ -68,7 +67,7 @@ class Costs:
         self._count_calls(codec, "encode_result", "encodings of results")
 
     def _count_calls(self, module: Any, name: str, label: str) -> None:
-        """Wherever it was imported to."""
+        """Count the calls of a function in every module that has imported it."""
         function = getattr(module, name)
 
         def counted(*arguments: Any) -> Any:
@@ -80,7 +79,7 @@ class Costs:
                 self._patch(other, name, counted)
 
     def spent(self) -> dict[str, int]:
-        """Since the last call."""
+        """Return the counts and reset them."""
         spent = {name: count for name, count in self.counts.items() if count}
         self.counts.clear()
         return spent
@@ -90,7 +89,7 @@ def is_replication(bodies: tuple[bytes, ...]) -> bool:
     return any(isinstance(peek_peer(body), REPLICATION) for body in bodies)
 
 
-def is_idle_talk(message: Any) -> bool:
+def is_background_traffic(message: Any) -> bool:
     if isinstance(message, Outbound):
         return not is_replication(tuple(body for *_, body in message.messages))
     if isinstance(message, Inbound):
@@ -99,14 +98,14 @@ def is_idle_talk(message: Any) -> bool:
 
 
 class Client:
-    """Asks what it is told to, and nothing else."""
+    """A blocking client for the simulated cluster."""
 
     def __init__(self, scene: Scene) -> None:
         self.scene = scene
-        self._asker = Asker(scene.cluster)
+        self._asker = ScriptedClient(scene.cluster)
 
     def ask(self, wanted: list[requests.Request]) -> None:
-        """All at the same time; returns when they are answered, and a little later."""
+        """Send requests concurrently, and wait until they complete and the cluster is idle."""
         answers = self._asker.answers = []
         self._asker.ask(*wanted)
         self.scene.run_until(lambda: len(answers) == len(wanted))
@@ -129,12 +128,12 @@ def scene(monkeypatch: pytest.MonkeyPatch) -> tuple[Client, Costs]:
 
 
 def puts(count: int) -> list[requests.Request]:
-    # In all less than what goes in parts from node to node.
+    # The total stays below the size at which peer messages are split.
     return [requests.set_key(b"key %d" % number, bytes(100)) for number in range(count)]
 
 
 NODES = 3
-# However many operations there are in a frame of the client's.
+# These costs are independent of the number of operations in the client's frame.
 WRITES = {
     "frames from clients": 1,
     "bus: Propose": 1,
@@ -152,7 +151,7 @@ WRITES = {
 READS = {
     "frames from clients": 1,
     "bus: Read": 1,
-    "heartbeats for reads": 1,  # in which the leader asks whether it still leads; of two followers one suffices
+    "heartbeats for reads": 1,  # one follower is enough to confirm leadership
     "bus: ReadAt": 1,
     "bus: Replies": 1,
     "frames to clients": 1,
@@ -170,18 +169,18 @@ READS_IN_TERM = {
 
 
 @pytest.mark.parametrize("count", [1, 64, 256])
-def test_writes(scene: tuple[Client, Costs], count: int) -> None:
+def test_a_write_batch_has_a_fixed_cost(scene: tuple[Client, Costs], count: int) -> None:
     client, costs = scene
     client.ask(puts(count))
-    # All nodes keep the answers; several writes are one command, whose answer holds theirs.
+    # Every node stores the results. A batch is one command with one additional, combined result.
     results = NODES * (count + (count > 1))
     expected = {**WRITES, "encodings of commands": 1, "encodings of results": results}
     if count > 1:
-        expected["bus: Expect"] = 1  # the leader works a large entry out while it is written
+        expected["bus: Expect"] = 1  # the leader precomputes a large entry during the log write
     assert costs.spent() == expected
 
 
-def test_entries(scene: tuple[Client, Costs]) -> None:
+def test_a_write_batch_is_one_log_entry(scene: tuple[Client, Costs]) -> None:
     client, _ = scene
     leader = raft_of(client.scene.pick("leader"))
     before = leader.commit_index
@@ -190,15 +189,15 @@ def test_entries(scene: tuple[Client, Costs]) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 64, 256])
-def test_reads(scene: tuple[Client, Costs], count: int) -> None:
+def test_a_read_batch_has_a_fixed_cost(scene: tuple[Client, Costs], count: int) -> None:
     client, costs = scene
     client.ask([requests.get_value(b"k")] * count)
     assert costs.spent() == {**READS, "encodings of results": count}
 
 
 @pytest.mark.parametrize("count", [1, term_check.MAX_CHECKED_READS])
-def test_reads_of_who_waits_for_each(scene: tuple[Client, Costs], count: int) -> None:
-    """Two messages there and two back, as with a round of the leader's, but both at the same time."""
+def test_serial_reads_use_term_reads(scene: tuple[Client, Costs], count: int) -> None:
+    """A term read takes two round trips, like ReadIndex, but they run in parallel."""
     client, costs = scene
     for _ in range(term_check.WORTHWHILE_READS + 1):
         client.ask([requests.get_value(b"k")])
@@ -207,7 +206,7 @@ def test_reads_of_who_waits_for_each(scene: tuple[Client, Costs], count: int) ->
     assert costs.spent() == {**READS_IN_TERM, "encodings of results": count}
 
 
-def test_what_is_asked_one_by_one_costs_that_much_more(scene: tuple[Client, Costs]) -> None:
+def test_serial_writes_each_cost_a_full_batch(scene: tuple[Client, Costs]) -> None:
     client, costs = scene
     for request in puts(3):
         client.ask([request])

@@ -1,4 +1,4 @@
-"""election_timer: Ticks at the requested interval, only one after a stall, and none until consensus has sent Arm."""
+"""The election timer ticks at the requested interval once consensus has armed it."""
 
 from tests.unit.fake_bus import Clock, FakeContext
 from zraft.actors.election_timer import ElectionTimer
@@ -20,11 +20,11 @@ class Scene:
         return self.context.taken()
 
 
-def test_unarmed_it_never_wakes():
+def test_an_unarmed_timer_never_wakes():
     assert Scene().actor.wakeup_ms is None
 
 
-def test_armed_it_ticks_at_once_and_then_at_its_interval():
+def test_an_armed_timer_ticks_immediately_and_then_periodically():
     scene = Scene()
     began_ms = scene.clock.now_ms
     scene.actor.receive("consensus", Arm(12))
@@ -32,7 +32,7 @@ def test_armed_it_ticks_at_once_and_then_at_its_interval():
     assert ticks == [[("consensus", Tick(began_ms + 12 * number))] for number in range(3)]
 
 
-def test_after_a_stall_there_is_one_tick_and_no_queue_of_them():
+def test_missed_ticks_are_coalesced():
     scene = Scene()
     scene.actor.receive("consensus", Arm(12))
     scene.wake()
@@ -40,7 +40,7 @@ def test_after_a_stall_there_is_one_tick_and_no_queue_of_them():
     assert scene.actor.wakeup_ms == scene.clock.now_ms + 12
 
 
-def test_for_a_new_consensus_the_clock_stands_still_until_it_arms_it():
+def test_a_consensus_restart_disarms_the_timer():
     scene = Scene()
     scene.actor.receive("consensus", Arm(12))
     scene.actor.on_neighbour_restarted("consensus")
@@ -50,7 +50,7 @@ def test_for_a_new_consensus_the_clock_stands_still_until_it_arms_it():
     assert scene.actor.wakeup_ms == scene.clock.now_ms + 30
 
 
-def test_other_neighbours_new_incarnations_stop_no_clock():
+def test_an_unrelated_restart_keeps_the_timer_running():
     scene = Scene()
     scene.actor.receive("consensus", Arm(12))
     scene.actor.on_neighbour_restarted("log_writer")

@@ -1,14 +1,42 @@
-"""frontend: requests in, one message to consensus and one frame to each client a batch; tokens, limits, status."""
+"""The frontend's batching, response routing, limits and status requests."""
 
 import json
 
 import pytest
 
-from tests.unit.fake_bus import FakeContext, FakePort, run_batch
+from tests.unit.actors.frontend_scene import (
+    BUSY,
+    CHAOS,
+    CLUSTER,
+    COMMAND,
+    COMPACT,
+    ENDPOINTS,
+    IN_TERM,
+    INVALID,
+    MEMBERS,
+    NOT_LEADER,
+    OK,
+    OTHER_CLUSTER,
+    PING,
+    READ,
+    READ_HERE,
+    READ_IN_TERM,
+    REASONS,
+    REFUSED,
+    SNAPSHOT,
+    STATUS,
+    TERM,
+    TRANSFER,
+    UNKNOWN,
+    WATCH,
+    WRITE,
+    A,
+    B,
+    Scene,
+)
 from zraft.actors.frontend import pending as module
-from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, REPLY_FRAME_BYTES, Frontend
+from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, REPLY_FRAME_BYTES
 from zraft.bus.status_gatherer import DISK_PATIENCE_MS, PATIENCE_MS
-from zraft.faults.state import parse_fault
 from zraft.messages import (
     ChangeMembers,
     Endpoints,
@@ -21,52 +49,8 @@ from zraft.messages import (
     TermRequest,
     TransferLeadership,
 )
-from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
+from zraft.wire import ReplyStatus, pack_requests, unpack_replies
 from zraft.wire.bus import pack_bus
-
-(WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
- CLUSTER, COMMAND, READ_HERE) = RequestKind  # fmt: skip
-OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN = ReplyStatus
-REASONS = ("not_leader", "busy", "invalid", "refused", "other_cluster", "forbidden", "surplus_connection", "no_key")
-ACTORS = ("log_writer", "consensus", "frontend")
-A, B = b"client A", b"client B"
-
-
-class Scene:
-    def __init__(self, incarnation=1, chaos=True):
-        self.port = FakePort()
-        self.context = FakeContext("frontend", incarnation, ports={"clients": self.port})
-        self.actor = Frontend(self.context, "n1", ACTORS, parse_fault if chaos else None, {"version": "1.2", "pid": 99})
-        self.actor.on_start()
-
-    def ask(self, *requests, client=A):
-        return self.frames((client, pack_requests(requests)))
-
-    def frames(self, *frames):
-        self.actor.receive_frames("clients", list(frames))
-        self.actor.end_batch()
-        return self.context.taken()
-
-    def say(self, sender, *messages):
-        run_batch(self.actor, *((sender, message) for message in messages))
-        return self.context.taken()
-
-    def wake(self, now_ms):
-        """Time goes on to then."""
-        self.context.clock.now_ms, self.actor.wakeup_ms = now_ms, None
-        self.actor.on_wakeup(now_ms)
-        self.actor.end_batch()
-
-    def restarted(self, name):
-        self.actor.on_neighbour_restarted(name)
-        self.actor.end_batch()
-        return self.context.taken()
-
-    def answers(self, client=A):
-        """What a client was sent since the last call."""
-        mine = [frame for to, frame in self.port.sent if to == client]
-        self.port.sent = [(to, frame) for to, frame in self.port.sent if to != client]
-        return [item for frame in mine for item in unpack_replies(frame).items]
 
 
 def tokens_of(message):
@@ -81,7 +65,7 @@ def scene():
     return Scene()
 
 
-def test_a_batch_is_one_message_of_each_kind_unopened(scene):
+def test_a_batch_is_forwarded_as_one_message_per_kind(scene):
     sent = scene.frames(
         (A, pack_requests([(1, WRITE, b"w1"), (2, READ, b"r1")])),
         (B, pack_requests([(1, WRITE, b"w2"), (2, READ, b"r2")])),
@@ -93,7 +77,7 @@ def test_a_batch_is_one_message_of_each_kind_unopened(scene):
     assert scene.port.sent == []
 
 
-def test_commands_that_need_feature_level_2_are_handed_on_as_such():
+def test_commands_are_forwarded_with_their_feature_level():
     sent = Scene().ask((1, COMMAND, b"later"), (2, WRITE, b"as ever"), (3, COMMAND, b"later, too"))
     assert [(message.level, [body for _, body in message.proposals]) for _, message in sent] == [
         (2, [b"later", b"later, too"]),
@@ -101,12 +85,12 @@ def test_commands_that_need_feature_level_2_are_handed_on_as_such():
     ]
 
 
-def test_a_read_of_what_this_node_has_goes_to_the_applier_alone():
+def test_a_local_read_goes_directly_to_the_applier():
     [(to, message)] = Scene().ask((1, READ_HERE, b"query"))
     assert (to, message.read_index, [query for _, query in message.reads]) == ("applier", 0, [b"query"])
 
 
-def test_reads_in_a_term_and_questions_for_it_are_a_message_each(scene):
+def test_term_reads_and_term_requests_are_batched_separately(scene):
     sent = scene.frames(
         (A, pack_requests([(1, READ_IN_TERM, b"r1"), (2, READ, b"r2"), (3, TERM, b"")])),
         (B, pack_requests([(1, READ_IN_TERM, b"r3"), (2, TERM, b"")])),
@@ -123,7 +107,7 @@ def test_reads_in_a_term_and_questions_for_it_are_a_message_each(scene):
     assert scene.answers(B) == [(1, IN_TERM, b"a"), (2, OK, b"d")]
 
 
-def test_replies_find_their_clients_in_one_frame_each(scene):
+def test_each_client_gets_its_responses_in_one_frame(scene):
     [(_, mine)] = scene.ask((10, WRITE, b""), (11, WRITE, b""))
     [(_, theirs)] = scene.ask((10, READ, b""), client=B)
     first, second = tokens_of(mine)
@@ -154,13 +138,13 @@ def test_unknown_kinds_are_invalid(scene, kind):
     assert scene.actor.status()["client_refused"] == 1
 
 
-def test_too_large_commands_are_invalid(scene):
+def test_oversized_commands_are_invalid(scene):
     assert len(scene.ask((1, WRITE, bytes(MAX_COMMAND_BYTES)))) == 1
     assert scene.ask((2, WRITE, bytes(MAX_COMMAND_BYTES + 1)), (3, READ, bytes(MAX_COMMAND_BYTES + 1))) == []
     assert [(number, status) for number, status, _ in scene.answers()] == [(2, INVALID), (3, INVALID)]
 
 
-def test_past_the_limit_of_pending_requests_clients_are_told_to_wait(monkeypatch):
+def test_requests_beyond_the_pending_limit_get_busy(monkeypatch):
     monkeypatch.setattr(module, "MAX_PENDING", 2)
     scene = Scene()
     [(_, propose)] = scene.ask((1, WRITE, b""), (2, WRITE, b""), (3, WRITE, b""), (4, READ, b""), (5, PING, b""))
@@ -200,7 +184,7 @@ def test_large_replies_are_spread_over_frames(scene):
         (CHAOS, b'{"op": "kill-actor", "actor": "consensus"}', ()),  # the supervisor lives as long as the node
     ],
 )
-def test_if_an_actor_that_may_have_the_answer_begins_anew_the_outcome_is_unknown(kind, body, answered_by):
+def test_the_outcome_is_unknown_if_a_responsible_actor_restarts(kind, body, answered_by):
     for name in ("log_writer", "snapshot_writer", "applier", "election_timer", "transport", "consensus"):
         scene = Scene()
         scene.ask((1, kind, body))
@@ -210,7 +194,7 @@ def test_if_an_actor_that_may_have_the_answer_begins_anew_the_outcome_is_unknown
         assert scene.answers() == [(1, OK, b"late")] * (name not in answered_by)
 
 
-def test_tokens_of_older_incarnations_mean_nothing():
+def test_tokens_of_earlier_incarnations_are_ignored():
     [(_, old)] = Scene(incarnation=1).ask(*((number, WRITE, b"") for number in range(1000)))
     scene = Scene(incarnation=2)
     [(_, new)] = scene.ask(*((number, WRITE, b"") for number in range(1000)))
@@ -219,7 +203,7 @@ def test_tokens_of_older_incarnations_mean_nothing():
     assert scene.answers() == []
 
 
-def test_each_incarnation_has_a_number_that_clients_see():
+def test_each_incarnation_has_its_own_epoch():
     incarnations = set()
     for incarnation in (1, 2):
         scene = Scene(incarnation)
@@ -234,16 +218,16 @@ def test_each_incarnation_has_a_number_that_clients_see():
 # ---- members -------------------------------------------------------------------------------------------------------
 
 
-def test_a_change_of_members_goes_to_consensus_unopened(scene):
+def test_a_membership_change_is_forwarded_without_decoding(scene):
     [(to, message)] = scene.ask((1, MEMBERS, b"\xffwhatever"))
     assert (to, message) == ("consensus", ChangeMembers(scene.actor.pending.last_token, b"\xffwhatever"))
     scene.say("consensus", Replies(((message.token, REFUSED, b"n4 is a member already"),)))
     assert scene.answers() == [(1, REFUSED, b"n4 is a member already")]
 
 
-def test_endpoints_are_answered_at_once_with_the_latest(scene):
+def test_the_latest_endpoints_are_returned_immediately(scene):
     assert scene.ask((1, ENDPOINTS, b"")) == []
-    assert scene.answers() == [(1, OK, b"[]")], "it knows of none yet"
+    assert scene.answers() == [(1, OK, b"[]")], "no endpoints are known yet"
     for clients in (("tcp://a:1",), ("tcp://a:1", "tcp://b:2")):
         assert scene.say("consensus", Endpoints(clients, 7)) == []
         assert scene.ask((2, ENDPOINTS, b"")) == []
@@ -251,30 +235,30 @@ def test_endpoints_are_answered_at_once_with_the_latest(scene):
         assert (number, status, json.loads(body)) == (2, OK, list(clients))
     scene.restarted("consensus")
     scene.ask((3, ENDPOINTS, b""))
-    assert json.loads(scene.answers()[0][2]) == ["tcp://a:1", "tcp://b:2"], "until its successor says otherwise"
+    assert json.loads(scene.answers()[0][2]) == ["tcp://a:1", "tcp://b:2"], "kept across a consensus restart"
 
 
-def test_endpoints_are_told_however_many_requests_wait(monkeypatch):
+def test_endpoint_requests_bypass_the_pending_limit(monkeypatch):
     monkeypatch.setattr(module, "MAX_PENDING", 0)
     scene = Scene()
     scene.ask((1, ENDPOINTS, b""), (2, MEMBERS, b"{}"))
     assert scene.answers() == [(1, OK, b"[]"), (2, BUSY, b"")]
 
 
-# ---- which cluster a frame is for ----------------------------------------------------------------------------------
+# --- cluster ID checks
 
 OURS, OTHERS = (0, CLUSTER, b"000000000000002a"), (0, CLUSTER, b"000000000000002b")
 
 
-def test_what_is_for_this_cluster_is_taken_and_the_name_of_the_cluster_is_not_answered(scene):
+def test_requests_with_a_matching_cluster_id_are_accepted(scene):
     scene.say("consensus", Endpoints((), 42))
     [(_, message)] = scene.ask(OURS, (1, WRITE, b"w1"), (2, PING, b""))
     assert [body for _, body in message.proposals] == [b"w1"]
     assert scene.answers() == [(2, OK, b"")]
 
 
-def test_what_is_for_another_cluster_is_refused_whatever_it_is(scene):
-    """And says nothing of the next frame, nor of another client's."""
+def test_all_requests_for_another_cluster_are_rejected(scene):
+    """The rejection applies only to that frame."""
     scene.say("consensus", Endpoints((), 42))
     frame = pack_requests([OTHERS, (1, WRITE, b"w1"), (2, WATCH, b"q"), (3, READ, b"r"), (4, MEMBERS, b"{}")])
     [(_, message)] = scene.frames((A, frame), (A, pack_requests([(5, WRITE, b"w2")])))
@@ -282,7 +266,7 @@ def test_what_is_for_another_cluster_is_refused_whatever_it_is(scene):
     assert scene.answers() == [(number, OTHER_CLUSTER, b"000000000000002a") for number in (1, 2, 3, 4)]
 
 
-def test_a_node_that_is_not_certain_of_its_cluster_takes_nothing_for_one(scene):
+def test_a_node_without_a_cluster_id_rejects_requests_that_name_one(scene):
     assert scene.ask(OURS, (1, WRITE, b"w1")) == []
     scene.say("consensus", Endpoints((), 0))
     assert scene.ask(OURS, (2, WRITE, b"w1")) == []
@@ -298,13 +282,13 @@ def test_a_transfer_goes_to_consensus(scene, body, target):
     assert (to, type(message), message.target) == ("consensus", TransferLeadership, target)
 
 
-def test_a_transfer_to_no_text_is_invalid(scene):
+def test_a_transfer_target_must_be_valid_utf8(scene):
     assert scene.ask((1, TRANSFER, b"\xff")) == []
     assert scene.answers()[0][1] == INVALID
 
 
 @pytest.mark.parametrize("fault", [b'{"op": "heal"}', b"junk"])
-def test_faults_are_refused_and_logged_where_the_config_does_not_allow_them(fault, caplog):
+def test_faults_are_rejected_and_logged_unless_chaos_is_enabled(fault, caplog):
     scene = Scene(chaos=False)
     assert scene.ask((1, CHAOS, fault)) == []
     [(_, status, text)] = scene.answers()
@@ -328,17 +312,17 @@ BAD_FAULTS = {
 
 
 @pytest.mark.parametrize("body", BAD_FAULTS.values(), ids=BAD_FAULTS)
-def test_bad_faults_are_invalid_and_harm_nobody(scene, body):
+def test_malformed_faults_are_rejected(scene, body):
     for _, message in scene.ask((1, CHAOS, body)):
-        pack_bus("frontend", 1, 1, message)  # what cannot be packed would be the frontend's death
-        raise AssertionError(f"it was taken: {message}")
+        pack_bus("frontend", 1, 1, message)  # an encoding error would crash the frontend
+        raise AssertionError(f"the fault was accepted: {message}")
     assert [status for _, status, _ in scene.answers()] == [INVALID]
 
 
 # ---- status --------------------------------------------------------------------------------------------------------
 
 
-def test_status_is_put_together_from_everybody(scene):
+def test_status_combines_the_reports_of_all_actors(scene):
     sent = scene.ask((1, STATUS, b""))
     token = scene.actor.pending.last_token
     assert sent == [(name, StatusRequest(token)) for name in ("log_writer", "consensus", "supervisor")]
@@ -354,7 +338,7 @@ def test_status_is_put_together_from_everybody(scene):
     assert scene.actor.status()["client_pending"] == 0
 
 
-def test_a_part_that_comes_twice_stands_for_no_other(scene):
+def test_a_duplicate_status_report_counts_once(scene):
     scene.ask((1, STATUS, b""))
     reply = StatusReply(scene.actor.pending.last_token, {})
     for _ in range(3):
@@ -367,22 +351,22 @@ def test_a_part_that_comes_twice_stands_for_no_other(scene):
     assert scene.answers() == []
 
 
-def test_who_began_anew_is_asked_again_for_status(scene):
+def test_a_status_request_is_resent_to_a_restarted_actor(scene):
     scene.ask((1, STATUS, b""))
     token = scene.actor.pending.last_token
     assert scene.restarted("consensus") == [("consensus", StatusRequest(token))]
     scene.say("consensus", StatusReply(token, {"role": "follower"}))
-    assert scene.restarted("consensus") == [], "its part is there"
+    assert scene.restarted("consensus") == [], "consensus has already reported"
     for name in ("log_writer", "supervisor"):
         scene.say(name, StatusReply(token, {}))
     assert json.loads(scene.answers()[0][2])["role"] == "follower"
 
 
-def test_status_waits_for_no_log_writer_that_waits_for_its_disk(scene):
+def test_status_uses_a_short_timeout_for_the_log_writer(scene):
     scene.ask((1, STATUS, b""))
     token, asked_ms = scene.actor.pending.last_token, scene.context.now_ms()
     scene.say("supervisor", StatusReply(token, {"actors": {}}))
-    assert scene.actor.wakeup_ms == asked_ms + PATIENCE_MS, "for consensus it waits"
+    assert scene.actor.wakeup_ms == asked_ms + PATIENCE_MS, "consensus gets the full timeout"
     scene.say("consensus", StatusReply(token, {"role": "follower"}))
     assert scene.answers() == []
     assert scene.actor.wakeup_ms == asked_ms + DISK_PATIENCE_MS
@@ -394,7 +378,7 @@ def test_status_waits_for_no_log_writer_that_waits_for_its_disk(scene):
     assert scene.answers() == []
 
 
-def test_status_is_not_cut_short_for_a_younger_question(scene):
+def test_each_status_request_has_its_own_timeout(scene):
     scene.ask((1, STATUS, b""))
     first, asked_ms = scene.actor.pending.last_token, scene.context.now_ms()
     scene.context.clock.now_ms += DISK_PATIENCE_MS - 1
@@ -408,7 +392,7 @@ def test_status_is_not_cut_short_for_a_younger_question(scene):
         assert [answered for answered, _, _ in scene.answers()] == [number]
 
 
-def test_status_says_how_long_requests_took_by_kind_and_outcome(scene):
+def test_status_reports_latency_by_kind_and_outcome(scene):
     scene.ask((1, WRITE, b"a"), (2, WRITE, b"b"), (3, READ, b"c"))
     last = scene.actor.pending.last_token
     scene.context.clock.now_ms += 7
@@ -421,7 +405,7 @@ def test_status_says_how_long_requests_took_by_kind_and_outcome(scene):
     assert requests["read"]["busy"]["sum_ms"] == 27
 
 
-def test_status_counts_what_was_asked_and_dropped(scene):
+def test_status_counts_requests_and_dropped_frames(scene):
     scene.port.surplus_parts = 2
     scene.ask((1, WRITE, b""), (2, PING, b""), (3, 77, b""))
     scene.frames((A, b"bad"))
@@ -438,7 +422,7 @@ def test_status_counts_what_was_asked_and_dropped(scene):
     }
 
 
-def test_refusals_are_counted_by_reason_whoever_refuses():
+def test_rejections_by_any_actor_are_counted_by_reason():
     scene = Scene(chaos=False)
     scene.port.surplus_connections, scene.port.without_key = {B}, 9
     scene.ask((1, READ, b""), client=B)

@@ -1,8 +1,8 @@
-"""frontend and snapshots: COMPACT takes one, SNAPSHOT reads some bytes of one; junk and new incarnations of others."""
+"""How the frontend handles requests to take a snapshot (COMPACT) and to read one (SNAPSHOT)."""
 
 import pytest
 
-from tests.unit.actors.test_frontend import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
+from tests.unit.actors.frontend_scene import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
 from zraft.actors.frontend.actor import BACKUP_CHUNK_BYTES
 from zraft.actors.frontend.pending import MAX_PENDING_BYTES
 from zraft.messages import ReadSnapshot, Replies, SnapshotRead, TakeSnapshot
@@ -17,7 +17,7 @@ def scene():
     return Scene()
 
 
-def test_a_snapshot_by_hand_is_the_applier_s_matter(scene):
+def test_a_snapshot_request_goes_to_the_applier(scene):
     sent = scene.ask((1, COMPACT, b'{"revision": 17}'))
     token = scene.actor.pending.last_token
     assert sent == [("applier", TakeSnapshot(token, 17))]
@@ -38,11 +38,11 @@ def test_bytes_of_a_snapshot_come_from_the_snapshot_writer(scene):
     [(number, status, body)] = scene.answers()
     assert (number, status, unpack_piece(body)) == (2, OK, (20, 1000, 1004, b"rest"))
     scene.say("snapshot_writer", SnapshotRead(str(last - 1), 0, 0, b"", 0))
-    assert scene.answers() == [(1, REFUSED, b"n1 has no such snapshot (any more)")]
+    assert scene.answers() == [(1, REFUSED, b"n1 has no such snapshot; a newer one may have replaced it")]
     assert (scene.actor.pending.by_token, scene.actor.pending.load.size_bytes) == ({}, 0)
 
 
-def test_an_answer_that_nobody_waits_for_is_dropped(scene):
+def test_an_unsolicited_chunk_is_dropped(scene):
     scene.ask((1, SNAPSHOT, READ_START))
     answer = SnapshotRead(str(scene.actor.pending.last_token), 20, 0, b"x", 1)
     scene.say("snapshot_writer", answer, answer, answer._replace(reader="5"))
@@ -62,15 +62,15 @@ BAD_BODIES = [
 
 @pytest.mark.parametrize("kind", [COMPACT, SNAPSHOT])
 @pytest.mark.parametrize("body", BAD_BODIES, ids=lambda body: repr(body[:40]))
-def test_junk_is_invalid_and_harms_nobody(scene, body, kind):
+def test_malformed_snapshot_requests_are_rejected(scene, body, kind):
     assert scene.ask((1, kind, body)) == []
     [(number, status, text)] = scene.answers()
     assert (number, status) == (1, INVALID)
-    assert text.startswith(b"expected a JSON object with numbers ")
+    assert text.startswith(b"expected a JSON object with non-negative integer ")
     assert scene.actor.pending.by_token == {}
 
 
-def test_the_largest_numbers_can_be_sent_on(scene):
+def test_the_largest_allowed_integers_can_be_forwarded(scene):
     most = b"%d" % ((1 << 63) - 1)
     sent = scene.ask(
         (1, COMPACT, b'{"revision": %b}' % most), (2, SNAPSHOT, b'{"index": %b, "offset": %b}' % (most, most))
@@ -80,7 +80,7 @@ def test_the_largest_numbers_can_be_sent_on(scene):
         pack_bus("frontend", 1, 1, message)
 
 
-def test_what_large_answers_may_wait_at_once_is_bounded(scene):
+def test_pending_chunk_reads_are_bounded_by_response_size(scene):
     for number in range(2 * MAX_PENDING_BYTES // BACKUP_CHUNK_BYTES):
         scene.ask((number, SNAPSHOT, READ_START))
     refused = scene.answers()

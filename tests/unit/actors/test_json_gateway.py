@@ -1,4 +1,4 @@
-"""json_gateway: lines in, lines out, in order; whatever is no request is answered in words or costs the connection."""
+"""The JSON lines gateway responds in order, explains invalid requests and closes connections that exceed a limit."""
 
 import json
 
@@ -15,7 +15,7 @@ HERE, THERE, NEW = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.
 
 
 class Scene:
-    """A gateway whose cluster (one obliging leader) is played by the test: `serve` answers what waits."""
+    """A gateway connected to a fake leader. `serve` responds to the pending requests."""
 
     def __init__(self):
         self.clock = Clock()
@@ -36,7 +36,7 @@ class Scene:
         self.bytes_in((number, json.dumps(fields).encode() + b"\n"))
 
     def serve(self):
-        """Answer all requests, those that come of it as well."""
+        """Respond to all requests, including any follow-up requests."""
         while self.cluster.sent:
             sent, self.cluster.sent = self.cluster.sent, []
             frames = []
@@ -67,8 +67,8 @@ class Scene:
         self.store[arguments[0]] = arguments[1]
         return encode_result(0, self.revision)
 
-    def said(self, number=1):
-        """The lines that a connection was sent since the last call."""
+    def responses(self, number=1):
+        """Return the responses sent to a connection since the last call."""
         mine = b"".join(data for to, data in self.tcp.sent if to == number)
         self.tcp.sent = [(to, data) for to, data in self.tcp.sent if to != number]
         assert not mine or mine.endswith(b"\n")
@@ -91,51 +91,54 @@ def scene():
 def test_set_and_get(scene):
     scene.line(1, op="set", key="k", value="v\u00e9")
     scene.serve()
-    assert scene.said() == [{"ok": True, "revision": 1}]
+    assert scene.responses() == [{"ok": True, "revision": 1}]
     scene.line(1, op="get", key="k")
     scene.line(1, op="get", key="absent")
     scene.serve()
-    assert scene.said() == [{"ok": True, "value": "v\u00e9", "revision": 1}, {"ok": True, "value": None, "revision": 1}]
+    assert scene.responses() == [
+        {"ok": True, "value": "v\u00e9", "revision": 1},
+        {"ok": True, "value": None, "revision": 1},
+    ]
 
 
-def test_lines_sent_at_once_are_answered_in_order_and_each_sees_the_one_before(scene):
+def test_pipelined_requests_run_sequentially(scene):
     lines = [{"op": "set", "key": "k", "value": str(number)} for number in range(3)]
     script = [step for line in lines for step in (line, {"op": "get", "key": "k"})]
     scene.bytes_in((1, b"".join(json.dumps(line).encode() + b"\n" for line in script)))
     scene.serve()
-    assert [answer.get("value") for answer in scene.said()] == [None, "0", None, "1", None, "2"]
+    assert [answer.get("value") for answer in scene.responses()] == [None, "0", None, "1", None, "2"]
 
 
-def test_bad_lines_are_answered_in_their_place(scene):
+def test_error_responses_keep_their_position(scene):
     scene.bytes_in((1, b'{"op":"set","key":"k","value":"v"}\nnonsense\n{"op":"get","key":"k"}\n'))
     scene.serve()
-    answers = scene.said()
+    answers = scene.responses()
     assert [answer["ok"] for answer in answers] == [True, False, True]
     assert "not JSON" in answers[1]["error"]
 
 
-def test_a_line_may_come_in_pieces(scene):
+def test_a_line_may_arrive_in_fragments(scene):
     whole = '{"op":"set","key":"k","value":"\u00e9"}\n'.encode()
     for place in range(len(whole)):
         scene.bytes_in((1, whole[place : place + 1]))
     scene.serve()
-    assert scene.said() == [{"ok": True, "revision": 1}]
+    assert scene.responses() == [{"ok": True, "revision": 1}]
     assert scene.store == {b"k": "\u00e9".encode()}
 
 
-def test_empty_lines_and_carriage_returns_are_nothing(scene):
+def test_empty_lines_and_carriage_returns_are_ignored(scene):
     scene.bytes_in((1, b'\n \r\n{"op":"get","key":"k"}\r\n\n'))
     scene.serve()
-    assert scene.said() == [{"ok": True, "value": None, "revision": 0}]
+    assert scene.responses() == [{"ok": True, "value": None, "revision": 0}]
 
 
 def test_connections_do_not_wait_for_each_other(scene):
     scene.line(1, op="set", key="a", value="1")
     scene.line(2, op="nonsense")
-    assert scene.said(2)[0]["ok"] is False
-    assert scene.said(1) == []
+    assert scene.responses(2)[0]["ok"] is False
+    assert scene.responses(1) == []
     scene.serve()
-    assert scene.said(1) == [{"ok": True, "revision": 1}]
+    assert scene.responses(1) == [{"ok": True, "revision": 1}]
 
 
 BAD_LINES = {
@@ -147,15 +150,15 @@ BAD_LINES = {
     "no op": (b"{}", "unknown op null"),
     "another op": (b'{"op":"put","key":"k"}', 'unknown op "put"'),
     "op half a pair": (b'{"op":"\\ud800"}', "unknown op"),
-    "no key": (b'{"op":"get"}', '"key" is text'),
-    "key no text": (b'{"op":"get","key":5}', '"key" is text'),
+    "no key": (b'{"op":"get"}', '"key" is required'),
+    "key no text": (b'{"op":"get","key":5}', '"key" is required'),
     "key half a pair": (b'{"op":"get","key":"\\ud800"}', "surrogate"),
-    "no value": (b'{"op":"set","key":"k"}', '"value" is text'),
+    "no value": (b'{"op":"set","key":"k"}', '"value" is required'),
     "key too long": (b'{"op":"get","key":"' + b"k" * 5000 + b'"}', "5000 bytes"),
     "a condition": (b'{"op":"set","key":"k","value":"v","expected":"w"}', 'unknown field "expected": this'),
     "a condition on absence": (b'{"op":"set","key":"k","value":"v","expected":null}', 'unknown field "expected"'),
     "two unknown fields": (b'{"op":"get","ttl":5,"\\ud800":1,"key":"k"}', 'unknown field "ttl", "\\ud800"'),
-    "cas without a condition": (b'{"op":"cas","key":"k","value":"v"}', '"expected" must be given'),
+    "cas without a condition": (b'{"op":"cas","key":"k","value":"v"}', '"expected" is required'),
     "a field twice": (b'{"op":"set","key":"k","value":"v","value":"w"}', '"value" is given twice'),
     "no number as id": (b'{"op":"get","key":"k","id":1e999}', "not JSON"),
     "escape characters": (b'{"op":"set","key":"k","value":"\x1b[1m"}', "not JSON"),
@@ -163,16 +166,16 @@ BAD_LINES = {
 
 
 @pytest.mark.parametrize(("line", "words"), BAD_LINES.values(), ids=BAD_LINES)
-def test_what_is_no_request_is_answered_in_words(scene, line, words):
+def test_an_invalid_request_gets_an_explanation(scene, line, words):
     scene.bytes_in((1, line + b"\n"))
-    [answer] = scene.said()
+    [answer] = scene.responses()
     assert answer["ok"] is False
     assert words in answer["error"]
     assert scene.cluster.sent == []
     assert scene.actor.status() == {"json_connections": 1, "json_dropped_in": 1}
     scene.line(1, op="get", key="k")
     scene.serve()
-    assert scene.said()[0]["ok"] is True
+    assert scene.responses()[0]["ok"] is True
 
 
 SET = b'{"op":"set","key":"k","value":"v"}\n'
@@ -190,102 +193,102 @@ FROM_BROWSERS = {
 
 @pytest.mark.parametrize("sent", FROM_BROWSERS.values(), ids=FROM_BROWSERS)
 @pytest.mark.parametrize("size", [1, 7, 10_000])
-def test_no_web_page_can_write_by_the_browser_of_its_visitor(scene, sent, size):
+def test_cross_protocol_requests_from_browsers_cannot_write(scene, sent, size):
     for begin in range(0, len(sent), size):
         if 1 in scene.tcp.finished:
-            break  # nothing more is read of it
+            break  # the connection is closed
         scene.bytes_in((1, sent[begin : begin + size]))
     scene.serve()
     assert scene.store == {} and scene.cluster.sent == []
-    [answer] = scene.said()
-    assert "lines of JSON" in answer["error"] and scene.tcp.finished == [1]
+    [answer] = scene.responses()
+    assert "only JSON lines" in answer["error"] and scene.tcp.finished == [1]
 
 
 @pytest.mark.parametrize("line", [b"hello", b"[1, 2", b"\xff", b'{"key": "HTTP/1.1"', b"null"])
-def test_a_program_goes_on_after_a_first_line_that_is_no_request(scene, line):
+def test_an_invalid_first_line_keeps_the_connection_open(scene, line):
     scene.bytes_in((1, line + b"\n" + SET))
     scene.serve()
-    assert [answer["ok"] for answer in scene.said()] == [False, True]
+    assert [answer["ok"] for answer in scene.responses()] == [False, True]
 
 
-def test_a_later_line_may_be_anything(scene):
-    """No browser has sent the one before it."""
+def test_only_the_first_line_is_checked_for_other_protocols(scene):
+    """A valid first line proves that the client is not a browser."""
     scene.bytes_in((1, SET + b"GET / HTTP/1.1\n\x00\n" + SET))
     scene.serve()
-    assert [answer["ok"] for answer in scene.said()] == [True, False, False, True]
+    assert [answer["ok"] for answer in scene.responses()] == [True, False, False, True]
 
 
 @pytest.mark.parametrize("name", [7, 1.5, "a\u00e9", "\ud800", None, True, {"a": ["b"]}, ""])
-def test_an_id_comes_back_with_the_answer(scene, name):
+def test_the_request_id_is_echoed_in_the_response(scene, name):
     scene.line(1, op="set", key="k", value="v", id=name)
     scene.line(1, op="get", key="k", id=name)
     scene.line(1, op="no such op", id=name)
     scene.line(1, op="get", key="k", ttl=5, id=name)
     scene.line(1, op="get", key="k")
     scene.serve()
-    *answers, last = scene.said()
+    *answers, last = scene.responses()
     assert [answer["id"] for answer in answers] == [name] * 4 and "id" not in last
     assert [answer["ok"] for answer in answers] == [True, True, False, False]
 
 
-def test_a_get_may_have_a_value_as_programs_send_it_whose_requests_all_have_the_same_fields(scene):
+def test_a_get_ignores_the_value_field(scene):
     scene.line(1, op="get", key="k", value="")
     scene.serve()
-    assert scene.said() == [{"ok": True, "value": None, "revision": 0}]
+    assert scene.responses() == [{"ok": True, "value": None, "revision": 0}]
 
 
-def test_too_long_a_line_costs_the_connection(scene, monkeypatch):
+def test_an_oversized_line_closes_the_connection(scene, monkeypatch):
     monkeypatch.setattr(module, "MAX_LINE_BYTES", 100)
     scene.bytes_in((1, b"x" * 60))
-    assert scene.said() == []
+    assert scene.responses() == []
     scene.bytes_in((1, b"x" * 60), (1, b"more\n"))
-    [answer] = scene.said()
+    [answer] = scene.responses()
     assert "more than 100 bytes" in answer["error"]
     assert scene.tcp.finished == [1]
     assert scene.actor.status()["json_connections"] == 0
 
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_WAITING_LINES", 5), ("MAX_WAITING_BYTES", 200)])
-def test_too_much_that_waits_costs_the_connection(scene, monkeypatch, limit, value):
+def test_too_many_queued_requests_close_the_connection(scene, monkeypatch, limit, value):
     monkeypatch.setattr(module, limit, value)
     scene.bytes_in((1, b'{"op":"set","key":"k","value":"v"}\n' * 20))
-    assert "wait" in scene.said()[-1]["error"]
+    assert "are queued" in scene.responses()[-1]["error"]
     assert scene.tcp.finished == [1]
     scene.serve()
-    assert scene.said() == [], "what was asked before is not answered after the last word"
+    assert scene.responses() == [], "no response follows the final error"
 
 
-def test_who_has_finished_sending_is_answered_and_then_closed(scene):
+def test_a_half_closed_connection_still_gets_its_responses(scene):
     scene.bytes_in((1, b'{"op":"set","key":"k","value":"v"}\n{"op":"get","key":"k"}'), (1, b""))
     assert scene.tcp.finished == []
     scene.serve()
-    assert [answer["ok"] for answer in scene.said()] == [True, True]
+    assert [answer["ok"] for answer in scene.responses()] == [True, True]
     assert scene.tcp.finished == [1]
     assert scene.actor.status()["json_connections"] == 0
 
 
-def test_a_connection_that_is_gone_is_forgotten_and_harms_nobody(scene):
+def test_a_lost_connection_does_not_affect_others(scene):
     scene.line(1, op="set", key="k", value="v")
     scene.line(2, op="get", key="k")
     scene.tcp.gone.add(1)
     scene.bytes_in((1, b""))
     assert scene.actor.status()["json_connections"] == 1
     scene.serve()
-    assert scene.said(2)[0]["ok"] is True
+    assert scene.responses(2)[0]["ok"] is True
 
 
-def test_a_slow_reader_s_answers_are_kept_and_sent_later(scene):
+def test_responses_to_a_slow_reader_are_buffered(scene):
     scene.tcp.accepts = False
     scene.bytes_in((1, b"bad\nbad\n"))
     assert scene.actor.wakeup_ms is not None
     assert scene.actor.wakeup_ms <= scene.clock.now_ms + RETRY_MS
     scene.tcp.accepts = True
     scene.pass_time(RETRY_MS / 1000)
-    assert len(scene.said()) == 2
+    assert len(scene.responses()) == 2
 
 
-def test_who_reads_no_answers_is_asked_for_no_more(scene, monkeypatch):
-    monkeypatch.setattr(module, "ANSWER_BYTES", 2_000)
+def test_requests_pause_while_the_client_reads_no_responses(scene, monkeypatch):
+    monkeypatch.setattr(module, "SEND_BYTES", 2_000)
     scene.store[b"k"] = b"v" * 1_000
     scene.tcp.accepts = False
     scene.bytes_in((1, b'{"op":"get","key":"k"}\n' * 8))
@@ -294,46 +297,46 @@ def test_who_reads_no_answers_is_asked_for_no_more(scene, monkeypatch):
     scene.tcp.accepts = True
     scene.pass_time(RETRY_MS / 1000)
     scene.serve()
-    assert [answer["ok"] for answer in scene.said()] == [True] * 8
+    assert [answer["ok"] for answer in scene.responses()] == [True] * 8
 
 
-def test_without_an_answer_the_outcome_of_a_set_is_unknown_and_that_of_a_get_is_not(scene):
+def test_a_timeout_has_an_unknown_outcome_only_for_writes(scene):
     scene.line(1, op="set", key="k", value="v")
     scene.serve()
     scene.line(1, op="set", key="k", value="v")
     scene.line(2, op="get", key="k")
     scene.pass_time(TIMEOUT_SECONDS + 0.5)
-    [_, late] = scene.said(1)
+    [_, late] = scene.responses(1)
     assert (late["ok"], late["outcome"]) == (False, "unknown")
-    [failed] = scene.said(2)
+    [failed] = scene.responses(2)
     assert failed["ok"] is False
     assert "outcome" not in failed
 
 
-def test_where_no_link_takes_a_frame_another_is_tried(scene):
+def test_a_failed_send_to_the_cluster_is_retried(scene):
     scene.cluster.accepts = False
     scene.line(1, op="set", key="k", value="v")
     scene.pass_time(0.2)
     scene.cluster.accepts = True
     scene.pass_time(0.2)
     scene.serve()
-    assert scene.said() == [{"ok": True, "revision": 1}]
+    assert scene.responses() == [{"ok": True, "revision": 1}]
 
 
-def test_a_value_that_is_no_text_is_said_to_be_none(scene):
+def test_a_binary_value_returns_an_error(scene):
     scene.store[b"k"] = b"\xff"
     scene.line(1, op="get", key="k")
     scene.serve()
-    [answer] = scene.said()
+    [answer] = scene.responses()
     assert answer["ok"] is False
-    assert "not text" in answer["error"]
+    assert "not valid UTF-8" in answer["error"]
 
 
-def test_a_new_incarnation_ends_the_connections_that_the_old_one_can_answer_no_more(scene):
+def test_a_new_incarnation_closes_existing_connections(scene):
     assert scene.tcp.drops == 1
 
 
-def test_at_rest_it_wakes_only_to_ask_for_the_cluster_and_its_members(scene):
+def test_an_idle_gateway_wakes_only_for_discovery(scene):
     assert scene.actor.wakeup_ms is None
     scene.line(1, op="get", key="k")
     scene.serve()
@@ -345,7 +348,7 @@ def test_at_rest_it_wakes_only_to_ask_for_the_cluster_and_its_members(scene):
     assert set(kinds) <= {RequestKind.CLUSTER, RequestKind.ENDPOINTS, RequestKind.TERM, RequestKind.PING}
 
 
-def test_a_late_answer_to_the_old_incarnation_is_none_to_the_new():
+def test_late_responses_to_a_previous_incarnation_are_discarded():
     """Both incarnations number their requests from 1, but each has links of its own."""
     scene = Scene()
     scene.line(1, op="get", key="b")
@@ -356,11 +359,11 @@ def test_a_late_answer_to_the_old_incarnation_is_none_to_the_new():
     assert scene.cluster.drain(10) == []
 
 
-def test_it_learns_where_the_members_are_and_forgets_those_that_are_none_any_more(scene):
-    """A node that joined knew only itself."""
+def test_the_gateway_discovers_new_members_and_drops_removed_ones(scene):
+    """A node that has just joined knows only its own endpoint."""
     scene.members = [HERE, NEW]
     scene.line(1, op="set", key="k", value="v")
     scene.serve()
-    assert scene.said() == [{"ok": True, "revision": 1}]
+    assert scene.responses() == [{"ok": True, "revision": 1}]
     assert scene.actor.core.endpoints == [HERE, THERE, NEW]
     assert set(scene.cluster.dropped) == {THERE}

@@ -1,9 +1,9 @@
-"""Any one actor may be killed at any of its kill points: nothing acknowledged is lost, and the node serves again.
+"""Killing any actor at any kill point loses no acknowledged write, and the node recovers.
 
-Three simulated nodes with the real actors, supervisors and client core. A run is one kill; the kill point moves on by
-one from run to run. The invariants of the simulator watch every run, and the history of the clients is judged.
+Three simulated nodes run the real actors, supervisors and client core. Each run uses a different kill point. The
+simulator checks its invariants throughout, and the client history must be linearizable.
 
-Snapshots are taken every few entries and travel in tiny pieces, so that every kill happens amid them.
+Snapshots are taken every few entries and sent in tiny chunks, so that kills interrupt them.
 """
 
 from random import Random
@@ -14,12 +14,12 @@ from tests.unit.actors.simulated import (
     ACTORS,
     NEVER_MS,
     OPTIONS,
-    Asker,
     Scene,
+    ScriptedClient,
     actor,
     incarnations,
     process_of,
-    tiny_pieces,
+    tiny_chunks,
 )
 from zraft.actors import transport
 from zraft.client import requests
@@ -36,16 +36,16 @@ ALL_ONCE = dict.fromkeys(ACTORS, 1)
 
 
 @pytest.fixture(autouse=True)
-def pieces():
-    with tiny_pieces():
+def chunks():
+    with tiny_chunks():
         yield
 
 
 def serve_and_check(scene, writes=8):
-    """More writes are acknowledged, every node tells its status, and everything is as it should be."""
+    """Check that writes succeed, every node reports its status, and all invariants hold."""
     scene.serve(writes)
     scene.run_until(lambda: all(each.process and each.process.actor("frontend") for each in scene.machines.values()))
-    asker = Asker(scene.cluster)
+    asker = ScriptedClient(scene.cluster)
     for name in scene.machines:
         asker.ask(requests.status(), node=name)
     scene.run_until(lambda: len(asker.answers) == len(scene.machines))
@@ -96,7 +96,7 @@ def test_kill_between_the_parts_of_a_message(role, monkeypatch):
 
 @pytest.mark.parametrize("name", ACTORS)
 def test_kill_at_each_kill_point_of_the_first_incarnation(name):
-    """From the very start: no leader, no cluster id, half of the actors not there yet."""
+    """The kill happens during startup, before there is a leader, a cluster ID or a full set of actors."""
     for kill_points in range(12):
         scene = Scene(f"{name} {kill_points}")
         machine = scene.machines["n1"]
@@ -112,34 +112,34 @@ def test_kill_at_each_kill_point_of_the_first_incarnation(name):
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("name", ("consensus", "log_writer", "snapshot_writer", "applier", "transport", "frontend"))
 def test_kill_while_another_recovers(name, role, seeds):
-    """Two deaths at once or one after the other, in any order: each restart meets a neighbour that is new as well."""
+    """Two actors crash together or in succession, so each recovery involves another restarted actor."""
     for seed in seeds:
-        dice = Random(f"{name} {role} {seed}")
+        rng = Random(f"{name} {role} {seed}")
         scene = Scene(f"two {name} {role} {seed}").begin()
         machine = scene.pick(role)
-        second = dice.choice(ACTORS)
-        machine.kill_at_start |= {name: dice.randrange(6), second: dice.randrange(6)}
-        process_of(machine).ask_kill(name, dice.randrange(30))
-        process_of(machine).ask_kill(second, dice.randrange(8))
+        second = rng.choice(ACTORS)
+        machine.kill_at_start |= {name: rng.randrange(6), second: rng.randrange(6)}
+        process_of(machine).ask_kill(name, rng.randrange(30))
+        process_of(machine).ask_kill(second, rng.randrange(8))
         scene.run_until(lambda machine=machine: is_back(machine, name))
         serve_and_check(scene, writes=30)
 
 
 @pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 200), marks=LONG)])
 def test_kills_during_elections(seeds):
-    """Candidates and voters forget everything but what is on their disks: still no two votes, no two leaders a term."""
+    """Even if candidates and voters lose their memory, each term has at most one leader and one vote per node."""
     for seed in seeds:
-        dice = Random(f"elections {seed}")
+        rng = Random(f"elections {seed}")
         scene = Scene(f"elections {seed}").begin()
         for _ in range(8):
             leader = scene.leader()
             for machine in scene.machines.values():
                 if machine is leader:
                     process_of(machine).ask_kill("consensus", 0)
-                elif dice.random() < 0.7:
-                    name = dice.choice(("consensus", "consensus", "log_writer", "transport"))
-                    process_of(machine).ask_kill(name, dice.randrange(60))
-            scene.run_for(dice.randrange(100, 400))
+                elif rng.random() < 0.7:
+                    name = rng.choice(("consensus", "consensus", "log_writer", "transport"))
+                    process_of(machine).ask_kill(name, rng.randrange(60))
+            scene.run_for(rng.randrange(100, 400))
         scene.pick("leader")
         serve_and_check(scene)
 
@@ -148,7 +148,7 @@ SNAPSHOT_ACTORS = ("consensus", "log_writer", "snapshot_writer", "applier", "tra
 
 
 def away_too_long(seed):
-    """A node comes back that needs entries which no other has any more. Returns also the leader."""
+    """Reconnect a follower whose missing entries were compacted everywhere. Return (scene, leader, follower)."""
     scene = Scene(seed).begin()
     away = scene.pick("follower")
     scene.cut_off(away)
@@ -188,17 +188,17 @@ def test_kill_while_a_snapshot_is_installed(name, end, places):
 @pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 300), marks=LONG)])
 def test_kills_of_many_while_a_snapshot_is_installed(seeds):
     for seed in seeds:
-        dice = Random(f"install {seed}")
+        rng = Random(f"install {seed}")
         scene, leader, away = away_too_long(f"many {seed}")
         for _ in range(4):
-            process_of(dice.choice((leader, away))).ask_kill(dice.choice(SNAPSHOT_ACTORS), dice.randrange(40))
-            scene.run_for(dice.randrange(25))
+            process_of(rng.choice((leader, away))).ask_kill(rng.choice(SNAPSHOT_ACTORS), rng.randrange(40))
+            scene.run_for(rng.randrange(25))
         serve_and_check(scene)
 
 
 @pytest.mark.parametrize("role", ROLES)
 @pytest.mark.parametrize("name", ACTORS)
-def test_a_thread_that_ends_takes_its_actor_along_and_both_come_back(name, role):
+def test_a_failed_thread_is_restarted_with_its_actor(name, role):
     scene = Scene(f"thread {name}").begin()
     machine = scene.pick(role)
     process_of(machine).end_thread(name)
@@ -207,7 +207,7 @@ def test_a_thread_that_ends_takes_its_actor_along_and_both_come_back(name, role)
     assert incarnations(machine) == {**ALL_ONCE, name: 2}
 
 
-def test_a_clean_end_hands_leadership_over_and_the_others_go_on():
+def test_a_clean_shutdown_transfers_leadership():
     scene = Scene("clean end").begin()
     machine = scene.pick("leader")
     supervisor = process_of(machine).supervisor
@@ -215,11 +215,11 @@ def test_a_clean_end_hands_leadership_over_and_the_others_go_on():
     scene.run_until(lambda: machine.process is None)
     assert (supervisor.exit_status, supervisor.exit_reason) == (0, "SIGTERM")
     scene.serve(20)
-    assert scene.longest_gap_ms() < 500, "nobody waited for an election timeout"
+    assert scene.longest_gap_ms() < 500, "the transfer avoids an election timeout"
     serve_and_check(scene)
 
 
-def test_a_disk_that_fails_stops_its_node_and_the_others_go_on():
+def test_a_disk_failure_stops_only_its_own_node():
     scene = Scene("broken disk", OPTIONS._replace(snapshot_entries=NEVER_MS)).begin()  # so that the log is written
     machine = scene.pick("leader")
     supervisor = process_of(machine).supervisor
@@ -231,7 +231,7 @@ def test_a_disk_that_fails_stops_its_node_and_the_others_go_on():
     serve_and_check(scene)
 
 
-def test_a_full_disk_costs_the_leadership_and_nothing_else():
+def test_a_full_disk_causes_only_a_leader_change():
     scene = Scene("full disk").begin()
     machine = scene.pick("leader")
     machine.disk.full_until_us, machine.disk.full_for_overwrites = 1 << 62, True

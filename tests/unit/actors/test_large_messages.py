@@ -1,4 +1,4 @@
-"""Large messages between nodes: cut into parts, few of them under way, put together again or lost as a whole."""
+"""Large peer messages are split into parts, sent with flow control, and delivered whole or not at all."""
 
 from functools import partial
 from random import Random
@@ -21,19 +21,21 @@ NEXT_ENTRIES = pack_peer(AppendEntries(1, 1, 1, 0, (Entry(1, 0, 1, b"small"),)),
 
 
 def carry(sending, receiving, bytes_a_ms, delay_ms, lose=lambda part: False, seconds=60, late_ms=lambda: 0):
-    """Send what waits over such a link. `late_ms`: how long the peer takes to acknowledge a part. Returns the messages
-    that arrive, and the longest queue in milliseconds."""
-    arrived, under_way, free_ms, longest_ms = [], [], 0.0, 0.0
+    """Send the queued messages over a simulated link. `late_ms` returns the peer's acknowledgment delay.
+
+    Return the delivered messages and the longest queueing delay in milliseconds.
+    """
+    arrived, in_flight, free_ms, longest_ms = [], [], 0.0, 0.0
     for now_ms in range(1_000 * seconds):
-        while under_way and under_way[0][0] <= now_ms:
-            sending.acknowledged(under_way.pop(0)[1].number, now_ms)
+        while in_flight and in_flight[0][0] <= now_ms:
+            sending.acknowledged(in_flight.pop(0)[1].number, now_ms)
         for part in sending.next_parts(now_ms):
             if lose(part):
                 continue
             free_ms = max(free_ms, now_ms) + len(part.data) / bytes_a_ms
             longest_ms = max(longest_ms, free_ms - now_ms)
-            earliest_ms = under_way[-1][0] if under_way else 0
-            under_way.append((max(earliest_ms, free_ms + 2 * delay_ms + late_ms()), part))
+            earliest_ms = in_flight[-1][0] if in_flight else 0
+            in_flight.append((max(earliest_ms, free_ms + 2 * delay_ms + late_ms()), part))
             body = receiving.add("n1", part)
             arrived += [] if body is None else [body]
     return arrived, longest_ms
@@ -49,7 +51,7 @@ def test_small_messages_go_whole_unless_they_would_overtake_a_large_one():
 
 
 @pytest.mark.parametrize(("bytes_a_ms", "delay_ms"), [(1_000, 50), (1_000, 25), (350, 20), (10_000, 50)])
-def test_a_slow_link_gets_no_long_queue_and_is_used_well(bytes_a_ms, delay_ms):
+def test_a_slow_link_is_well_utilized_without_a_long_queue(bytes_a_ms, delay_ms):
     sending = Sending(Random(1))
     sending.add([LARGE] * 10)
     seconds = 1 + int(10 * len(LARGE) / bytes_a_ms / 700)
@@ -59,7 +61,7 @@ def test_a_slow_link_gets_no_long_queue_and_is_used_well(bytes_a_ms, delay_ms):
 
 
 @pytest.mark.parametrize("most_late_ms", [0, 200])
-def test_a_quick_link_is_used_well_even_if_the_peer_is_busy(most_late_ms):
+def test_a_fast_link_is_well_utilized_even_if_the_peer_is_busy(most_late_ms):
     random, sending = Random(1), Sending(Random(1))
     sending.add([LARGE] * 10)
     late_ms = partial(random.uniform, 0, most_late_ms)
@@ -89,7 +91,7 @@ def test_the_parts_of_two_messages_are_never_mixed():
     assert [receiving.add("n1", part) for part in (first, *others)] == [None] * (1 + len(others))
 
 
-def test_what_is_kept_of_unfinished_messages_is_bounded():
+def test_reassembly_buffers_are_bounded():
     receiving = Receiving()
     for number in range(MAX_MEMBERS + 1):
         assert receiving.add(f"n{number}", Part(1, 0, 2, b"a")) is None
@@ -100,19 +102,19 @@ def test_what_is_kept_of_unfinished_messages_is_bounded():
     assert [receiving.add("n1", part) for part in too_large] == [None] * len(begins)
 
 
-def test_if_all_that_was_under_way_is_lost_the_sender_asks_and_goes_on():
+def test_the_sender_probes_and_resumes_after_losing_a_whole_window():
     sending = Sending(Random(1))
     sending.add([LARGE, LARGE])
     lost = list(sending.next_parts(0))
     assert lost and not list(sending.next_parts(ASK_AFTER_MS - 1))
-    [question] = sending.next_parts(ASK_AFTER_MS)
-    assert question == Part(lost[-1].number, 0, 0, b"")
-    sending.acknowledged(question.number, ASK_AFTER_MS + 100)
+    [probe] = sending.next_parts(ASK_AFTER_MS)
+    assert probe == Part(lost[-1].number, 0, 0, b"")
+    sending.acknowledged(probe.number, ASK_AFTER_MS + 100)
     assert carry(sending, Receiving(), 1_000, 50)[0] == [LARGE]
 
 
 class Node:
-    """The transport of a node, and what it sent."""
+    """A transport actor with a fake port."""
 
     def __init__(self, name, peer, level=2):
         self.port = FakePort()
@@ -124,7 +126,7 @@ class Node:
         run_batch(self.transport, ("consensus", message))
 
     def frames_of(self, other):
-        """Take all that the other has sent. Returns the lengths of `part` in these frames."""
+        """Receive all frames that `other` has sent, and return the lengths of their `part` fields."""
         frames = [frame for _, frame in other.port.sent]
         other.port.sent.clear()
         self.transport.receive_frames("peers", frames)
@@ -133,7 +135,7 @@ class Node:
 
 
 @pytest.mark.parametrize("level", [1, 2])
-def test_nodes_send_each_other_parts_if_both_know_them(level):
+def test_messages_are_split_only_if_both_nodes_support_it(level):
     leader, follower = Node("n1", "n2"), Node("n2", "n1", level)
     follower.say(Outbound((("n1", 0, HEARTBEAT),)))
     leader.frames_of(follower)
@@ -164,7 +166,7 @@ def test_frames_with_wrong_parts_are_refused(part, bodies):
 
 @pytest.fixture
 def leader():
-    """The transport of a leader that has heard that its follower knows parts."""
+    """A leader's transport that knows that its follower supports multipart messages."""
     leader, follower = Node("n1", "n2"), Node("n2", "n1")
     follower.say(Outbound((("n1", 0, HEARTBEAT),)))
     leader.frames_of(follower)
@@ -172,7 +174,7 @@ def leader():
 
 
 @pytest.mark.parametrize("follower", ["has another data directory", "goes back to an earlier version"])
-def test_parts_that_wait_for_a_follower_are_forgotten_when_it(leader, follower):
+def test_queued_parts_are_dropped_when_the_follower_is_replaced_or_downgraded(leader, follower):
     leader.say(Outbound((("n2", 0, ENTRIES),)))
     assert leader.port.sent
     leader.port.sent.clear()

@@ -1,74 +1,17 @@
-"""log_writer: one write per batch, replies only after it, the fence of Recover, full disks, failing disks."""
+"""The log writer's group commit, response ordering, fencing and handling of disk errors."""
 
-import errno
 from functools import partial
 
 import pytest
 
-from tests.unit.fake_bus import Clock, FakeContext, killed_at_each_point, run_batch
-from tests.unit.memory_disk import MemoryDisk
+from tests.unit.actors.log_writer_scene import BROKEN, FULL, Scene, append, written
+from tests.unit.fake_bus import killed_at_each_point
 from zraft.actors import log_writer as module
-from zraft.actors.log_writer import RETRY_FULL_DISK_MS, TAIL_ENTRIES, LogWriter
+from zraft.actors.log_writer import RETRY_FULL_DISK_MS, TAIL_ENTRIES
 from zraft.bus.delivery import FATAL_ERRORS
 from zraft.errors import StorageError
 from zraft.messages import Append, Appended, DiskFull, LogRead, Outbound, ReadLog, Recover, Recovered, SaveClusterId
 from zraft.storage import WriteAheadLog
-from zraft.storage.kill_points import KillPointDisk
-
-
-class Scene:
-    """A log_writer on a disk in memory. `restart` starts another incarnation on the same disk."""
-
-    def __init__(self):
-        self.disk = MemoryDisk()
-        self.clock = Clock()
-        self.log = None
-        self.restart(1)
-
-    def open(self):
-        if self.log is not None:
-            self.log.close()
-        disk = KillPointDisk(self.disk, self.context.kill_point)
-        self.log = WriteAheadLog.open(disk, "/data", "n1", new_store_id=77, segment_bytes=64 * 1024)
-        return self.log
-
-    def restart(self, incarnation):
-        self.context = FakeContext("log_writer", incarnation, clock=self.clock)
-        self.actor = LogWriter(self.context, self.open)
-        self.actor.on_start()
-
-    def say(self, *messages):
-        run_batch(self.actor, *(("consensus", message) for message in messages))
-        return self.context.taken()
-
-    def wake(self):
-        assert self.actor.wakeup_ms is not None
-        self.clock.now_ms, self.actor.wakeup_ms = self.actor.wakeup_ms, None
-        self.actor.on_wakeup(self.clock.now_ms)
-        self.actor.end_batch()
-        return self.context.taken()
-
-    def recover(self):
-        [(to, answer)] = self.say(Recover())
-        assert to == "consensus"
-        return answer
-
-
-def append(sequence, first=0, term=1, count=1, **fields):
-    """Return an Append of a batch that begins at `first`; 0: without a batch."""
-    marked = fields.get("marked", False)
-    batches = ((first, count, term, b"entries %d of term %d" % (first, term), marked),) if first else ()
-    return Append(sequence, fields.get("hard_state", ()), batches, fields.get("replies", ()), fields.get("reset", ()))
-
-
-FULL = OSError(errno.ENOSPC, "no space")
-BROKEN = OSError(errno.EIO, "broken")
-
-
-def written(*appends):
-    scene = Scene()
-    scene.say(*appends)
-    return scene
 
 
 @pytest.fixture
@@ -76,7 +19,7 @@ def scene():
     return Scene()
 
 
-def test_a_fresh_store_says_so():
+def test_an_empty_store_is_reported_as_fresh():
     assert Scene().recover() == Recovered(0, "", True, (0, 0), 0, (), (), (), 0, 77)
 
 
@@ -90,7 +33,7 @@ def test_what_was_appended_is_recovered(scene):
     assert answer.tail == ((1, 1, 1, b"entries 1 of term 1", True), (2, 2, 3, b"entries 2 of term 3", False))
 
 
-def test_no_vote_is_an_empty_one(scene):
+def test_an_absent_vote_is_recovered_as_an_empty_string(scene):
     scene.say(append(1, hard_state=(3, "")))
     answer = scene.recover()
     assert (answer.term, answer.voted_for, answer.fresh) == (3, "", False)
@@ -112,7 +55,7 @@ def test_a_batch_of_appends_is_one_write_and_one_answer(scene):
     assert (status["log_writes"], sum(status["log_write_times"]["counts"]), status["disk_full"]) == (1, 1, False)
 
 
-def test_very_much_is_written_in_order_by_several_writes_each_released_on_its_own(monkeypatch):
+def test_a_large_backlog_is_split_into_separately_acknowledged_writes(monkeypatch):
     monkeypatch.setattr(module, "MAX_WRITE_BYTES", 30)
     scene = Scene()
     sent = scene.say(*(append(number, number, replies=(("n2", 0, b"%d" % number),)) for number in range(1, 6)))
@@ -126,7 +69,7 @@ def test_very_much_is_written_in_order_by_several_writes_each_released_on_its_ow
     ]
 
 
-def test_where_the_disk_fills_up_between_two_writes_the_rest_waits(monkeypatch):
+def test_remaining_appends_wait_if_the_disk_fills_between_writes(monkeypatch):
     monkeypatch.setattr(module, "MAX_WRITE_BYTES", 1)
     scene = Scene()
     scene.actor.receive("consensus", append(1, 1))
@@ -149,15 +92,14 @@ def test_the_latest_hard_state_of_a_batch_is_written(scene):
     assert (answer.term, answer.voted_for) == (3, "")
 
 
-def test_replies_without_entries_wait_for_nothing_but_their_turn(scene):
+def test_responses_without_entries_are_sent_in_order(scene):
     assert scene.say(append(1, replies=(("n2", 0, b"reply"),))) == [
         ("transport", Outbound((("n2", 0, b"reply"),))),
         ("consensus", Appended(1)),
     ]
 
 
-def test_nothing_leaves_before_the_sync():
-    """If it is killed at any kill point before the sync has finished, it has sent no reply."""
+def test_no_response_is_sent_before_the_fsync():
     syncs = Scene().disk.syncs
     for scene in killed_at_each_point(Scene, lambda scene: scene.say(append(1, 1, replies=(("n2", 0, b"vote"),)))):
         assert scene.disk.syncs > syncs or not scene.context.sent
@@ -170,9 +112,8 @@ def test_an_overlapping_batch_replaces_the_rest(scene):
     assert (answer.last_index, answer.term_runs) == (2, ((1, 1), (2, 2)))
 
 
-def test_the_fence_discards_what_an_older_consensus_wanted(scene):
-    """Otherwise the vote of a dead incarnation could be sent after its successor has loaded the older term
-    ."""
+def test_the_fence_discards_appends_of_a_previous_consensus(scene):
+    """Otherwise a crashed incarnation's vote could be sent after its successor has loaded the older term."""
     scene.actor.receive("consensus", append(1, 1, hard_state=(9, "n3"), replies=(("n3", 0, b"vote of term 9"),)))
     scene.actor.on_neighbour_restarted("consensus")
     sent = scene.say(Recover())
@@ -181,7 +122,7 @@ def test_the_fence_discards_what_an_older_consensus_wanted(scene):
     assert scene.recover().term == 1
 
 
-def test_the_fence_holds_for_what_a_full_disk_kept_waiting(scene):
+def test_the_fence_discards_appends_blocked_by_a_full_disk(scene):
     scene.disk.fail("write", FULL)
     assert scene.say(append(1, 1, replies=(("n3", 0, b"vote"),))) == [("consensus", DiskFull(True))]
     scene.actor.on_neighbour_restarted("consensus")
@@ -191,24 +132,24 @@ def test_the_fence_holds_for_what_a_full_disk_kept_waiting(scene):
     assert scene.say(append(1, 1)) == [("consensus", Appended(1))]
 
 
-def test_another_neighbour_s_new_incarnation_discards_nothing(scene):
+def test_an_unrelated_restart_keeps_pending_appends(scene):
     scene.actor.receive("consensus", append(1, 1))
     scene.actor.on_neighbour_restarted("transport")
     assert scene.say() == [("consensus", Appended(1))]
 
 
-def test_recover_keeps_what_this_consensus_has_asked_for(scene):
+def test_recover_keeps_appends_of_the_current_consensus(scene):
     sent = scene.say(Recover(), append(1, 1))
     assert [type(message) for _, message in sent] == [Recovered, Appended]
 
 
-def test_a_full_disk_is_waited_out(scene):
+def test_writes_to_a_full_disk_are_retried(scene):
     scene.disk.fail("write", FULL)
     assert scene.say(append(1, 1, replies=(("n2", 0, b"reply"),))) == [("consensus", DiskFull(True))]
     assert scene.actor.wakeup_ms == scene.clock.now_ms + RETRY_FULL_DISK_MS
     assert scene.actor.status()["disk_full"]
-    assert scene.say(append(2, 2)) == [], "not tried with each message"
-    assert scene.wake() == [], "consensus is told once"
+    assert scene.say(append(2, 2)) == [], "new messages do not trigger a retry"
+    assert scene.wake() == [], "DiskFull is reported once"
     scene.disk.heal()
     assert scene.wake() == [
         ("transport", Outbound((("n2", 0, b"reply"),))),
@@ -218,7 +159,7 @@ def test_a_full_disk_is_waited_out(scene):
     assert scene.actor.wakeup_ms is None
     assert scene.recover().last_index == 2
     scene.disk.fail("write", FULL)
-    assert scene.say(append(3, 3)) == [("consensus", DiskFull(True))], "it is told anew"
+    assert scene.say(append(3, 3)) == [("consensus", DiskFull(True))], "a second occurrence is reported again"
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
@@ -233,8 +174,8 @@ def test_a_failing_disk_is_fatal_and_stays_so(scene, operation):
         scene.actor.end_batch()
 
 
-def test_killed_in_a_write_the_next_incarnation_has_all_or_nothing_of_it():
-    """What the next incarnation finds is synced, and the log continues from there."""
+def test_a_write_is_atomic_at_every_kill_point():
+    """Whatever the next incarnation recovers is durable, and the log continues from there."""
     found = set()
     for scene in killed_at_each_point(
         lambda: written(append(1, 1)), lambda s: s.say(append(2, 2, hard_state=(2, "n2")))
@@ -247,7 +188,7 @@ def test_killed_in_a_write_the_next_incarnation_has_all_or_nothing_of_it():
     assert found == {1, 2}
 
 
-def test_entries_are_read_for_whom_they_are_wanted(scene):
+def test_log_reads_return_entries_to_the_requester(scene):
     scene.say(append(1, 1, count=3), append(2, 4))
     batches = ((1, 3, 1, b"entries 1 of term 1", False), (4, 1, 1, b"entries 4 of term 1", False))
     assert scene.say(ReadLog("n3", 2, 1000)) == [("consensus", LogRead("n3", 2, batches))]
@@ -255,7 +196,7 @@ def test_entries_are_read_for_whom_they_are_wanted(scene):
     assert scene.say(ReadLog("n3", 5, 1000)) == [("consensus", LogRead("n3", 5, ()))]
 
 
-def test_what_is_read_in_a_batch_is_what_was_there_before_it(scene):
+def test_a_read_does_not_see_appends_of_the_same_batch(scene):
     sent = scene.say(append(1, 1), ReadLog("n3", 1, 1000))
     assert sent[0] == ("consensus", LogRead("n3", 1, ()))
 
@@ -277,13 +218,13 @@ def test_the_tail_of_large_entries_is_bounded(scene):
     assert sum(len(batch[3]) for batch in answer.tail) <= 5_000_000
 
 
-def test_the_cluster_s_id_is_kept(scene):
+def test_the_cluster_id_survives_a_restart(scene):
     scene.say(SaveClusterId(1234))
     scene.restart(2)
     assert scene.recover().cluster_id == 1234
 
 
-def test_without_space_the_cluster_s_id_is_kept_another_time(scene):
+def test_saving_the_cluster_id_can_be_retried_after_a_full_disk(scene):
     scene.disk.fail("write", FULL)
     assert scene.say(SaveClusterId(1234)) == []
     scene.disk.heal()
@@ -291,7 +232,7 @@ def test_without_space_the_cluster_s_id_is_kept_another_time(scene):
     assert scene.recover().cluster_id == 1234
 
 
-def test_stopping_gives_the_directory_free(scene):
+def test_stopping_releases_the_directory_lock(scene):
     assert scene.disk.locked
     scene.actor.on_stop()
     assert not scene.disk.locked

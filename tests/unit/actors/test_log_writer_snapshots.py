@@ -1,8 +1,8 @@
-"""log_writer and snapshots: a reset of the log after a snapshot, and the removal of segments, one at a time."""
+"""The log writer resets the log after an installed snapshot, and compacts it one segment at a time."""
 
 import pytest
 
-from tests.unit.actors.test_log_writer import BROKEN, FULL, Scene, append, written
+from tests.unit.actors.log_writer_scene import BROKEN, FULL, Scene, append, written
 from tests.unit.fake_bus import killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS
@@ -37,7 +37,7 @@ def scene():
     return grown()
 
 
-def test_a_reset_comes_between_what_was_asked_before_and_after_it():
+def test_a_reset_is_ordered_with_the_surrounding_appends():
     scene = Scene()
     sent = scene.say(
         append(1, 1, count=3, hard_state=(2, "n2"), replies=(("n2", 0, b"1"),)),
@@ -59,7 +59,7 @@ def test_a_reset_comes_between_what_was_asked_before_and_after_it():
         assert answer.tail == ((101, 2, 5, b"entries 101 of term 5", False),)
 
 
-def test_a_reset_with_entries_and_another_reset_behind_it():
+def test_two_resets_in_one_batch_are_applied_in_order():
     scene = Scene()
     sent = scene.say(append(1, 1), append(2, 101, term=4, reset=(100, 4)), append(3, reset=(200, 6)))
     assert [message for _, message in sent] == [Appended(1), Appended(2), Appended(3)]
@@ -67,7 +67,7 @@ def test_a_reset_with_entries_and_another_reset_behind_it():
     assert (answer.base, answer.last_index, answer.term_runs, answer.tail) == ((200, 6), 200, (), ())
 
 
-def test_a_reset_waits_for_space_with_all_that_follows():
+def test_a_full_disk_blocks_a_reset_and_later_appends():
     scene = Scene()
     scene.say(append(1, 1, count=3))
     scene.disk.fail("write", FULL)
@@ -78,7 +78,7 @@ def test_a_reset_waits_for_space_with_all_that_follows():
     assert (scene.recover().base, scene.recover().last_index) == ((100, 4), 101)
 
 
-def test_killed_in_a_reset_the_next_incarnation_has_the_log_before_or_behind_it():
+def test_a_reset_is_atomic_at_every_kill_point():
     found, reset = set(), append(2, 101, term=5, reset=(100, 4))
     for scene in killed_at_each_point(lambda: written(append(1, 1, count=3)), lambda scene: scene.say(reset)):
         scene.restart(2)
@@ -91,7 +91,7 @@ def test_killed_in_a_reset_the_next_incarnation_has_the_log_before_or_behind_it(
 
 
 def compact(scene, *through):
-    """Consensus lets go of the log up to there, and all that can go goes."""
+    """Request compaction up to each index and run it to completion."""
     scene.say(*map(CompactLog, through))
     while scene.actor.wakeup_ms is not None:
         scene.wake()
@@ -116,7 +116,7 @@ def test_an_idle_log_is_compacted_segment_by_segment_at_once(scene):
     assert scene.say(ReadLog("n3", 17, 40_000)) == [("consensus", LogRead("n3", 17, batches))]
 
 
-def test_under_load_a_segment_goes_only_when_the_replies_are_out(scene):
+def test_segments_are_removed_only_after_responses_are_sent(scene):
     unlinked = []
 
     def before(operation, path):
@@ -129,19 +129,19 @@ def test_under_load_a_segment_goes_only_when_the_replies_are_out(scene):
         unlinked.clear()
         sent = scene.say(large(index, replies=(("n2", 0, b"reply"),)))
         assert sent == [("transport", Outbound((("n2", 0, b"reply"),))), ("consensus", Appended(index))]
-        assert unlinked == [] and scene.actor.wakeup_ms == 0, "not in the batch of these answers"
+        assert unlinked == [] and scene.actor.wakeup_ms == 0, "removal waits for the next batch"
         scene.wake()
         assert len(unlinked) == 1, "one at a time"
 
 
-def test_what_comes_while_compaction_goes_on_is_written_with_its_batch(scene):
+def test_compaction_does_not_delay_appends(scene):
     """The same wakeup serves compaction and a full disk, but only after a full disk do writes wait for it."""
     scene.say(CompactLog(15))
     assert scene.actor.wakeup_ms == 0
     assert scene.say(large(21)) == [("consensus", Appended(21))]
 
 
-def test_a_full_disk_is_compacted_at_once_and_tried_again_in_its_time(scene):
+def test_compaction_runs_while_a_full_disk_delays_writes(scene):
     scene.disk.fail("write", FULL)
     assert scene.say(CompactLog(15), append(21, 21)) == [("consensus", DiskFull(True))]
     began_ms = scene.clock.now_ms
@@ -158,7 +158,7 @@ def test_a_full_disk_is_compacted_at_once_and_tried_again_in_its_time(scene):
     assert scene.actor.wakeup_ms is None
 
 
-def test_a_new_consensus_is_not_robbed_of_the_log_that_it_was_told_of(scene):
+def test_a_consensus_restart_cancels_pending_compaction(scene):
     """Otherwise the new consensus would ask for entries that compaction for its predecessor has removed."""
     scene.say(CompactLog(15))
     scene.actor.on_neighbour_restarted("consensus")
@@ -172,14 +172,14 @@ def test_a_new_consensus_is_not_robbed_of_the_log_that_it_was_told_of(scene):
     assert read.batches[0][0] == first
 
 
-def test_the_newest_wish_counts_and_an_old_one_takes_nothing_back(scene):
+def test_the_highest_compaction_index_wins(scene):
     compact(scene, 15, 8)
     assert base(scene) > 10
     assert scene.say(CompactLog(8)) == []
     assert base(scene) > 10 and scene.actor.wakeup_ms is None
 
 
-def test_killed_while_it_compacts_the_next_incarnation_has_a_log_without_a_gap():
+def test_a_kill_during_compaction_leaves_no_gap():
     bases = set()
     for scene in killed_at_each_point(grown, lambda scene: compact(scene, 15)):
         scene.restart(2)
@@ -199,7 +199,7 @@ def test_a_segment_that_cannot_be_removed_stops_the_node(scene):
         scene.say(CompactLog(15))
 
 
-def test_members_in_the_middle_of_a_compacted_log_are_found():
+def test_config_entries_are_recovered_from_a_compacted_log():
     scene = grown(10)
     config = (11, 1, 1, b"members", True)
     scene.say(Append(11, (), (config,), (), ()), *(large(index) for index in range(12, 31)))
@@ -208,10 +208,10 @@ def test_members_in_the_middle_of_a_compacted_log_are_found():
     scene.restart(2)
     assert scene.recover().configs == (config,)
     compact(scene, 25)
-    assert scene.recover().configs == (), "a snapshot knows them"
+    assert scene.recover().configs == (), "only the snapshot has the membership now"
 
 
-def test_the_tail_of_a_compacted_log_begins_behind_its_base(monkeypatch):
+def test_the_tail_of_a_compacted_log_starts_after_its_base(monkeypatch):
     monkeypatch.setattr(module, "TAIL_BYTES", 1 << 40)
     scene = grown()
     compact(scene, 19)

@@ -1,4 +1,4 @@
-"""monitor: health checks and metrics over HTTP, gathered from the other actors."""
+"""The monitor serves health checks and metrics over HTTP from the status of the other actors."""
 
 import os
 import re
@@ -10,7 +10,7 @@ import pytest
 
 from tests.unit.fake_bus import FakeContext, FakeTcpPort, run_batch
 from zraft.actors.monitor import metrics
-from zraft.actors.monitor.actor import ANNOUNCE_MS, ASK_AGAIN_MS, CATCH_UP_MS, MAX_REQUEST_BYTES, Monitor
+from zraft.actors.monitor.actor import ANNOUNCE_MS, CATCH_UP_MS, MAX_REQUEST_BYTES, QUERY_INTERVAL_MS, Monitor
 from zraft.actors.monitor.metrics import expose
 from zraft.bus.latencies import Latencies
 from zraft.bus.status_gatherer import DISK_PATIENCE_MS, PATIENCE_MS
@@ -29,7 +29,7 @@ class Scene:
         self.actor.on_start()
 
     def get(self, path, connection=1, method="GET"):
-        self.context.clock.now_ms += ASK_AGAIN_MS
+        self.context.clock.now_ms += QUERY_INTERVAL_MS
         self.send(f"{method} {path} HTTP/1.1\r\nHost: n1\r\n\r\n".encode(), connection)
 
     def send(self, data, connection=1):
@@ -37,7 +37,7 @@ class Scene:
         self.actor.end_batch()
 
     def say(self, silent=(), **fields):
-        """All actors but the silent ones answer the question that was asked last."""
+        """Respond to the latest status query on behalf of all actors except those in `silent`."""
         assert {*HEALTHY, *fields} <= NodeStatus.__optional_keys__  # mypy does not check the names in `status.get`
         asked = [(to, message.token) for to, message in self.context.taken() if isinstance(message, StatusRequest)]
         messages = [(name, StatusReply(token, {**HEALTHY, **fields})) for name, token in asked if name not in silent]
@@ -51,7 +51,7 @@ class Scene:
             self.actor.end_batch()
 
     def answer(self, connection=1):
-        """Status and body of the one answer that a connection was sent; it is closed then."""
+        """Return the status code and body of a connection's only response, and check that it was closed."""
         [data] = [sent for number, sent in self.tcp.sent if number == connection]
         assert connection in self.tcp.finished
         head, _, body = data.decode().partition("\r\n\r\n")
@@ -64,7 +64,7 @@ def scene():
     return Scene()
 
 
-def test_a_node_that_knows_a_leader_and_has_applied_all_is_ready(scene):
+def test_an_up_to_date_node_with_a_leader_is_ready(scene):
     scene.get("/readyz")
     scene.say()
     assert scene.answer() == (200, "ok\n")
@@ -74,24 +74,24 @@ def test_a_node_that_knows_a_leader_and_has_applied_all_is_ready(scene):
     ("fields", "reason"),
     [
         ({"leader": None}, "a majority"),
-        ({"role": "recovering"}, "reads its data"),
+        ({"role": "recovering"}, "recovering data"),
         ({"role": "removed"}, "was removed"),
         ({"role": "joining"}, "to be added"),
-        ({"loading": True}, "loads a snapshot"),
+        ({"loading": True}, "loading a snapshot"),
         ({"disk_full": True}, "disk is full"),
     ],
 )
-def test_why_a_node_is_not_ready(scene, fields, reason):
+def test_an_unready_node_gives_the_reason_and_stays_live(scene, fields, reason):
     scene.get("/readyz")
     scene.say(**fields)
     status, text = scene.answer()
     assert (status, reason in text) == (503, True), text
     scene.get("/livez", 2)
     scene.say(**fields)
-    assert scene.answer(2) == (200, "ok\n"), "a restart would not mend that"
+    assert scene.answer(2) == (200, "ok\n"), "a restart would not help"
 
 
-def test_readiness_waits_for_what_was_committed_when_it_was_asked_for(scene):
+def test_readiness_waits_for_the_commit_index_at_request_time(scene):
     scene.get("/readyz", 1)
     scene.say(commit_index=20)
     scene.wait(50)
@@ -102,15 +102,15 @@ def test_readiness_waits_for_what_was_committed_when_it_was_asked_for(scene):
     assert scene.answer(1) == (200, "ok\n")
 
 
-def test_a_state_machine_that_stands_still_is_not_ready(scene):
+def test_a_node_whose_applier_lags_is_not_ready(scene):
     scene.get("/readyz")
     scene.say(commit_index=20)
     scene.wait(CATCH_UP_MS)
     scene.say(commit_index=20)
-    assert scene.answer() == (503, "it has not applied 11 entries that were committed 2 s ago\n")
+    assert scene.answer() == (503, "11 entries committed 2 s ago are not applied yet\n")
 
 
-def test_a_disk_that_hangs_is_no_reason_for_a_restart_and_an_actor_that_hangs_is(scene):
+def test_liveness_fails_for_a_hung_actor_but_not_for_a_hung_disk(scene):
     scene.get("/livez", 1)
     scene.say(silent=("log_writer",))
     scene.wait(DISK_PATIENCE_MS)
@@ -118,10 +118,10 @@ def test_a_disk_that_hangs_is_no_reason_for_a_restart_and_an_actor_that_hangs_is
     scene.get("/livez", 2)
     scene.say(silent=("consensus",))
     scene.wait(PATIENCE_MS)
-    assert scene.answer(2) == (503, "consensus did not answer within 2 s\n")
+    assert scene.answer(2) == (503, "consensus did not respond within 2 s\n")
 
 
-def test_a_slow_disk_shows_in_the_metrics_with_the_numbers_that_came_too_late_before(scene):
+def test_metrics_use_the_previous_report_while_the_disk_is_busy(scene):
     for connection in (1, 2):
         scene.get("/metrics", connection)
         tokens = {message.token for _, message in scene.context.sent}
@@ -137,7 +137,7 @@ def test_a_slow_disk_shows_in_the_metrics_with_the_numbers_that_came_too_late_be
     assert {"zraft_log_bytes 80", "zraft_disk_busy 0"} <= set(scene.answer(3)[1].splitlines())
 
 
-def test_an_actor_that_died_with_the_question_is_asked_again(scene):
+def test_a_status_request_is_resent_to_a_restarted_actor(scene):
     scene.get("/livez")
     scene.say(silent=("applier",))
     scene.actor.on_neighbour_restarted("applier")
@@ -167,13 +167,13 @@ def test_metrics_have_help_type_and_values():
         "zraft_fsync_duration_seconds_count 5",
     ):
         assert line in text.splitlines(), line
-    assert "zraft_keys" not in text, "nobody told it"
+    assert "zraft_keys" not in text, "no actor reported this field"
     names = re.findall(r"^# TYPE (\S+) (\S+)", text, re.M)
     assert len(names) == len(set(names)), "each once"
     assert all(name.endswith("_total") == (kind == "counter") for name, kind in names)
 
 
-def test_what_is_no_page_or_would_write_is_refused(scene):
+def test_unknown_paths_and_methods_are_rejected(scene):
     scene.get("/", 1)
     assert scene.answer(1)[0] == 404
     scene.get("/metrics", 2, "POST")
@@ -184,21 +184,21 @@ def test_what_is_no_page_or_would_write_is_refused(scene):
     assert head.endswith(b"\r\n\r\n"), "HEAD gets no body"
 
 
-def test_a_request_may_come_in_pieces_and_not_without_end(scene):
+def test_a_request_may_be_fragmented_but_has_a_size_limit(scene):
     scene.send(b"GET /li")
     scene.send(b"vez HTTP/1.1\r\n\r")
     scene.send(b"\n")
     scene.say()
     assert scene.answer() == (200, "ok\n")
     scene.send(b"x" * (MAX_REQUEST_BYTES + 1), 2)
-    assert scene.answer(2) == (431, f"a request has at most {MAX_REQUEST_BYTES} bytes\n")
+    assert scene.answer(2) == (431, f"the request is larger than {MAX_REQUEST_BYTES} bytes\n")
     scene.send(b"", 3)
     assert 3 in scene.tcp.finished
     assert (scene.actor.requests, scene.actor.asked) == ({}, set())
 
 
 @pytest.mark.parametrize("request_bytes", [b"GET /livez\n\n", b"GET /livez HTTP/1.0\r\n\r\n", b"GET /livez"])
-def test_who_has_finished_sending_is_still_answered(scene, request_bytes):
+def test_a_half_closed_connection_still_gets_its_response(scene, request_bytes):
     """As `printf 'GET /livez\\n\\n' | nc -N HOST PORT` does."""
     scene.send(request_bytes)
     scene.send(b"")
@@ -207,31 +207,31 @@ def test_who_has_finished_sending_is_still_answered(scene, request_bytes):
     assert scene.answer() == (200, "ok\n")
 
 
-def test_the_actors_are_asked_once_for_all_who_come_at_the_same_time(scene):
+def test_concurrent_requests_share_one_status_query(scene):
     for connection in range(200):
         scene.send(b"GET %s HTTP/1.1\r\n\r\n" % (b"/readyz", b"/metrics")[connection % 2], connection)
     assert len(scene.context.sent) == len(SOURCES), "for the first"
     scene.say(commit_index=20)
-    scene.wait(ASK_AGAIN_MS)
+    scene.wait(QUERY_INTERVAL_MS)
     assert len(scene.context.sent) == len(SOURCES), "for all the others"
     scene.say(last_applied=20)
     assert {scene.answer(connection)[0] for connection in range(200)} == {200}
 
 
-def test_no_entries_are_lacking_if_the_applier_answered_later_than_consensus(scene):
+def test_unapplied_entries_are_never_negative(scene):
     scene.get("/metrics")
     scene.say(commit_index=9, last_applied=12)
     assert "zraft_unapplied_entries 0" in scene.answer()[1].splitlines()
 
 
-def test_a_node_that_reads_its_data_says_that_it_knows_no_leader(scene):
+def test_a_recovering_node_reports_no_leader(scene):
     scene.get("/metrics")
     asked = [(name, message.token) for name, message in scene.context.taken()]
     run_batch(scene.actor, *((name, StatusReply(token, {"role": "recovering"})) for name, token in asked))
     assert {"zraft_has_leader 0", "zraft_is_leader 0"} <= set(scene.answer()[1].splitlines())
 
 
-def test_the_service_manager_is_told_that_the_data_is_loaded_and_then_what_is_new():
+def test_the_service_manager_is_notified_of_readiness_and_changes():
     said = []
     scene = Scene(said.append)
     for fields in (
@@ -244,14 +244,14 @@ def test_the_service_manager_is_told_that_the_data_is_loaded_and_then_what_is_ne
         scene.wait(ANNOUNCE_MS)
         scene.say(**fields)
     assert said == [
-        "STATUS=it reads its data",
-        "STATUS=it loads a snapshot",
-        "READY=1\nSTATUS=it knows no leader: a majority of the members is not there, or has not elected one yet",
-        "READY=1\nSTATUS=leads",
+        "STATUS=recovering data from disk",
+        "STATUS=loading a snapshot",
+        "READY=1\nSTATUS=no leader: a majority of the members is unreachable, or an election is in progress",
+        "READY=1\nSTATUS=leader",
     ]
 
 
-def test_a_node_that_can_open_no_further_file_says_so():
+def test_file_descriptor_exhaustion_shows_in_the_metrics():
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ExitStack() as files:
         resource.setrlimit(resource.RLIMIT_NOFILE, (64, limits[1]))
@@ -265,7 +265,7 @@ def test_a_node_that_can_open_no_further_file_says_so():
     assert {"process_open_fds 64", "process_max_fds 64"} <= set(lines)
 
 
-def test_a_machine_that_does_not_say_when_it_was_booted_has_metrics_all_the_same(monkeypatch):
+def test_metrics_work_without_a_boot_time_in_proc(monkeypatch):
     monkeypatch.setattr(metrics, "Path", lambda path: SimpleNamespace(read_text=lambda: "cpu 1 2 3"))
     assert "zraft_term 1" in expose({"term": 1})
 

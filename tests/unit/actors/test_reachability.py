@@ -1,4 +1,4 @@
-"""What the log says of members that do not answer, and of a majority that is missing."""
+"""Log messages about unreachable members and loss of quorum."""
 
 import logging
 import re
@@ -6,13 +6,13 @@ import re
 import pytest
 
 from tests.unit.actors.consensus_scene import Scene, stored
-from zraft.actors.consensus.reachability import AGAIN_MS
+from zraft.actors.consensus.reachability import REPEAT_INTERVALS_MS
 from zraft.messages import Heartbeat, HeartbeatReply, VoteReply
 from zraft.raft import Role
 
 
 class Log:
-    """The lines since the last call. How many seconds an election takes is left to chance."""
+    """Returns the lines logged since the last call, with the random election duration masked."""
 
     def __init__(self, caplog):
         self.caplog = caplog
@@ -38,50 +38,50 @@ def pass_time(scene, ms, *answering):
         scene.peers_say(*((peer, reply) for peer in answering))
 
 
-def test_the_first_election_needs_everybody(lines):
+def test_the_first_election_logs_missing_members(lines):
     scene = Scene()
     for _ in range(60):
         scene.tick(50)
         scene.peers_say(("n2", VoteReply(1, True, True)))
-    assert lines() == ["the first election needs all members, and n3 does not answer yet"]
+    assert lines() == ["the first election needs all members, and n3 is not reachable yet"]
 
 
-def test_a_leader_says_who_is_silent_once_and_then_rarely(lines):
+def test_an_unreachable_member_is_logged_once_and_then_rarely(lines):
     scene = Scene().lead()
     pass_time(scene, 3000, "n2", "n3")
     assert lines() == []
-    silent = "n3 does not answer; 2 of 3 voting members do, and if one more fails, there is no majority"
+    silent = "n3 is unreachable; 2 of 3 voters are reachable, and one more failure would lose the quorum"
     pass_time(scene, 30_000, "n2")
     assert lines() == [silent]
-    pass_time(scene, AGAIN_MS[0], "n2")
+    pass_time(scene, REPEAT_INTERVALS_MS[0], "n2")
     assert lines() == [f"{silent} (for 61 s)"]
     pass_time(scene, 3000, "n2", "n3")
-    assert lines() == ["n3 answers again"]
+    assert lines() == ["n3 is reachable again"]
 
 
-def test_with_five_nodes_one_may_fail_without_danger(lines):
+def test_one_failure_among_five_nodes_logs_no_quorum_warning(lines):
     scene = Scene(5).lead()
     pass_time(scene, 3000, "n2", "n3", "n4")
-    assert lines() == ["n5 does not answer; 4 of 5 voting members do"]
+    assert lines() == ["n5 is unreachable; 4 of 5 voters are reachable"]
 
 
-def test_no_majority(lines):
+def test_loss_and_recovery_of_quorum_are_logged(lines):
     scene = Scene().lead()
     pass_time(scene, 5000)
-    assert lines() == ["no majority: n2, n3 do not answer; reads and writes fail until enough of them do"]
+    assert lines() == ["no quorum: n2, n3 are unreachable; reads and writes fail until a majority is back"]
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
     pass_time(scene, 300)
-    assert lines() == ["n2 leads; there was no leader here for some seconds"]
+    assert lines() == ["n2 is the leader; this node had no leader for some seconds"]
 
 
-def test_a_node_that_was_paused_accuses_nobody(lines):
+def test_a_local_pause_does_not_make_peers_unreachable(lines):
     scene = Scene().lead()
     scene.tick(60_000)
     pass_time(scene, 300, "n2", "n3")
     assert lines() == []
 
 
-def test_nor_does_it_count_the_pause_as_time_without_a_leader(lines):
+def test_a_local_pause_does_not_count_as_leaderless_time(lines):
     scene = Scene(recovered=stored(2))
     for ms in (*[50] * 20, 60_000, *[50] * 10):
         scene.tick(ms)
@@ -91,12 +91,12 @@ def test_nor_does_it_count_the_pause_as_time_without_a_leader(lines):
     assert lines() == []
 
 
-def test_after_a_pause_nobody_counts_as_answering_who_did_not_before(lines):
+def test_unreachable_peers_stay_unreachable_after_a_pause(lines):
     scene = Scene(recovered=stored(2))
     for ms in (*[50] * 400, 5_000, *[50] * 100):
         scene.tick(ms)
         scene.sync()
-    assert lines() == ["no majority: n2, n3 do not answer; reads and writes fail until enough of them do"]
+    assert lines() == ["no quorum: n2, n3 are unreachable; reads and writes fail until a majority is back"]
 
 
 def test_changes_of_the_leader_are_counted():
@@ -107,7 +107,7 @@ def test_changes_of_the_leader_are_counted():
     assert scene.actor.status()["leader_changes"] == 1
 
 
-def test_a_new_leader_calls_back_only_those_that_answer(lines):
+def test_a_new_leader_logs_only_responding_peers_as_reachable(lines):
     scene = Scene().lead()
     pass_time(scene, 5000)
     lines()
@@ -118,7 +118,7 @@ def test_a_new_leader_calls_back_only_those_that_answer(lines):
         scene.sync()
     pass_time(scene, 3000, "n2")
     assert lines() == [
-        "n1 leads; there was no leader here for some seconds",
-        "n2 answers again",
-        "n3 does not answer; 2 of 3 voting members do, and if one more fails, there is no majority",
+        "n1 is the leader; this node had no leader for some seconds",
+        "n2 is reachable again",
+        "n3 is unreachable; 2 of 3 voters are reachable, and one more failure would lose the quorum",
     ]

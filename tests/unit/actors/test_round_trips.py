@@ -6,7 +6,7 @@ from zraft.raft import Settings
 
 
 def heartbeat(scene):
-    """Time goes on until the leader sends a heartbeat. Returns the answer to it."""
+    """Tick until the leader sends a heartbeat, and return the matching response."""
     while True:
         scene.tick()
         sent = [message for _, message in scene.to_peers() if type(message) is Heartbeat]
@@ -15,7 +15,7 @@ def heartbeat(scene):
 
 
 def measured(scene):
-    """By member: how many answers were counted, and how many milliseconds they took together."""
+    """Return (sample count, total milliseconds) for each peer."""
     reports = scene.actor.status()["round_trips"]
     return {peer: (sum(times["counts"]), times["sum_ms"]) for peer, times in reports.items()}
 
@@ -39,7 +39,7 @@ def test_a_heartbeat_that_repeats_the_round_of_a_read_measures_nothing():
     assert measured(scene) == {}
 
 
-def test_a_node_that_does_not_lead_any_more_measures_nothing():
+def test_a_deposed_leader_stops_measuring():
     scene = Scene().lead()
     heartbeat(scene)
     assert scene.actor.round_trips.waiting == {"n2", "n3"}

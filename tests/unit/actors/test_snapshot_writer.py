@@ -1,4 +1,4 @@
-"""snapshot_writer: stores and reads snapshots in pieces. Pieces that are wrong, late or repeated do no harm."""
+"""The snapshot writer stores and reads snapshots in chunks, and tolerates corrupt, late and duplicate chunks."""
 
 import errno
 import struct
@@ -24,7 +24,7 @@ from zraft.storage import RealDisk, SnapshotStore
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 
-PIECE = 100
+CHUNK_BYTES = 100
 FULL = OSError(errno.ENOSPC, "no space")
 
 
@@ -34,11 +34,13 @@ def snapshot(index, term=3, size=500):
     return b"".join([*parts, encoder.finish()])
 
 
-def pieces(index, source="n2", term=3, data=b""):
+def chunks(index, source="n2", term=3, data=b""):
     data = data or snapshot(index, term)
-    offsets = range(0, len(data), PIECE)
+    offsets = range(0, len(data), CHUNK_BYTES)
     return [
-        WriteSnapshot(source, index, term, offset, data[offset : offset + PIECE], offset + PIECE >= len(data))
+        WriteSnapshot(
+            source, index, term, offset, data[offset : offset + CHUNK_BYTES], offset + CHUNK_BYTES >= len(data)
+        )
         for offset in offsets
     ]
 
@@ -80,7 +82,7 @@ class Scene:
 def written(index):
     """Return a scene with this snapshot."""
     scene = Scene()
-    scene.say(*pieces(index))
+    scene.say(*chunks(index))
     return scene
 
 
@@ -89,24 +91,24 @@ def scene():
     return Scene()
 
 
-def test_where_there_is_none_it_says_so(scene):
+def test_an_empty_store_reports_no_snapshot(scene):
     assert scene.say(Recover()) == [("consensus", SnapshotSaved("", 0, 0, b"", 0, 0))]
     assert scene.say(ReadSnapshot("n3", 0, 0, 100)) == [("consensus", SnapshotRead("n3", 0, 0, b"", 0))]
     assert scene.actor.status() == {"snapshot_bytes": 0, "snapshot_age_seconds": 0, "snapshots_unfinished": {}}
 
 
-def test_who_hears_of_a_snapshot_hears_what_room_there_is(scene):
+def test_responses_include_the_free_disk_space(scene):
     scene.disk.room = 1_234_567
-    assert scene.say(*pieces(10))[-1] == ("consensus", saved(10)._replace(free_bytes=1_234_567))
+    assert scene.say(*chunks(10))[-1] == ("consensus", saved(10)._replace(free_bytes=1_234_567))
     [(_, answer)] = scene.say(ReadSnapshot("", 0, 0, 9))
     assert answer.free_bytes == 1_234_567
 
 
-def test_each_piece_is_answered_and_the_last_one_when_all_is_durable(scene):
-    *first, last = pieces(10)
-    for piece in first:
-        end = piece.offset + len(piece.data)
-        assert scene.say(piece) == [("consensus", SnapshotWritten("n2", 10, end))]
+def test_each_chunk_is_acknowledged_and_the_last_only_when_durable(scene):
+    *first, last = chunks(10)
+    for chunk in first:
+        end = chunk.offset + len(chunk.data)
+        assert scene.say(chunk) == [("consensus", SnapshotWritten("n2", 10, end))]
         assert scene.actor.status()["snapshots_unfinished"] == {"received": {"index": 10, "bytes": end}}
     assert scene.newest() == 0
     syncs = scene.disk.syncs
@@ -116,147 +118,149 @@ def test_each_piece_is_answered_and_the_last_one_when_all_is_durable(scene):
     assert scene.actor.status()["snapshots_unfinished"] == {}
 
 
-def test_consensus_and_the_applier_hear_of_one_that_the_applier_took():
-    sent = Scene().say(*pieces(10, ""), sender="applier")
+def test_a_local_snapshot_is_announced_to_consensus_and_the_applier():
+    sent = Scene().say(*chunks(10, ""), sender="applier")
     assert sent[-2:] == [("consensus", saved(10, "")), ("applier", saved(10, ""))]
     assert {to for to, _ in sent[:-2]} == {"applier"}
 
 
-def test_the_older_one_is_named_and_the_one_before_it_is_gone(scene):
+def test_only_the_two_newest_snapshots_are_kept(scene):
     for index, older in ((10, 0), (20, 10), (30, 20)):
-        assert scene.say(*pieces(index))[-1] == ("consensus", saved(index, older=older))
+        assert scene.say(*chunks(index))[-1] == ("consensus", saved(index, older=older))
     assert scene.say(Recover()) == [("consensus", saved(30, "", 20))]
     scene.restart()
     assert scene.say(Recover()) == [("consensus", saved(30, "", 20))]
     assert sum(name.endswith(".snapshot") for name in scene.disk.names) == 2
 
 
-def test_a_piece_that_comes_twice_is_taken_once(scene):
-    sent = [scene.say(piece, piece)[-1] for piece in pieces(10)[:-1]]
-    assert [message.offset for _, message in sent] == [piece.offset + PIECE for piece in pieces(10)[:-1]]
-    assert scene.say(pieces(10)[-1])[-1] == ("consensus", saved(10))
-    assert scene.say(pieces(10)[-1]) == [("consensus", saved(10))], "and so is the last one"
-    assert scene.say(pieces(10)[0]) == [("consensus", saved(10))]
+def test_a_duplicate_chunk_is_written_once(scene):
+    sent = [scene.say(chunk, chunk)[-1] for chunk in chunks(10)[:-1]]
+    assert [message.offset for _, message in sent] == [chunk.offset + CHUNK_BYTES for chunk in chunks(10)[:-1]]
+    assert scene.say(chunks(10)[-1])[-1] == ("consensus", saved(10))
+    assert scene.say(chunks(10)[-1]) == [("consensus", saved(10))], "a duplicate last chunk is harmless too"
+    assert scene.say(chunks(10)[0]) == [("consensus", saved(10))]
 
 
-def test_pieces_out_of_order_are_told_where_to_go_on(scene):
-    first, second, third, *rest = pieces(10)
+def test_an_out_of_order_chunk_gets_the_expected_offset(scene):
+    first, second, third, *rest = chunks(10)
     assert scene.say(second) == [("consensus", SnapshotWritten("n2", 10, 0))]
-    assert scene.say(first, third) == [("consensus", SnapshotWritten("n2", 10, PIECE))] * 2
+    assert scene.say(first, third) == [("consensus", SnapshotWritten("n2", 10, CHUNK_BYTES))] * 2
     assert scene.say(second, first, third, *rest)[-1] == ("consensus", saved(10))
 
 
-def test_another_leader_goes_on_with_the_same_snapshot(scene):
-    scene.say(*pieces(10, "n2")[:2])
-    assert scene.say(*pieces(10, "n3")[2:])[-1] == ("consensus", saved(10, "n3"))
+def test_a_new_leader_can_resume_the_same_snapshot(scene):
+    scene.say(*chunks(10, "n2")[:2])
+    assert scene.say(*chunks(10, "n3")[2:])[-1] == ("consensus", saved(10, "n3"))
 
 
 @pytest.mark.parametrize(("index", "term"), [(20, 3), (10, 4), (9, 3)])
-def test_the_first_piece_of_another_one_drops_what_was_begun(scene, index, term):
-    scene.say(*pieces(10)[:2])
-    other = pieces(index, term=term)
-    assert scene.say(other[1]) == [("consensus", SnapshotWritten("n2", index, 0))], "not its second"
-    assert scene.say(pieces(10)[2]) == [("consensus", SnapshotWritten("n2", 10, 3 * PIECE))]
+def test_the_first_chunk_of_another_snapshot_discards_the_unfinished_one(scene, index, term):
+    scene.say(*chunks(10)[:2])
+    other = chunks(index, term=term)
+    assert scene.say(other[1]) == [("consensus", SnapshotWritten("n2", index, 0))], (
+        "only a first chunk starts a snapshot"
+    )
+    assert scene.say(chunks(10)[2]) == [("consensus", SnapshotWritten("n2", 10, 3 * CHUNK_BYTES))]
     assert scene.say(*other)[-1] == ("consensus", saved(index, term=term))
 
 
-def test_taking_and_receiving_do_not_disturb_each_other(scene):
-    ours, theirs = pieces(10, ""), pieces(12)
+def test_local_and_received_snapshots_are_independent(scene):
+    ours, theirs = chunks(10, ""), chunks(12)
     for own, other in zip(ours[:-1], theirs[:-1], strict=True):
-        assert scene.say(own, sender="applier") == [("applier", SnapshotWritten("", 10, own.offset + PIECE))]
-        assert scene.say(other) == [("consensus", SnapshotWritten("n2", 12, other.offset + PIECE))]
+        assert scene.say(own, sender="applier") == [("applier", SnapshotWritten("", 10, own.offset + CHUNK_BYTES))]
+        assert scene.say(other) == [("consensus", SnapshotWritten("n2", 12, other.offset + CHUNK_BYTES))]
     assert scene.say(theirs[-1]) == [("consensus", saved(12))]
-    assert scene.say(ours[-1], sender="applier") == [("applier", saved(12, ""))], "no file that is not the newest"
+    assert scene.say(ours[-1], sender="applier") == [("applier", saved(12, ""))], "a superseded snapshot is not saved"
     assert scene.newest() == 12
 
 
-def test_one_that_is_not_newer_is_not_stored(scene):
-    scene.say(*pieces(20))
-    assert scene.say(*pieces(10)) == [("consensus", saved(20))] * len(pieces(10))
+def test_an_outdated_snapshot_is_not_stored(scene):
+    scene.say(*chunks(20))
+    assert scene.say(*chunks(10)) == [("consensus", saved(20))] * len(chunks(10))
     assert scene.actor.unfinished == {}
 
 
 @pytest.mark.parametrize("place", [0, 3, 40, 150, -1])
-def test_a_damaged_one_is_begun_again(scene, place):
+def test_a_corrupt_transfer_starts_over(scene, place):
     data = bytearray(snapshot(10))
     data[place] ^= 0x40
-    answers = [message for _, message in scene.say(*pieces(10, data=bytes(data)))]
+    answers = [message for _, message in scene.say(*chunks(10, data=bytes(data)))]
     assert answers[-1] in (SnapshotWritten("n2", 10, 0), SnapshotFailed("n2", 10, getattr(answers[-1], "reason", "")))
     assert scene.newest() == 0 and scene.actor.unfinished == {}
-    assert scene.say(*pieces(10))[-1] == ("consensus", saved(10))
+    assert scene.say(*chunks(10))[-1] == ("consensus", saved(10))
 
 
-def test_one_that_ends_early_or_is_another_than_announced_is_begun_again():
+def test_a_truncated_or_mislabeled_transfer_starts_over():
     for data in (snapshot(10)[:-5], snapshot(11)):
         scene = Scene()
-        assert scene.say(*pieces(10, data=data))[-1] == ("consensus", SnapshotWritten("n2", 10, 0))
+        assert scene.say(*chunks(10, data=data))[-1] == ("consensus", SnapshotWritten("n2", 10, 0))
         assert scene.newest() == 0 and scene.actor.unfinished == {}
 
 
-def test_one_of_another_version_of_zraft_stops_nobody(scene):
+def test_an_unsupported_snapshot_version_is_not_fatal(scene):
     """A leader that was upgraded first sends a snapshot that this node cannot read."""
     preamble = snapshot(10)[:8] + struct.pack("<I", 99)
     data = preamble + struct.pack("<I", zlib.crc32(preamble)) + b"whatever that version says"
-    [(to, failed)] = scene.say(pieces(10, data=data)[0])
+    [(to, failed)] = scene.say(chunks(10, data=data)[0])
     assert (to, type(failed), failed.index) == ("consensus", SnapshotFailed, 10)
     assert "version 99" in failed.reason
-    assert scene.say(*pieces(10))[-1] == ("consensus", saved(10))
+    assert scene.say(*chunks(10))[-1] == ("consensus", saved(10))
 
 
 # ---- the disk ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename"])
-def test_a_full_disk_costs_the_snapshot_and_nothing_else(scene, operation):
-    scene.say(*pieces(5))
+def test_a_full_disk_fails_only_the_current_snapshot(scene, operation):
+    scene.say(*chunks(5))
     scene.disk.fail(operation, FULL)
-    sent = [message for _, message in scene.say(*pieces(10))]
+    sent = [message for _, message in scene.say(*chunks(10))]
     [failed] = [message for message in sent if type(message) is SnapshotFailed][:1]
     assert (failed.source, failed.index) == ("n2", 10) and "no space" in failed.reason
     assert not any(type(message) is SnapshotSaved for message in sent)
     scene.disk.heal()
     assert not any("unfinished" in name for name in scene.disk.names), "its bytes are free again"
     assert scene.newest() == 5
-    assert scene.say(*pieces(10))[-1] == ("consensus", saved(10, older=5))
+    assert scene.say(*chunks(10))[-1] == ("consensus", saved(10, older=5))
 
 
-def test_a_full_disk_while_another_one_is_begun(scene):
-    scene.say(*pieces(10)[:2])
+def test_a_full_disk_when_switching_snapshots_discards_both(scene):
+    scene.say(*chunks(10)[:2])
     scene.disk.fail("create", FULL)
-    assert type(scene.say(pieces(20)[0])[0][1]) is SnapshotFailed
+    assert type(scene.say(chunks(20)[0])[0][1]) is SnapshotFailed
     scene.disk.heal()
-    assert scene.say(pieces(10)[2]) == [("consensus", SnapshotWritten("n2", 10, 0))], "10 was dropped before that"
-    assert scene.say(*pieces(20))[-1] == ("consensus", saved(20))
+    assert scene.say(chunks(10)[2]) == [("consensus", SnapshotWritten("n2", 10, 0))], "10 was dropped before that"
+    assert scene.say(*chunks(20))[-1] == ("consensus", saved(20))
 
 
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename", "sync_directory"])
 def test_a_failing_disk_stops_the_node(scene, operation):
     scene.disk.fail(operation, OSError(errno.EIO, "broken"))
     with pytest.raises(StorageError, match="check the disk") as caught:
-        scene.say(*pieces(10))
+        scene.say(*chunks(10))
     assert isinstance(caught.value, FATAL_ERRORS)
     assert not any(type(message) is SnapshotSaved for _, message in scene.context.taken())
 
 
-def test_killed_at_any_kill_point_the_next_incarnation_has_all_or_nothing_of_it():
-    """The next incarnation accepts the snapshot again, and no actor was told of a snapshot that does not exist."""
+def test_saving_is_atomic_at_every_kill_point():
+    """The next incarnation accepts the snapshot again, and only saved snapshots were announced."""
     found = set()
-    for scene in killed_at_each_point(lambda: written(5), lambda scene: scene.say(*pieces(10))):
-        told = [message.index for _, message in scene.context.taken() if type(message) is SnapshotSaved]
+    for scene in killed_at_each_point(lambda: written(5), lambda scene: scene.say(*chunks(10))):
+        announced = [message.index for _, message in scene.context.taken() if type(message) is SnapshotSaved]
         scene.restart()
         newest = scene.newest()
-        assert newest >= max(told, default=5)
+        assert newest >= max(announced, default=5)
         found.add(newest)
-        assert scene.say(*pieces(10))[-1] == ("consensus", saved(10, older=5))
+        assert scene.say(*chunks(10))[-1] == ("consensus", saved(10, older=5))
         assert not scene.actor.unfinished
     assert found == {5, 10}
 
 
-def test_killed_while_it_begins_it_begins_again():
+def test_a_kill_during_startup_is_recoverable():
 
     def begin():
         scene = written(5)
-        scene.say(*pieces(10)[:2])
+        scene.say(*chunks(10)[:2])
         scene.context = FakeContext("snapshot_writer", 2)
         return scene
 
@@ -266,21 +270,21 @@ def test_killed_while_it_begins_it_begins_again():
         assert not any("unfinished" in name for name in scene.disk.names)
 
 
-def test_a_damaged_file_is_told_of_and_the_older_one_taken(scene, caplog):
-    scene.say(*pieces(5), *pieces(10))
+def test_a_corrupt_file_is_logged_and_the_older_snapshot_used(scene, caplog):
+    scene.say(*chunks(5), *chunks(10))
     [name] = [name for name in scene.disk.names if name.endswith("10.snapshot")]
     scene.disk.names[name].view[60] ^= 1
     scene.restart()
     assert scene.newest() == 5
     assert name in caplog.text
-    assert scene.say(*pieces(10))[-1] == ("consensus", saved(10, older=5))
+    assert scene.say(*chunks(10))[-1] == ("consensus", saved(10, older=5))
 
 
 # ---- reading -------------------------------------------------------------------------------------------------------
 
 
-def test_reading_gives_the_bytes_to_whoever_asked(scene):
-    scene.say(*pieces(5), *pieces(10))
+def test_reads_return_data_to_the_requester(scene):
+    scene.say(*chunks(5), *chunks(10))
     data = snapshot(10)
     size = len(data)
     assert scene.say(ReadSnapshot("n3", 10, 0, 100)) == [("consensus", SnapshotRead("n3", 10, 0, data[:100], size))]
@@ -292,20 +296,20 @@ def test_reading_gives_the_bytes_to_whoever_asked(scene):
     assert scene.say(ReadSnapshot("n3", 7, 0, 9)) == [("consensus", SnapshotRead("n3", 0, 0, b"", 0))]
 
 
-def test_who_reads_one_may_finish_though_newer_ones_came(scene):
-    scene.say(*pieces(5))
+def test_a_reader_can_finish_a_superseded_snapshot(scene):
+    scene.say(*chunks(5))
     scene.say(ReadSnapshot("n3", 5, 0, 100))
     for place, index in enumerate((10, 20, 30), 1):
-        scene.say(*pieces(index))
+        scene.say(*chunks(index))
         [(_, answer)] = scene.say(ReadSnapshot("n3", 5, 100 * place, 100))
         assert answer.data == snapshot(5)[100 * place : 100 * place + 100]
 
 
-def test_no_offset_that_a_client_can_think_of_stops_the_node(tmp_path):
+def test_an_out_of_range_offset_is_not_fatal(tmp_path):
     context = FakeContext("snapshot_writer")
     actor = SnapshotWriter(context, lambda: SnapshotStore.open(RealDisk(), str(tmp_path)))
     actor.on_start()
-    run_batch(actor, *(("consensus", piece) for piece in pieces(10)))
+    run_batch(actor, *(("consensus", chunk) for chunk in chunks(10)))
     context.taken()
     size = len(snapshot(10))
     for offset in (size, size + 1, 1 << 40, (1 << 63) - 1):
@@ -318,8 +322,8 @@ def test_no_offset_that_a_client_can_think_of_stops_the_node(tmp_path):
     actor.on_stop()
 
 
-def test_stopping_lets_go_of_the_files(scene):
-    scene.say(*pieces(5), *pieces(10)[:2], ReadSnapshot("n3", 5, 0, 9))
+def test_stopping_closes_the_files(scene):
+    scene.say(*chunks(5), *chunks(10)[:2], ReadSnapshot("n3", 5, 0, 9))
     assert scene.disk.handles
     scene.actor.on_stop()
     assert not scene.disk.handles

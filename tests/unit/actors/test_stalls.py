@@ -1,4 +1,4 @@
-"""Actors that hang, in virtual time."""
+"""How a cluster handles stalled actors, tested in virtual time."""
 
 import pytest
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.simulated import Asker, Scene
+from tests.unit.actors.simulated import Scene, ScriptedClient
 from zraft.actors.monitor.metrics import METRICS
 from zraft.client import requests
 from zraft.status import AuthenticatorStatus, JsonGatewayStatus, NodeStatus, ProcessStatus, drop_counters
@@ -13,7 +13,7 @@ def status():
     """The leader's status as a client receives it."""
     scene = Scene(1).begin()
     scene.run_for(300)  # long enough to measure heartbeat round trips
-    asker = Asker(scene.cluster)
+    asker = ScriptedClient(scene.cluster)
     asker.ask(requests.status(), node=scene.pick("leader").name)
     scene.run_until(lambda: asker.answers)
     [(status, error)] = asker.answers

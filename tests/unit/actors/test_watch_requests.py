@@ -1,4 +1,4 @@
-"""Watch requests against random changes: each watcher is told what it asked for, once, in order, in whole revisions."""
+"""Under random changes, each watcher receives its matching changes exactly once, in order and in whole revisions."""
 
 from random import Random
 
@@ -23,7 +23,7 @@ class Store:
         self.machine.skip(1, 0, level=2)
         self.apply(encode_command(0, 0, 0, Op.OPEN_SESSION))
         self.number = 0
-        self.changes = []  # all, with the entries from before
+        self.changes = []  # every change, with its previous entry
 
     def apply(self, command):
         index = self.machine.last_applied + 1
@@ -44,7 +44,7 @@ class Store:
 
 
 class Watcher:
-    """Asks again from where the last answer ended, as a client does."""
+    """Polls like a client, resuming from the revision of the last response."""
 
     def __init__(self, token, rng):
         self.token = token
@@ -52,7 +52,7 @@ class Watcher:
         self.end = rng.choice([None, self.start + b"\0", b"d"])
         self.details = [rng.random() < 0.5 for _ in range(4)]
         self.since = 1
-        self.told = []
+        self.received = []
 
     def request(self):
         return self.token, encode_query(Query.CHANGES, self.since, self.start, self.end, *self.details)
@@ -62,10 +62,10 @@ class Watcher:
         assert code == ResultCode.OK and revision >= self.since
         assert all(self.since < change[2] <= revision for change in changes)
         self.since = revision
-        self.told += changes
+        self.received += changes
 
     def wanted(self, changes):
-        """What of all changes it must have been told up to `since`."""
+        """Return the changes that this watcher must have received up to revision `since`."""
         previous, keys_only, puts, deletes = self.details
         wanted = []
         for key, value, revision, *numbers, entry in changes:
@@ -79,10 +79,10 @@ class Watcher:
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_each_watcher_is_told_everything_once(seed, monkeypatch):
+def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
     rng = Random(seed)
     monkeypatch.setattr(module, "MAX_REQUESTS", rng.choice([1, 3, 256]))
-    monkeypatch.setattr(module, "PASSED_BYTES", rng.choice([2_000, module.PASSED_BYTES]))
+    monkeypatch.setattr(module, "PROGRESS_NOTIFY_BYTES", rng.choice([2_000, module.PROGRESS_NOTIFY_BYTES]))
     store, watches = Store(rng), Watches()
     watchers = [Watcher(token, rng) for token in range(12)]
     idle = list(watchers)
@@ -106,5 +106,5 @@ def test_each_watcher_is_told_everything_once(seed, monkeypatch):
         now_ms += WATCH_MS
         turn()
     for watcher in watchers:
-        assert watcher.told == watcher.wanted(store.changes), (watcher.start, watcher.end, watcher.details)
-    assert sum(len(watcher.told) for watcher in watchers) > 100
+        assert watcher.received == watcher.wanted(store.changes), (watcher.start, watcher.end, watcher.details)
+    assert sum(len(watcher.received) for watcher in watchers) > 100

@@ -1,11 +1,11 @@
-"""Watches at a node: from the frontend to the leader's applier, which answers when there is something to tell."""
+"""The path of watch requests through the frontend and consensus to the leader's applier."""
 
 import pytest
 
 from tests.unit.actors.consensus_scene import Scene as ConsensusScene
+from tests.unit.actors.frontend_scene import WATCH, WRITE, A
+from tests.unit.actors.frontend_scene import Scene as FrontendScene
 from tests.unit.actors.snapshot_scene import VALUE, Scene, entries
-from tests.unit.actors.test_frontend import WATCH, WRITE, A
-from tests.unit.actors.test_frontend import Scene as FrontendScene
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import watches
 from zraft.actors.frontend import pending
@@ -20,7 +20,7 @@ ALL = (b"", None)
 
 
 def one(index):
-    """The key that entry `index` sets, alone."""
+    """Return the range that contains only the key set by entry `index`."""
     return b"key %06d" % index, b"key %06d\0" % index
 
 
@@ -29,7 +29,7 @@ def watch(token, since, start, end):
 
 
 def answers(scene):
-    """token -> (result code, revisions of the changes, up to where)."""
+    """Return token -> (result code, revisions of the changes, revision to resume from)."""
     found = {}
     for token, status, body in scene.replies():
         assert status == OK
@@ -41,7 +41,7 @@ def answers(scene):
 
 @pytest.fixture
 def scene(monkeypatch):
-    """Entries 3 to 10 made revisions 1 to 8. 12 are remembered."""
+    """An applier whose entries 3 to 10 created revisions 1 to 8. Its history holds 12 revisions."""
     monkeypatch.setattr(history, "HISTORY_BYTES", 17_500)
     monkeypatch.setattr(history, "SLACK_BYTES", 0)
     scene = Scene().begin()
@@ -53,12 +53,12 @@ def scene(monkeypatch):
 # ---- the applier ---------------------------------------------------------------------------------------------------
 
 
-def test_what_was_changed_before_is_told_at_once(scene):
+def test_past_changes_are_delivered_immediately(scene):
     scene.say(Watch((watch(1, 5, *ALL), watch(2, 0, *one(4)))))
     assert answers(scene) == {1: (0, [6, 7, 8], 8), 2: (0, [2], 8)}
 
 
-def test_else_it_waits_for_a_change_of_these_keys(scene):
+def test_a_watch_waits_for_a_matching_change(scene):
     scene.say(Watch((watch(1, 8, *ALL), watch(2, 8, *one(12)), watch(3, 8, *one(99)), watch(4, 10, *ALL))))
     assert answers(scene) == {}
     scene.say(entries(11, 11))
@@ -66,21 +66,21 @@ def test_else_it_waits_for_a_change_of_these_keys(scene):
     scene.say(entries(12, 12))
     assert answers(scene) == {2: (0, [10], 10)}
     scene.say(entries(13, 14))
-    assert answers(scene) == {4: (0, [11, 12], 12)}, "of changes to come it waits for these"
+    assert answers(scene) == {4: (0, [11, 12], 12)}, "a watch may start at a future revision"
     assert len(scene.applier.watches) == 1
 
 
-def test_changes_of_one_batch_are_told_together_and_in_one_message(scene):
+def test_changes_of_one_batch_are_delivered_in_one_message(scene):
     scene.say(Watch((watch(1, 8, *ALL), watch(2, 8, *ALL))))
     run_batch(scene.applier, ("consensus", entries(11, 12)))
     [message] = scene.context.taken_for("frontend")
     assert type(message) is Replies
     assert [token for token, _, _ in message.replies] == [1, 2]
-    assert message.replies[0][2] is message.replies[1][2], "encoded once for all who watch the same"
+    assert message.replies[0][2] is message.replies[1][2], "identical watches share one encoding"
 
 
-def test_a_revision_that_is_not_reached_is_asked_for_by_a_read_after_a_while(scene):
-    """It may be another cluster's, or this state may be old: a read tells which."""
+def test_a_watch_of_a_future_revision_becomes_a_read_on_timeout(scene):
+    """A linearizable read shows whether the revision is from another cluster or this state is stale."""
     scene.say(Watch((watch(1, 8, *one(99)), watch(2, 12, *ALL), watch(3, 10, *ALL))))
     scene.say(entries(11, 12))
     scene.clock.now_ms += WATCH_MS
@@ -91,10 +91,10 @@ def test_a_revision_that_is_not_reached_is_asked_for_by_a_read_after_a_while(sce
     scene.say(ReadAt(12, read.reads))
     assert answers(scene) == {2: (ResultCode.FORGOTTEN, [], 0)}
     scene.say(ReadAt(14, read.reads), entries(13, 14))
-    assert answers(scene) == {2: (0, [], 12)}, "it was this state that was old"
+    assert answers(scene) == {2: (0, [], 12)}, "the local state was stale"
 
 
-def test_without_a_change_it_is_answered_after_a_while(scene):
+def test_an_idle_watch_times_out_with_the_current_revision(scene):
     scene.say(Watch((watch(1, 8, *one(99)),)))
     scene.clock.now_ms += 100
     scene.say(Watch((watch(2, 8, *one(99)),)))
@@ -108,8 +108,8 @@ def test_without_a_change_it_is_answered_after_a_while(scene):
     assert scene.applier.wakeup_ms is None
 
 
-def test_who_waits_is_told_how_far_it_is_before_that_is_forgotten(scene, monkeypatch):
-    monkeypatch.setattr(watches, "PASSED_BYTES", 3_000)
+def test_an_idle_watcher_is_advanced_before_its_revision_is_compacted(scene, monkeypatch):
+    monkeypatch.setattr(watches, "PROGRESS_NOTIFY_BYTES", 3_000)
     scene.say(Watch((watch(1, 8, *one(99)),)))
     scene.say(entries(11, 12))
     assert answers(scene) == {}
@@ -117,19 +117,19 @@ def test_who_waits_is_told_how_far_it_is_before_that_is_forgotten(scene, monkeyp
     assert answers(scene) == {1: (0, [], 11)}
 
 
-def test_what_is_forgotten_is_said(scene):
+def test_a_compacted_revision_is_reported(scene):
     scene.say(entries(11, 20), Watch((watch(1, 5, *ALL), watch(2, 6, *ALL))))
     assert answers(scene) == {1: (ResultCode.FORGOTTEN, [], 6), 2: (0, list(range(7, 19)), 18)}
 
 
-def test_more_than_is_remembered_at_once_is_said_to_who_waits(scene):
+def test_a_burst_larger_than_the_history_reports_compaction_to_watchers(scene):
     scene.say(Watch((watch(1, 8, *one(12)), watch(2, 8, *one(99)), watch(3, 27, *ALL))))
     scene.say(entries(11, 30))
     assert answers(scene) == {1: (ResultCode.FORGOTTEN, [], 16), 2: (ResultCode.FORGOTTEN, [], 16), 3: (0, [28], 28)}
 
 
-def test_a_snapshot_that_takes_the_state_further_tells_its_changes(scene):
-    """And who comes while it is loaded waits for that; all are answered as soon as it is."""
+def test_changes_in_an_installed_snapshot_are_delivered(scene):
+    """Watches that arrive during loading wait until it has finished."""
     ahead = Scene().begin()
     ahead.say(entries(1, 20))
     ahead.applier.taker.requests.append((9, 0))
@@ -144,12 +144,12 @@ def test_a_snapshot_that_takes_the_state_further_tells_its_changes(scene):
     while scene.applier.loader.loading is not None:
         scene.to_writer()
         scene.to_applier()
-    told = {1: (0, [13], 18), 3: (0, list(range(8, 19)), 18), 5: (ResultCode.FORGOTTEN, [], 6)}
-    assert answers(scene) == told
+    expected = {1: (0, [13], 18), 3: (0, list(range(8, 19)), 18), 5: (ResultCode.FORGOTTEN, [], 6)}
+    assert answers(scene) == expected
     assert len(scene.applier.watches) == 2
 
 
-def test_many_questions_are_answered_in_several_goes(scene, monkeypatch):
+def test_many_watches_are_served_over_several_batches(scene, monkeypatch):
     monkeypatch.setattr(watches, "MAX_REQUESTS", 10)
     scene.say(Watch(tuple(watch(token, 7, *one(10)) for token in range(25))))
     assert (len(answers(scene)), scene.applier.wakeup_ms) == (10, 0)
@@ -158,8 +158,8 @@ def test_many_questions_are_answered_in_several_goes(scene, monkeypatch):
     assert (len(answers(scene)), scene.applier.wakeup_ms) == (15, None)
 
 
-@pytest.mark.parametrize("limit", ["MAX_ANSWER_BYTES", "MAX_CHANGES"])
-def test_large_answers_and_long_looks_as_well(scene, monkeypatch, limit):
+@pytest.mark.parametrize("limit", ["MAX_RESPONSE_BYTES", "MAX_CHANGES"])
+def test_large_responses_and_long_scans_are_spread_over_several_batches(scene, monkeypatch, limit):
     monkeypatch.setattr(watches, limit, 7 if limit == "MAX_CHANGES" else 7_000)
     scene.say(Watch(tuple(watch(token, token, *ALL) for token in range(8))))
     assert len(answers(scene)) == 1
@@ -169,7 +169,7 @@ def test_large_answers_and_long_looks_as_well(scene, monkeypatch, limit):
     assert len(answers(scene)) == 7
 
 
-def test_nothing_but_a_watch_may_wait(scene):
+def test_other_queries_are_rejected_as_watches(scene):
     scene.say(Watch(((1, encode_query(Query.GET, b"k")), (2, b"\xc1"), watch(3, 0, *one(4)))))
     codes = {token: decode_result(body)[0] for token, _, body in scene.replies()}
     assert codes == {1: ResultCode.BAD_COMMAND, 2: ResultCode.BAD_COMMAND, 3: ResultCode.OK}
@@ -184,7 +184,7 @@ def deleted(index, key):
     return Apply(index, pack_entries([Entry(2, 100 + index, EntryKind.COMMAND, delete)]), ())
 
 
-def test_the_query_changes_waits_too_and_tells_the_lease_and_on_request_the_value_before(scene):
+def test_a_changes_query_waits_and_returns_the_requested_details(scene):
     scene.say(Watch((changes(1, 8), changes(2, 8, False, True), changes(3, 8, True))))
     assert answers(scene) == {}
     scene.say(entries(11, 11))
@@ -193,7 +193,7 @@ def test_the_query_changes_waits_too_and_tells_the_lease_and_on_request_the_valu
     assert bodies == {1: ((put,), 9), 2: (((put[0], None, *put[2:]),), 9), 3: ((put,), 9)}
 
 
-def test_who_wants_deletes_alone_waits_for_one_but_not_longer_than_others(scene):
+def test_filtered_changes_do_not_extend_the_timeout(scene):
     began_ms = scene.clock.now_ms
     scene.say(Watch((changes(1, 8, False, False, False, True), changes(2, 8, False, False, False, True))))
     for index in range(11, 15):
@@ -208,7 +208,7 @@ def test_who_wants_deletes_alone_waits_for_one_but_not_longer_than_others(scene)
     assert len(scene.applier.watches) == 1
 
 
-def test_long_looks_that_find_nothing_are_bounded_too(scene, monkeypatch):
+def test_scans_without_matches_are_bounded(scene, monkeypatch):
     monkeypatch.setattr(watches, "MAX_CHANGES", 7)
     scene.say(Watch(tuple(changes(token, token, False, False, False, True) for token in range(4))))
     turns = 1
@@ -218,7 +218,7 @@ def test_long_looks_that_find_nothing_are_bounded_too(scene, monkeypatch):
     assert (turns, answers(scene), len(scene.applier.watches)) == (3, {}, 4)
 
 
-def test_a_revision_to_come_is_waited_for_and_then_the_newest_is_told(scene):
+def test_a_changes_query_for_a_future_revision_reports_the_current_one(scene):
     scene.say(Watch((changes(1, 20, True),)))
     scene.clock.now_ms += WATCH_MS
     scene.wake()
@@ -228,7 +228,7 @@ def test_a_revision_to_come_is_waited_for_and_then_the_newest_is_told(scene):
     assert answers(scene) == {1: (ResultCode.FUTURE, [], 8)}
 
 
-def test_when_the_node_leads_no_more_all_are_sent_to_who_does(scene):
+def test_watchers_are_redirected_after_losing_leadership(scene):
     scene.say(Watch((watch(1, 8, *ALL), watch(2, 8, *ALL))))
     scene.say(Watch((), "tcp://n2"))
     assert scene.replies() == [(1, NOT_LEADER, b"tcp://n2"), (2, NOT_LEADER, b"tcp://n2")]
@@ -237,8 +237,8 @@ def test_when_the_node_leads_no_more_all_are_sent_to_who_does(scene):
 
 
 @pytest.mark.parametrize("name", ["frontend", "consensus"])
-def test_of_those_who_waited_nothing_is_kept_and_they_are_told(scene, name):
-    """Who asked through the new frontend may have been sooner than the news of it."""
+def test_a_frontend_or_consensus_restart_dismisses_all_watchers(scene, name):
+    """They need a response, because a request from the new frontend may arrive before the restart notification."""
     scene.say(Watch((watch(1, 8, *ALL),)))
     scene.applier.on_neighbour_restarted(name)
     scene.say(entries(11, 11))
@@ -260,7 +260,7 @@ def test_a_watch_does_not_delay_a_snapshot(scene):
 # ---- consensus and frontend ----------------------------------------------------------------------------------------
 
 
-def test_only_a_leader_lets_clients_wait_and_it_tells_when_it_leads_no_more():
+def test_only_a_leader_accepts_watches_and_dismisses_them_on_stepping_down():
     scene = ConsensusScene()
     message = Watch((watch(1, 0, *ALL),))
     scene.taken()
@@ -275,7 +275,7 @@ def test_only_a_leader_lets_clients_wait_and_it_tells_when_it_leads_no_more():
     assert scene.context.taken_for("applier") == []
 
 
-def test_a_leader_that_steps_down_as_a_watch_comes_dismisses_those_before():
+def test_a_watch_that_arrives_during_a_step_down_does_not_prevent_dismissal():
     scene = ConsensusScene().lead()
     scene.say("frontend", Watch((watch(1, 0, *ALL),)))
     scene.taken()
@@ -284,7 +284,7 @@ def test_a_leader_that_steps_down_as_a_watch_comes_dismisses_those_before():
     assert scene.context.taken_for("applier") == [Watch((), "")]
 
 
-def test_the_frontend_hands_watches_on():
+def test_the_frontend_forwards_watches():
     scene = FrontendScene()
     [(to, message)] = scene.ask((7, WATCH, b"one"), (8, WATCH, b"other"))
     assert (to, type(message), [body for _, body in message.watches]) == ("consensus", Watch, [b"one", b"other"])
@@ -293,7 +293,7 @@ def test_the_frontend_hands_watches_on():
     assert scene.answers(A) == [(7, OK, result)]
 
 
-def test_who_watches_takes_nobodys_place(monkeypatch):
+def test_watches_have_their_own_pending_limit(monkeypatch):
     monkeypatch.setattr(pending, "MAX_PENDING", 3)
     monkeypatch.setattr(pending, "MAX_WATCHES", 5)
     scene = FrontendScene()

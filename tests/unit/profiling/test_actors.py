@@ -1,10 +1,10 @@
-"""The stages of a write add up, on the real actors with stamps; what dies on the way does no harm."""
+"""The profiled stages of a write add up to its total time, and profiling survives actor crashes."""
 
 import itertools
 
 import pytest
 
-from tests.unit.actors.simulated import OPTIONS, Scene, actor, process_of, tiny_pieces
+from tests.unit.actors.simulated import OPTIONS, Scene, actor, process_of, tiny_chunks
 from zraft.actors.assembly import Classes
 from zraft.messages import Timestamps
 from zraft.profiling import stages
@@ -19,7 +19,7 @@ IN_ORDER = ("frontend", "to consensus", "consensus", "to applier", "apply", "to 
 
 @pytest.fixture
 def recorders(monkeypatch):
-    """By node. Their clock counts how often it was looked at: no two stamps are equal."""
+    """The `Stages` of each node. The clock advances on every read, so all timestamps differ."""
     clock = itertools.count().__next__
     made = {f"n{number}": Stages() for number in (1, 2, 3)}
 
@@ -31,7 +31,7 @@ def recorders(monkeypatch):
 
     classes = Classes(frontend, profiled(ProfiledConsensus), profiled(ProfiledApplier))
     monkeypatch.setattr(Cluster, "classes", classes)
-    with tiny_pieces():
+    with tiny_chunks():
         yield made
 
 
@@ -41,13 +41,13 @@ def times(recorder):
 
 
 def load(seed):
-    """A cluster with eight writes under way, and its leader."""
+    """Return a cluster with eight concurrent writes, and its leader."""
     scene = Scene(seed, OPTIONS._replace(clients=4, client_window=2)).begin()
     return scene, scene.pick("leader")
 
 
 @pytest.mark.slow
-def test_stages_add_up_to_what_the_node_took(recorders):
+def test_stages_add_up_to_the_total_time(recorders):
     scene, leader = load(0)
     scene.serve(500)
     scene.finish()
@@ -87,7 +87,7 @@ def test_a_write_on_its_own_is_timed_exactly():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["frontend", "consensus", "applier", "log_writer"])
-def test_deaths_on_the_way_do_no_harm(recorders, monkeypatch, name):
+def test_profiling_survives_actor_crashes(recorders, monkeypatch, name):
     monkeypatch.setattr(stages, "MAX_OPEN", 4)
     scene, leader = load(name)
     for round_number in range(3):
@@ -101,7 +101,7 @@ def test_deaths_on_the_way_do_no_harm(recorders, monkeypatch, name):
         assert all(histogram.max_us < 10**7 for histogram in times(recorder).values())
 
 
-def test_what_was_refused_is_not_counted():
+def test_rejected_writes_are_not_counted():
     recorder = Stages()
     points = (stages.ARRIVED, stages.PROPOSED, stages.ANSWERED, stages.REPLIED)
     recorder.add(Timestamps(tuple((1, point, 0) for point in points), ()))

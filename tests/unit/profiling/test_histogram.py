@@ -30,7 +30,7 @@ def test_a_bucket_is_within_one_per_cent(value):
 
 
 @given(durations)
-def test_quantiles(values):
+def test_quantiles_are_within_one_percent(values):
     histogram = histogram_of(values)
     ordered = sorted(values)
     for share in SHARES:
@@ -40,7 +40,7 @@ def test_quantiles(values):
 
 
 @given(durations, durations)
-def test_added_or_taken_off_or_sent(one, other):
+def test_adding_subtracting_and_serializing_are_exact(one, other):
     both = histogram_of(one)
     both.add(histogram_of(other))
     assert figures(both) == figures(histogram_of(one + other))
@@ -49,5 +49,5 @@ def test_added_or_taken_off_or_sent(one, other):
     assert figures(Histogram.from_json(json.loads(json.dumps(both.as_json())))) == figures(both)
 
 
-def test_of_nothing():
+def test_an_empty_histogram_reports_zero():
     assert (Histogram().quantile_us(0.99), Histogram().mean_us()) == (0, 0.0)

@@ -1,7 +1,7 @@
-"""Owns the state machine: applies what is committed, in order, and answers the clients of this node.
+"""Owns the state machine: applies committed entries in order and responds to this node's clients.
 
-If it dies, its memory is lost, and nothing that is on disk. Its next incarnation loads the newest snapshot and reports
-how far that reaches, and consensus sends it the log from there.
+A crash loses only in-memory state. The next incarnation loads the newest snapshot and reports its index, and consensus
+replays the log from there.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from zraft.wire import ReplyStatus
 from zraft.wire.peers import unpack_rows
 
 ANNOUNCED_RUNS = MAX_APPLYING_RUNS // 2
-"""After so many Apply messages consensus is told the progress: twice in each window of those that it sends ahead."""
+"""The number of Apply messages between progress reports to consensus: half of its flow control window."""
 CREDIT_RETRY_MS = 10
 """Responses to reads and watches can be large, so they wait while the frontend's mailbox is full."""
 
@@ -53,10 +53,12 @@ log = logging.getLogger(__name__)
 
 
 class Applier(Actor):
-    """`policy`: when to take snapshots. `history_bytes`: how much memory the latest changes may take; None: 32 MiB.
+    """Applies entries, and delegates reads, watches and snapshots to helper objects.
 
-    Reads, watches, loading and taking snapshots are objects of their own. The actor wakes up when the first of them has
-    to go on."""
+    Args:
+        policy: Decides when to take snapshots.
+        history_bytes: The memory limit of the change history. None selects the default of 32 MiB.
+    """
 
     name = "applier"
 
@@ -72,10 +74,10 @@ class Applier(Actor):
         self.watches_deferred = False  # for lack of credit, so `watches.next_ms` ignores the latest changes
         self.loader = SnapshotLoader(context, history_bytes)
         self.taker = SnapshotTaker(context, policy, self.replies)
-        self.expected: Expect | None = None  # until it has been worked out
-        self.unanswered = 0  # Recover and RestoreSnapshot messages of consensus
-        self.unannounced_runs = 0  # Apply messages since consensus was told the progress
-        self.announced_lease_ms = 0  # when the next lease ends, as consensus was told; 0: none does
+        self.expected: Expect | None = None  # the entry to precompute next
+        self.unanswered = 0  # outstanding Recover and RestoreSnapshot requests
+        self.unannounced_runs = 0  # Apply messages since the last progress report
+        self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
         self.handlers |= {
             Recover: self.on_recover,
             Apply: self.on_apply,
@@ -101,7 +103,7 @@ class Applier(Actor):
         machine.on_progress = self.context.report_progress
 
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
-        """Go on loading. With the last piece the loaded state takes the place of the present one."""
+        """Load the next snapshot chunk. After the last one, the loaded state replaces the current state."""
         loaded = self.loader.take(message)
         if loaded is not None:
             self.use_machine(loaded.machine)
@@ -115,7 +117,7 @@ class Applier(Actor):
             self.answer_watches()
 
     def on_restore_snapshot(self, sender: str, message: RestoreSnapshot) -> None:
-        """Load the leader's snapshot, unless this state is as new."""
+        """Load the leader's snapshot, unless the current state is at least as recent."""
         self.unanswered += 1
         loading = self.loader.loading
         if loading is not None:
@@ -127,13 +129,13 @@ class Applier(Actor):
             self.taker.stop("the leader's snapshot replaces this node's state")
             self.loader.discard(self.machine)
             self.use_machine(StateMachine(self.history_bytes))
-            self.watches.begin_anew()
+            self.watches.recheck_all()
             self.loader.begin()
 
-    # --- what consensus is told
+    # --- progress reports
 
     def on_recover(self, sender: str, message: Recover) -> None:
-        """Tell consensus how far this state is: either of the two was restarted. Reads of before are void."""
+        """Report the applied index after either actor has restarted, and drop the reads queued before the restart."""
         self.reads.forget()
         self.unanswered += 1
         self.answer_consensus()
@@ -145,7 +147,7 @@ class Applier(Actor):
             self.announce(unanswered)
 
     def announce(self, answers: int) -> None:
-        """Tell consensus the progress. `answers`: how many of its messages that answers."""
+        """Report progress to consensus. `answers` is the number of its requests that this report responds to."""
         self.unannounced_runs = 0
         machine = self.machine
         lease_ms = self.announced_lease_ms = machine.next_lease_ends_ms or 0
@@ -154,7 +156,7 @@ class Applier(Actor):
 
     @property
     def is_lease_time_outdated(self) -> bool:
-        """Whether a lease ends before the one that consensus knows of, or that one has ended."""
+        """Whether the lease expiry reported to consensus has passed or is later than the actual next expiry."""
         ends_ms, announced_ms = self.machine.next_lease_ends_ms, self.announced_lease_ms
         if ends_ms is None:
             return False
@@ -191,11 +193,10 @@ class Applier(Actor):
             self.reads.answer(machine)
 
     def on_expect(self, sender: str, message: Expect) -> None:
-        """Keep an entry for `work_ahead`."""
         self.expected = message
 
-    def work_ahead(self) -> None:
-        """Work out what the expected entry does, if it comes next. Meanwhile the disk and the peers write it."""
+    def precompute(self) -> None:
+        """Precompute the result of the next entry while it is being written to disk and replicated."""
         expected, self.expected = self.expected, None
         if expected is not None:
             [(_, time_ms, kind, data)] = unpack_rows(expected.entries)
@@ -208,7 +209,7 @@ class Applier(Actor):
         self.reads.answer(self.machine)
 
     def on_watch(self, sender: str, message: Watch) -> None:
-        """Take over watch requests; or refer all to the new leader."""
+        """Register watch requests. An empty message redirects all watchers to the new leader."""
         if message.watches:
             self.replies += self.watches.add(message.watches)
             self.answer_watches()
@@ -216,7 +217,7 @@ class Applier(Actor):
             self.replies += self.watches.dismiss(message.leader)
 
     def answer_watches(self) -> None:
-        """Reply to watch requests for which there are changes, or that have waited for long."""
+        """Respond to watch requests that have matching changes or have timed out."""
         self.watches_deferred = not self.context.has_credit("frontend")
         if self.loader.loading is None and not self.watches_deferred:
             self.replies += self.watches.answer(self.machine, self.context.now_ms())
@@ -226,7 +227,7 @@ class Applier(Actor):
     # --- restarts, and the end of a batch
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Ask a new snapshot_writer again. Nobody waits for answers through a former frontend or consensus."""
+        """Resume loading from a restarted snapshot_writer, or drop the requests of a crashed frontend or consensus."""
         if name == "snapshot_writer":
             self.taker.stop("the snapshot_writer was restarted")
             self.loader.read_more()
@@ -238,8 +239,8 @@ class Applier(Actor):
             self.replies += self.watches.dismiss("")
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Let each part go on whose time has come."""
-        self.work_ahead()
+        """Continue deferred work."""
+        self.precompute()
         self.reads.answer(self.machine)
         self.taker.on_wakeup(now_ms)
         self.loader.discard_slice()
@@ -247,7 +248,7 @@ class Applier(Actor):
             self.answer_watches()
 
     def end_batch(self) -> None:
-        """Begin a snapshot if one is due, and send everything that this batch has led to."""
+        """Start a snapshot if one is due, send this batch's responses and schedule the next wakeup."""
         machine, is_complete = self.machine, self.loader.loading is None
         self.reads.answer_bytes = 0
         if self.watches_deferred:
@@ -255,7 +256,7 @@ class Applier(Actor):
         if is_complete and self.config and self.taker.is_due(machine):
             has_begun = self.taker.begin(machine, SnapshotHeader(machine.last_applied, self.term, self.config))
             if has_begun:
-                self.announce(0)  # before the snapshot is saved, consensus must know how much log may go then
+                self.announce(0)  # consensus must know how far it may compact the log before the snapshot is saved
         if self.replies:
             replies = tuple(self.replies)
             self.replies.clear()
@@ -265,12 +266,11 @@ class Applier(Actor):
         if not self.context.has_credit("frontend"):
             self.wakeup_ms = self.context.now_ms() + CREDIT_RETRY_MS
         elif self.expected is not None or self.reads.has_more or self.loader.discarded:
-            self.wakeup_ms = 0  # to go on after the messages that wait
+            self.wakeup_ms = 0  # continue right after the queued messages
         else:
             self.wakeup_ms = earliest(self.taker.next_ms, self.watches.next_ms if is_complete else None)
 
     def status(self) -> ApplierStatus:
-        """Return how far the log is applied, and what the state is there."""
         machine, taking = self.machine, self.taker.taking
         return {
             "last_applied": machine.last_applied,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zraft.actors.applier.state_transfer import Loading
+from zraft.actors.applier.state_transfer import SnapshotLoadJob
 from zraft.bus.actor import Context
 from zraft.errors import NodeMustStop, impossible
 from zraft.messages import SnapshotRead
@@ -13,11 +13,11 @@ from zraft.statemachine.snapshot_decoder import Restoring, SnapshotError
 from zraft.storage.snapshots.format import SnapshotHeader
 
 DISCARD_KEYS = 500
-"""Of a replaced state, freed at a time. To free a large one at once would hold the GIL and block all actors."""
+"""The number of keys freed per step. Freeing a large state at once would hold the GIL and block all actors."""
 
 
-class Loaded(NamedTuple):
-    """A state from a snapshot file of `size` bytes. `began_ms`: when it was asked for. `free_bytes`: on the disk."""
+class LoadedSnapshot(NamedTuple):
+    """A loaded snapshot, with its file size, the start time of loading and the free disk space."""
 
     machine: StateMachine
     header: SnapshotHeader
@@ -27,32 +27,32 @@ class Loaded(NamedTuple):
 
 
 class SnapshotLoader:
-    """`loading`: the snapshot that is being loaded; None: the applier's state is complete."""
+    """Loads snapshots chunk by chunk. `loading` is None when no load is in progress."""
 
     def __init__(self, context: Context, history_bytes: int | None) -> None:
         self.context = context
         self.history_bytes = history_bytes
-        self.loading: Loading | None = None
+        self.loading: SnapshotLoadJob | None = None
         self.discarded: list[StateMachine | Restoring] = []
 
     def begin(self) -> None:
-        """Load the newest snapshot, instead of any that is being loaded."""
+        """Start loading the newest snapshot, aborting any load in progress."""
         if self.loading is not None:
             self.discarded.append(self.loading.restoring)
-        self.loading = Loading(0, self.context.now_ms(), self.history_bytes)
+        self.loading = SnapshotLoadJob(0, self.context.now_ms(), self.history_bytes)
         self.read_more()
 
     def read_more(self) -> None:
-        """Ask for the next piece of the snapshot that is being loaded, if there is one."""
+        """Request the next chunk if a load is in progress."""
         if self.loading is not None:
             self.context.send("snapshot_writer", self.loading.next_read())
 
-    def take(self, message: SnapshotRead) -> Loaded | None:
-        """Take a piece. Returns the state with the last one."""
+    def take(self, message: SnapshotRead) -> LoadedSnapshot | None:
+        """Process a chunk. Return the loaded state after the last chunk, otherwise None."""
         _, index, offset, data, size, free_bytes = message
         loading = self.loading
         if loading is None or offset != loading.offset or loading.index not in (0, index or loading.index):
-            return None  # the answer to an earlier request
+            return None  # a stale response
         if not size:
             if loading.index:
                 self.begin()  # a newer snapshot has replaced it
@@ -68,17 +68,19 @@ class SnapshotLoader:
             machine = loading.restoring.finish()
         except SnapshotError as error:  # the next incarnation could not read it either
             raise NodeMustStop(
-                f"the snapshot of the first {index} entries is whole, but no state that this version knows ({error}): "
+                f"the snapshot of the first {index} entries is intact, but this version cannot decode it ({error}): "
                 "start the version that wrote it"
             ) from error
         header = loading.parser.header
         if header is None or machine.last_applied != header.index:
-            raise impossible("a snapshot of another index", header=header, state=machine.last_applied)
+            raise impossible(
+                "the snapshot's state does not match its header", header=header, state=machine.last_applied
+            )
         self.loading = None
-        return Loaded(machine, header, size, loading.began_ms, free_bytes)
+        return LoadedSnapshot(machine, header, size, loading.began_ms, free_bytes)
 
     def discard(self, machine: StateMachine) -> None:
-        """Free a state that is replaced, in slices."""
+        """Schedule a replaced state to be freed incrementally."""
         self.discarded.append(machine)
 
     def discard_slice(self) -> None:

@@ -1,4 +1,4 @@
-"""A state on its way from the applier to the snapshot_writer, or back: in pieces, of which some are sent ahead."""
+"""Streams snapshots between the applier and snapshot_writer in chunks, with flow control."""
 
 from __future__ import annotations
 
@@ -7,22 +7,26 @@ from zraft.statemachine.snapshot_decoder import FrozenState, Restoring
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 
 PIECE_BYTES = 128 * 1024
-"""Of a snapshot in one message."""
+"""The amount of snapshot data per bus message."""
 
 WINDOW_BYTES = 8 * PIECE_BYTES
-"""That the snapshot_writer may not have written yet."""
+"""The maximum amount of data sent to snapshot_writer but not yet acknowledged."""
 
 
-class Taking:
+class SnapshotWriteJob:
     """A snapshot that is being written.
 
-    `revision`, `commands`: of the state in it. `log_bytes`: applied since the previous snapshot. `next_slice_ms`: the
-    next slice is not serialized before."""
+    Attributes:
+        revision: The revision of the snapshot's state.
+        commands: The number of commands applied to that state.
+        log_bytes: The size of the entries applied since the previous snapshot.
+        next_slice_ms: The earliest time to serialize the next slice.
+    """
 
     def __init__(
         self, frozen: FrozenState, header: SnapshotHeader, revision: int, commands: int, log_bytes: int, began_ms: int
     ) -> None:
-        self.frozen: FrozenState | None = frozen  # None: all is serialized
+        self.frozen: FrozenState | None = frozen  # None once serialization is complete
         self.revision = revision
         self.commands = commands
         self.log_bytes = log_bytes
@@ -40,7 +44,7 @@ class Taking:
         return self.frozen is not None and self.sent - self.written < WINDOW_BYTES
 
     def next_slice(self) -> WriteSnapshot | None:
-        """Serialize a little more. Returns a message when its piece is full, and at the end."""
+        """Serialize one slice. Return a message if a chunk is full or the snapshot is complete."""
         if self.frozen is None:
             return None
         chunk = self.frozen.next_chunk()
@@ -49,10 +53,10 @@ class Taking:
             self.frozen = None
         elif len(self.buffer) < PIECE_BYTES:
             return None
-        piece = WriteSnapshot("", self.index, self.term, self.sent, self.buffer, self.frozen is None)
+        message = WriteSnapshot("", self.index, self.term, self.sent, self.buffer, self.frozen is None)
         self.sent += len(self.buffer)
         self.buffer = b""
-        return piece
+        return message
 
     def release(self) -> None:
         """Let the state machine stop keeping old records for this snapshot."""
@@ -60,8 +64,8 @@ class Taking:
             self.frozen.release()
 
 
-class Loading:
-    """A snapshot that is being read. `index`: 0 until the first piece says which one is the newest."""
+class SnapshotLoadJob:
+    """A snapshot that is being read. `index` is 0 until the first chunk identifies the newest snapshot."""
 
     def __init__(self, index: int, began_ms: int, history_bytes: int | None) -> None:
         self.index = index
@@ -71,11 +75,11 @@ class Loading:
         self.restoring = Restoring(history_bytes)
 
     def next_read(self) -> ReadSnapshot:
-        """Return the request for the next piece."""
+        """Return the request for the next chunk."""
         return ReadSnapshot("", self.index, self.offset, PIECE_BYTES)
 
     def feed(self, data: bytes) -> None:
-        """Take the next piece. Raises CorruptSnapshot, SnapshotError."""
+        """Decode the next chunk. Raises CorruptSnapshot or SnapshotError if the data is invalid."""
         self.offset += len(data)
         for chunk in self.parser.feed(data):
             self.restoring.feed(chunk)

@@ -1,8 +1,7 @@
-"""Watch requests that wait for changes. The applier of the leader owns them: it learns first what is committed.
+"""Pending watch requests. The leader's applier holds them, because it is the first to see committed changes.
 
-A watch request asks: what was changed in these keys after this revision? Its answer waits until there is something to
-tell, and ends with the revision from which the client asks again. So a node remembers nothing of a watcher between two
-requests, and any leader can answer the next one.
+A watch request is a long poll for changes to a key range after a given revision. Its response includes the revision to
+resume from. Nodes therefore keep no state between a watcher's requests, and any leader can serve the next one.
 """
 
 from __future__ import annotations
@@ -18,23 +17,24 @@ from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.query_schema import Details
 from zraft.wire import WATCH_MS, ReplyStatus
 
-PASSED_BYTES = SAVED_WEIGHT * 3 // 4
-"""A watcher is told the present revision after this many bytes of changes that it did not ask for. The next leader may
-remember only the changes that a snapshot holds, and the watcher must not fall behind those."""
+PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
+"""A watcher is sent the current revision after this many bytes of unrelated changes. The next leader may have only the
+history saved in a snapshot, and the watcher must not fall behind that.
+"""
 
 # Limits of one call of `answer`; the applier reads its mailbox between two calls.
 MAX_REQUESTS = 256
 MAX_CHANGES = 2 * MAX_LOOKED_AT
-MAX_ANSWER_BYTES = 1024 * 1024
+MAX_RESPONSE_BYTES = 1024 * 1024
 
 _OK = int(ReplyStatus.OK)
 
 Reply = tuple[int, int, bytes]
-"""As in `messages.Replies`."""
+"""(token, status, body), as in `messages.Replies`."""
 
 
 class WatchRequest(NamedTuple):
-    """The queries WATCH and, with `details`, CHANGES. No change that is asked for happened up to revision `since`."""
+    """A WATCH query, or a CHANGES query if `details` is set. It asks for changes after revision `since`."""
 
     token: int
     since: int
@@ -43,12 +43,12 @@ class WatchRequest(NamedTuple):
     details: Details | None = None
 
     @property
-    def is_about_one_key(self) -> bool:
-        """Whether the range holds a single key, as that of most requests does."""
+    def is_single_key(self) -> bool:
+        """Whether the range contains exactly one key, which is the common case."""
         return self.end == self.start + b"\0"
 
     def as_read(self) -> tuple[int, bytes]:
-        """The token and the request's query, as in `messages.Read`."""
+        """Return (token, encoded query), as in `messages.Read`."""
         fields = self.since, self.start, self.end
         if self.details is None:
             return self.token, encode_query(Query.WATCH, *fields)
@@ -56,17 +56,16 @@ class WatchRequest(NamedTuple):
 
 
 class Watches:
-    """`add` takes requests, and `answer` returns replies: call it whenever something was applied, and at `next_ms`."""
+    """Pending watch requests. Call `answer` to collect responses after applying entries, and at `next_ms`."""
 
     def __init__(self) -> None:
         self._requests: dict[int, WatchRequest] = {}  # by token
-        # Those whose keys may have changed. For all others nothing was changed up to revision `_seen`.
+        # Requests whose keys may have changed. All others have no matching change up to revision `_seen`.
         self._unchecked: dict[int, None] = {}
-        # Of each request that was checked once: when it is answered at the latest, and at which `added_bytes` of the
-        # history. They are in the order of these times.
+        # Token -> (deadline, limit for the history's `added_bytes`), in deadline order. It is set at the first check.
         self._deadlines: dict[int, tuple[int, int]] = {}
-        self._by_key: dict[bytes, dict[int, None]] = {}  # the tokens of those that are about one key
-        self._ranges: dict[int, None] = {}  # the tokens of the others
+        self._by_key: dict[bytes, dict[int, None]] = {}  # the tokens of single-key requests
+        self._ranges: dict[int, None] = {}  # the tokens of range requests
         self._seen = 0
         self._ahead: list[tuple[int, bytes]] = []
 
@@ -75,14 +74,13 @@ class Watches:
 
     @property
     def next_ms(self) -> int | None:
-        """When to call `answer` if nothing is applied before: at once if it stopped at one of its limits; None: no
-        request waits."""
+        """When `answer` is next due: 0 if it has unfinished work, or None if no request is pending."""
         if self._unchecked:
             return 0
         return next(iter(self._deadlines.values()))[0] if self._deadlines else None
 
     def add(self, watches: Sequence[tuple[int, bytes]]) -> list[Reply]:
-        """Take over requests, (token, query) each. Returns error replies to malformed ones."""
+        """Register (token, query) pairs. Return error responses for the malformed ones."""
         replies: list[Reply] = []
         for token, query in watches:
             try:
@@ -96,13 +94,15 @@ class Watches:
         return replies
 
     def answer(self, machine: StateMachine, now_ms: int) -> list[Reply]:
-        """Reply to requests for which there are changes, and to those that have waited for long: their clients may be
-        gone, and those that are not ask again."""
+        """Return responses for the requests that have matching changes or have timed out.
+
+        The timeout frees the requests of disconnected clients. Live clients simply poll again.
+        """
         self._find_changed(machine)
         replies: list[Reply] = []
         added_bytes = machine.history.added_bytes
-        bodies: dict[tuple[object, ...], bytes] = {}  # many may ask the same; b"": there is nothing to tell yet
-        left_bytes, left_changes = MAX_ANSWER_BYTES, MAX_CHANGES
+        bodies: dict[tuple[object, ...], bytes] = {}  # shared by identical queries; b"" means no changes yet
+        left_bytes, left_changes = MAX_RESPONSE_BYTES, MAX_CHANGES
         for token in list(islice(self._unchecked, MAX_REQUESTS)):
             if left_bytes < 0 or left_changes < 0:
                 break
@@ -111,7 +111,7 @@ class Watches:
             if body is None:
                 batch = machine.changes_since(*request[1:])
                 is_empty = batch is not None and not batch.changes
-                if not (is_empty and request.is_about_one_key):  # for one key it is mostly enough to look at its record
+                if not (is_empty and request.is_single_key):  # an unchanged key rarely needs a history scan
                     left_changes -= max(0, min(machine.revision - request.since, MAX_LOOKED_AT))
                 is_idle = batch is not None and is_empty and batch.revision >= machine.revision
                 body = bodies[request[1:]] = b"" if is_idle else machine.encode_changes(batch)
@@ -120,39 +120,41 @@ class Watches:
                 replies.append((token, _OK, body))
                 left_bytes -= len(body)
             else:
-                self._wait(request, now_ms + WATCH_MS, added_bytes + PASSED_BYTES)
+                self._wait(request, now_ms + WATCH_MS, added_bytes + PROGRESS_NOTIFY_BYTES)
         return replies + self._answer_due(added_bytes, now_ms)
 
     def take_ahead(self) -> tuple[tuple[int, bytes], ...]:
-        """Requests to be executed as reads, (token, query) each: the store did not reach their revision while they
-        waited. If a linearizable read does not find it either, this cluster never had it."""
+        """Remove and return the (token, query) pairs of requests that timed out waiting for a future revision.
+
+        They are retried as linearizable reads. If the revision is still missing then, this cluster never had it.
+        """
         ahead, self._ahead = tuple(self._ahead), []
         return ahead
 
-    def begin_anew(self, seen: int | None = None) -> None:
-        """Check all requests again, because the state is about to be replaced by that of a later snapshot.
+    def recheck_all(self, seen: int | None = None) -> None:
+        """Mark all requests for rechecking, for example because a newer snapshot is about to replace the state.
 
-        `seen`: up to which revision nothing that they ask for was changed; None: up to the latest one that was looked
-        at."""
+        The requests have no matching changes up to revision `seen`, which defaults to the last revision checked.
+        """
         for token in self._deadlines:
             self._check_again(token, self._seen if seen is None else seen)
         for waiting in (self._deadlines, self._by_key, self._ranges):
             waiting.clear()
 
     def dismiss(self, leader: str) -> list[Reply]:
-        """Refer all clients to the node that leads, "" if it is unknown: this node does not lead."""
+        """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
         tokens = list(self._requests)
         for waiting in (self._requests, self._unchecked, self._deadlines, self._by_key, self._ranges):
             waiting.clear()
         return [(token, int(ReplyStatus.NOT_LEADER), leader.encode()) for token in tokens]
 
     def _find_changed(self, machine: StateMachine) -> None:
-        """Find the requests that the latest changes concern."""
+        """Mark the requests that the latest changes may affect."""
         seen, self._seen = self._seen, machine.revision
         if seen == self._seen or not self._deadlines:
             return
-        if machine.history.begin > seen:  # so much was changed at once that its beginning is forgotten
-            self.begin_anew(seen)
+        if machine.history.begin > seen:  # the oldest of the new changes have already been compacted
+            self.recheck_all(seen)
             return
         keys = machine.history.keys_since(seen)
         tokens = [token for key in keys if key in self._by_key for token in self._by_key[key]]
@@ -174,13 +176,16 @@ class Watches:
                 self._requests[token] = request._replace(since=seen)
 
     def _wait(self, request: WatchRequest, due_ms: int, due_bytes: int) -> None:
-        """Let a request wait for changes. The first deadline stays, so that changes which it does not ask for, such as
-        deletes for a watcher of puts, do not put the answer off."""
+        """Park a request until its keys change.
+
+        It keeps its first deadline, so that filtered changes (such as deletes, when watching puts) do not postpone the
+        response.
+        """
         token = request.token
         del self._unchecked[token]
         if token not in self._deadlines:
             self._deadlines[token] = due_ms, due_bytes
-            if request.is_about_one_key:
+            if request.is_single_key:
                 self._by_key.setdefault(request.start, {})[token] = None
             else:
                 self._ranges[token] = None
@@ -197,7 +202,7 @@ class Watches:
         return request
 
     def _answer_due(self, added_bytes: int, now_ms: int) -> list[Reply]:
-        """Tell those that have waited for long that nothing they asked for was changed up to revision `_seen`."""
+        """Respond to timed-out requests that there were no matching changes up to revision `_seen`."""
         due = []
         for token, (due_ms, due_bytes) in self._deadlines.items():
             if token in self._unchecked or (now_ms < due_ms and added_bytes < due_bytes):

@@ -1,1 +1,1 @@
-"""The actor that hosts the Raft algorithm, and what it keeps for clients and neighbours. Start with `actor`."""
+"""The actor that runs the Raft core, and its bookkeeping for clients and other actors. Start with `actor`."""

@@ -1,47 +1,48 @@
-"""The check of the nodes that join, before anything is logged: a member must answer at its address, and be new."""
+"""Validates joining nodes before a membership change is logged: each must be reachable and have no data."""
 
 from __future__ import annotations
 
 from zraft.messages import NodeFound
 from zraft.raft.change import Change, ChangeRefused
 
-ADMISSION_MS = 3_000  # how long the nodes may take to answer
-ASK_EVERY_MS = 50
+ADMISSION_MS = 3_000  # the timeout for joining nodes to respond
+PROBE_INTERVAL_MS = 50
 
 
 class Admission:
-    """A change of the members that waits for the answers of nodes that join. `token`: the client's. `data`: its
-    request."""
+    """A membership change that is waiting for the joining nodes to respond. `data` is the encoded client request."""
 
     def __init__(self, token: int, data: bytes, change: Change, now_ms: int) -> None:
         self.token = token
         self.data = data
-        self.stores: dict[str, int] = {}  # the data directories of the nodes that have answered
+        self.stores: dict[str, int] = {}  # the store ID of each node that has responded
         self._missing = {at.peer: (node, at.client) for node, at in change.joining.items()}
         self._deadline_ms = now_ms + ADMISSION_MS
         self._ask_at_ms = now_ms
 
     @property
     def is_complete(self) -> bool:
-        """Whether all nodes that join have answered, and fit."""
+        """Whether all joining nodes have responded and passed validation."""
         return not self._missing
 
-    def to_ask(self, now_ms: int) -> list[str]:
-        """Return the peer addresses to ask again now. Raises ChangeRefused when it has taken too long."""
+    def due_probes(self, now_ms: int) -> list[str]:
+        """Return the peer addresses that are due for a probe. Raises ChangeRefused on timeout."""
         if now_ms >= self._deadline_ms:
             address, (node, _) = next(iter(self._missing.items()))
             raise ChangeRefused(
-                f"{node}: no node answers at {address} within {ADMISSION_MS // 1000} s: is it running, with this "
-                "version, and is that its peer address?"
+                f"{node}: no node answers at {address} within {ADMISSION_MS // 1000} s: check that the node is "
+                "running this version and that this is its peer address"
             )
         if now_ms < self._ask_at_ms:
             return []
-        self._ask_at_ms = now_ms + ASK_EVERY_MS
+        self._ask_at_ms = now_ms + PROBE_INTERVAL_MS
         return list(self._missing)
 
     def on_found(self, cluster_id: int, level: int, found: NodeFound) -> None:
-        """Check a node that has answered. `cluster_id`, `level`: of this cluster. Raises ChangeRefused if it does not
-        fit."""
+        """Validate a node's response against the cluster's ID and feature level.
+
+        Raises ChangeRefused if the node cannot join.
+        """
         if found.address not in self._missing:
             return
         node, client = self._missing[found.address]
@@ -54,11 +55,11 @@ class Admission:
             )
         if not found.waiting:
             raise ChangeRefused(
-                f"{node}: it does not wait to be added: it has data of an earlier life, or founds a cluster itself. "
+                f"{node}: it is not waiting to be added: it has existing data or is bootstrapping its own cluster. "
                 "Stop it, empty its data directory, and start it with `join: true`"
             )
         if found.client and found.client != client:
-            raise ChangeRefused(f"{node}: its config says that clients reach it at {found.client}, not at {client}")
+            raise ChangeRefused(f"{node}: its config advertises the client address {found.client}, not {client}")
         if found.level < level:
             raise ChangeRefused(f"{node}: it runs an older version, which cannot read this cluster's log: upgrade it")
         del self._missing[found.address]

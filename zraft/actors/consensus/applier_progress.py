@@ -1,4 +1,4 @@
-"""How far the applier is, as the Raft object is told."""
+"""Relays the applier's progress to the Raft core."""
 
 from __future__ import annotations
 
@@ -8,51 +8,53 @@ from zraft.raft import Raft
 
 
 class ApplierProgress:
-    """Asks the applier where its state ends, when either of the two has started or a snapshot replaces the state.
+    """Queries the applier's last applied index after either actor restarts or a snapshot replaces the state.
 
-    Until its answer is handed to the Raft object (`is_known`), that gives the applier no entries."""
+    The Raft core sends the applier no entries until it has received the result (`is_known`).
+    """
 
     def __init__(self, context: Context) -> None:
         self.context = context
-        self.unanswered = 0  # messages that ask the present incarnation of the applier
-        self.answer: Applied | None = None  # the answer to the last of them, until it can be handed on
+        self.unanswered = 0  # outstanding requests to the applier's current incarnation
+        self.answer: Applied | None = None  # the response to the last request, until it is delivered
         self.is_known = False
 
     def ask(self, message: Recover | RestoreSnapshot) -> None:
-        """Ask the applier. An answer to an earlier message is void: entries would be applied twice."""
+        """Query the applier. Earlier responses are discarded, because using them would apply entries twice."""
         self.is_known = False
         self.answer = None
         self.unanswered += 1
         self.context.send("applier", message)
 
     def ask_new_applier(self) -> None:
-        """Ask an applier that has just started. What the former one was asked is not answered any more."""
+        """Query a restarted applier. Requests to its previous incarnation are lost."""
         self.unanswered = 0
         self.ask(Recover())
 
     def on_applied(self, message: Applied, raft: Raft | None) -> None:
-        """The applier answers, or reports progress."""
+        """Handle a response or an unsolicited progress report from the applier."""
         self.unanswered -= message.answers
         if not message.answers:
             if raft is not None and self.is_known:
                 raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms)
         elif not self.unanswered:
             self.answer = message
-            if raft is not None and not raft.output.restore:  # otherwise the applier is about to be asked again
+            if raft is not None and not raft.output.restore:  # a pending restore makes this response stale
                 self.check_answer(raft)
 
     def check_answer(self, raft: Raft) -> None:
-        """Hand the answer on, unless the state ends behind the commit index.
+        """Deliver the applier's response, unless it has applied entries beyond the commit index.
 
-        In that case the applier has loaded a snapshot of which this actor has not heard: the message about it is on its
-        way, or lost. So ask snapshot_writer for anything first. When it answers, the message has arrived."""
+        In that case the applier has loaded a snapshot whose SnapshotSaved message is still in transit, or lost. A dummy
+        read from snapshot_writer serves as a barrier: its response arrives after any such message.
+        """
         if self.answer is not None and self.answer.last_applied > raft.commit_index:
             self.context.send("snapshot_writer", ReadSnapshot("", 0, 0, 1))
         else:
-            self.hand_on(raft)
+            self.deliver(raft)
 
-    def hand_on(self, raft: Raft) -> None:
-        """Let the Raft object continue from where the state ends."""
+    def deliver(self, raft: Raft) -> None:
+        """Let the Raft core resume from the applier's last applied index."""
         answer, self.answer = self.answer, None
         if answer is not None:
             self.is_known = True

@@ -1,4 +1,4 @@
-"""Changes of the members for which clients of this node have asked: from the request to its answer."""
+"""Tracks membership change requests until they are committed or rejected."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 from typing import NamedTuple
 
 from zraft.actors.consensus.admission import Admission
-from zraft.actors.consensus.pending_requests import Answers
+from zraft.actors.consensus.pending_requests import ResponseBuffer
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
 from zraft.raft import Raft
@@ -14,25 +14,25 @@ from zraft.raft.change import ChangeRefused, first_step, is_finalize_upgrade, pa
 from zraft.wire import ReplyStatus
 
 
-class Begun(NamedTuple):
-    """A change whose first entry, at `index`, was appended by the leader of this term. `token`: the client's."""
+class ProposedChange(NamedTuple):
+    """A membership change whose first entry was appended at `index` in `term`. `token` identifies the request."""
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is unused
     term: int
     token: int
     level: int = 0  # the feature level, if the request was to raise it
 
 
 class MemberChanges:
-    """A change waits first until the nodes that join have answered, and then until its first entry is committed."""
+    """Pending membership changes. Each waits for the joining nodes to respond, then for its first entry to commit."""
 
-    def __init__(self, context: Context, answers: Answers) -> None:
+    def __init__(self, context: Context, answers: ResponseBuffer) -> None:
         self.context = context
         self.answers = answers
-        self.waiting: list[Admission | Begun] = []
+        self.waiting: list[Admission | ProposedChange] = []
 
     def request(self, raft: Raft | None, message: ChangeMembers) -> None:
-        """Take a request. What must be refused in any case is refused at once."""
+        """Handle a request. An invalid change is rejected immediately, without contacting any node."""
         leader = None if raft is None else raft.leader
         if raft is None or leader is None or leader.transferee or not leader.knows_commit_index:
             self.answers.refuse(raft, [message.token])
@@ -58,10 +58,10 @@ class MemberChanges:
         if index is None:
             self.answers.refuse(raft, [token])
         else:
-            self.waiting.append(Begun(index, raft.current_term, token, raft.membership.level))
+            self.waiting.append(ProposedChange(index, raft.current_term, token, raft.membership.level))
 
     def on_found(self, raft: Raft, cluster_id: int, found: NodeFound) -> None:
-        """A node answers at an address at which one shall join. `cluster_id`: of this cluster."""
+        """Validate a joining node's response against each pending change."""
         for admission in self._admissions():
             try:
                 admission.on_found(cluster_id, raft.membership.level, found)
@@ -74,22 +74,22 @@ class MemberChanges:
         return [request for request in self.waiting if isinstance(request, Admission)]
 
     def _begin_complete(self, raft: Raft) -> None:
-        """Begin the changes for which all nodes have answered."""
+        """Propose the changes whose joining nodes have all been validated."""
         for admission in [each for each in self._admissions() if each.is_complete and raft.leader is not None]:
             self.waiting.remove(admission)
             try:
                 index = raft.change_members(parse_change(raft.membership, admission.data), admission.stores)
-                self.waiting.append(Begun(index, raft.current_term, admission.token))
+                self.waiting.append(ProposedChange(index, raft.current_term, admission.token))
             except ChangeRefused as refusal:
                 self._refuse(admission.token, refusal)
 
     def advance(self, raft: Raft) -> None:
-        """Ask the missing nodes again, and answer the changes that have committed or are in doubt."""
+        """Probe unresponsive nodes again, and complete the changes that committed or whose outcome is unknown."""
         for request in list(self.waiting):
             if isinstance(request, Admission):
                 try:
                     if raft.leader is not None:
-                        for address in request.to_ask(raft.now_ms):
+                        for address in request.due_probes(raft.now_ms):
                             self.context.send("transport", FindNode(address))
                         continue
                     self.answers.refuse(raft, [request.token])
@@ -105,7 +105,7 @@ class MemberChanges:
             self.waiting.remove(request)
 
     def forget(self) -> None:
-        """Drop all: the frontend was restarted, and does not know them."""
+        """Drop all pending requests, whose tokens mean nothing to a restarted frontend."""
         self.waiting.clear()
 
     def _refuse(self, token: int, refusal: ChangeRefused) -> None:

@@ -1,7 +1,7 @@
-"""Requests that wait for something to happen in the Raft object.
+"""Requests that are waiting for a change in the Raft state.
 
-Each of these objects has them in `waiting`, or says there that it has some. While it does, consensus calls `advance`
-after each batch. That looks at the Raft object, and answers the requests for which something has been decided.
+Each tracker has a `waiting` attribute that is truthy while it has pending requests. Consensus then calls `advance`
+after each batch, which completes the requests whose outcome is decided.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from zraft.raft import Raft
 from zraft.wire import ReplyStatus
 
 
-class Answers:
-    """Replies to clients. They go to the frontend in one message for each batch."""
+class ResponseBuffer:
+    """Buffers client responses, so that the frontend gets one message per batch."""
 
     def __init__(self, context: Context, addresses: Addresses) -> None:
         self.context = context
@@ -25,18 +25,17 @@ class Answers:
         self.replies: list[tuple[int, int, bytes]] = []
 
     def add(self, status: ReplyStatus, tokens: Iterable[int], body: bytes = b"") -> None:
-        """Give these clients the same answer."""
+        """Queue the same response for each of these requests."""
         self.replies += [(token, status, body) for token in tokens]
 
     def refuse(self, raft: Raft | None, tokens: Iterable[int]) -> None:
-        """Answer requests that this node does not take: another one leads, or none, or it has too much to do."""
+        """Reject requests with BUSY if this node is the leader, otherwise with a redirect to the leader."""
         if raft is not None and raft.leader is not None:
             self.add(ReplyStatus.BUSY, tokens)
         else:
             self.add(ReplyStatus.NOT_LEADER, tokens, self.addresses.of_leader(raft).encode())
 
     def send(self) -> None:
-        """Send what has gathered."""
         if self.replies:
             replies = tuple(self.replies)
             self.replies.clear()
@@ -44,20 +43,20 @@ class Answers:
 
 
 class Proposals:
-    """Commands that this leader appended in one term and has not handed to the applier, which answers them."""
+    """Commands that this leader has appended in its current term but not yet sent to the applier."""
 
-    def __init__(self, answers: Answers) -> None:
+    def __init__(self, answers: ResponseBuffer) -> None:
         self.answers = answers
         self.waiting: deque[tuple[int, Sequence[int]]] = deque()  # (first index, tokens), ascending
         self.term = 0
 
     def add(self, first: int, tokens: Sequence[int], term: int) -> None:
-        """The entries from `first` on were appended for these clients."""
+        """Track the requests for consecutive entries starting at index `first`."""
         self.waiting.append((first, tokens))
         self.term = term
 
     def take(self, last: int) -> list[tuple[int, int]]:
-        """Return (index, token) of those whose entries go up to `last`: from here on the applier answers them."""
+        """Remove and return the (index, token) pairs up to index `last`. The applier responds to these requests."""
         taken: list[tuple[int, int]] = []
         runs = self.waiting
         while runs and runs[0][0] <= last:
@@ -70,26 +69,26 @@ class Proposals:
         return taken
 
     def advance(self, raft: Raft) -> None:
-        """If this node does not lead that term any more, nobody can tell what becomes of the entries."""
+        """Respond with UNKNOWN after losing leadership, because the entries may or may not commit."""
         if raft.leader is None or raft.current_term != self.term:
             self.answers.add(ReplyStatus.UNKNOWN, [token for _, tokens in self.waiting for token in tokens])
             self.waiting.clear()
 
     def forget(self) -> None:
-        """Drop all: the frontend was restarted, and does not know them."""
+        """Drop all pending requests, whose tokens mean nothing to a restarted frontend."""
         self.waiting.clear()
 
 
 class Watchers:
-    """Watch requests, which the applier of a leader keeps. `waiting`: it may have some."""
+    """Routes watch requests to the leader's applier. `waiting` is True while the applier may hold any."""
 
-    def __init__(self, context: Context, answers: Answers) -> None:
+    def __init__(self, context: Context, answers: ResponseBuffer) -> None:
         self.context = context
         self.answers = answers
         self.waiting = False
 
     def add(self, raft: Raft | None, message: Watch) -> None:
-        """Pass them on to the applier, if this node leads."""
+        """Forward watch requests to the applier, or reject them if this node is not the leader."""
         if raft is None or raft.leader is None:
             self.answers.refuse(raft, [token for token, _ in message.watches])
         else:
@@ -97,21 +96,21 @@ class Watchers:
             self.context.send("applier", message)
 
     def advance(self, raft: Raft) -> None:
-        """When this node stops leading, have the applier refer the clients to the new leader."""
+        """After losing leadership, make the applier redirect its watchers to the new leader."""
         if raft.leader is None:
             self.waiting = False
             self.context.send("applier", Watch((), self.answers.addresses.of_leader(raft)))
 
 
 class Transfers:
-    """Clients that have asked for a transfer of leadership which is under way."""
+    """Client requests that are waiting for a leadership transfer to finish."""
 
-    def __init__(self, answers: Answers) -> None:
+    def __init__(self, answers: ResponseBuffer) -> None:
         self.answers = answers
         self.waiting: list[int] = []
 
     def begin(self, raft: Raft | None, token: int, target: str) -> None:
-        """Begin a transfer to `target`; "": to the most current peer."""
+        """Start a leadership transfer to `target`, or to the most up-to-date peer if `target` is empty."""
         if raft is None or raft.leader is None:
             self.answers.refuse(raft, [token])
         elif refusal := raft.transfer_leadership(target):
@@ -122,39 +121,39 @@ class Transfers:
             self.waiting.append(token)
 
     def advance(self, raft: Raft) -> None:
-        """Answer when there is a new leader, or when this node goes on leading."""
+        """Respond once there is a new leader or the transfer has been aborted."""
         if raft.leader is None:
             if raft.leader_id is None:
                 return
             self.answers.add(ReplyStatus.OK, self.waiting, raft.leader_id.encode())
         elif raft.leader.transferee is None:
-            text = b"the successor did not take over in time; this node leads on"
+            text = b"the successor did not take over in time; this node remains the leader"
             self.answers.add(ReplyStatus.REFUSED, self.waiting, text)
         else:
             return
         self.waiting.clear()
 
     def forget(self) -> None:
-        """As in Proposals."""
+        """Drop all pending requests, whose tokens mean nothing to a restarted frontend."""
         self.waiting.clear()
 
 
 class HandOverRequest:
-    """The supervisor's request to hand leadership over, before the node stops."""
+    """The supervisor's request to transfer leadership before the node shuts down."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
         self.waiting = False
 
     def begin(self, raft: Raft | None) -> None:
-        """Begin. There may be nothing to hand over, or no node to take it."""
+        """Start the transfer. Respond immediately if this node is not the leader or has no successor."""
         if raft is None or raft.transfer_leadership(""):
             self.context.send("supervisor", HandedOver())
         else:
             self.waiting = True
 
     def advance(self, raft: Raft) -> None:
-        """Answer when the transfer has ended, one way or the other."""
+        """Respond once the transfer has succeeded or failed."""
         if raft.leader is None or raft.leader.transferee is None:
             self.waiting = False
             self.context.send("supervisor", HandedOver())

@@ -1,4 +1,4 @@
-"""Logs which members do not answer, and whether there is a majority: when that changes, and then ever more rarely."""
+"""Logs unreachable members and loss of quorum: immediately on a change, then at increasing intervals."""
 
 from __future__ import annotations
 
@@ -10,139 +10,140 @@ from zraft.raft import Membership, Raft, Role
 from zraft.raft.leader import Leader
 
 SILENT_MS = 1000
-"""A member is called silent after this time, or after two election timeouts if that is longer."""
-LOOK_MS = 250
-AGAIN_MS = (60_000, 600_000, 3_600_000)
-"""When an unchanged situation is told again. The last one repeats."""
+"""A member counts as unreachable after this time, or after two election timeouts if that is longer."""
+CHECK_INTERVAL_MS = 250
+REPEAT_INTERVALS_MS = (60_000, 600_000, 3_600_000)
+"""The intervals between repeats of an unchanged warning. The last interval applies indefinitely."""
 
 log = logging.getLogger(__name__)
 
 
 class Reachability:
-    """What one node knows about the other members, and what it has logged."""
+    """Tracks which members are reachable from this node and which warning was logged last."""
 
     def __init__(self) -> None:
-        self.looked_ms = 0
+        self.checked_ms = 0
         self.heard_ms: dict[str, int] = {}  # when each member was last heard from
-        self.alone_since_ms: int | None = None  # since when this node knows no leader
+        self.leaderless_since_ms: int | None = None  # when this node lost its leader
         self.leads_since_ms: int | None = None
         self.silent: tuple[str, ...] = ()
-        self.said = ""
-        self.said_ms = 0
+        self.warning = ""
+        self.warned_ms = 0
         self.repeated = 0
-        self.led: tuple[str, int] | None = None  # the last leader, and its term
+        self.last_leader: tuple[str, int] | None = None  # the last leader, and its term
         self.leader_changes = 0
 
-    def hear(self, raft: Raft, frames: Iterable[Sequence[Any]]) -> None:
-        """Note which peers have sent these frames while there is no leader, which would know who answers."""
+    def on_frames(self, raft: Raft, frames: Iterable[Sequence[Any]]) -> None:
+        """Record the senders of these frames. Without a leader, nothing else tracks which peers are reachable."""
         for frame in frames:
             self.heard_ms[frame[0]] = raft.now_ms
 
-    def look(self, raft: Raft) -> None:
-        """Check the members, if `LOOK_MS` have passed."""
-        missed_ms = raft.now_ms - self.looked_ms - LOOK_MS
+    def check(self, raft: Raft) -> None:
+        """Check the members, if `CHECK_INTERVAL_MS` have passed."""
+        missed_ms = raft.now_ms - self.checked_ms - CHECK_INTERVAL_MS
         if missed_ms < 0:
             return
-        if missed_ms > SILENT_MS:  # this process did not run, and so has heard nobody: that time does not count
+        if missed_ms > SILENT_MS:  # this process was suspended, so the silence is not the peers' fault
             self.heard_ms = {node: heard_ms + missed_ms for node, heard_ms in self.heard_ms.items()}
-            if self.alone_since_ms is not None:
-                self.alone_since_ms += missed_ms
-        self.looked_ms = raft.now_ms
+            if self.leaderless_since_ms is not None:
+                self.leaderless_since_ms += missed_ms
+        self.checked_ms = raft.now_ms
         if raft.role is not Role.LEADER:
             self.leads_since_ms = None
-        if raft.leader_id is not None and self.led != (raft.leader_id, raft.current_term):
-            self.leader_changes += self.led is not None
-            self.led = raft.leader_id, raft.current_term
+        if raft.leader_id is not None and self.last_leader != (raft.leader_id, raft.current_term):
+            self.leader_changes += self.last_leader is not None
+            self.last_leader = raft.leader_id, raft.current_term
         if raft.leader is not None:
-            self.look_as_leader(raft, raft.leader)
+            self.check_as_leader(raft, raft.leader)
         elif raft.leader_id is None:
-            self.look_without_leader(raft)
+            self.check_without_leader(raft)
         else:
-            self.greet(raft, raft.leader_id)
-            self.heard_ms, self.silent, self.said = {}, (), ""
+            self.log_leader_found(raft, raft.leader_id)
+            self.heard_ms, self.silent, self.warning = {}, (), ""
 
-    def look_as_leader(self, raft: Raft, leader: Leader) -> None:
-        """Check which followers answer."""
-        self.greet(raft, raft.id)
+    def check_as_leader(self, raft: Raft, leader: Leader) -> None:
+        """Log followers that have stopped or resumed responding."""
+        self.log_leader_found(raft, raft.id)
         if self.leads_since_ms is None:
             self.leads_since_ms = raft.now_ms
         if raft.now_ms - self.leads_since_ms <= raft.settings.election_timeout_ms[1]:
-            return  # a new leader takes everybody to be there until it has not heard from them for so long
+            return  # a new leader treats all peers as active for one election timeout
         members = raft.membership.members
         for node in (raft.id, *leader.active_peers()):
             self.heard_ms[node] = raft.now_ms
         before, self.silent = self.silent, self.silent_of(raft, members)
         back = [node for node in before if node in members and node not in self.silent]
         if back:
-            log.info("%s", f"{_names(back)} again")
+            log.info("%s", f"{_subject(back)} reachable again")
         voters = raft.membership.electorate
-        answering = [node for node in voters if node not in self.silent]
+        reachable = [node for node in voters if node not in self.silent]
         text = ""
         if self.silent:
-            text = f"{_names(self.silent, 'not ')}; {len(answering)} of {len(voters)} voting members do"
-            if not _can_spare_one(raft.membership, answering):
-                text += ", and if one more fails, there is no majority"
-        self.say(raft, text)
+            text = f"{_subject(self.silent)} unreachable; {len(reachable)} of {len(voters)} voters are reachable"
+            if not _tolerates_one_failure(raft.membership, reachable):
+                text += ", and one more failure would lose the quorum"
+        self.warn(raft, text)
 
-    def look_without_leader(self, raft: Raft) -> None:
-        """Check which members were heard from. There is no leader, or this node does not hear it."""
-        if self.alone_since_ms is None:
-            self.alone_since_ms = raft.now_ms
+    def check_without_leader(self, raft: Raft) -> None:
+        """Log the likely reason why this node has no leader."""
+        if self.leaderless_since_ms is None:
+            self.leaderless_since_ms = raft.now_ms
         voters = [node for node in raft.membership.electorate if node != raft.id]
         self.silent = self.silent_of(raft, voters)
-        if raft.now_ms - self.alone_since_ms < self.patience_ms(raft) or raft.removed_at:
+        if raft.now_ms - self.leaderless_since_ms < self.silence_timeout_ms(raft) or raft.removed_at:
             return
-        answering = {*raft.membership.electorate} - {*self.silent}
+        reachable = {*raft.membership.electorate} - {*self.silent}
         if not raft.membership.voters:
-            text = f"waits to be added to a cluster: zraft-cli members add {raft.id}"
+            text = f"waiting to be added to a cluster: zraft-cli members add {raft.id}"
         elif self.silent and not raft.log.last_index:
-            text = f"the first election needs all members, and {_names(self.silent, 'not ', 'yet')}"
-        elif not raft.membership.is_quorum(answering):
-            text = f"no majority: {_names(self.silent, 'not ')}; reads and writes fail until enough of them do"
-        elif raft.now_ms - self.alone_since_ms >= 5 * self.patience_ms(raft):
-            text = "no leader, although a majority answers"
+            text = f"the first election needs all members, and {_subject(self.silent)} not reachable yet"
+        elif not raft.membership.is_quorum(reachable):
+            text = f"no quorum: {_subject(self.silent)} unreachable; reads and writes fail until a majority is back"
+        elif raft.now_ms - self.leaderless_since_ms >= 5 * self.silence_timeout_ms(raft):
+            text = "no leader, although a quorum is reachable"
         else:
             return
-        self.say(raft, text)
+        self.warn(raft, text)
 
     def silent_of(self, raft: Raft, nodes: Iterable[str]) -> tuple[str, ...]:
-        """Return the members that have been silent for long. A new member counts as just heard from."""
-        oldest_ms = raft.now_ms - self.patience_ms(raft)
+        """Return the members that have exceeded the silence timeout. A new member's timeout starts now."""
+        oldest_ms = raft.now_ms - self.silence_timeout_ms(raft)
         return tuple(
             node for node in nodes if node != raft.id and self.heard_ms.setdefault(node, raft.now_ms) <= oldest_ms
         )
 
-    def patience_ms(self, raft: Raft) -> int:
-        """Return after which silence a member is reported."""
+    def silence_timeout_ms(self, raft: Raft) -> int:
         return max(SILENT_MS, 2 * raft.settings.election_timeout_ms[1])
 
-    def greet(self, raft: Raft, leader: str) -> None:
-        """Log that there is a leader."""
-        if self.alone_since_ms is not None:
-            alone_ms, self.alone_since_ms = raft.now_ms - self.alone_since_ms, None
-            if self.said:
-                log.info("%s", f"{leader} leads; there was no leader here for {_duration(alone_ms)}")
-                self.said = ""
+    def log_leader_found(self, raft: Raft, leader: str) -> None:
+        """Log the end of a leaderless period, if a warning was logged during it."""
+        if self.leaderless_since_ms is not None:
+            leaderless_ms, self.leaderless_since_ms = raft.now_ms - self.leaderless_since_ms, None
+            if self.warning:
+                log.info("%s", f"{leader} is the leader; this node had no leader for {_duration(leaderless_ms)}")
+                self.warning = ""
 
-    def say(self, raft: Raft, text: str) -> None:
-        """Log a new situation at once, and one that lasts ever more rarely."""
-        if text != self.said:
-            self.said, self.said_ms, self.repeated = text, raft.now_ms, 0
+    def warn(self, raft: Raft, text: str) -> None:
+        """Log a new warning immediately, and repeat an unchanged one at increasing intervals."""
+        if text != self.warning:
+            self.warning, self.warned_ms, self.repeated = text, raft.now_ms, 0
             if text:
                 log.warning("%s", text)
-        elif text and raft.now_ms - self.said_ms >= AGAIN_MS[min(self.repeated, len(AGAIN_MS) - 1)]:
-            self.said_ms, self.repeated = raft.now_ms, self.repeated + 1
+        elif (
+            text
+            and raft.now_ms - self.warned_ms >= REPEAT_INTERVALS_MS[min(self.repeated, len(REPEAT_INTERVALS_MS) - 1)]
+        ):
+            self.warned_ms, self.repeated = raft.now_ms, self.repeated + 1
             silent_ms = [raft.now_ms - self.heard_ms[node] for node in self.silent]
             log.warning("%s", text + (f" (for {_duration(max(silent_ms))})" if silent_ms else ""))
 
 
-def _can_spare_one(membership: Membership, answering: Sequence[str]) -> bool:
-    return all(membership.is_quorum({*answering} - {node}) for node in answering)
+def _tolerates_one_failure(membership: Membership, reachable: Sequence[str]) -> bool:
+    return all(membership.is_quorum({*reachable} - {node}) for node in reachable)
 
 
-def _names(nodes: Sequence[str], no: str = "", when: str = "") -> str:
-    verb = f"{'do' if len(nodes) > 1 else 'does'} not answer" if no else f"answer{'' if len(nodes) > 1 else 's'}"
-    return f"{', '.join(nodes)} {verb}{' ' + when if when else ''}"
+def _subject(nodes: Sequence[str]) -> str:
+    return f"{', '.join(nodes)} {'are' if len(nodes) > 1 else 'is'}"
 
 
 def _duration(ms: int) -> str:

@@ -1,4 +1,4 @@
-"""Turns what log_writer found on the disk into the objects with which the Raft object starts."""
+"""Builds the Raft core's initial state from what log_writer recovered from disk."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def configs_from(batches: Batches) -> Iterator[tuple[int, Membership]]:
 
 
 def durable_from(recovered: Recovered, snapshot: SavedSnapshot) -> Durable:
-    """Return all that is on the disk. How far the log is applied only the applier knows."""
+    """Return the durable state. The applied index is left unset because only the applier knows it."""
     return Durable(
         recovered.term,
         recovered.voted_for or None,

@@ -1,4 +1,4 @@
-"""Stalled actors, on this node and on its peers."""
+"""Tracks stalled actors on this node and on its peers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zraft.raft import Raft
 
 NEEDED_TO_LEAD = ("frontend", "transport", "log_writer", "applier", "election_timer", "authenticator")
 NOTICE_LEVEL = LEVEL_3
-"""Nodes that know a lower feature level would log each StallNotice as malformed."""
+"""The minimum feature level for receiving a StallNotice. Older nodes would log it as malformed."""
 NOTICE_EXPIRY_MS = 4 * PROBE_INTERVAL_MS
 
 
@@ -31,7 +31,8 @@ class Stalls:
 
     def on_notice(self, raft: Raft, peer: str, notice: StallNotice) -> None:
         if peer in raft.peers:
-            actors = [name for name in notice.actors.split() if name.isidentifier()]  # they reach terminals
+            # the names are printed to terminals
+            actors = [name for name in notice.actors.split() if name.isidentifier()]
             self._notices[peer] = (actors, self._context.now_ms() + NOTICE_EXPIRY_MS)
 
     def report(self) -> dict[str, list[str]]:

@@ -1,4 +1,4 @@
-"""The part of the node's status that describes the Raft object."""
+"""Builds the Raft part of the node's status."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ AddressOf = Callable[[Membership, str], Address]
 
 
 def role_of(raft: Raft) -> str:
-    """Return a voter's role, or "learner", "removed", or "joining": it waits to be added or receives the log."""
+    """Return a voter's Raft role, or "learner", "removed" or "joining" (waiting to be added, or catching up)."""
     if raft.removed_at:
         return "removed"
     if raft.is_voter or raft.role is not Role.FOLLOWER:
@@ -22,7 +22,6 @@ def role_of(raft: Raft) -> str:
 
 
 def member_report(raft: Raft, node: str, address: Address) -> MemberStatus:
-    """Return what is known of one member. Only a leader knows `match_index` and `active`."""
     membership, leader = raft.membership, raft.leader
     match_index, active = None, None
     if leader is not None:
@@ -42,15 +41,14 @@ def member_report(raft: Raft, node: str, address: Address) -> MemberStatus:
 
 
 def change_report(membership: Membership) -> MembershipChangeStatus | None:
-    """Return the change of members that is under way: the voters that it leads to, and whether the old ones still vote
-    with them. None: there is no change."""
+    """Describe the membership change in progress, or return None if there is none."""
     if not membership.is_changing:
         return None
     return {"target": list(membership.target or membership.voters), "joint": bool(membership.outgoing)}
 
 
 def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) -> ConsensusStatus:
-    """Return role, term, indices and members. `address`: returns where a member is reached."""
+    """Return the role, term, log indices and members. `address` resolves a member's address."""
     return {
         "role": role_of(raft),
         "term": raft.current_term,

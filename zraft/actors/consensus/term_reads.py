@@ -1,9 +1,9 @@
-"""Reads that a leader answers at once, while the client itself checks the leader's term with another voter.
+"""Term reads: the leader responds immediately, and the client confirms the leader's term with another voter.
 
-The leader of a term may answer a read from its state if no newer leader was elected before the read began. Instead of
-asking the other voters (ReadIndex, dissertation 6.4), it leaves that to the client, which asks one of them while it
-asks the leader. If that voter is still in the same term after the read began, it had not voted in a newer one before.
-If it is a quorum together with the leader, no newer leader had been elected, because any two quorums share a node.
+A leader may serve a read from its state if no newer leader was elected before the read began. ReadIndex (dissertation
+6.4) confirms this with a heartbeat round. Here the client does it instead, by querying one voter in parallel with the
+read. If that voter is still in the same term, it had not voted in a newer term before the read began. If it also forms
+a quorum with the leader, no newer leader had been elected, because any two quorums intersect.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from zraft.wire import Condition, Statement, pack_condition, pack_statement
 
 
 def partners_of(raft: Raft) -> list[str]:
-    """The voters each of whom is a quorum together with this leader."""
+    """Return the voters that each form a quorum with this leader."""
     return [peer for peer in raft.peers if raft.membership.is_quorum({raft.id, peer})]
 
 
 class Conditions:
-    """Packs a condition once for each term and configuration."""
+    """Caches the encoded condition of term reads for the current term and configuration."""
 
     def __init__(self) -> None:
         self._membership: Membership | None = None
@@ -27,10 +27,11 @@ class Conditions:
         self._packed = b""
 
     def read_at(self, raft: Raft | None, cluster_id: int, reads: tuple[tuple[int, bytes], ...]) -> ReadAt | None:
-        """Return the message by which the applier answers these reads, at the present commit index and on a condition.
+        """Return the message that makes the applier serve these reads conditionally at the current commit index.
 
-        None: this node does not lead, or no single voter can confirm its term, or only one whose data directory is not
-        known (new-disk-is-a-new-node)."""
+        Return None if this node is not the leader, or if no single voter with a known store ID can confirm its term
+        (new-disk-is-a-new-node).
+        """
         if raft is None or raft.leader is None or not raft.leader.knows_commit_index:
             return None
         condition = self._pack(raft, cluster_id)
@@ -47,7 +48,7 @@ class Conditions:
 
 
 def state_term(raft: Raft | None, cluster_id: int, store_id: int) -> bytes:
-    """Return this node's term as a client is told it; nothing while it is not on disk, or there is none."""
+    """Encode this node's term for a client. The result is empty unless the node has a durable term."""
     if raft is None or raft.fresh or not cluster_id or not raft.hard_state_durable:
         return b""
     return pack_statement(Statement(cluster_id, store_id, raft.current_term))

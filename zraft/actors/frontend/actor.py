@@ -1,9 +1,9 @@
-"""Takes requests from clients, passes commands and queries on unopened, and sends each client its replies.
+"""Receives client requests, forwards commands and queries without decoding them, and sends the responses.
 
-It knows which requests wait for an answer, and nothing else. If it dies, they are lost. Its next incarnation has
-another number in its frames (`epoch`), by which clients notice that, and ask again.
+The frontend's only state is the set of pending requests, which a crash loses. Each incarnation puts a new `epoch` in
+its frames, so clients notice the restart and retry.
 
-`KINDS`, at the end, says for each kind of request who answers it.
+The `KINDS` table at the end routes each kind of request.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from zraft.wire import (
     unpack_requests,
 )
 
-if TYPE_CHECKING:  # what runs these actors without sockets does not load ZeroMQ
+if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.bus.ports import RouterPort
 
 MAX_COMMAND_BYTES = 2_200_000  # a cas with the longest key and the two largest values, and their envelope
@@ -61,7 +61,7 @@ REPLY_FRAME_BYTES = 1024 * 1024
 
 BACKUP_CHUNK_BYTES = 256 * 1024
 MAX_INTEGER = (1 << 63) - 1  # in the JSON of a request
-TOO_MANY_CLIENTS = b"it has as many clients as its limit of open files allows"
+TOO_MANY_CLIENTS = b"too many clients for its limit of open files"
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE) = map(int, RequestKind)  # fmt: skip
@@ -70,9 +70,16 @@ log = logging.getLogger(__name__)
 
 
 class Frontend(Actor):
-    """`node`: this node's id. `actors`: the names of all actors, for status. `parse_fault`: turns a client's JSON into
-    a message for the supervisor, or raises InvalidRequest; None: no faults may be injected. `facts`: further fields of
-    status. `has_keys`: whether clients have roles; without keys each may ask everything."""
+    """Serves the client port.
+
+    Args:
+        node: This node's ID.
+        actors: The names of all actors, which are queried for status requests.
+        parse_fault: Parses a client's JSON into a fault request for the supervisor, or raises InvalidRequest. None
+            disables fault injection.
+        facts: The status fields that no actor reports.
+        auth: Whether requests are authorized by client role. If False, every request is allowed.
+    """
 
     name = "frontend"
 
@@ -83,10 +90,10 @@ class Frontend(Actor):
         actors: Sequence[str],
         parse_fault: Callable[[bytes], FaultRequest] | None,
         facts: ProcessStatus,
-        has_keys: bool = False,
+        auth: bool = False,
     ) -> None:
         super().__init__(context)
-        self.access = Access(log) if has_keys else None
+        self.access = Access(log) if auth else None
         self.node = node
         self.parse_fault = parse_fault
         self.facts = facts
@@ -95,10 +102,10 @@ class Frontend(Actor):
         self.port: RouterPort = context.ports["clients"]
         self.epoch = context.rng.getrandbits(62)
         self.pending = PendingRequests(context.incarnation)
-        self.now_ms = 0  # when the latest frames came
-        self.endpoints = b"[]"  # where clients reach the members, as ENDPOINTS is answered
-        self.cluster = b""  # the id of this node's cluster, as clients name it; empty: not certain yet
-        # By kind, (token, body) of the requests of this batch that go in one message for each kind.
+        self.now_ms = 0  # the arrival time of the latest frames
+        self.endpoints = b"[]"  # the response to ENDPOINTS requests
+        self.cluster = b""  # the cluster ID as clients send it; empty until it is final
+        # The (token, body) pairs of the current batch, by request kind. Each kind is forwarded as one message.
         self.gathered: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
         self.replies: dict[bytes, list[tuple[int, int, bytes]]] = {}
         self.counts: FrontendStatus = {
@@ -119,7 +126,7 @@ class Frontend(Actor):
     # --- from clients
 
     def receive_frames(self, port: str, frames: list[tuple[bytes, bytes]]) -> None:
-        """Take frames from clients, or from anything else that has found the port."""
+        """Decode, authorize and dispatch incoming frames, which may come from any sender."""
         self.now_ms = self.context.now_ms()
         for connection, frame in frames:
             try:
@@ -133,7 +140,7 @@ class Frontend(Actor):
             if self.access is not None:
                 requests, refusals = self.access.sort(connection, requests, self.now_ms)
                 for refusal in refusals:
-                    self.turn_away(connection, *refusal)
+                    self.reject(connection, *refusal)
             if requests and requests[0][1] == CLUSTER:
                 requests = self.for_this_cluster(connection, requests)
             for request_id, kind, body in requests:
@@ -142,101 +149,98 @@ class Frontend(Actor):
     def for_this_cluster(
         self, connection: bytes, requests: tuple[tuple[int, int, bytes], ...]
     ) -> tuple[tuple[int, int, bytes], ...]:
-        """Return the requests of a frame after the first, which names a cluster. If it is not this one, refuse them.
+        """Check the cluster ID that starts a frame. Return the remaining requests, or reject them on a mismatch.
 
-        Sessions and revisions of one cluster can mean something else in another."""
+        Sessions and revisions are only meaningful in the cluster that issued them.
+        """
         if requests[0][2] == self.cluster:
             return requests[1:]
         status = ReplyStatus.OTHER_CLUSTER if self.cluster else ReplyStatus.NOT_LEADER
         for request_id, _, _ in requests[1:]:
-            self.turn_away(connection, request_id, status, self.cluster)
+            self.reject(connection, request_id, status, self.cluster)
         return ()
 
     def on_request(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Take a request, unless it is malformed or there are too many."""
-        known = KINDS.get(kind)
-        if known is None:
-            self.refuse(connection, request_id, f"no request of kind {kind} in this version")
-        elif not known.answered_by:
-            known.take(self, connection, request_id, kind, body)
+        """Dispatch a request, or reject it if it is invalid or the node is overloaded."""
+        route = KINDS.get(kind)
+        if route is None:  # clients match on this text to detect older nodes
+            self.reject_invalid(connection, request_id, f"no request of kind {kind} in this version")
+        elif not route.answered_by:
+            route.handler(self, connection, request_id, kind, body)
         elif connection in self.port.surplus_connections:
-            self.turn_away(connection, request_id, ReplyStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
+            self.reject(connection, request_id, ReplyStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
         elif len(body) > MAX_COMMAND_BYTES:
-            self.refuse(connection, request_id, f"too large: {len(body)} bytes (at most {MAX_COMMAND_BYTES})")
-        elif known.answered_by[0] in self.statuses.stalled:
-            self.turn_away(connection, request_id, ReplyStatus.BUSY, f"its {known.answered_by[0]} is stalled".encode())
+            self.reject_invalid(connection, request_id, f"too large: {len(body)} bytes (at most {MAX_COMMAND_BYTES})")
+        elif route.answered_by[0] in self.statuses.stalled:
+            self.reject(connection, request_id, ReplyStatus.BUSY, f"its {route.answered_by[0]} is stalled".encode())
         else:
             load = self.pending.loads[kind]
-            if load.count >= load.most or load.size_bytes > load.most_bytes:
-                self.turn_away(connection, request_id, ReplyStatus.BUSY)
+            if load.count >= load.max_count or load.size_bytes > load.max_bytes:
+                self.reject(connection, request_id, ReplyStatus.BUSY)
             else:
-                known.take(self, connection, request_id, kind, body)
+                route.handler(self, connection, request_id, kind, body)
 
     def token(self, connection: bytes, request_id: int, kind: int, size: int = 0) -> int:
-        """Note that a request waits, and return the token under which its answer comes back."""
+        """Register a pending request and return the token that identifies its response."""
         return self.pending.add(connection, request_id, kind, size, self.now_ms)
 
     def answer(self, token: int, status: int, body: bytes) -> None:
-        """Answer a request, if it still waits."""
+        """Respond to a request if it is still pending."""
         pending = self.pending.take(token)
         if pending is not None:
             self.reply(pending[0], pending[1], status, body)
 
     def gather(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Pass a request on at the end of the batch, with the others of its kind."""
+        """Queue a request to be forwarded with others of its kind at the end of the batch."""
         token = self.pending.add(connection, request_id, kind, len(body), self.now_ms)
         self.gathered[kind].append((token, body))
 
     def on_ping(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Show that this node is there."""
         self.reply(connection, request_id, ReplyStatus.OK, b"")
 
     def on_endpoints_request(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Tell where clients reach the members."""
         self.reply(connection, request_id, ReplyStatus.OK, self.endpoints)
 
     def on_change_members(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Pass on a change of the members."""
         self.context.send("consensus", ChangeMembers(self.token(connection, request_id, kind, len(body)), body))
 
-    def refuse(self, connection: bytes, request_id: int, text: str) -> None:
-        """Refuse a request that no node would take."""
+    def reject_invalid(self, connection: bytes, request_id: int, text: str) -> None:
+        """Reject a request that is invalid on every node."""
         self.counts["client_refused"] += 1
-        self.turn_away(connection, request_id, ReplyStatus.INVALID, text.encode())
+        self.reject(connection, request_id, ReplyStatus.INVALID, text.encode())
 
-    def turn_away(self, connection: bytes, request_id: int, status: int, body: bytes = b"", reason: str = "") -> None:
-        """Answer a request that this actor does not pass on, and count why. `reason`: more than `status` says."""
+    def reject(self, connection: bytes, request_id: int, status: int, body: bytes = b"", reason: str = "") -> None:
+        """Reject a request without forwarding it, and count it under `reason`, which defaults to the status name."""
         self.pending.refused[reason or ReplyStatus(status).name.lower()] += 1
         self.reply(connection, request_id, status, body)
 
     def on_transfer(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Pass on the wish that another node leads."""
         try:
             target = body.decode()
         except UnicodeDecodeError:
-            self.refuse(connection, request_id, "a node id is text in UTF-8")
+            self.reject_invalid(connection, request_id, "the node ID must be valid UTF-8")
             return
         token = self.token(connection, request_id, kind)
         self.context.send("consensus", TransferLeadership(token, target))
 
     def on_chaos(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Pass on a fault to inject, if the config allows that."""
+        """Forward a fault injection request to the supervisor, if the config allows it."""
         if self.parse_fault is None:
             log.warning("chaos refused: %s", body[:200])
             text = f"{self.node} accepts no injected faults: its config does not say 'chaos: true'"
-            self.turn_away(connection, request_id, ReplyStatus.REFUSED, text.encode())
+            self.reject(connection, request_id, ReplyStatus.REFUSED, text.encode())
             return
         try:
             fault = self.parse_fault(body)
         except InvalidRequest as error:
-            self.refuse(connection, request_id, str(error))
+            self.reject_invalid(connection, request_id, str(error))
             return
         self.context.send("supervisor", fault._replace(token=self.token(connection, request_id, kind)))
 
     # --- snapshots
 
     def on_snapshot_request(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Have a snapshot taken, or a piece of one read."""
+        """Forward a request to take a snapshot (COMPACT) or to read a snapshot chunk (SNAPSHOT)."""
         names = ("revision",) if kind == COMPACT else ("index", "offset")
         try:
             fields = json.loads(body)
@@ -244,9 +248,11 @@ class Frontend(Actor):
         except (ValueError, KeyError, TypeError, RecursionError):
             values = []
         if not values or not all(type(value) is int and 0 <= value <= MAX_INTEGER for value in values):
-            self.refuse(connection, request_id, f"expected a JSON object with numbers {' and '.join(names)}")
+            self.reject_invalid(
+                connection, request_id, f"expected a JSON object with non-negative integer {' and '.join(names)}"
+            )
             return
-        # The size of the answer counts, so that no client can have many large answers wait here.
+        # Charge the size of the response, so that a client cannot queue up many large responses.
         token = self.token(connection, request_id, kind, BACKUP_CHUNK_BYTES if kind == SNAPSHOT else 0)
         if kind == COMPACT:
             self.context.send("applier", TakeSnapshot(token, values[0]))
@@ -254,34 +260,34 @@ class Frontend(Actor):
             self.context.send("snapshot_writer", ReadSnapshot(str(token), values[0], values[1], BACKUP_CHUNK_BYTES))
 
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
-        """Answer with a piece of a snapshot."""
         reader, index, offset, data, size, _ = message
         if size:
             self.answer(int(reader), ReplyStatus.OK, pack_piece(index, offset, size, data))
         else:
-            self.answer(int(reader), ReplyStatus.REFUSED, f"{self.node} has no such snapshot (any more)".encode())
+            self.answer(
+                int(reader),
+                ReplyStatus.REFUSED,
+                f"{self.node} has no such snapshot; a newer one may have replaced it".encode(),
+            )
 
     # --- status
 
     def on_status(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Ask all actors for their part."""
         token = self.token(connection, request_id, kind)
         self.statuses.ask(lambda fields, missing: self.answer_status(token, fields))
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Answer without the actors that did not answer in time."""
         self.statuses.on_wakeup(now_ms)
 
     def answer_status(self, token: int, fields: NodeStatus) -> None:
-        """Answer with what the actors have reported."""
         dropped = drop_counters(fields)
         answer = {"node": self.node, **self.facts, **fields, "dropped": sum(dropped.values())}
         self.on_replies(self.name, Replies(((token, ReplyStatus.OK, json.dumps(answer).encode()),)))
 
-    # --- keys
+    # --- authorization
 
     def on_known_keys(self, sender: str, message: KnownKeys) -> None:
-        """Take over which client has which role. Requests that wait are refused if their client has lost the role."""
+        """Update the access list, and reject pending requests whose client is no longer authorized."""
         assert self.access is not None
         self.access.set_clients(message.clients)
         for token, (connection, _, kind, _, _) in list(self.pending.by_token.items()):
@@ -292,24 +298,23 @@ class Frontend(Actor):
     # --- to clients
 
     def on_endpoints(self, sender: str, message: Endpoints) -> None:
-        """Note the addresses of the members for clients, and the cluster's id."""
         self.endpoints = json.dumps(message.clients).encode()
         self.cluster = cluster_text(message.cluster_id).encode() if message.cluster_id else b""
 
     def on_replies(self, sender: str, message: Replies) -> None:
-        """Pass answers on, and note how long they took."""
+        """Forward responses to clients and record their latencies."""
         answered: dict[tuple[int, int, int], int] = {}
         for token, status, body in message.replies:
             pending = self.pending.take(token)
             if pending is not None:
-                connection, request_id, kind, _, came_ms = pending
+                connection, request_id, kind, _, arrived_ms = pending
                 self.reply(connection, request_id, status, body)
-                equal = kind, status, came_ms
-                answered[equal] = answered.get(equal, 0) + 1
+                group = kind, status, arrived_ms
+                answered[group] = answered.get(group, 0) + 1
         self.pending.count_times(answered, self.context.now_ms())
 
     def reply(self, connection: bytes, request_id: int, status: int, body: bytes) -> None:
-        """Keep a reply for the end of the batch."""
+        """Queue a response until the end of the batch."""
         replies = self.replies.get(connection)
         if replies is None:
             self.replies[connection] = [(request_id, status, body)]
@@ -342,25 +347,24 @@ class Frontend(Actor):
             self.port.send(connection, pack_replies(self.epoch, replies[start:]))
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Answer UNKNOWN to requests that this actor may have lost: clients ask again, which sessions make safe."""
+        """Respond with UNKNOWN to requests that the restarted actor may have lost. Sessions make the retries safe."""
         self.statuses.on_neighbour_restarted(name)
         self.abandon_requests(name)
 
     def on_stalled(self, sender: str, message: Stalled) -> None:
-        """Release the clients that wait for a stalled actor, so that they look for the next leader."""
+        """Fail the requests that depend on a stalled actor, so that their clients look for the next leader."""
         for name in message.actors:
             if name not in self.statuses.stalled:  # only once, or their retries would fill its mailbox
                 self.abandon_requests(name)
         self.statuses.on_stalled(sender, message)
 
     def abandon_requests(self, name: str) -> None:
-        """Answer UNKNOWN to all requests that depend on this actor."""
+        """Respond with UNKNOWN to all requests that depend on the named actor."""
         for token, (_, _, kind, _, _) in list(self.pending.by_token.items()):
             if name in KINDS[kind].answered_by:
                 self.answer(token, ReplyStatus.UNKNOWN, b"")
 
     def status(self) -> FrontendStatus:
-        """Return the numbers of frames and requests, and how many wait."""
         counts = self.counts.copy()
         counts["client_dropped_in"] += self.port.surplus_parts
         return {
@@ -386,35 +390,37 @@ GATHERED: dict[int, tuple[str, Callable[[tuple[tuple[int, bytes], ...]], Any]]] 
     WATCH: ("consensus", Watch),
     READ_HERE: ("applier", partial(ReadAt, 0)),
 }
-"""The kinds of which all requests of a batch go in one message: its receiver, and what makes it of (token, body)."""
+"""The request kinds that are forwarded in batches: kind -> (receiver, message factory for (token, body) pairs)."""
 
 
-class Kind(NamedTuple):
-    """What becomes of a kind of request.
+class RequestRoute(NamedTuple):
+    """How the frontend handles one kind of request.
 
-    `take`: the method that takes one: (frontend, connection, request id, kind, body). `answered_by`: the actors that
-    may have it until it is answered; if one of them is restarted, the request may be lost. The supervisor never is.
-    Without any the request is answered at once."""
+    Attributes:
+        handler: Called with (frontend, connection, request ID, kind, body).
+        answered_by: The actors that may hold the request, and lose it if they restart. The supervisor never restarts.
+            Empty if the frontend responds immediately.
+    """
 
-    take: Callable[[Frontend, bytes, int, int, bytes], None]
+    handler: Callable[[Frontend, bytes, int, int, bytes], None]
     answered_by: tuple[str, ...] = ()
 
 
-KINDS: dict[int, Kind] = {
-    PING: Kind(Frontend.on_ping),
-    ENDPOINTS: Kind(Frontend.on_endpoints_request),
-    WRITE: Kind(Frontend.gather, ("consensus", "applier")),
-    COMMAND: Kind(Frontend.gather, ("consensus", "applier")),
-    READ: Kind(Frontend.gather, ("consensus", "applier")),
-    READ_IN_TERM: Kind(Frontend.gather, ("consensus", "applier")),
-    READ_HERE: Kind(Frontend.gather, ("applier",)),
-    WATCH: Kind(Frontend.gather, ("consensus", "applier")),
-    TERM: Kind(Frontend.gather, ("consensus",)),
-    TRANSFER: Kind(Frontend.on_transfer, ("consensus",)),
-    MEMBERS: Kind(Frontend.on_change_members, ("consensus",)),
-    COMPACT: Kind(Frontend.on_snapshot_request, ("applier",)),
-    SNAPSHOT: Kind(Frontend.on_snapshot_request, ("snapshot_writer",)),
-    STATUS: Kind(Frontend.on_status, ("supervisor",)),  # which actors are missing `StatusGatherer` knows
-    CHAOS: Kind(Frontend.on_chaos, ("supervisor",)),
+KINDS: dict[int, RequestRoute] = {
+    PING: RequestRoute(Frontend.on_ping),
+    ENDPOINTS: RequestRoute(Frontend.on_endpoints_request),
+    WRITE: RequestRoute(Frontend.gather, ("consensus", "applier")),
+    COMMAND: RequestRoute(Frontend.gather, ("consensus", "applier")),
+    READ: RequestRoute(Frontend.gather, ("consensus", "applier")),
+    READ_IN_TERM: RequestRoute(Frontend.gather, ("consensus", "applier")),
+    READ_HERE: RequestRoute(Frontend.gather, ("applier",)),
+    WATCH: RequestRoute(Frontend.gather, ("consensus", "applier")),
+    TERM: RequestRoute(Frontend.gather, ("consensus",)),
+    TRANSFER: RequestRoute(Frontend.on_transfer, ("consensus",)),
+    MEMBERS: RequestRoute(Frontend.on_change_members, ("consensus",)),
+    COMPACT: RequestRoute(Frontend.on_snapshot_request, ("applier",)),
+    SNAPSHOT: RequestRoute(Frontend.on_snapshot_request, ("snapshot_writer",)),
+    STATUS: RequestRoute(Frontend.on_status, ("supervisor",)),  # `StatusGatherer` handles restarts of the other actors
+    CHAOS: RequestRoute(Frontend.on_chaos, ("supervisor",)),
 }
-"""All kinds but CLUSTER, which stands at the beginning of a frame and is not answered."""
+"""The route of every request kind except CLUSTER, which only prefixes a frame and gets no response."""

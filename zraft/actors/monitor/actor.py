@@ -1,7 +1,7 @@
-"""Says how the node is: over HTTP, at `/livez`, `/readyz` and `/metrics`, and to the service manager. Nothing can be
-changed here, and no key, value or client is named.
+"""Reports the node's health over HTTP (`/livez`, `/readyz`, `/metrics`) and to the service manager.
 
-It asks the other actors for each request, so it answers also while there is no leader, or a disk hangs.
+The port is read-only and exposes no keys, values or client names. The data comes from the local actors, so the monitor
+responds even without a leader or while a disk hangs.
 """
 
 from __future__ import annotations
@@ -19,30 +19,34 @@ from zraft.status import NodeStatus, ProcessStatus
 
 MAX_REQUEST_BYTES = 16 * 1024
 CATCH_UP_MS = 2_000
-"""How long `/readyz` waits until the node has applied what was committed when it was asked."""
-ASK_AGAIN_MS = 20
-"""How often the other actors are asked at most, however many requests come."""
+"""How long `/readyz` waits for the node to apply the entries that were committed when the request arrived."""
+QUERY_INTERVAL_MS = 20
+"""The minimum interval between status queries, regardless of the rate of HTTP requests."""
 ANNOUNCE_MS = 1_000
-"""How often the service manager may be told something new."""
+"""The minimum interval between notifications to the service manager."""
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-PAGES = ("/livez", "/readyz", "/metrics")
+PATHS = ("/livez", "/readyz", "/metrics")
 END_OF_REQUEST = re.compile(rb"\r?\n\r?\n")
 
 
-class Reader(NamedTuple):
-    """Who waits for a page. For `/readyz`: `committed`: up to where entries were committed when it was asked for; None:
-    not known yet. `until_ms`: how long these may take to be applied."""
+class HttpRequest(NamedTuple):
+    """An HTTP request that is waiting for the node's status."""
 
     connection: int
     method: str
     path: str
-    committed: int | None
-    until_ms: int
+    committed: int | None  # for /readyz: the commit index to catch up with, once it is known
+    until_ms: int  # for /readyz: the deadline for catching up
 
 
 class Monitor(Actor):
-    """`sources`: the other actors, and the supervisor. `facts`: what else belongs to the node's status. `notify`: tells
-    the service manager; None: there is none."""
+    """Serves health checks and metrics.
+
+    Args:
+        sources: The names of the other actors, including the supervisor.
+        facts: The status fields that no actor reports.
+        notify: Sends a notification to the service manager, if there is one.
+    """
 
     name = "monitor"
 
@@ -50,20 +54,20 @@ class Monitor(Actor):
         self, context: Context, sources: Sequence[str], facts: ProcessStatus, notify: Callable[[str], None] | None
     ) -> None:
         super().__init__(context)
-        self.tcp: Any = context.ports.get("http")  # None: only the service manager is told
+        self.tcp: Any = context.ports.get("http")  # None if HTTP is disabled
         self.notify = notify
         self.announce_ms = 0
         self.announced = ""
         self.facts = facts
         self.statuses = StatusGatherer(context, sources, self.status)
-        self.requests: dict[int, bytes] = {}  # by connection: what has come of a request
+        self.requests: dict[int, bytes] = {}  # incomplete requests, by connection
         self.asked: set[int] = set()  # the connections whose request is complete
-        self.readers: list[Reader] = []  # for whom the actors are to be asked
-        self.ask_ms = 0
+        self.pending: list[HttpRequest] = []  # waiting for the next status query
+        self.next_query_ms = 0
         self.handlers |= {StatusReply: self.statuses.on_status_reply, Stalled: self.statuses.on_stalled}
 
     def on_start(self) -> None:
-        """End the connections of the incarnation before, which nobody would answer."""
+        """Close the previous incarnation's connections, which would never get a response."""
         if self.tcp is not None:
             self.tcp.drop_all()
         if self.notify is not None:
@@ -71,31 +75,33 @@ class Monitor(Actor):
             self.wakeup_ms = self.announce_ms
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Ask it again."""
         self.statuses.on_neighbour_restarted(name)
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Answer without the actors that did not answer in time. `end_batch` does the rest."""
         self.statuses.on_wakeup(now_ms)
 
     def end_batch(self) -> None:
-        """Ask the actors once for all who wait, and be called when that is due again."""
+        """Start one status query for all pending requests, and schedule the next wakeup."""
         now_ms = self.context.now_ms()
         if self.notify is not None and now_ms >= self.announce_ms:
             self.announce_ms = now_ms + ANNOUNCE_MS
             self.statuses.ask(self.announce)
-        if self.readers and now_ms >= self.ask_ms:
-            self.ask_ms = now_ms + ASK_AGAIN_MS
-            readers, self.readers = self.readers, []
-            self.statuses.ask(lambda fields, missing: self.on_status(readers, fields, missing))
+        if self.pending and now_ms >= self.next_query_ms:
+            self.next_query_ms = now_ms + QUERY_INTERVAL_MS
+            pending, self.pending = self.pending, []
+            self.statuses.ask(lambda fields, missing: self.on_status(pending, fields, missing))
         announce_ms = None if self.notify is None else self.announce_ms
-        self.wakeup_ms = earliest(self.statuses.next_wakeup(), self.ask_ms if self.readers else None, announce_ms)
+        self.wakeup_ms = earliest(
+            self.statuses.next_wakeup(), self.next_query_ms if self.pending else None, announce_ms
+        )
 
     def announce(self, fields: NodeStatus, missing: set[str]) -> None:
-        """Tell the service manager what is new. The service counts as started once the data is loaded: the first of
-        three machines must not wait for the others."""
+        """Notify the service manager if the node's state has changed.
+
+        The service is ready once its data is loaded, so that starting the first node does not block on the others.
+        """
         assert self.notify is not None
-        leader = "leads" if fields.get("role") == "leader" else f"follows {fields.get('leader')}"
+        leader = "leader" if fields.get("role") == "leader" else f"follower of {fields.get('leader')}"
         text = f"STATUS={why_not_ready(fields, missing) or leader}"
         if fields.get("role", "recovering") != "recovering" and not fields.get("loading"):
             text = f"READY=1\n{text}"
@@ -104,7 +110,7 @@ class Monitor(Actor):
             self.notify(text)
 
     def receive_frames(self, port: str, frames: list[tuple[int, bytes]]) -> None:
-        """Bytes of connections; none: the other end has gone, or sends no more."""
+        """Buffer received bytes until a request is complete. Empty data signals end of file."""
         for connection, data in frames:
             if connection in self.asked:
                 continue  # its request is complete
@@ -116,56 +122,57 @@ class Monitor(Actor):
             elif not data:
                 self.tcp.finish(connection)
             elif len(request) > MAX_REQUEST_BYTES:
-                text = f"a request has at most {MAX_REQUEST_BYTES} bytes\n"
+                text = f"the request is larger than {MAX_REQUEST_BYTES} bytes\n"
                 self.answer(connection, "GET", "431 Request Header Fields Too Large", text)
             else:
                 self.requests[connection] = request
 
     def on_request(self, connection: int, head: bytes) -> None:
-        """Take `METHOD PATH HTTP/1.1` and its header lines, which do not matter."""
+        """Parse the request line, `METHOD PATH HTTP/1.1`. Headers are ignored."""
         method, _, rest = head.partition(b"\n")[0].decode("latin-1").strip().partition(" ")
         path = rest.partition(" ")[0].partition("?")[0]
         if method not in ("GET", "HEAD"):
-            self.answer(connection, method, "405 Method Not Allowed", f"this port takes GET {' or '.join(PAGES)}\n")
-        elif path not in PAGES:
-            self.answer(connection, method, "404 Not Found", f"there are {', '.join(PAGES)}\n")
+            self.answer(
+                connection, method, "405 Method Not Allowed", f"unsupported method: use GET {' or '.join(PATHS)}\n"
+            )
+        elif path not in PATHS:
+            self.answer(connection, method, "404 Not Found", f"unknown path: use one of {', '.join(PATHS)}\n")
         else:
-            self.readers.append(Reader(connection, method, path, None, self.context.now_ms() + CATCH_UP_MS))
+            self.pending.append(HttpRequest(connection, method, path, None, self.context.now_ms() + CATCH_UP_MS))
 
-    def on_status(self, readers: Sequence[Reader], fields: NodeStatus, missing: set[str]) -> None:
-        """The actors have answered."""
+    def on_status(self, pending: Sequence[HttpRequest], fields: NodeStatus, missing: set[str]) -> None:
         metrics = ""
-        for reader in readers:
-            if reader.path == "/readyz":
-                self.answer_readiness(reader, fields, missing)
-            elif reader.path == "/livez":
-                self.answer_health(reader, why_not_alive(missing))
+        for request in pending:
+            if request.path == "/readyz":
+                self.answer_readiness(request, fields, missing)
+            elif request.path == "/livez":
+                self.answer_health(request, why_not_alive(missing))
             else:
                 metrics = metrics or expose({**self.facts, **fields, "disk_busy": "log_writer" in missing})
-                self.answer(reader.connection, reader.method, "200 OK", metrics, METRICS_TYPE)
+                self.answer(request.connection, request.method, "200 OK", metrics, METRICS_TYPE)
 
-    def answer_readiness(self, reader: Reader, fields: NodeStatus, missing: set[str]) -> None:
-        """Answer `/readyz` once the state has what was committed when it was asked for first, or the time is over."""
+    def answer_readiness(self, request: HttpRequest, fields: NodeStatus, missing: set[str]) -> None:
+        """Respond to `/readyz` once the node has caught up with the first reported commit index, or on timeout."""
         reason = why_not_ready(fields, missing)
         if not reason:
-            reader = reader._replace(committed=reader.committed or fields["commit_index"])
-            behind = (reader.committed or 0) - fields["last_applied"]
-            if behind > 0 and self.context.now_ms() < reader.until_ms:
-                self.readers.append(reader)
+            request = request._replace(committed=request.committed or fields["commit_index"])
+            behind = (request.committed or 0) - fields["last_applied"]
+            if behind > 0 and self.context.now_ms() < request.until_ms:
+                self.pending.append(request)
                 return
             if behind > 0:
-                reason = f"it has not applied {behind} entries that were committed {CATCH_UP_MS // 1000} s ago"
-        self.answer_health(reader, reason)
+                reason = f"{behind} entries committed {CATCH_UP_MS // 1000} s ago are not applied yet"
+        self.answer_health(request, reason)
 
-    def answer_health(self, reader: Reader, reason: str) -> None:
-        """200, or 503 with the reason."""
+    def answer_health(self, request: HttpRequest, reason: str) -> None:
+        """Respond with 503 if there is a failure reason, otherwise with 200."""
         status = "503 Service Unavailable" if reason else "200 OK"
-        self.answer(reader.connection, reader.method, status, f"{reason or 'ok'}\n")
+        self.answer(request.connection, request.method, status, f"{reason or 'ok'}\n")
 
     def answer(
         self, connection: int, method: str, status: str, text: str, kind: str = "text/plain; charset=utf-8"
     ) -> None:
-        """Send the answer and close the connection."""
+        """Send the response and close the connection."""
         body = text.encode()
         fields = f"Content-Type: {kind}\r\nContent-Length: {len(body)}\r\nAllow: GET, HEAD\r\nConnection: close"
         head = f"HTTP/1.1 {status}\r\n{fields}\r\n\r\n".encode()

@@ -1,4 +1,4 @@
-"""Whether a node lives, and whether it is ready to serve, as its status says."""
+"""Derives a node's liveness and readiness from its status."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from zraft.status import NodeStatus
 
 
 def why_not_alive(missing: set[str]) -> str:
-    """What a restart of the node would mend; "": nothing. A missing majority or a disk that hangs is no such thing."""
+    """Return why the node needs a restart, or "". A restart would not fix a lost quorum or a hung disk."""
     stuck = sorted(missing - DISK_OWNERS)
-    return f"{', '.join(stuck)} did not answer within 2 s" if stuck else ""
+    return f"{', '.join(stuck)} did not respond within 2 s" if stuck else ""
 
 
 def why_not_ready(status: NodeStatus, missing: set[str]) -> str:
-    """Why this node cannot serve now; "": it can. It knows a leader only while that reaches a majority."""
+    """Return why the node cannot serve requests, or "". Having a leader implies that there is a quorum."""
     if stalled := [name for name, actor in status.get("actors", {}).items() if actor["stalled"]]:
         return f"stalled: {', '.join(stalled)}"
     if stuck := why_not_alive(missing):
         return stuck
     role = status.get("role")
     if role == "recovering":
-        return "it reads its data"
+        return "recovering data from disk"
     if role in ("joining", "removed"):
-        return "it waits to be added to a cluster" if role == "joining" else "it was removed from the cluster"
+        return "waiting to be added to a cluster" if role == "joining" else "the node was removed from the cluster"
     if status.get("loading"):
-        return "it loads a snapshot"
+        return "loading a snapshot"
     if status.get("disk_full"):
-        return "its disk is full"
+        return "the disk is full"
     if not status.get("leader"):
-        return "it knows no leader: a majority of the members is not there, or has not elected one yet"
+        return "no leader: a majority of the members is unreachable, or an election is in progress"
     return ""

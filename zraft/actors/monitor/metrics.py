@@ -1,4 +1,4 @@
-"""A node's status as metrics in the text format of Prometheus."""
+"""Renders a node's status in the Prometheus text format."""
 
 from __future__ import annotations
 
@@ -118,38 +118,40 @@ METRICS = (
 
 
 def process_metrics() -> Iterator[tuple[Metric, Samples]]:
-    """What every client library of Prometheus tells of its process, where the system has `/proc`. When no further file
-    can be opened, that is all that can be told."""
-    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    """Yield the standard Prometheus process metrics, on systems with `/proc`.
+
+    If the process has run out of file descriptors, only the two descriptor metrics are available.
+    """
+    max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     values: dict[tuple[str, str, str], float] = {}
     try:
         open_files = len(os.listdir("/proc/self/fd"))
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
         booted = next(line for line in Path("/proc/stat").read_text().splitlines() if line.startswith("btime"))
-    except StopIteration:  # some sandboxes do not say when they were booted
+    except StopIteration:  # some sandboxes do not report the boot time
         return
     except OSError as error:
         if error.errno != errno.EMFILE:
             return
-        open_files = most_files
+        open_files = max_files
     else:
         ticks = os.sysconf("SC_CLK_TCK")
         values = {
-            ("process_cpu_seconds_total", "counter", "Processor time that the node has used."):
+            ("process_cpu_seconds_total", "counter", "User and system CPU time used by the node."):
                 (int(fields[11]) + int(fields[12])) / ticks,
-            ("process_resident_memory_bytes", "gauge", "Memory that the node has in use."):
+            ("process_resident_memory_bytes", "gauge", "Resident memory size of the node."):
                 int(fields[21]) * os.sysconf("SC_PAGE_SIZE"),
             ("process_start_time_seconds", "gauge", "When the node started, in Unix time."):
                 int(booted.split()[1]) + int(fields[19]) / ticks,
         }  # fmt: skip
     values["process_open_fds", "gauge", "Open files and connections."] = open_files
-    values["process_max_fds", "gauge", "How many may be open."] = most_files
+    values["process_max_fds", "gauge", "Maximum number of open file descriptors."] = max_files
     for (name, kind, text), value in values.items():
         yield Metric(name, kind, text, lambda _: ()), [({}, float(value))]
 
 
 def expose(status: NodeStatus) -> str:
-    """The metrics of a node with this status. What no actor has told is missing."""
+    """Return the body of `/metrics`. The metrics of actors that have not reported are omitted."""
     lines: list[str] = []
     for metric in METRICS:
         try:
@@ -167,17 +169,17 @@ def _lines(metric: Metric, samples: Samples) -> Iterator[str]:
     yield f"# TYPE {metric.name} {metric.kind}"
     for labels, value in samples:
         if isinstance(value, int | float):
-            yield f"{metric.name}{_text_of(labels)} {_number(value)}"
+            yield f"{metric.name}{_format_labels(labels)} {_number(value)}"
             continue
         total = 0
         for bound, count in zip((*(f"{ms / 1000:g}" for ms in BOUNDS_MS), "+Inf"), value["counts"], strict=True):
             total += count
-            yield f"{metric.name}_bucket{_text_of({**labels, 'le': bound})} {total}"
-        yield f"{metric.name}_sum{_text_of(labels)} {_number(value['sum_ms'] / 1000)}"
-        yield f"{metric.name}_count{_text_of(labels)} {total}"
+            yield f"{metric.name}_bucket{_format_labels({**labels, 'le': bound})} {total}"
+        yield f"{metric.name}_sum{_format_labels(labels)} {_number(value['sum_ms'] / 1000)}"
+        yield f"{metric.name}_count{_format_labels(labels)} {total}"
 
 
-def _text_of(labels: Labels) -> str:
+def _format_labels(labels: Labels) -> str:
     pairs = [f'{name}="{_escaped(value)}"' for name, value in labels.items()]
     return "{" + ",".join(pairs) + "}" if pairs else ""
 

@@ -1,4 +1,4 @@
-"""frontend on a node with keys: roles hold for each request, and what waits is withdrawn with the key."""
+"""The frontend authorizes each request by role, and fails pending requests when credentials are revoked."""
 
 import pytest
 
@@ -18,7 +18,7 @@ class Scene:
     def __init__(self):
         self.port = FakePort()
         self.context = FakeContext("frontend", 1, ports={"clients": self.port})
-        self.actor = Frontend(self.context, "n1", ("frontend", "consensus"), None, {}, has_keys=True)
+        self.actor = Frontend(self.context, "n1", ("frontend", "consensus"), None, {}, auth=True)
         self.actor.on_start()
 
     def ask(self, client, *kinds):
@@ -27,7 +27,7 @@ class Scene:
         self.actor.end_batch()
         return [message for _, message in self.context.taken()]
 
-    def know(self, clients):
+    def set_access_list(self, clients):
         run_batch(self.actor, ("authenticator", KnownKeys(clients)))
 
     def answers(self, client):
@@ -39,29 +39,29 @@ class Scene:
 @pytest.fixture
 def scene():
     scene = Scene()
-    scene.know(ROLES)
+    scene.set_access_list(ROLES)
     return scene
 
 
-def test_of_one_frame_each_request_is_looked_at(scene):
+def test_each_request_in_a_frame_is_authorized_separately(scene):
     sent = scene.ask(READER, RequestKind.WRITE, RequestKind.READ, RequestKind.MEMBERS, RequestKind.PING)
     assert [type(message) for message in sent] == [Read]
     refused = ReplyStatus.FORBIDDEN
     assert scene.answers(READER) == [(1, refused), (3, refused), (4, ReplyStatus.OK)]
 
 
-def test_until_the_clients_are_known_all_are_asked_to_come_again():
+def test_requests_get_busy_until_the_access_list_arrives():
     scene = Scene()
     assert scene.ask(WRITER, RequestKind.WRITE, RequestKind.PING) == []
     assert scene.answers(WRITER) == [(1, ReplyStatus.BUSY), (2, ReplyStatus.BUSY)]
 
 
-def test_with_the_key_goes_what_waits(scene):
+def test_revoking_credentials_fails_pending_requests(scene):
     sent = scene.ask(WRITER, RequestKind.READ, RequestKind.WRITE, RequestKind.WATCH, RequestKind.STATUS)
     tokens = [item[0] for message in sent if type(message) in (Propose, Read, Watch) for item in message[0]]
     assert len(tokens) == 3
     scene.ask(READER, RequestKind.WATCH)
-    scene.know({KEYS["reader"]: ROLES[KEYS["reader"]], "n" * 40: ("writer", int(Role.ADMIN))})
+    scene.set_access_list({KEYS["reader"]: ROLES[KEYS["reader"]], "n" * 40: ("writer", int(Role.ADMIN))})
     assert sorted(scene.answers(WRITER)) == [
         (1, ReplyStatus.FORBIDDEN),
         (2, ReplyStatus.UNKNOWN),  # it may be applied

@@ -1,4 +1,4 @@
-"""What consensus says to clients that read in the leader's term."""
+"""How consensus serves term reads and term requests."""
 
 from tests.unit.actors.consensus_scene import NOT_LEADER, OK, Scene, members
 from zraft.messages import AppendReply, Heartbeat, ReadAt, ReadInTerm, TermRequest
@@ -10,7 +10,7 @@ STORES = {"n2": 22, "n3": 33, "n4": 44, "n5": 55}
 
 
 def leading(size=3, commit=True):
-    """The leader of term 1, which knows the others' data directories; its first entry is committed."""
+    """Return the leader of term 1, which knows the store IDs of its peers."""
     scene = Scene(size)
     scene.stores = STORES
     scene.elect()
@@ -25,34 +25,34 @@ def condition(scene, *stores):
     return pack_condition(Condition(scene.actor.announcer.cluster_id, 1, stores))
 
 
-def test_a_leader_of_three_answers_at_once_if_either_follower_is_in_its_term():
+def test_with_three_voters_either_follower_can_confirm_the_term():
     scene = leading()
     scene.say("frontend", READS)
     assert scene.to_peers() == []
     assert scene.context.taken_for("applier") == [ReadAt(1, READS.reads, condition(scene, 22, 33))]
 
 
-def test_five_take_a_round():
+def test_five_voters_fall_back_to_read_index():
     scene = leading(5)
     scene.say("frontend", READS)
     assert scene.context.taken_for("applier") == []
     assert {type(message) for _, message in scene.to_peers()} == {Heartbeat}
 
 
-def test_one_alone_needs_nobody():
+def test_a_single_node_needs_no_confirmation():
     scene = leading(1)
     scene.say("frontend", READS)
     assert scene.context.taken_for("applier") == [ReadAt(1, READS.reads)]
 
 
-def test_nothing_is_read_before_the_own_first_entry_has_committed():
-    """own-commit-first."""
+def test_reads_wait_for_the_first_commit_of_the_term():
+    """Checks the safety rule own-commit-first."""
     scene = leading(commit=False)
     scene.say("frontend", READS)
     assert scene.context.taken_for("applier") == []
 
 
-def test_the_clusters_id_is_needed_and_may_be_known_later():
+def test_term_reads_require_the_cluster_id():
     scene = leading()
     cluster_id, scene.actor.announcer.cluster_id = scene.actor.announcer.cluster_id, 0
     scene.say("frontend", READS)
@@ -63,7 +63,7 @@ def test_the_clusters_id_is_needed_and_may_be_known_later():
 
 
 def test_only_known_data_directories_count():
-    """new-disk-is-a-new-node: a node whose disk was wiped says what it likes."""
+    """The term of a node with a wiped disk cannot be trusted (new-disk-is-a-new-node)."""
     scene = leading()
     founding = scene.raft.membership
     half = Membership(founding.cluster_id, founding.voters, stores={"n1": 77, "n3": 33})
@@ -75,7 +75,7 @@ def test_only_known_data_directories_count():
     assert {type(message) for _, message in scene.to_peers()} == {Heartbeat}
 
 
-def test_while_the_voters_change_a_partner_is_a_quorum_of_both_sets():
+def test_in_joint_consensus_the_confirming_voter_must_complete_both_quorums():
     scene = leading()
     voters = scene.raft.membership.voters
     stores = {"n1": 77, **STORES}
@@ -86,7 +86,7 @@ def test_while_the_voters_change_a_partner_is_a_quorum_of_both_sets():
     assert scene.context.taken_for("applier") == [ReadAt(1, READS.reads, condition(scene, 22))]
 
 
-def test_who_has_not_read_its_log_yet_does_not_lead():
+def test_a_recovering_node_rejects_term_reads():
     scene = Scene(recovered=None)
     scene.say("frontend", READS)
     assert [status for _, status, _ in scene.replies()] == [NOT_LEADER, NOT_LEADER]
@@ -106,15 +106,15 @@ def test_a_follower_states_its_term():
     assert stated.term == 4
 
 
-def test_a_term_is_stated_when_it_is_durable():
-    """durable-before-said."""
+def test_a_term_is_not_reported_until_it_is_durable():
+    """Checks the safety rule durable-before-said."""
     scene = leading()
     scene.peers_say(("n3", Heartbeat(4, 0, 0)))
     scene.say("frontend", TermRequest((8,)))
     assert scene.replies() == [(8, OK, b"")]
 
 
-def test_who_has_promised_nothing_yet_states_nothing():
+def test_a_fresh_or_recovering_node_reports_no_term():
     for scene in (Scene(recovered=None), Scene()):
         scene.say("frontend", TermRequest((8,)))
         assert scene.replies() == [(8, OK, b"")]
