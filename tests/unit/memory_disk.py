@@ -1,8 +1,8 @@
-"""A disk in memory that knows which bytes and names are durable, and fails where the test wants it.
+"""An in-memory disk that tracks which bytes and names are durable, with fault injection.
 
 The model: bytes written since a file's last sync, and names changed since the directory's last sync, are pending. At a
-crash each pending sector of 512 bytes is kept or lost on its own. Of the pending changes of names either a prefix is
-kept, as with a journal, or any of them, because POSIX promises no order.
+crash each pending 512-byte sector is kept or lost independently. Pending name changes survive either as a prefix, as
+with a journal, or as an arbitrary subset, because POSIX guarantees no order.
 """
 
 import errno
@@ -41,8 +41,7 @@ def put(target, offset, data):
 
 
 class MemoryDisk:
-    """`before(operation, path)` may raise in place of the operation. `after()` is called after each operation that
-    changes the disk."""
+    """A `Disk` with hooks: `before(operation, path)` may raise to fail an operation, and `after()` follows changes."""
 
     def __init__(self):
         self.names = {}
@@ -54,7 +53,7 @@ class MemoryDisk:
         self.after = lambda: None
         self.next_handle = 3
         self.operations = []
-        self.room = 0  # as `free_bytes` tells it
+        self.room = 0  # returned by `free_bytes`
 
     def _begin(self, operation, path):
         self.operations.append(f"{operation} {os.path.basename(path)}")
@@ -169,7 +168,7 @@ class MemoryDisk:
 
     @property
     def syncs(self):
-        """How often a file was synced."""
+        """The number of file syncs so far."""
         return sum(operation.startswith("sync ") for operation in self.operations)
 
     def fail(self, operation, error, name=""):
@@ -186,10 +185,9 @@ class MemoryDisk:
 
     @contextmanager
     def failing(self, position, error, only=()):
-        """Raise `error` in place of operation number `position`, counted from 0. `only`: count only these kinds of
-        operations.
+        """Raise `error` instead of operation number `position` (from 0), counting only the kinds in `only` if given.
 
-        Yields a list, to which the failed operation is added.
+        Yields a list that receives the failed operation.
         """
         count = 0
         hit = []
@@ -209,8 +207,10 @@ class MemoryDisk:
 
 
 def each_failure(make, steps, error, least):
-    """Make a script on an empty disk and run its steps, while the first operation raises `error`; then while the second
-    does, and so on. Yield each disk and script (None: it could not be made): more than `least` times."""
+    """Run a script once per disk operation, each time on a new disk on which that operation raises `error`.
+
+    Yields each (disk, script), where script is None if `make` failed. Asserts more than `least` runs.
+    """
     for position in count():
         disk, script = MemoryDisk(), None
         with disk.failing(position, error) as hit:
@@ -229,7 +229,7 @@ def each_failure(make, steps, error, least):
 
 
 class Image:
-    """What a crash at this moment can leave on the disk."""
+    """A point-in-time image of a disk, from which the possible crash outcomes are derived."""
 
     def __init__(self, disk):
         self._names = dict(disk.durable_names)
@@ -239,32 +239,32 @@ class Image:
         self._contents = {inode: (inode.durable, list(inode.pending)) for inode in inodes}
 
     def after_crash(self, mode):
-        """Return the disk as the next start finds it. `mode`: one of `CRASH_MODES`."""
-        dice = random.Random(mode)
+        """Return the disk as it would be after a crash. `mode` is one of `CRASH_MODES`."""
+        rng = random.Random(mode)
         names = dict(self._names)
         changes = [] if mode in ("lost", "bytes") else self._pending_names
         if mode.startswith("torn"):
-            if dice.random() < 0.5:
-                changes = changes[: dice.randint(0, len(changes))]
+            if rng.random() < 0.5:
+                changes = changes[: rng.randint(0, len(changes))]
             else:
-                changes = [change for change in changes if dice.random() < 0.5]
+                changes = [change for change in changes if rng.random() < 0.5]
         for change in changes:
             _apply_name(names, change)
         disk = MemoryDisk()
-        settled = {inode: Inode(self._settle(inode, mode, dice)) for inode in dict.fromkeys(names.values())}
+        settled = {inode: Inode(self._settle(inode, mode, rng)) for inode in dict.fromkeys(names.values())}
         disk.names = {path: settled[inode] for path, inode in names.items()}
         for path, inode in disk.names.items():
             inode.path = path
         disk.durable_names = dict(disk.names)
         return disk
 
-    def _settle(self, inode, mode, dice):
+    def _settle(self, inode, mode, rng):
         durable, pending = self._contents[inode]
         if mode in ("lost", "names"):
             return durable
         if mode in ("kept", "bytes"):
             return _with(durable, pending)
-        return _with(durable, [part for part in _sectors(pending) if dice.random() < 0.5])
+        return _with(durable, [part for part in _sectors(pending) if rng.random() < 0.5])
 
 
 def _apply_name(names, change):

@@ -1,7 +1,7 @@
-"""Works on the data of a node that does not run: makes a new cluster from a backup, or from one remaining node.
+"""Offline disaster recovery: creates a new cluster from a backup or from one surviving node.
 
-Both make a new data directory, with a snapshot that names the new members and an empty log that begins after it. An
-incomplete directory contains the file `restore.unfinished`, and no node starts on it (`settle`). Older data is kept.
+Both procedures write a new data directory, with a snapshot that lists the new members and an empty log. Existing data
+is kept. An incomplete directory contains the marker file `restore.unfinished`, and a node refuses to start on it.
 """
 
 from zraft.offline.backups import entries_in, members_in_backup, read_backup, restore

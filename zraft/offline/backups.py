@@ -1,4 +1,4 @@
-"""Reads a backup, and makes the data directories of a new cluster from it."""
+"""Reads backups and restores them into the data directories of a new cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import IO
 from zraft.errors import ConfigError, StorageError
 from zraft.messages import VACANT
 from zraft.offline.data_directory import (
-    PIECE_BYTES,
+    READ_BYTES,
     Progress,
     Restored,
     State,
@@ -21,7 +21,7 @@ from zraft.offline.data_directory import (
     members_in,
     new_store_id,
     read_state,
-    refuse_used,
+    require_unused,
     write_store,
 )
 from zraft.raft import Address, Membership
@@ -33,8 +33,11 @@ from zraft.statemachine.txn_schema import Read
 from zraft.storage import CorruptSnapshot, SnapshotParser, UnsupportedVersion
 
 TERM_SPREAD = 1_000_000_000
-"""A restored node starts in a random term. Raft takes entries of equal index and term to be equal, and a survivor of an
-earlier restore may hold another founding entry at the same index without knowing that it was committed."""
+"""The range from which a restored node draws a random increment for its term.
+
+Raft assumes that entries with the same index and term are identical. A survivor of an earlier restore may hold a
+different bootstrap entry at the same index without knowing that it was committed.
+"""
 
 _COMPRESSED = {b"\x1f\x8b": "gunzip", b"\x28\xb5\x2f\xfd": "unzstd", b"\xfd7zXZ\0": "unxz", b"BZh": "bunzip2"}
 
@@ -42,35 +45,35 @@ _COMPRESSED = {b"\x1f\x8b": "gunzip", b"\x28\xb5\x2f\xfd": "unzstd", b"\xfd7zXZ\
 def read_backup(backup: Path, on_progress: Progress) -> tuple[State, bytes]:
     """Return the state in a backup, and a digest of the file. `on_progress(done, total)` counts bytes.
 
-    Raises StorageError if the file cannot be read, or is truncated or altered.
+    Raises StorageError if the file cannot be read, or is truncated or corrupt.
     """
     digest = blake2b(digest_size=8)
     with _opened(backup) as file:
         size = os.fstat(file.fileno()).st_size
 
-        def pieces() -> Iterator[bytes]:
-            while data := file.read(PIECE_BYTES):
+        def blocks() -> Iterator[bytes]:
+            while data := file.read(READ_BYTES):
                 digest.update(data)
                 yield data
                 on_progress(file.tell(), size)
 
-        return read_state(pieces()), digest.digest()
+        return read_state(blocks()), digest.digest()
 
 
 def members_in_backup(backup: Path) -> Membership:
-    """Return the members at the time of the backup. Reads only its beginning. Raises StorageError."""
+    """Return the membership in a backup, reading only its header. Raises StorageError if that fails."""
     parser = SnapshotParser()
     with _opened(backup) as file:
-        while parser.header is None and (data := file.read(PIECE_BYTES)):
+        while parser.header is None and (data := file.read(READ_BYTES)):
             parser.feed(data)
         if parser.header is None:
-            raise CorruptSnapshot("it stops before its end: it was truncated")
+            raise CorruptSnapshot("the file is truncated")
         return members_in(parser.header)
 
 
 @contextmanager
 def _opened(backup: Path) -> Iterator[IO[bytes]]:
-    """Open a backup. What is found wrong with it within this context names the file."""
+    """Open a backup, and add its path to any read or corruption error raised in the block."""
     try:
         with backup.open("rb") as file:
             yield file
@@ -83,20 +86,20 @@ def _opened(backup: Path) -> Iterator[IO[bytes]]:
             begin = file.read(6)
         program = next((program for mark, program in _COMPRESSED.items() if begin.startswith(mark)), "")
         hint = f" (it is compressed: use {program} first)" if program else ""
-        raise StorageError(f"{backup}: this is no whole backup: {error}{hint}") from error
+        raise StorageError(f"{backup}: not a valid backup: {error}{hint}") from error
 
 
 def restore(backup: Path, data_dir: Path, node: str, members: Mapping[str, Address], on_progress: Progress) -> Restored:
-    """Make the data directory of `node` in a new cluster of `members`, which begins with the state in the backup.
+    """Create the data directory of `node` from a backup, for a new cluster of `members`.
 
-    Nodes that get the same backup and members found one cluster when they start: see `zraft.raft.founding`.
+    Nodes restored with the same backup and members bootstrap one cluster when they start.
 
-    What an interrupted call has left in the directory is replaced. Raises StorageError, also if the directory contains
-    anything else, and ConfigError if the node is no member.
+    Files left by an interrupted restore are replaced. Raises StorageError if the directory contains anything else or
+    the restore fails, and ConfigError if `node` is not in `members`.
     """
     if node not in members:
         raise ConfigError(f"{node} is not among the members of the new cluster ({', '.join(members)})")
-    refuse_used(data_dir)
+    require_unused(data_dir)
     try:
         state, digest = read_backup(backup, on_progress)
     except StorageError as error:
@@ -110,7 +113,7 @@ def restore(backup: Path, data_dir: Path, node: str, members: Mapping[str, Addre
 def restored_state(
     backup: State, digest: bytes, node: str, members: Mapping[str, Address], rng: Random
 ) -> tuple[State, int]:
-    """Return the provisional state with which `node` starts, and its term. Takes over the backup's state machine."""
+    """Return the provisional state and the term with which `node` starts. Modifies `backup.machine` in place."""
     machine = backup.machine
     detach(machine)
     named = Membership(0, dict(sorted(members.items())), level=machine.level, epoch=machine.highest_number)
@@ -121,10 +124,10 @@ def restored_state(
 
 
 def entries_in(machine: StateMachine, prefix: bytes) -> Iterator[FullEntry]:
-    """Yield the fields of all keys that begin with `prefix`, in order."""
+    """Yield the entries of all keys that start with `prefix`, in order."""
     start, end, more = prefix, prefix_end(prefix), True
     while more:
         read = Read(start, end)
-        _, page, _, more, _ = decode_result(machine.query(encode_query(Query.READ, 0, PIECE_BYTES, *read)))
+        _, page, _, more, _ = decode_result(machine.query(encode_query(Query.READ, 0, READ_BYTES, *read)))
         yield from page
         start = page[-1][0] + b"\0" if page else start

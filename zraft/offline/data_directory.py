@@ -1,4 +1,4 @@
-"""The data directory of a node that does not run: makes a new one from a state, and marks it until it is complete."""
+"""Writes a new data directory from a given state, marking it as incomplete until it is durable."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ from zraft.storage import (
 from zraft.storage.disk import Disk
 from zraft.storage.log.wal import SEGMENT_BYTES
 
-PIECE_BYTES = 1024 * 1024
+READ_BYTES = 1024 * 1024
 
 INDEX_JUMP = 1_000_000_000
-"""How far the log of a new cluster jumps ahead of the state with which it begins.
+"""How far a new cluster's log index jumps ahead of the state that it starts from.
 
-Scripts that compare the `index` of backups or of nodes then take the new cluster for the later one.
+This makes the new cluster appear more recent to scripts that compare the `index` of backups or nodes.
 """
 
 MARK_NAME = "restore.unfinished"
-"""The file that marks an incomplete directory. The process that is working on it holds its lock."""
+"""The marker file of an incomplete directory. The process writing the directory holds a lock on it."""
 
 Progress = Callable[[int, int], None]
 
@@ -49,43 +49,45 @@ class State(NamedTuple):
 
 
 class Restored(NamedTuple):
-    """What a new data directory was made of. After `restore`, `cluster_id` is the provisional id."""
+    """A summary of the state in a new data directory. After `restore`, `cluster_id` is provisional."""
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     term: int
     revision: int
     keys: int
     cluster_id: int
 
 
-def refuse_used(data_dir: Path) -> None:
-    """Raise StorageError unless the directory is empty, or has only what an unfinished `restore` left."""
+def require_unused(data_dir: Path) -> None:
+    """Raise StorageError unless the directory is missing, empty, or left over from an interrupted `restore`."""
     try:
         used = data_dir.exists() and any(data_dir.iterdir()) and not (data_dir / MARK_NAME).exists()
     except OSError as error:
-        raise StorageError(f"{data_dir}: cannot look into this directory: {error.strerror}") from error
+        raise StorageError(f"{data_dir}: cannot read this directory: {error.strerror}") from error
     if used:
-        raise StorageError(f"{data_dir}: not empty: name a new directory, or move this one away first")
+        raise StorageError(f"{data_dir}: not empty: choose a new directory, or move this one away first")
 
 
 def members_in(header: SnapshotHeader) -> Membership:
     try:
         return Membership.decode(header.config)
     except (ValueError, LookupError, TypeError, AttributeError) as error:
-        raise CorruptSnapshot("its members are not what a leader writes") from error
+        raise CorruptSnapshot("its membership is malformed") from error
 
 
-def read_state(pieces: Iterable[bytes]) -> State:
-    """Return the state in the bytes of a snapshot. Raises CorruptSnapshot and SnapshotError."""
-    parser, restoring = SnapshotParser(), Restoring()
-    for data in pieces:
+def read_state(blocks: Iterable[bytes]) -> State:
+    """Decode the bytes of a snapshot file. Raises CorruptSnapshot or SnapshotError if it is invalid."""
+    parser, decoder = SnapshotParser(), Restoring()
+    for data in blocks:
         for chunk in parser.feed(data):
-            restoring.feed(chunk)
+            decoder.feed(chunk)
     if parser.header is None or not parser.complete:
-        raise CorruptSnapshot("it stops before its end: it was truncated")
-    machine = restoring.finish()
+        raise CorruptSnapshot("the file is truncated")
+    machine = decoder.finish()
     if machine.last_applied != parser.header.index:
-        raise CorruptSnapshot(f"its state is that of entry {machine.last_applied}, not of {parser.header.index}")
+        raise CorruptSnapshot(
+            f"its state is at index {machine.last_applied}, but its header says {parser.header.index}"
+        )
     return State(machine, parser.header.term, members_in(parser.header))
 
 
@@ -95,16 +97,16 @@ def new_store_id(rng: Random) -> int:
 
 @contextmanager
 def _unfinished(disk: RealDisk, data_dir: Path) -> Iterator[None]:
-    """Empty the directory, and mark it as incomplete within this context. After an error it is empty again."""
+    """Empty the directory and mark it as incomplete during the block. If the block fails, empty it again."""
     mark = data_dir / MARK_NAME
     try:
         disk.make_directory(str(data_dir))
         handle = disk.lock(str(mark))
     except BlockingIOError as error:
-        raise StorageError(f"{data_dir}: another program is restoring into this directory") from error
+        raise StorageError(f"{data_dir}: another process is restoring into this directory") from error
     except OSError as error:
         raise StorageError(
-            f"{data_dir}: cannot make this data directory: {error.strerror}: {error.filename or data_dir}"
+            f"{data_dir}: cannot create this data directory: {error.strerror}: {error.filename or data_dir}"
         ) from error
     try:
         disk.sync_directory(str(data_dir))
@@ -133,19 +135,19 @@ def _empty(data_dir: Path) -> None:
 def detach(machine: StateMachine) -> None:
     """Detach a state from the log of its old cluster. Raises StorageError if there is no state."""
     if machine.last_applied < 1:
-        raise StorageError("there is nothing to begin a cluster with: no entry was ever applied")
+        raise StorageError("there is no state to start a cluster from: no entry was ever applied")
     machine.jump(machine.last_applied + INDEX_JUMP, HIGHEST_LEVEL)
 
 
 def write_store(data_dir: Path, node: str, state: State, term: int) -> None:
-    """Make a data directory that contains only this state, atomically. See `write_files`."""
+    """Atomically create a data directory that contains only `state`, with `term` as the current term."""
     disk = RealDisk()
     with _unfinished(disk, data_dir):
         write_files(disk, str(data_dir), node, state, term, SEGMENT_BYTES)
 
 
 def write_files(disk: Disk, data_dir: str, node: str, state: State, term: int, segment_bytes: int) -> None:
-    """Write a snapshot of the state and an empty log. `term`: the latest term that the node will know."""
+    """Write a snapshot of `state` and an empty log, with `term` as the node's current term."""
     index, members = state.machine.last_applied, state.members
     with closing(SnapshotStore.open(disk, data_dir)) as snapshots:
         _write_snapshot(snapshots, state.machine, SnapshotHeader(index, state.term, members.encode()))
@@ -157,13 +159,13 @@ def write_files(disk: Disk, data_dir: str, node: str, state: State, term: int, s
 
 
 def _write_snapshot(snapshots: SnapshotStore, machine: StateMachine, header: SnapshotHeader) -> None:
-    encoder, frozen = SnapshotEncoder(header), machine.freeze()
+    encoder, state_encoder = SnapshotEncoder(header), machine.freeze()
     try:
         snapshots.begin("local", header.index)
         snapshots.write("local", encoder.begin())
-        while (chunk := frozen.next_chunk()) is not None:
+        while (chunk := state_encoder.next_chunk()) is not None:
             snapshots.write("local", encoder.add(chunk))
         snapshots.write("local", encoder.finish())
         snapshots.finish("local")
     finally:
-        frozen.release()
+        state_encoder.release()

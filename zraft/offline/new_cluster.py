@@ -1,4 +1,4 @@
-"""Makes a new cluster from one remaining node, when a majority of the members is lost for good."""
+"""Creates a new cluster from one surviving node after quorum is permanently lost."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zraft.errors import StorageError
 from zraft.messages import EntryKind
 from zraft.offline.data_directory import (
     MARK_NAME,
-    PIECE_BYTES,
+    READ_BYTES,
     Restored,
     State,
     detach,
@@ -39,10 +39,10 @@ log = logging.getLogger(__name__)
 
 
 class Survivor(NamedTuple):
-    """A node that does not run.
+    """The data of a stopped node.
 
-    `state`: after all entries of its log, committed or not. `term`: the latest that the node knows. `damaged`: one line
-    for each of its snapshots that cannot be used.
+    `state` includes every entry in its log, committed or not. `term` is its current term, and `damaged` has an error
+    message for each corrupt snapshot.
     """
 
     data_dir: Path
@@ -54,16 +54,16 @@ class Survivor(NamedTuple):
 
 @contextmanager
 def stopped_node(data_dir: Path, node: str) -> Iterator[Survivor]:
-    """Yield the node to which this data directory belongs. The node cannot be started within the context.
+    """Load a stopped node's data, holding the directory lock so that the node cannot start during the block.
 
-    Raises StorageError if the directory is in use, damaged, or that of another node.
+    Raises StorageError if the directory is in use, is corrupt, or belongs to another node.
     """
     try:
         os.stat(data_dir / "meta")
     except (FileNotFoundError, NotADirectoryError):
-        raise StorageError(f"{data_dir}: there is no node's data here") from None
+        raise StorageError(f"{data_dir}: no node data found") from None
     except OSError as error:
-        raise StorageError(f"{data_dir}: cannot look into this directory: {error.strerror}") from error
+        raise StorageError(f"{data_dir}: cannot read this directory: {error.strerror}") from error
     disk = RealDisk()
     write_ahead_log = WriteAheadLog.open(disk, str(data_dir), node, new_store_id=new_store_id(SystemRandom()))
     try:
@@ -79,43 +79,45 @@ def stopped_node(data_dir: Path, node: str) -> Iterator[Survivor]:
 
 
 def force_new_cluster(survivor: Survivor, address: Address) -> tuple[Restored, Path]:
-    """Make the node the only member of a new cluster, which begins with its state. Its old data is kept beside.
+    """Make the node the only member of a new cluster that starts from its state.
 
-    Returns what was made, and where the old data is. After a crash the old data is in its place, or `settle` completes
-    the operation at the next start. Raises StorageError.
+    Returns a summary and the path to which the old data was moved. After a crash, either the old data is still in place
+    or `settle` completes the operation at the next start. Raises StorageError on failure.
     """
     data_dir = survivor.data_dir.resolve()
     if data_dir.is_mount():
         raise StorageError(
-            f"{data_dir}: is where a disk is mounted, so it cannot be renamed and kept: move its files to a directory "
-            "inside it and name that one as `data_dir`"
+            f"{data_dir}: is a mount point, so it cannot be renamed to keep the old data: move its files into a "
+            "subdirectory and set `data_dir` to that"
         )
-    fresh = _fresh(data_dir)
-    _remove_leftover(fresh)
+    staging = _staging_path(data_dir)
+    _remove_leftover(staging)
     machine, term = survivor.state.machine, survivor.term + 1
     revision = machine.revision
     state = forced_state(survivor.state, survivor.node, address, time.time_ns() // 1000, SystemRandom())
-    write_store(fresh, survivor.node, state, term)
-    made = Restored(machine.last_applied, term, revision, machine.key_count, state.members.cluster_id)
-    old = next(path for path in _names_beside(data_dir) if not path.exists())
+    write_store(staging, survivor.node, state, term)
+    summary = Restored(machine.last_applied, term, revision, machine.key_count, state.members.cluster_id)
+    old = next(path for path in _old_data_paths(data_dir) if not path.exists())
     disk = RealDisk()
     try:
         disk.rename(str(data_dir), str(old))
         disk.sync_directory(str(data_dir.parent))
-        disk.rename(str(fresh), str(data_dir))
+        disk.rename(str(staging), str(data_dir))
         disk.sync_directory(str(data_dir.parent))
     except OSError as error:
         with suppress(OSError):
             disk.rename(str(old), str(data_dir))  # undoes the first rename; an existing directory is not replaced
         if data_dir.exists():
-            _remove_leftover(fresh)
-        raise StorageError(f"{data_dir}: cannot put {fresh} in its place: {error.strerror}") from error
-    return made, old
+            _remove_leftover(staging)
+        raise StorageError(f"{data_dir}: cannot replace it with {staging}: {error.strerror}") from error
+    return summary, old
 
 
 def forced_state(old: State, node: str, address: Address, unix_us: int, rng: Random) -> State:
-    """Return the state of a new history whose only member is `node`, which needs nobody's agreement on id and epoch.
-    Takes over the old state machine."""
+    """Return the state of a new cluster whose only member is `node`. Modifies `old.machine` in place.
+
+    With no peers to agree with, the node chooses the cluster id and epoch itself.
+    """
     machine, cluster_id = old.machine, rng.getrandbits(62) + 1
     detach(machine)
     epoch = choose_epoch(unix_us, machine.highest_number, cluster_id, log.warning)
@@ -133,37 +135,37 @@ def settle(data_dir: Path) -> None:
     earlier, the new directory is removed. Raises StorageError if a `restore` did not finish.
     """
     data_dir = data_dir.resolve()
-    if os.path.exists(data_dir / MARK_NAME):  # unlike Path.exists, this raises nothing if access is denied
+    if os.path.exists(data_dir / MARK_NAME):  # unlike Path.exists, this does not raise if access is denied
         raise StorageError(
             f"{data_dir}: a restore into this directory did not finish: run the same `zraft-cli restore` again"
         )
-    fresh, disk = _fresh(data_dir), RealDisk()
+    staging, disk = _staging_path(data_dir), RealDisk()
     try:
-        if not os.path.exists(fresh):
+        if not os.path.exists(staging):
             return
         if data_dir.exists():
-            disk.close(take_lock(disk, str(data_dir)))  # raises if another process is working there
-            _remove_leftover(fresh)
-            log.warning("removed %s, which an interrupted --force-new-cluster left: it changed nothing", fresh)
-        elif not (fresh / MARK_NAME).exists():
-            disk.rename(str(fresh), str(data_dir))
+            disk.close(take_lock(disk, str(data_dir)))  # raises if another process is using the directory
+            _remove_leftover(staging)
+            log.warning("removed %s, left by an interrupted --force-new-cluster; the data is unchanged", staging)
+        elif not (staging / MARK_NAME).exists():
+            disk.rename(str(staging), str(data_dir))
             disk.sync_directory(str(data_dir.parent))
             log.warning("completed an interrupted --force-new-cluster: the old data is in %s", _newest_old(data_dir))
     except OSError as error:
         raise StorageError(
-            f"{data_dir}: cannot complete the --force-new-cluster that made {fresh}: {error.strerror}"
+            f"{data_dir}: cannot complete the --force-new-cluster that created {staging}: {error.strerror}"
         ) from error
 
 
 # --- names
 
 
-def _fresh(data_dir: Path) -> Path:
-    """Return the path at which `force_new_cluster` makes the new data."""
+def _staging_path(data_dir: Path) -> Path:
+    """Return the path at which `force_new_cluster` stages the new data directory."""
     return data_dir.with_name(f"{data_dir.name}.new-cluster")
 
 
-def _names_beside(data_dir: Path) -> Iterator[Path]:
+def _old_data_paths(data_dir: Path) -> Iterator[Path]:
     number = 1
     while True:
         yield data_dir.with_name(f"{data_dir.name}.old-{number}")
@@ -171,19 +173,21 @@ def _names_beside(data_dir: Path) -> Iterator[Path]:
 
 
 def _newest_old(data_dir: Path) -> Path:
-    taken = list(takewhile(Path.exists, _names_beside(data_dir)))
+    taken = list(takewhile(Path.exists, _old_data_paths(data_dir)))
     return taken[-1] if taken else data_dir
 
 
-def _remove_leftover(fresh: Path) -> None:
-    """Remove the directory that an interrupted `force_new_cluster` has left. No node has ever run on it."""
+def _remove_leftover(staging: Path) -> None:
+    """Remove the staging directory of an interrupted `force_new_cluster`. No node has ever run on it."""
     try:
-        if fresh.exists():
-            for path in fresh.iterdir():
+        if staging.exists():
+            for path in staging.iterdir():
                 path.unlink()
-            fresh.rmdir()
+            staging.rmdir()
     except OSError as error:
-        raise StorageError(f"{fresh}: cannot remove what an earlier call left: {error.strerror}") from error
+        raise StorageError(
+            f"{staging}: cannot remove the files left by an earlier attempt: {error.strerror}"
+        ) from error
 
 
 # --- reading
@@ -196,19 +200,19 @@ def newest_state(data_dir: Path, snapshots: SnapshotStore, write_ahead_log: Writ
     last_applied = state.machine.last_applied
     if write_ahead_log.base[0] > last_applied:
         raise StorageError(
-            f"{data_dir}: the log begins after entry {write_ahead_log.base[0]}, but the newest whole snapshot reaches "
-            f"only to {last_applied}: what lies between is gone"
+            f"{data_dir}: the log begins after entry {write_ahead_log.base[0]}, but the newest valid snapshot ends "
+            f"at {last_applied}: the entries in between are lost"
         )
     if _term_at(write_ahead_log, last_applied) != state.term:
         return state  # the leader sent the snapshot, and this log does not continue it
     try:
         return _replay(state, write_ahead_log)
     except (WireError, ValueError, LookupError) as error:
-        raise StorageError(f"{data_dir}: an entry of the log is not what was written: {error}") from error
+        raise StorageError(f"{data_dir}: a log entry is corrupt: {error}") from error
 
 
 def _term_at(write_ahead_log: WriteAheadLog, index: int) -> int:
-    """Return the term of entry `index`; 0 if the log does not have it."""
+    """Return the term of entry `index`, or 0 if it is beyond the end of the log."""
     base, term = write_ahead_log.base
     if index > write_ahead_log.last_index:
         return 0
@@ -237,13 +241,13 @@ def _replay(state: State, write_ahead_log: WriteAheadLog) -> State:
 
 
 def _load(data_dir: Path, snapshots: SnapshotStore, header: SnapshotHeader) -> State:
-    def pieces() -> Iterator[bytes]:
+    def blocks() -> Iterator[bytes]:
         offset = 0
-        while data := snapshots.read(header.index, offset, PIECE_BYTES)[0]:
+        while data := snapshots.read(header.index, offset, READ_BYTES)[0]:
             yield data
             offset += len(data)
 
     try:
-        return read_state(pieces())
+        return read_state(blocks())
     except (CorruptSnapshot, SnapshotError) as error:
         raise StorageError(f"{data_dir}: the snapshot of entry {header.index} cannot be used: {error}") from error

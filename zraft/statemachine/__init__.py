@@ -1,6 +1,9 @@
-"""The replicated key-value machine: keys with revisions, and client sessions that make every command happen once.
+"""The replicated state machine: keys with revisions, leases, and client sessions for exactly-once commands.
 
-Deterministic: what it becomes depends on the log alone. It does no I/O, knows no clock and draws no random numbers.
+It is deterministic: the state depends only on the log. It does no I/O and uses neither clocks nor random numbers.
+
+The `*_schema` modules define and validate requests. The `*_handlers` modules and `txn_executor` execute them, staging
+any changes in a `write_set`, which `machine` then commits to the `store`.
 """
 
 from __future__ import annotations

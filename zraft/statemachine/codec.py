@@ -1,16 +1,16 @@
-"""Commands, queries and results of the key-value machine, to and from msgpack: the one place that knows their bytes.
+"""The msgpack encoding of commands, queries, results and snapshot chunks.
 
-Clients encode commands and queries and decode results; the state machine does the opposite. Everything between them
-(frontend, log, transport) passes the bytes on unopened.
+Clients encode commands and queries and decode results; the state machine does the opposite. The frontend, the log and
+the transport treat the bytes as opaque.
 
     command  [session, number, acknowledged, op, *arguments]
-    batch    [session, first number, acknowledged, BATCH, [[op, *arguments], ...]]     several commands as one
+    batch    [session, first number, acknowledged, BATCH, [[op, *arguments], ...]]
     query    [query, *arguments]
     result   [code, *values]
-    chunk    [kind, *fields]            a piece of a snapshot: `snapshot.py`
+    chunk    [kind, *fields]            see `snapshot_encoder`
 
-What is decoded comes from strangers: sizes are bounded before anything is allocated for them, and whatever does not
-fit raises `CodecError` with words that can be handed to the user.
+Input is untrusted, so sizes are checked before memory is allocated. Invalid input raises `CodecError`. The messages for
+invalid commands are replicated and must never change (see `limits`).
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ from zraft.statemachine.limits import CodecError as CodecError
 from zraft.statemachine.query_schema import Query as Query
 from zraft.statemachine.query_schema import parse_query
 
-# Limits of a piece of a snapshot. With this many rows it takes about half a millisecond to make one.
+# Limits of a snapshot chunk. Encoding the maximum number of rows takes about half a millisecond.
 MAX_CHUNK_ROWS = 256
 MAX_CHUNK_BYTES = 8 * 1024 * 1024
 
-Packer = msgpack.Packer  # one for each value: it must not be shared by threads
+Packer = msgpack.Packer  # not thread-safe, so each call creates its own
 # No request has maps, and no array is longer than a batch: without these limits a few bytes of nested array headers
 # would have msgpack allocate gigabytes.
 unpack_fields = partial(msgpack.unpackb, use_list=False, max_array_len=MAX_BATCH_COMMANDS, max_map_len=0, max_ext_len=0)
@@ -54,25 +54,24 @@ Command = tuple[Any, ...]
 """A command in a batch: (op, \\*arguments)."""
 
 Entry = tuple[bytes, bytes, int, int, int]
-"""A key as results carry it: (key, value, create_revision, mod_revision, version)."""
+"""A key-value entry in a result: (key, value, create_revision, mod_revision, version)."""
 
 
 @direct_members
 class ResultCode(IntEnum):
-    """How a command or query ended. Only OK means that it took effect now or, for a retry, when it was first applied.
+    """The outcome of a command or query. With any code but OK, this attempt had no effect.
 
-    - OK: followed by the values of the operation.
-    - SESSION_UNKNOWN: the session expired, was closed, or never existed; this copy had no effect.
-    - BAD_COMMAND: followed by a text; the command or query is wrong in itself and had no effect.
-    - ALREADY_ANSWERED: the client had said that it has this answer, so the answer was forgotten.
-    - TOO_MANY_UNANSWERED: the session keeps as many answers as it may, or others in the same batch did as much as one
-      entry may; acknowledge some, then retry. No effect.
-    - FORGOTTEN: the changes or keys of so old a revision are not remembered any more; followed by the oldest revision
-      that can be read, and after which all changes are remembered.
-    - FUTURE: there is no such revision yet; followed by the newest.
-    - LEASE_UNKNOWN: a lease has expired, was revoked, or never existed; followed by its id. No effect.
-    - LEASE_EXISTS: the id of a new lease is taken; followed by it. No effect.
-    - KEY_UNKNOWN: a put that keeps the value or the lease of a key that is absent; followed by the key. No effect.
+    - OK: the command took effect, now or in an earlier attempt. Followed by the operation's return values.
+    - SESSION_UNKNOWN: the session expired, was closed, or never existed.
+    - BAD_COMMAND: the command or query is invalid. Followed by an error message.
+    - ALREADY_ANSWERED: the client has acknowledged this result, so it is no longer cached.
+    - TOO_MANY_UNANSWERED: the session's result cache is full, or earlier commands in the batch exhausted the entry's
+      budget. The client should acknowledge results and retry.
+    - FORGOTTEN: the revision has been compacted. Followed by the oldest revision that can be read or watched from.
+    - FUTURE: the revision does not exist yet. Followed by the current revision.
+    - LEASE_UNKNOWN: the lease expired, was revoked, or never existed. Followed by its id.
+    - LEASE_EXISTS: the requested lease id is in use. Followed by that id.
+    - KEY_UNKNOWN: a put tried to keep the value or lease of a key that does not exist. Followed by the key.
     """
 
     OK = 0
@@ -87,15 +86,15 @@ class ResultCode(IntEnum):
     KEY_UNKNOWN = 9
 
 
-class Refused(Exception):
-    """A command that has no effect. `code` and `value`: its result."""
+class Rejected(Exception):
+    """A command or query was rejected without effect. Its result is [`code`, `value`]."""
 
     def __init__(self, code: ResultCode, value: int | bytes) -> None:
         super().__init__(code, value)
         self.code, self.value = code, value
 
 
-# Looking an enum's member up costs more than the comparison; these are on the hot path.
+# Plain integers for the hot path, where an enum lookup would cost more than the comparison.
 _OPEN_SESSION, _SET, _BATCH = int(Op.OPEN_SESSION), int(Op.SET), int(Op.BATCH)
 _first = itemgetter(0)
 
@@ -104,11 +103,11 @@ _first = itemgetter(0)
 
 
 def encode_command(session: int, number: int, acknowledged: int, op: int, *arguments: Any) -> bytes:
-    """One command as log entries carry it.
+    """Validate a command and encode it as the payload of a log entry.
 
-    `session`: id of the client's session (0 only for OPEN_SESSION); `number`: 1, 2, 3.. within the session;
-    `acknowledged`: the client has its answers to all numbers up to and including this one.
-    Raises `CodecError` if a field or an argument is out of its limits.
+    `session` is the client's session id (0 only for OPEN_SESSION), and `number` is the command's sequence number in
+    that session, starting at 1. The client has received all results up to and including `acknowledged`. Raises
+    `CodecError` if a field or argument is invalid.
     """
     op = int(op)
     check_envelope(session, number, acknowledged, op)
@@ -117,29 +116,29 @@ def encode_command(session: int, number: int, acknowledged: int, op: int, *argum
 
 
 def pack_command(session: int, number: int, acknowledged: int, op: int, arguments: Arguments) -> bytes:
-    """Encode a command that has been checked, as `encode_command` does."""
+    """Like `encode_command`, but for a command that has already been validated."""
     packed: bytes = Packer().pack((session, number, acknowledged, op, *arguments))
     return packed
 
 
 def pack_batch(session: int, first: int, acknowledged: int, commands: Sequence[Command]) -> bytes:
-    r"""Encode 1 to `MAX_BATCH_COMMANDS` commands as one, each (op, \*arguments). They have been checked, and have the
-    numbers from `first` on."""
+    """Encode 1 to `MAX_BATCH_COMMANDS` validated commands as a batch, numbered consecutively from `first`."""
     packed: bytes = Packer().pack((session, first, acknowledged, _BATCH, commands))
     return packed
 
 
 def decode_command(data: bytes, level: int = HIGHEST_LEVEL) -> tuple[int, int, int, int, Arguments]:
-    """Return (session, number, acknowledged, op, arguments). `level`: the feature level at which it is executed.
+    """Decode a command at feature level `level` into (session, number, acknowledged, op, arguments).
 
-    Only the envelope is checked, and raises `CodecError`. `op` may be unknown, and `check_arguments` checks the
-    arguments: such a command still belongs to a session, which keeps its answer. The one argument of a BATCH is a tuple
-    of commands, whose arguments are not checked either."""
+    Raises `CodecError` only for an invalid envelope. Unknown ops and invalid arguments are left to `check_arguments`,
+    because such a command still belongs to a session, which caches the rejection. The only argument of a BATCH is a
+    tuple of commands, whose arguments are not validated here either.
+    """
     fields = _unpack_request(data, "command")
     if len(fields) < 4:
         raise CodecError(f"a command has at least 4 fields (session, number, acknowledged, op), not {len(fields)}")
     session, number, acknowledged, op = fields[:4]
-    # Once more what `check_envelope` says, in one expression: nearly all commands are right, and this is done for each.
+    # Fast path: `check_envelope` inlined, because this runs for every command and nearly all are valid.
     if not (
         type(session) is type(number) is type(acknowledged) is type(op) is int
         and session >= 0
@@ -153,12 +152,12 @@ def decode_command(data: bytes, level: int = HIGHEST_LEVEL) -> tuple[int, int, i
 
 
 def _check_batch(first: int, arguments: Arguments, level: int) -> None:
-    """Raise `CodecError` unless this is a batch, its commands' arguments aside."""
+    """Raise `CodecError` if the batch is malformed. The arguments of its commands are not validated."""
     check_count("a batch", arguments, 1, "[command, ...]")
     commands = arguments[0]
     if type(commands) is not tuple or set(map(type, commands)) != {tuple} or () in commands:
         raise CodecError("a batch takes an array of commands, each an array that begins with what it does")
-    # In C, because there are many. Types first: in a set 3.0 equals 3, and a map cannot be looked up in one.
+    # `map` and `set` keep the loops in C. Check types first: in a set 3.0 equals 3, and a dict is unhashable.
     if set(map(type, map(_first, commands))) != {int} or not BATCHED[level].issuperset(map(_first, commands)):
         others = " alone" if level < LEVEL_2 else ", and commands of later versions but for those of sessions"
         raise CodecError(f"a batch takes SET, DELETE and CAS{others}")
@@ -167,7 +166,7 @@ def _check_batch(first: int, arguments: Arguments, level: int) -> None:
 
 
 def columns_of_sets(commands: Sequence[Command]) -> tuple[Sequence[bytes], Sequence[bytes]] | None:
-    """Return (keys, values) of a batch that has only correct SETs, as nearly all have; None: it has something else."""
+    """Return (keys, values) if the batch consists only of valid SETs, which is the common case, or else None."""
     if set(map(len, commands)) != {3}:
         return None
     ops, keys, values = zip(*commands, strict=True)
@@ -182,7 +181,7 @@ def columns_of_sets(commands: Sequence[Command]) -> tuple[Sequence[bytes], Seque
 
 
 def check_envelope(session: Any, number: Any, acknowledged: Any, op: Any) -> None:
-    """Raise `CodecError` unless the four fields that every command has are integers that fit each other."""
+    """Raise `CodecError` unless the four header fields of a command are integers and mutually consistent."""
     check_integer("session", session, 0)
     check_integer("number", number, 0)
     check_integer("acknowledged", acknowledged, 0)
@@ -199,7 +198,7 @@ def check_envelope(session: Any, number: Any, acknowledged: Any, op: Any) -> Non
 
 
 def encode_query(query: int, *arguments: Any) -> bytes:
-    """One query, with the arguments that `zraft.statemachine.query_schema` lists. Raises `CodecError`."""
+    """Validate and encode a query. `Query` lists the arguments. Raises `CodecError` if they are invalid."""
     query = int(query)
     parse_query(query, arguments)
     packed: bytes = Packer().pack((query, *arguments))
@@ -207,7 +206,7 @@ def encode_query(query: int, *arguments: Any) -> bytes:
 
 
 def decode_query(data: bytes) -> tuple[int, Arguments]:
-    """Return (query, arguments), as `parse_query` gives them. Raises `CodecError`."""
+    """Decode and validate a query, returning (query, parsed arguments). Raises `CodecError` if it is invalid."""
     fields = _unpack_request(data, "query")
     if not fields or type(fields[0]) is not int:
         raise CodecError("a query begins with an integer that says what it reads")
@@ -215,8 +214,7 @@ def decode_query(data: bytes) -> tuple[int, Arguments]:
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the `end` of the range from `prefix` that holds exactly the keys with this prefix; None: up to the last
-    key."""
+    """Return the exclusive end of the range of keys that start with `prefix`, or None if it is unbounded."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 
@@ -225,7 +223,7 @@ def prefix_end(prefix: bytes) -> bytes | None:
 
 
 def encode_result(code: int, *values: object) -> bytes:
-    """Encode the answer to one command or query."""
+    """Encode the result of one command or query."""
     packed: bytes = Packer().pack((code, *values))
     return packed
 
@@ -233,32 +231,35 @@ def encode_result(code: int, *values: object) -> bytes:
 _SMALL_REVISION, _LARGE_REVISION = 1 << 16, 1 << 32
 _REVISION = Struct(">HBI")
 _REVISION_HEAD = (0x9200, 0xCE)  # [0, unsigned integer of 32 bits]
-_WIDE_REVISION = Struct(">HBQ")  # a restored cluster has no others
+_WIDE_REVISION = Struct(">HBQ")  # all revisions of a restored cluster need 64 bits
 _WIDE_REVISION_HEAD = (0x9200, 0xCF)
 
 
 def encode_revision(revision: int) -> bytes:
-    """Encode the answer to a set, as `encode_result(OK, revision)` does."""
+    """Encode the result of a SET. Equivalent to `encode_result(OK, revision)`."""
     if _SMALL_REVISION <= revision < _LARGE_REVISION:
-        return _REVISION.pack(*_REVISION_HEAD, revision)  # quicker than a `Packer` for a single number
+        return _REVISION.pack(*_REVISION_HEAD, revision)  # faster than a `Packer` for a single number
     return encode_result(ResultCode.OK, revision)
 
 
 def encode_revisions(first: int, count: int) -> list[bytes]:
-    """Encode the answers to `count` sets, with the revisions from `first` on."""
+    """Encode the results of `count` SETs with consecutive revisions starting at `first`."""
     if _SMALL_REVISION <= first < _LARGE_REVISION - count:
         pack, (head, kind) = _REVISION.pack, _REVISION_HEAD
     elif first >= _LARGE_REVISION:
         pack, (head, kind) = _WIDE_REVISION.pack, _WIDE_REVISION_HEAD
     else:
         return [encode_result(ResultCode.OK, revision) for revision in range(first, first + count)]
-    # Encoded without msgpack, because there are many.
+    # `struct` is faster than one msgpack call per result.
     return [pack(head, kind, revision) for revision in range(first, first + count)]
 
 
 def decode_revisions(results: Sequence[bytes]) -> Sequence[int]:
-    """Return the revisions, if all results are as `encode_revisions` makes them above 65,535. Otherwise return none:
-    then `decode_result` is needed."""
+    """Decode many SET results at once and return their revisions.
+
+    This fast path requires revisions above 65,535 that all have the same encoded width. For any other results it
+    returns an empty sequence, and the caller must fall back to `decode_result`.
+    """
     sizes = set(map(len, results))
     if sizes == {_REVISION.size}:
         layout, (head, kind) = _REVISION, _REVISION_HEAD
@@ -271,45 +272,44 @@ def decode_revisions(results: Sequence[bytes]) -> Sequence[int]:
 
 
 def batch_results(result: tuple[Any, ...], count: int) -> Sequence[bytes]:
-    """Return the results of the `count` commands of a batch from the batch's own result, which is OK. Raises
-    `CodecError`."""
+    """Split the result of a successful batch into `count` encoded results. Raises `CodecError` if malformed."""
     if len(result) < 2 or type(result[1]) is not tuple or len(result[1]) != count:
-        raise CodecError(f"not the results of {count} commands")
+        raise CodecError(f"expected the results of {count} commands")
     if set(map(type, result[1])) != {bytes}:
-        raise CodecError("a result that is no bytes")
+        raise CodecError("each result in a batch must be bytes")
     return result[1]
 
 
 def decode_result(data: bytes) -> tuple[Any, ...]:
-    """Return (code, \\*values); arrays within come as tuples, so an entry is an `Entry`. Raises `CodecError`.
+    """Decode a result into its code and values, with arrays as tuples. Raises `CodecError` if it is malformed.
 
-    A code that is not in `ResultCode` is handed on: it is one of a newer version.
+    A code that is not in `ResultCode` is passed through, because it may come from a newer version.
     """
     try:
         fields = msgpack.unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
-    except Exception as error:  # msgpack has no common base for what damaged bytes raise
+    except Exception as error:  # msgpack's decoding errors have no common base class
         raise CodecError(f"not a result: {_reason(error)}") from error
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
         raise CodecError("not a result: expected an array that begins with an integer code")
     return fields
 
 
-# ---- pieces of a snapshot ----------------------------------------------------------------------------------------
+# ---- snapshot chunks ---------------------------------------------------------------------------------------------
 
 
 def encode_chunk(kind: int, *fields: object) -> bytes:
-    """Encode one piece of a snapshot. Equal fields give equal bytes."""
+    """Encode one snapshot chunk deterministically."""
     packed: bytes = msgpack.packb((kind, *fields))
     return packed
 
 
 def decode_chunk(data: bytes) -> tuple[Any, ...]:
-    """Return (kind, \\*fields), the fields unchecked; arrays within come as tuples. Raises `CodecError`."""
+    """Decode a snapshot chunk into its kind and unvalidated fields. Raises `CodecError` if it is malformed."""
     if len(data) > MAX_CHUNK_BYTES:
         raise CodecError(f"{len(data)} bytes; the limit is {MAX_CHUNK_BYTES}")
     try:
         fields = msgpack.unpackb(data, use_list=False, max_array_len=MAX_CHUNK_ROWS, max_map_len=0, max_ext_len=0)
-    except Exception as error:  # msgpack has no common base for what damaged bytes raise
+    except Exception as error:  # msgpack's decoding errors have no common base class
         raise CodecError(_reason(error)) from error
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
         raise CodecError("expected an array that begins with an integer")
@@ -320,8 +320,8 @@ def _unpack_request(data: bytes, what: str) -> tuple[Any, ...]:
     try:
         fields = unpack_fields(data)
     except MemoryError:
-        raise  # a problem of this node: on others the same bytes are accepted
-    except Exception as error:  # msgpack has no common base for what damaged bytes raise
+        raise  # local to this node, so it must not become a replicated result
+    except Exception as error:  # msgpack's decoding errors have no common base class
         raise CodecError(f"not a {what}: {_reason(error)}") from error
     if type(fields) is not tuple:
         raise CodecError(f"not a {what}: expected an array, not {type(fields).__name__}")

@@ -1,4 +1,4 @@
-"""What each command adds to a write set, and answers. `zraft.statemachine.command_schema` has their arguments."""
+"""Command handlers. Each stages its changes in a write set and returns the values of the command's result."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from copy import copy
 from typing import Any
 
 from zraft.statemachine.capacity import Capacity
-from zraft.statemachine.codec import Refused, ResultCode
+from zraft.statemachine.codec import Rejected, ResultCode
 from zraft.statemachine.command_schema import Op
 from zraft.statemachine.leases import Lease
-from zraft.statemachine.limits import TooMuch
+from zraft.statemachine.limits import LimitExceeded
 from zraft.statemachine.txn_executor import execute
 from zraft.statemachine.txn_schema import Field, Transaction
 from zraft.statemachine.view import field_of
-from zraft.statemachine.write_set import Step, Together, WriteSet
+from zraft.statemachine.write_set import AtomicChanges, Step, WriteSet
 
 Values = tuple[Any, ...]
-"""What follows the code OK in a result."""
+"""The values that follow the OK code in a result."""
 
 
-class NoCapacity(Exception):
-    """This entry cannot take the command, or the session its answer. The client may send it again."""
+class RetryLater(Exception):
+    """The entry's budget is exhausted or the session's result cache is full. The client may retry the command."""
 
 
 def _delete(writes: WriteSet, key: bytes) -> Values:
-    with Together(writes) as changes:
-        was_there = changes.delete(key) is not None
-    return was_there, writes.revision
+    with AtomicChanges(writes) as changes:
+        existed = changes.delete(key) is not None
+    return existed, writes.revision
 
 
 def _cas(writes: WriteSet, key: bytes, expected: bytes | None, new: bytes) -> Values:
@@ -41,8 +41,8 @@ def _transact(writes: WriteSet, *fields: Any) -> Values:
     transaction = Transaction(*fields)
     holds, results = _within_capacity(writes, lambda capacity: execute(writes, transaction, capacity))
     if not writes.revision and not any(transaction):
-        # The etcd gateway sends an empty transaction to leave revision 0, which etcd clients take for "no revision".
-        # At feature level 2 the raising of the level has done so.
+        # The etcd gateway sends an empty transaction to advance past revision 0, which etcd clients treat as "no
+        # revision". At feature level 2, raising the level has already advanced it.
         writes.revision = 1
         writes.steps.append(Step(1, 1, (), (), ()))
     return writes.revision, holds, results
@@ -50,7 +50,7 @@ def _transact(writes: WriteSet, *fields: Any) -> Values:
 
 def _grant(writes: WriteSet, lease_id: int, ttl_ms: int, auto_revoke: bool = False) -> Values:
     if lease_id and writes.has_lease(lease_id):
-        raise Refused(ResultCode.LEASE_EXISTS, lease_id)
+        raise Rejected(ResultCode.LEASE_EXISTS, lease_id)
     lease_id = lease_id or writes.new_lease_id()
     writes.leases[lease_id] = Lease(ttl_ms, writes.now_ms + ttl_ms, auto_revoke)
     return lease_id, ttl_ms, writes.revision
@@ -68,32 +68,35 @@ def _renew(writes: WriteSet, lease_ids: tuple[int, ...]) -> Values:
 
 def _revoke(writes: WriteSet, lease_id: int) -> Values:
     if writes.find_lease(lease_id) is None:
-        raise Refused(ResultCode.LEASE_UNKNOWN, lease_id)
-    _within_capacity(writes, lambda capacity: writes.end_lease(lease_id, capacity))
+        raise Rejected(ResultCode.LEASE_UNKNOWN, lease_id)
+    _within_capacity(writes, lambda capacity: writes.revoke_lease(lease_id, capacity))
     return (writes.revision,)
 
 
-def _forget(writes: WriteSet, revision: int) -> Values:
+def _compact_history(writes: WriteSet, revision: int) -> Values:
     if revision <= writes.oldest:
-        raise Refused(ResultCode.FORGOTTEN, writes.oldest)
+        raise Rejected(ResultCode.FORGOTTEN, writes.oldest)
     if revision > writes.revision:
-        raise Refused(ResultCode.FUTURE, writes.revision)
+        raise Rejected(ResultCode.FUTURE, writes.revision)
     writes.oldest = revision
     return (writes.revision,)
 
 
 def _within_capacity(writes: WriteSet, act: Callable[[Capacity], Any]) -> Any:
-    """Do something that is limited in one entry. If it exceeds a limit, it is refused for good only if it comes first:
-    otherwise the answer would depend on the commands before it in its batch."""
+    """Run `act` against the entry's remaining budget.
+
+    Exceeding a limit is a permanent rejection only if the full budget was available. Otherwise it raises the retryable
+    `RetryLater`, so that a command's result does not depend on how it was batched.
+    """
     if writes.capacity is None:
-        raise NoCapacity
+        raise RetryLater
     capacity = copy(writes.capacity)
     try:
         result = act(capacity)
-    except TooMuch:
+    except LimitExceeded:
         if writes.capacity.is_untouched:
             raise
-        raise NoCapacity from None
+        raise RetryLater from None
     writes.capacity = capacity
     return result
 
@@ -105,6 +108,6 @@ EFFECTS: dict[int, Callable[..., Values]] = {
     Op.GRANT: _grant,
     Op.RENEW: _renew,
     Op.REVOKE: _revoke,
-    Op.FORGET: _forget,
+    Op.FORGET: _compact_history,
 }
-"""Each takes the arguments that `commands.check_arguments` returns. A SET is executed by `StateMachine` itself."""
+"""Handlers by op, called with the output of `check_arguments`. `StateMachine` executes SET itself."""

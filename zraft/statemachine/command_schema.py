@@ -1,6 +1,6 @@
-"""The numbers and arguments of commands. `zraft.statemachine.command_handlers` executes them.
+"""Command op codes and argument validation. `command_handlers` executes the commands.
 
-The texts here are part of the replicated state, as those of `zraft.statemachine.limits` are: none may ever change.
+The error messages are replicated state and must never change (see `limits`).
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from zraft.statemachine.limits import (
     check_cas,
     check_count,
     check_integer,
-    check_key_alone,
     check_no_arguments,
     check_set,
+    check_single_key,
     unknown_command,
     unknown_level_2_command,
 )
@@ -30,11 +30,12 @@ from zraft.statemachine.txn_schema import check_lease, parse_transaction
 
 @direct_members
 class Op(IntEnum):
-    """What a command does.
+    """The op code of a command.
 
-    OPEN_SESSION carries session 0 and number 0, because it makes the session. A BATCH has several other commands, each
-    with the next number, and with an effect and an answer of its own. Those after BATCH are valid from feature level 2
-    on."""
+    OPEN_SESSION carries session 0 and number 0, because the session does not exist yet. A BATCH contains consecutively
+    numbered commands, each with its own effect and result. FORGET compacts the history. The ops after BATCH require
+    feature level 2.
+    """
 
     OPEN_SESSION = 1
     CLOSE_SESSION = 2
@@ -52,12 +53,14 @@ class Op(IntEnum):
 _LEVEL_2_OPS = frozenset(map(int, (Op.TRANSACTION, Op.GRANT, Op.RENEW, Op.REVOKE, Op.FORGET)))
 _BATCHED = frozenset(map(int, (Op.SET, Op.DELETE, Op.CAS)))
 BATCHED = {LEVEL_1: _BATCHED, LEVEL_2: _BATCHED | _LEVEL_2_OPS, LEVEL_3: _BATCHED | _LEVEL_2_OPS}
-"""Feature level -> the commands that a batch may have."""
+"""The ops that a batch may contain, by feature level."""
 
 
 def check_arguments(op: int, arguments: Arguments, level: int = HIGHEST_LEVEL) -> Arguments:
-    """Return the arguments of command `op`, those of a transaction as a `Transaction`. Raises `CodecError` unless their
-    number, types and sizes are correct, and the command is valid at this feature level."""
+    """Validate and return the arguments of a command. Those of a transaction are parsed into a `Transaction`.
+
+    Raises `CodecError` if their count, types or sizes are wrong, or if `op` is unknown at this feature level.
+    """
     check = _ARGUMENT_CHECKS.get(op)
     if check is None or (op in _LEVEL_2_OPS and level < LEVEL_2):
         raise unknown_command(op) if level < LEVEL_2 else unknown_level_2_command(op)
@@ -91,7 +94,7 @@ def _check_revoke(arguments: Arguments) -> None:
     check_lease(arguments[0])
 
 
-def _check_forget(arguments: Arguments) -> None:
+def _check_compact_history(arguments: Arguments) -> None:
     check_count("forget", arguments, 1, "revision")
     check_integer("revision", arguments[0], 0, MAX_SIGNED)
 
@@ -100,11 +103,11 @@ _ARGUMENT_CHECKS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Op.OPEN_SESSION: check_no_arguments,
     Op.CLOSE_SESSION: check_no_arguments,
     Op.SET: check_set,
-    Op.DELETE: check_key_alone,
+    Op.DELETE: check_single_key,
     Op.CAS: check_cas,
     Op.TRANSACTION: parse_transaction,
     Op.GRANT: _check_grant,
     Op.RENEW: _check_renew,
     Op.REVOKE: _check_revoke,
-    Op.FORGET: _check_forget,
+    Op.FORGET: _check_compact_history,
 }

@@ -1,7 +1,7 @@
 """An index of the holders and waiters of every lock, so that lock operations need not scan a key range.
 
 A contender for `NAME` is a key `NAME/LEASE` that is attached to that lease (see `zraft/recipes/acquisition.py`). The
-index is derived from the records: it is in no snapshot, and no log entry depends on it.
+index is derived from the records: it is not stored in snapshots, and no log entry depends on it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zraft.statemachine.txn_schema import Field
 MAX_LISTED = 4096
 
 Contender = tuple[int, bytes]
-"""Create revision and key."""
+"""A lock holder or waiter: (create revision, key)."""
 
 
 def name_of(key: bytes, lease: int) -> bytes | None:
@@ -39,35 +39,38 @@ class Contenders:
     def remove(self, key: bytes, record: bytes) -> None:
         name = name_of(key, lease_of(record))
         if name is not None:
-            line = self.by_name[name]
-            del line[bisect_left(line, _contender(key, record))]
-            if not line:
+            queue = self.by_name[name]
+            del queue[bisect_left(queue, _contender(key, record))]
+            if not queue:
                 del self.by_name[name]
 
     def oldest(self, records: Mapping[bytes, bytes], name: bytes, limit: int) -> tuple[list[FullEntry], int]:
-        """Answer the query CONTENDERS: the first entries, as far as they fit into a response, and the total."""
-        line: Sequence[Contender] = self.by_name.get(name, ())
+        """Execute a CONTENDERS query: return the oldest entries that fit into a response, and the total count."""
+        queue: Sequence[Contender] = self.by_name.get(name, ())
         entries, size_bytes = [], 0
-        for _, key in line[: min(limit, MAX_LISTED)]:
+        for _, key in queue[: min(limit, MAX_LISTED)]:
             size_bytes += len(key) + len(records[key])
             if size_bytes > MAX_ANSWER_BYTES:
                 break
             entries.append(full_entry_of(key, records[key]))
-        return entries, len(line)
+        return entries, len(queue)
 
     def position(
         self, records: Mapping[bytes, bytes], key: bytes, skip: bytes | None
     ) -> tuple[int, int, FullEntry | None] | None:
-        """Answer the query POSITION: the numbers of contenders ahead of and behind `key`, and the nearest one ahead
-        whose value is not `skip`. Returns None if `key` is not a contender."""
+        """Execute a POSITION query, or return None if `key` is not a contender.
+
+        Returns the number of contenders ahead of `key`, the number behind it, and the nearest one ahead whose value is
+        not `skip`.
+        """
         record = records.get(key)
         if record is None or (name := name_of(key, lease_of(record))) is None:
             return None
-        line = self.by_name[name]
-        ahead = bisect_left(line, _contender(key, record))
-        earlier = (line[index][1] for index in reversed(range(ahead)))
+        queue = self.by_name[name]
+        ahead = bisect_left(queue, _contender(key, record))
+        earlier = (queue[index][1] for index in reversed(range(ahead)))
         entries = (full_entry_of(other, records[other]) for other in earlier if value_of(records[other]) != skip)
-        return ahead, len(line) - ahead - 1, next(entries, None)
+        return ahead, len(queue) - ahead - 1, next(entries, None)
 
 
 def _contender(key: bytes, record: bytes) -> Contender:

@@ -1,4 +1,4 @@
-"""What the state machine holds of keys and leases, as commands and queries read it."""
+"""The key and lease data that commands and queries read."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ class Contents:
     """All keys with their records, and all leases.
 
     - `revision`: starts at 0 and grows with every command that changes a key;
-    - `level`: the feature level, which says which commands are valid;
-    - `last_id`: the latest session or lease id, counted from the history's epoch; 0 in a history without an epoch,
-      where ids follow from the log index;
-    - `oldest`: the oldest revision that may be read. It follows from the log alone, while the history of a node may not
-      reach so far back.
+    - `level`: the feature level, which determines which commands are valid;
+    - `last_id`: the latest session or lease id, counted from the cluster's epoch; 0 if there is no epoch, in which
+      case ids are derived from the log index;
+    - `oldest`: the compaction revision, below which reads are rejected. It is the same on all nodes, but a node's own
+      history may not reach back that far.
     """
 
     def __init__(self) -> None:
@@ -23,8 +23,7 @@ class Contents:
         self.level = 1
         self.last_id = 0
         self.oldest = 0
-        # Not one sorted dictionary: giving a present key another value is the common case, and must not cost more
-        # than it does in a plain dictionary.
+        # Not a SortedDict: overwriting an existing key is the common case and must be as fast as in a plain dict.
         self.records: dict[bytes, bytes] = {}  # see `zraft.statemachine.record`
         self.order: SortedList[bytes] = SortedList()
         self.leases = Leases()

@@ -1,9 +1,9 @@
-"""The latest changes of the keys, in order, for clients that watch.
+"""The history of recent key changes, which serves watches and reads at past revisions.
 
-The newest are part of a snapshot, so that a node that has just loaded one can answer a client which another node has
-served before. How many these are follows from the log alone. Beyond them a node remembers what it has applied itself.
+Snapshots include the newest changes, so that a watch can resume on a node that has just loaded one. How many they
+include depends only on the log. A node also retains older changes that it applied itself, up to a memory limit.
 
-From feature level 2 on the replaced records are kept, too, so that the keys can be read as they were.
+From feature level 2 on, the history also keeps the replaced records, which reads at past revisions need.
 """
 
 from __future__ import annotations
@@ -21,46 +21,49 @@ from zraft.statemachine.record import FullEntry, create_revision_and_version_of,
 from zraft.statemachine.write_set import Step
 
 HISTORY_BYTES = 32 * 1024 * 1024
-"""How much memory the history may take, unless the node's config says otherwise."""
+"""The default memory limit of the history."""
 
 SAVED_WEIGHT = 2 * 1024 * 1024
-"""How many bytes of changes a snapshot holds at least."""
+"""A snapshot includes the newest runs of changes until their total `Run.weight` reaches this value."""
 
 SAVED_REPLACED_BYTES = 2 * 1024 * 1024
-"""How many bytes of replaced records a snapshot holds at most."""
+"""The maximum total size of the replaced records in a snapshot."""
 
 MAX_WEIGHT = 128 * 1024
-"""What one entry counts at most for that: a few large values must not push all other changes out of a snapshot."""
+"""Caps `Run.weight`, so that a few large values cannot push all other changes out of a snapshot."""
 
-# How many changes are looked at for one answer, and how many bytes of them are returned.
+# Limits per watch response: the number of changes scanned, and the bytes returned.
 MAX_LOOKED_AT = 4096
-MAX_TOLD_BYTES = 256 * 1024
+MAX_WATCH_BYTES = 256 * 1024
 
-_MOST_TAKEN_BYTES = MAX_CHUNK_BYTES * 7 // 8
-"""Of keys and records in one piece of a snapshot. The rest is for what msgpack adds."""
+_MAX_CHUNK_PAYLOAD_BYTES = MAX_CHUNK_BYTES * 7 // 8
+"""The maximum size of the keys and records in one snapshot chunk, leaving room for msgpack overhead."""
 
 SLACK_BYTES = 64 * 1024
-"""The history may exceed its limit by this, so that it need not forget something with every entry."""
+"""How far the history may exceed its memory limit, so that eviction need not run for every entry."""
 
-# What an entry and each of its changes count in addition to the command, for the objects in memory.
+# Estimated memory overhead per entry and per change, in addition to the size of the command.
 _ENTRY_BYTES = 256
 _CHANGE_BYTES = 128
 
 Change = tuple[bytes, bytes | None, int, int, int]
-"""As results carry it: (key, value or None if it was deleted, revision, create_revision, version); the last two are 0
-if it was deleted."""
+"""A change in a result: (key, value, revision, create_revision, version).
+
+For a deletion, the value is None and the last two fields are 0.
+"""
 
 FullChange = tuple[bytes, bytes | None, int, int, int, int, FullEntry | None]
-"""The same with the lease, 0 if there is none, and what the key was before, if that was asked for and is known."""
+"""A `Change` followed by the lease id (or 0) and the previous entry (if requested and available)."""
 
 
 class Run(NamedTuple):
-    """Changes by one log entry. Each has a revision of its own, from `first` to `last`, or all share one.
+    """A run of changes made by one log entry. They have consecutive revisions `first` to `last`, or share one.
 
-    - `records`: after the changes; b"": the key was deleted;
-    - `replaced`: before the changes; None: the key was absent. It is () where they are not known;
-    - `size_bytes`: decides which runs a snapshot holds, so it follows from the log alone;
-    - `replaced_bytes`: of `replaced`, which count in memory."""
+    - `records`: the new records, with b"" for a deleted key;
+    - `replaced`: the old records, with None for a key that did not exist; empty if they are unavailable;
+    - `size_bytes`: determines which runs a snapshot includes, so it must depend only on the log;
+    - `replaced_bytes`: the size of `replaced`, which counts toward the memory limit.
+    """
 
     first: int
     last: int
@@ -79,28 +82,30 @@ class Run(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """How much the run counts where it is decided what a snapshot holds."""
+        """How much the run counts toward a snapshot's history budget, `SAVED_WEIGHT`."""
         return min(self.size_bytes, MAX_WEIGHT)
 
 
 class ChangeBatch(NamedTuple):
-    """Changes in order. All changes up to `revision` were looked at, and those that were asked for are among these."""
+    """The changes that match a watch, in order and complete up to `revision`."""
 
     changes: list[Change] | list[FullChange]
     revision: int
 
 
 _ALL = Details()
-_GONE = Run(0, 0, (), (), (), 0, 0)
+_EVICTED = Run(0, 0, (), (), (), 0, 0)
 _last = itemgetter(Run._fields.index("last"))
 _new = tuple.__new__
 
 
 def runs_of(steps: Sequence[Step], command_bytes: int, keeps_replaced: bool) -> list[Run]:
-    """Return the runs of a write set: one for each series of changes with a revision each, and for each step whose
-    changes share one. `command_bytes`: the size of the entry's command."""
+    """Convert the steps of a write set into history runs. `command_bytes` is the size of the entry's command.
+
+    Adjacent steps with one revision per change are merged. A step whose changes share a revision is its own run.
+    """
     if len(steps) > 1:
-        steps = list(_series_of(steps))
+        steps = list(_merge_steps(steps))
     runs = []
     for first, last, keys, replaced, records in steps:
         size_bytes = command_bytes + _ENTRY_BYTES + _CHANGE_BYTES * len(keys)
@@ -110,10 +115,10 @@ def runs_of(steps: Sequence[Step], command_bytes: int, keeps_replaced: bool) -> 
     return runs
 
 
-def _series_of(steps: Sequence[Step]) -> Iterator[Step]:
-    """Join the steps that follow each other and whose changes have a revision each."""
-    for are_apart, series in groupby(steps, is_apart):
-        if are_apart:
+def _merge_steps(steps: Sequence[Step]) -> Iterator[Step]:
+    """Merge adjacent steps that have one revision per change."""
+    for distinct_revisions, series in groupby(steps, has_distinct_revisions):
+        if distinct_revisions:
             firsts, lasts, *columns = zip(*series, strict=True)
             keys, replaced, records = [tuple(chain.from_iterable(column)) for column in columns]
             yield Step(firsts[0], lasts[-1], keys, replaced, records)
@@ -121,25 +126,25 @@ def _series_of(steps: Sequence[Step]) -> Iterator[Step]:
             yield from series
 
 
-def is_apart(step: Step | Run) -> bool:
-    """Whether each of these changes has a revision of its own."""
+def has_distinct_revisions(step: Step | Run) -> bool:
+    """Whether each change in the step has its own revision."""
     return step.last - step.first + 1 == len(step.keys)
 
 
 def bytes_of(records: Sequence[bytes | None]) -> int:
-    """Return the size of these records, some of which may be absent."""
+    """Return the total size of the records, skipping None."""
     if len(records) == 1:
         return len(records[0] or b"")
     return sum(map(len, filter(None, records)))
 
 
-def _parts_of(run: Run) -> Iterator[Run]:
+def _split_run(run: Run) -> Iterator[Run]:
     """Split a run into parts that fit into the rows of a snapshot. All but the first have size 0."""
     first, last, keys, records, replaced, size_bytes, _ = run
-    are_apart = last > first
+    distinct_revisions = last > first
     for at in range(0, len(keys), MAX_CHUNK_ROWS):
         rows = slice(at, at + MAX_CHUNK_ROWS)
-        revisions = (first + at, min(last, first + at + MAX_CHUNK_ROWS - 1)) if are_apart else (first, last)
+        revisions = (first + at, min(last, first + at + MAX_CHUNK_ROWS - 1)) if distinct_revisions else (first, last)
         yield Run(*revisions, keys[rows], records[rows], replaced[rows], 0 if at else size_bytes, 0)
 
 
@@ -156,16 +161,17 @@ def joined(run: Run, rest: Run) -> Run:
 class History:
     """All changes after revision `begin`.
 
-    - `readable`: all replaced records of the changes after it are known;
-    - `added_bytes`: the size of all runs that were ever added;
-    - `most_bytes`: how much of this node's memory the history may take."""
+    - `readable`: the revision after which all replaced records are available;
+    - `added_bytes`: the cumulative size of all runs ever added;
+    - `max_bytes`: the memory limit on this node.
+    """
 
-    def __init__(self, begin: int = 0, most_bytes: int | None = None) -> None:
+    def __init__(self, begin: int = 0, max_bytes: int | None = None) -> None:
         self.begin = self.readable = begin
         self.added_bytes = 0
-        self.most_bytes = HISTORY_BYTES if most_bytes is None else most_bytes
-        self._free_bytes = self.most_bytes + SLACK_BYTES
-        # A list whose first elements are gone, not a deque: a client that lags behind begins anywhere in it.
+        self.max_bytes = HISTORY_BYTES if max_bytes is None else max_bytes
+        self._free_bytes = self.max_bytes + SLACK_BYTES
+        # A list with a head offset instead of a deque, because a lagging watcher needs random access.
         self._runs: list[Run] = []
         self._head = 0
 
@@ -173,7 +179,7 @@ class History:
         return len(self._runs) - self._head
 
     def add(self, run: Run) -> None:
-        """Add the newest run, and forget old ones if there is no more room."""
+        """Append a run, evicting old ones if the memory limit is exceeded."""
         _, last, keys, _, replaced, size_bytes, replaced_bytes = run
         self._runs.append(run)
         if keys and not replaced:
@@ -181,11 +187,13 @@ class History:
         self.added_bytes += size_bytes
         self._free_bytes -= size_bytes + replaced_bytes
         if self._free_bytes < 0:
-            self._forget_oldest()
+            self._evict_oldest()
 
-    def _forget_oldest(self) -> None:
-        """Forget the oldest runs: several at a time, which takes little longer than one. The newest stays, however
-        large: a watcher that keeps up needs it."""
+    def _evict_oldest(self) -> None:
+        """Evict the oldest runs, several at a time to amortize the cost.
+
+        The newest run is kept regardless of its size, because even an up-to-date watcher needs it.
+        """
         head = self._head
         newest = len(self._runs) - 1
         while self._free_bytes < SLACK_BYTES and head < newest:
@@ -196,7 +204,7 @@ class History:
             self._drop(head)
 
     def forget(self, through: int) -> None:
-        """Forget the changes up to that revision."""
+        """Drop the changes up to and including revision `through`."""
         if through > self.begin:
             self.begin = through
             head = bisect_right(self._runs, through, self._head, key=_last)
@@ -210,7 +218,7 @@ class History:
             del runs[:head]
             head = 0
         else:
-            runs[self._head : head] = [_GONE] * (head - self._head)
+            runs[self._head : head] = [_EVICTED] * (head - self._head)
         self._head = head
 
     def since(
@@ -222,22 +230,22 @@ class History:
         details: Details | None = None,
         oldest: int = 0,
     ) -> ChangeBatch:
-        """Return what was changed after `revision`, which is at least `begin`, in the keys from `start` to before `end`
-        (None: to the last key).
+        """Return the changes to keys in [start, end) after `revision`, which must be at least `begin`.
 
-        `present`: the store's revision. `details`: which changes to return, as a `FullChange`; None: all, as a
-        `Change`. `oldest`: entries from before that revision are left out.
+        `present` is the store's current revision. With `details`, changes are filtered and returned as `FullChange`;
+        otherwise all are returned as `Change`. Previous entries are omitted for changes up to revision `oldest`.
 
-        At most `MAX_LOOKED_AT` changes are looked at, and about `MAX_TOLD_BYTES` returned, but at least one if there is
-        any, and all changes of a revision or none."""
+        One call scans about `MAX_LOOKED_AT` changes and returns about `MAX_WATCH_BYTES` at most. The first matching
+        change is returned regardless of its size, and a revision is never split.
+        """
         changes: list[Any] = []
-        left_bytes, left = MAX_TOLD_BYTES, MAX_LOOKED_AT
+        left_bytes, left = MAX_WATCH_BYTES, MAX_LOOKED_AT
         if revision >= present:
             return ChangeBatch(changes, revision)
-        alone = start if end == start + b"\0" else None
+        single_key = start if end == start + b"\0" else None
         for run in self._runs_since(revision):
             keys = run.keys
-            if alone is None or alone in keys:
+            if single_key is None or single_key in keys:
                 for at, number in enumerate(run.revisions):
                     key = keys[at]
                     if number <= revision or key < start or (end is not None and key >= end):
@@ -245,43 +253,44 @@ class History:
                     change = change_of(run, at, number, details or _ALL, oldest)
                     if change is None:
                         continue
-                    left_bytes -= _told_bytes(change)
+                    left_bytes -= _response_bytes(change)
                     if left_bytes < 0 and changes and changes[-1][2] != number:
                         return ChangeBatch(changes, number - 1)
                     changes.append(change if details else change[:5])
-            left -= len(keys) or 1  # a revision without changes, as the first one is at feature level 2
+            left -= len(keys) or 1  # a run can be empty, like the one that raises the feature level
             if left <= 0:
                 return ChangeBatch(changes, run.last)
         return ChangeBatch(changes, present)
 
     def replaced_since(self, revision: int, start: bytes, end: bytes | None) -> dict[bytes, bytes | None]:
-        """Return the records as of `revision`, which is at least `begin`, of the keys in a range that were changed
-        after it."""
-        then: dict[bytes, bytes | None] = {}
-        alone = start if end == start + b"\0" else None
+        """Return the records at `revision` of the keys in [start, end) that have changed since.
+
+        `revision` must be at least `begin`.
+        """
+        old_records: dict[bytes, bytes | None] = {}
+        single_key = start if end == start + b"\0" else None
         for run in self._runs_since(revision, len(self._runs)):
-            if alone is not None and alone not in run.keys:
+            if single_key is not None and single_key not in run.keys:
                 continue
             skipped = 0 if run.first > revision else revision - run.first + 1
             for key, old in islice(zip(run.keys, run.replaced, strict=True), skipped, None):
                 if key >= start and (end is None or key < end):
-                    then.setdefault(key, old)
-        return then
+                    old_records.setdefault(key, old)
+        return old_records
 
-    def _runs_since(self, revision: int, most: int | None = None) -> Sequence[Run]:
-        """Return the runs from the one with the next change on: `most` of them; None: as many as are looked at at
-        once."""
+    def _runs_since(self, revision: int, limit: int | None = None) -> Sequence[Run]:
+        """Return up to `limit` runs (by default `MAX_LOOKED_AT`), starting at the first change after `revision`."""
         runs = self._runs
-        position = len(runs) - 1  # a client that keeps up needs only the newest
+        position = len(runs) - 1  # an up-to-date watcher needs only the newest run
         if runs[position].first > revision + 1:
             position = bisect_right(runs, revision, self._head, key=_last)
-        return runs[position : position + (MAX_LOOKED_AT if most is None else most)]
+        return runs[position : position + (MAX_LOOKED_AT if limit is None else limit)]
 
     def _from_newest(self) -> Iterator[Run]:
         return islice(reversed(self._runs), len(self))
 
     def keys_since(self, revision: int) -> list[bytes]:
-        """Return the keys of all remembered changes after `revision`, which is that of the last change of an entry."""
+        """Return the keys of all retained changes after `revision`, which must be the last revision of a log entry."""
         keys: list[bytes] = []
         for run in self._from_newest():
             if run.first <= revision:
@@ -290,9 +299,11 @@ class History:
         return keys
 
     def saved(self) -> deque[Run]:
-        """Return the runs that a snapshot holds, the oldest first: the newest that together weigh `SAVED_WEIGHT`, in
-        parts of at most `MAX_CHUNK_ROWS` changes. The newest of them have their replaced records, up to
-        `SAVED_REPLACED_BYTES`."""
+        """Return the runs to include in a snapshot, oldest first.
+
+        These are the most recent runs up to a total weight of `SAVED_WEIGHT`, split into parts of at most
+        `MAX_CHUNK_ROWS` changes. Only the newest `SAVED_REPLACED_BYTES` of replaced records are included.
+        """
         left, left_replaced = SAVED_WEIGHT, SAVED_REPLACED_BYTES
         newest: deque[Run] = deque()
         for run in self._from_newest():
@@ -302,16 +313,16 @@ class History:
             left_replaced -= run.replaced_bytes
             if left_replaced < 0:
                 run = run._replace(replaced=())
-            newest.extendleft(reversed(list(_parts_of(run))) if len(run.keys) > MAX_CHUNK_ROWS else (run,))
+            newest.extendleft(reversed(list(_split_run(run))) if len(run.keys) > MAX_CHUNK_ROWS else (run,))
         return newest
 
     def load(self, runs: Sequence[Run]) -> None:
-        """Add the runs of another machine that follow `begin`."""
+        """Append runs from a snapshot. They must start right after `begin`."""
         for run in runs:
             self.add(run)
 
     def discard(self, count: int) -> int:
-        """Free about `count` changes of a history that is not needed any more. Returns how many were freed."""
+        """Free about `count` changes of a discarded history, and return the number freed."""
         freed = 0
         while len(self) and freed < count:
             freed += len(self._runs.pop().keys)
@@ -319,7 +330,7 @@ class History:
 
 
 def change_of(run: Run, at: int, revision: int, details: Details, oldest: int) -> FullChange | None:
-    """Return the change at this position with the wanted details; None: it was not asked for."""
+    """Return the change at position `at` of the run, or None if `details` filters it out."""
     key, record = run.keys[at], run.records[at]
     if not (details.puts if record else details.deletes):
         return None
@@ -336,17 +347,17 @@ def change_of(run: Run, at: int, revision: int, details: Details, oldest: int) -
     return key, value, revision, create_revision, version, lease_of(record), previous
 
 
-def _told_bytes(change: FullChange) -> int:
-    """Return how much a change adds to an answer, apart from its numbers."""
+def _response_bytes(change: FullChange) -> int:
+    """Return the size of a change's key and values in a response."""
     previous = change[6]
     return len(change[0]) + len(change[1] or b"") + (len(previous[1] or b"") if previous is not None else 0)
 
 
 def take_runs(runs: deque[Run], max_runs: int, max_bytes: int) -> list[Run]:
-    """Remove and return the first runs: at most `max_runs`, of together about `max_bytes`, but at least one if there is
-    any."""
+    """Pop leading runs, up to `max_runs` and about `max_bytes`. The first is taken regardless of its size."""
     taken: list[Run] = []
-    left_bytes = _MOST_TAKEN_BYTES  # a transaction that keeps a value is small, and its record is not
+    # `size_bytes` is not enough: a small put that keeps a value can produce a large record
+    left_bytes = _MAX_CHUNK_PAYLOAD_BYTES
     while runs and len(taken) < max_runs:
         run = runs[0]
         max_bytes -= run.size_bytes

@@ -1,10 +1,9 @@
-"""Leases: when one ends, the keys that belong to it are deleted.
+"""Leases. When a lease expires or is revoked, the keys attached to it are deleted.
 
-A lease ends when it is revoked, or when the log's clock reaches `expires_ms` because it was not renewed in time. So the
-log alone decides, as for sessions, and all nodes agree.
+A lease expires when log time reaches its `expires_ms`. As with sessions, expiry depends only on the log, so all nodes
+agree on it.
 
-The record of a key says to which lease it belongs. The sets of keys and the locks here are derived from the records,
-and are no state of their own.
+Each key's record stores its lease id. The key sets and the lock index in this module are derived from the records.
 """
 
 from __future__ import annotations
@@ -20,12 +19,14 @@ from zraft.statemachine.record import lease_of
 
 _SUM_MASK = (1 << 64) - 1
 _FIELDS = Struct("<qQQ").pack
-_MOST_STALE = 64  # entries of the queue, beside one for each lease
+_MAX_STALE = 64  # stale heap entries tolerated before a rebuild, in addition to one per lease
 
 
 class Lease(NamedTuple):
-    """`ttl_ms`: how long a renewal lasts. `expires_ms`: the log time at which the lease ends. `auto_revoke`: it
-    also ends with the entry in which its last key is overwritten or deleted (feature level 3)."""
+    """A lease's time to live and its expiry time in log time.
+
+    With `auto_revoke` (feature level 3), the entry that overwrites or deletes its last key also revokes it.
+    """
 
     ttl_ms: int
     expires_ms: int
@@ -33,7 +34,7 @@ class Lease(NamedTuple):
 
 
 class LeasedKeys:
-    """The keys of one lease. `size_bytes`: the size of the keys and their records."""
+    """The keys attached to one lease, and their total size including records."""
 
     __slots__ = ("keys", "size_bytes")
 
@@ -43,14 +44,14 @@ class LeasedKeys:
 
 
 class Leases:
-    """All leases by id. `digest_sum`: the sum of their digests modulo 2^64."""
+    """All leases by id. `digest_sum` is the sum of their digests modulo 2^64."""
 
     def __init__(self) -> None:
         self.by_id: dict[int, Lease] = {}
         self.digest_sum = 0
-        self._keys: dict[int, LeasedKeys] = {}  # of leases that have any
+        self._keys: dict[int, LeasedKeys] = {}  # only for leases that have keys
         self.contenders = Contenders()
-        # (time, id): a heap. No lease expires before its time here; a renewal leaves the earlier time standing.
+        # A heap of (time, id). The time is a lower bound on the expiry, because renewals do not update the heap.
         self._queue: list[tuple[int, int]] = []
 
     def __len__(self) -> int:
@@ -58,16 +59,15 @@ class Leases:
 
     @property
     def lock_count(self) -> int:
-        """The number of locks, semaphores and elections that somebody holds."""
+        """The number of locks, semaphores and elections that are currently held."""
         return len(self.contenders.by_name)
 
     def keys_of(self, lease_id: int) -> LeasedKeys:
-        """Return the keys that belong to a lease. They must not be changed."""
+        """Return the keys attached to a lease. The caller must not modify them."""
         return self._keys.get(lease_id) or LeasedKeys()
 
     def due(self, now_ms: int) -> list[int]:
-        """Return the leases that have expired by then, in the order in which they did. They stay until `update` ends
-        them."""
+        """Return the ids of the leases expired at `now_ms`, in order of expiry. Only `update` removes them."""
         queue = self._queue
         if not queue or queue[0][0] > now_ms:
             return []
@@ -85,7 +85,7 @@ class Leases:
 
     @property
     def next_due_ms(self) -> int | None:
-        """When the next lease expires; None: there is none."""
+        """The log time at which the next lease expires, or None if there are no leases."""
         queue = self._queue
         while queue:
             time_ms, lease_id = queue[0]
@@ -98,7 +98,7 @@ class Leases:
         return None
 
     def update(self, changed: Mapping[int, Lease | None]) -> None:
-        """Take over new, renewed and ended (None) leases. The keys of those that ended are deleted already."""
+        """Store granted and renewed leases, and remove those mapped to None, whose keys must already be deleted."""
         by_id = self.by_id
         for lease_id, lease in changed.items():
             old = by_id.get(lease_id)
@@ -107,17 +107,17 @@ class Leases:
             if lease is not None:
                 self.digest_sum += _digest_of(lease_id, lease)
                 by_id[lease_id] = lease
-                if old is None or lease.expires_ms < old.expires_ms:  # the latter if it ended and was granted anew
+                if old is None or lease.expires_ms < old.expires_ms:  # earlier if revoked and granted again
                     heappush(self._queue, (lease.expires_ms, lease_id))
             elif old is not None:
                 del by_id[lease_id]
         self.digest_sum &= _SUM_MASK
-        if len(self._queue) > 2 * len(by_id) + _MOST_STALE:
+        if len(self._queue) > 2 * len(by_id) + _MAX_STALE:
             self._queue = [(lease.expires_ms, lease_id) for lease_id, lease in by_id.items()]
             heapify(self._queue)
 
     def attach(self, key: bytes, record: bytes) -> None:
-        """Note that a key gets this record, and so belongs to the lease that it names, if any."""
+        """Index `key` under the lease in its new record, if any."""
         lease_id = lease_of(record)
         if lease_id:
             leased = self._keys.setdefault(lease_id, LeasedKeys())
@@ -126,7 +126,7 @@ class Leases:
             self.contenders.add(key, record)
 
     def detach(self, key: bytes, record: bytes) -> None:
-        """Note that a key loses this record."""
+        """Remove `key` from the index of the lease in its old record, if any."""
         lease_id = lease_of(record)
         if lease_id:
             leased = self._keys[lease_id]
@@ -137,7 +137,7 @@ class Leases:
             self.contenders.remove(key, record)
 
     def revoke_emptied(self, replaced: Iterable[bytes | None]) -> None:
-        """End the `auto_revoke` leases of these former records that have no key left."""
+        """Revoke each `auto_revoke` lease that lost its last key when these records were replaced."""
         for lease_id in map(lease_of, filter(None, replaced)):
             lease = self.by_id.get(lease_id)
             if lease is not None and lease.auto_revoke and lease_id not in self._keys:
@@ -153,8 +153,7 @@ class Leases:
         return self._keys.keys()
 
     def discard(self, count: int) -> int:
-        """Free leases that are not needed any more, until they and their keys are `count`. Returns how many were
-        freed."""
+        """Free about `count` leases and attached keys of a discarded store, and return the number freed."""
         freed = 0
         while self._keys and freed < count:
             freed += len(self._keys.popitem()[1].keys)

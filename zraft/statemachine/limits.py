@@ -1,13 +1,11 @@
-"""What commands are refused, and in which words: part of the replicated state, so nothing here may ever change.
+"""Command limits and rejection messages. They are replicated state and must never change.
 
-A session keeps the answers to its commands, refusals with their texts included, and `state_hash` covers them. Different
-versions of zraft apply the same log: side by side while the nodes of a cluster are upgraded one by one, and one after
-the other when a node replays what an older version wrote. If two versions differ in one limit, in the order of two
-checks or in one letter of a text, the same entry leaves them with different states.
+Sessions cache command results, including rejection messages, and `state_hash` covers them. Different versions of zraft
+apply the same log, both during a rolling upgrade and when a node replays entries written by an older version. If two
+versions differ in a limit, in the order of two checks or in one letter of a message, their states diverge.
 
-So a command that is refused today is refused for ever, in the same words. A later version may only accept more from
-an entry of the log on that no older version applies, with limits and texts that stand beside these.
-`tests/unit/statemachine/test_refusals_are_replicated.py` holds the state hashes that follow from this file.
+A new version may therefore accept more only at a new feature level, with new limits and messages next to the existing
+ones. `tests/unit/statemachine/test_replicated_rejections.py` pins the resulting state hashes.
 """
 
 from __future__ import annotations
@@ -22,13 +20,13 @@ MAX_VALUE_BYTES = 1024 * 1024
 # A range bound may be the successor of the longest key (`key + b"\0"`): that is how a reader asks for the next page.
 MAX_BOUND_BYTES = MAX_KEY_BYTES + 1
 
-# A batch is one log entry: applying it must not take long, nor what waits behind it.
+# A batch is one log entry, and applying it must not delay later entries for long.
 MAX_BATCH_COMMANDS = 256
 
-# The largest integer that msgpack carries: numbers of commands go up to there.
+# The largest integer that msgpack can encode, and thus the largest sequence number.
 MAX_INTEGER = (1 << 64) - 1
 
-# Of sessions, and of the answers that one of them keeps.
+# Limits on open sessions, and on the unacknowledged results that each one caches.
 MAX_SESSIONS = 10_000
 MAX_UNANSWERED = 8192
 SESSION_TIMEOUT_MS = 15 * 60 * 1000
@@ -37,18 +35,20 @@ Arguments = tuple[Any, ...]
 
 
 class CodecError(ZraftError):
-    """Bytes or values are no command, query or result. `str()` says what was wrong and what was expected."""
+    """A command, query or result is invalid. The message says what is wrong and what was expected."""
 
 
 def unknown_command(op: int) -> CodecError:
-    """Return the refusal of a number that no command has. The list does not grow when commands are added."""
+    """Return the rejection of an unknown op at feature level 1. Do not add new commands to its list."""
     known = "1 (OPEN_SESSION), 2 (CLOSE_SESSION), 3 (SET), 4 (DELETE), 5 (CAS), 6 (BATCH)"
     return CodecError(f"unknown command {op}; known are {known}")
 
 
 def failed_command(error: Exception) -> CodecError:
-    """Return the refusal of a command that raised an error of Python. It names only the class, because the message may
-    differ from node to node."""
+    """Return the rejection of a command that raised an unexpected exception.
+
+    It includes only the class name, because the exception's message may differ between nodes.
+    """
     return CodecError(f"the command failed: {type(error).__name__}")
 
 
@@ -67,7 +67,7 @@ def check_set(arguments: Arguments) -> None:
         check_value(value)
 
 
-def check_key_alone(arguments: Arguments) -> None:
+def check_single_key(arguments: Arguments) -> None:
     """Check the arguments of DELETE, and of the query GET."""
     check_count("get or delete", arguments, 1, "key")
     check_key(arguments[0])
@@ -82,7 +82,7 @@ def check_cas(arguments: Arguments) -> None:
 
 
 def check_key(key: object) -> None:
-    """Raise `CodecError` unless `key` is bytes of at most `MAX_KEY_BYTES`. The empty key is a key."""
+    """Raise `CodecError` unless `key` is bytes of at most `MAX_KEY_BYTES`. The empty key is valid."""
     check_bytes("key", key, MAX_KEY_BYTES)
 
 
@@ -100,16 +100,16 @@ def check_bytes(name: str, field: object, limit_bytes: int) -> None:
 
 
 def check_bounds(start: object, end: object) -> None:
-    """Raise `CodecError` unless these can be the bounds of a range. `end` None: to the last key."""
+    """Raise `CodecError` unless the range bounds are valid. An `end` of None means unbounded."""
     check_bytes("range start", start, MAX_BOUND_BYTES)
     if end is not None:
         check_bytes("range end", end, MAX_BOUND_BYTES)
 
 
-def check_integer(name: str, number: object, least: int, most: int = MAX_INTEGER) -> None:
-    # bool is an int to isinstance(), and msgpack keeps the two apart: so the exact type.
-    if type(number) is not int or not least <= number <= most:
-        raise CodecError(f"{name} must be an integer from {least} to {most}")
+def check_integer(name: str, number: object, minimum: int, maximum: int = MAX_INTEGER) -> None:
+    # Check the exact type: isinstance() accepts a bool as an int, but msgpack distinguishes them.
+    if type(number) is not int or not minimum <= number <= maximum:
+        raise CodecError(f"{name} must be an integer from {minimum} to {maximum}")
 
 
 def check_count(name: str, arguments: Arguments, count: int, expected: str) -> None:
@@ -120,31 +120,31 @@ def check_count(name: str, arguments: Arguments, count: int, expected: str) -> N
 
 # ---- from feature level 2 on: these may never change either -------------------------------------------------------
 
-# Of comparisons or operations in one list of a transaction, and in all its lists together; how deep they are nested.
+# Transaction limits: comparisons or operations per list, their total over all lists, and nesting depth.
 MAX_LIST = 128
 MAX_OPERATIONS = 1024
 MAX_NESTING = 8
 
-# What one entry of the log may change: keys, and bytes of them with their records before and after.
+# Write limits per log entry: the number of keys, and their size including old and new records.
 MAX_CHANGED_KEYS = 4096
 MAX_CHANGED_BYTES = 4 * 1024 * 1024
 
-# What the transactions of one entry may answer, and at how many keys they may look for that.
+# Read limits for the transactions of one log entry: bytes returned, and keys scanned.
 MAX_ANSWER_BYTES = 4 * 1024 * 1024
-MAX_LOOKED_AT_KEYS = 65_536
+MAX_SCANNED_KEYS = 65_536
 
-# A session that keeps more bytes of answers executes no transaction before some are acknowledged.
-MAX_KEPT_BYTES = 4 * 1024 * 1024
+# While a session's cached results exceed this size, it cannot execute transactions.
+MAX_CACHED_BYTES = 4 * 1024 * 1024
 
 MIN_SIGNED, MAX_SIGNED = -1 << 63, (1 << 63) - 1
 MIN_TTL_MS = 1_000
 MAX_TTL_MS = 9_000_000_000_000
 
 
-class TooMuch(CodecError):
-    """A command would change, answer or look at more than one entry of the log may."""
+class LimitExceeded(CodecError):
+    """A request would change, return or scan more data than one log entry or response allows."""
 
 
 def unknown_level_2_command(op: int) -> CodecError:
-    """Return the refusal of an unknown command from feature level 2 on."""
+    """Return the rejection of an unknown op at feature level 2 or above."""
     return CodecError(f"unknown command {op}")

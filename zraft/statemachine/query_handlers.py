@@ -1,9 +1,9 @@
-"""Answers to queries, from the present contents or those of earlier revisions. Nothing here changes anything."""
+"""Read-only query handlers, for the current revision or a past one."""
 
 from __future__ import annotations
 
 from zraft.statemachine.capacity import Capacity
-from zraft.statemachine.codec import Refused, ResultCode, decode_query, encode_result
+from zraft.statemachine.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.statemachine.history import ChangeBatch
 from zraft.statemachine.limits import MAX_ANSWER_BYTES, CodecError
 from zraft.statemachine.query_schema import Details, Query
@@ -15,15 +15,15 @@ _OK = int(ResultCode.OK)
 _GET = int(Query.GET)
 
 
-def answer_query(store: Store, data: bytes, now_ms: int) -> bytes:
-    """Return the result of a query at this log time. No content of `data` raises."""
+def execute_query(store: Store, data: bytes, now_ms: int) -> bytes:
+    """Execute a query at log time `now_ms`. Invalid `data` produces an error result, never an exception."""
     try:
         query, arguments = decode_query(data)
         if query == _GET:
             return encode_result(_OK, store.get(*arguments), store.revision)
         if query == Query.RANGE:
             return _range(store, *arguments)
-        if query == Query.WATCH:  # a revision that there never was is as good as forgotten
+        if query == Query.WATCH:  # WATCH reports a future revision as compacted
             return encode_changes(store, store.changes_since(*arguments) if arguments[0] <= store.revision else None)
         if query == Query.CHANGES:
             return _changes(store, *arguments)
@@ -39,13 +39,12 @@ def answer_query(store: Store, data: bytes, now_ms: int) -> bytes:
         return _leases(store, after, limit, now_ms)
     except CodecError as error:
         return encode_result(ResultCode.BAD_COMMAND, str(error))
-    except Refused as refusal:
-        return encode_result(refusal.code, refusal.value)
+    except Rejected as rejection:
+        return encode_result(rejection.code, rejection.value)
 
 
 def encode_changes(store: Store, batch: ChangeBatch | None) -> bytes:
-    """Encode changes as the answer [OK, changes, revision]; None: as [FORGOTTEN, the revision after which all changes
-    are remembered]."""
+    """Encode a watch result: [OK, changes, revision], or [FORGOTTEN, start of the history] if `batch` is None."""
     return encode_result(ResultCode.FORGOTTEN, store.history.begin) if batch is None else encode_result(_OK, *batch)
 
 
@@ -56,9 +55,9 @@ def _range(store: Store, start: bytes, end: bytes | None, limit: int, max_bytes:
 
 def _read(store: Store, revision: int, max_bytes: int, read: Read) -> bytes:
     if revision > store.revision:
-        raise Refused(ResultCode.FUTURE, store.revision)
+        raise Rejected(ResultCode.FUTURE, store.revision)
     if revision and revision < store.oldest_readable:
-        raise Refused(ResultCode.FORGOTTEN, store.oldest_readable)
+        raise Rejected(ResultCode.FORGOTTEN, store.oldest_readable)
     view = store.view(revision or store.revision, read.start, read.end)
     page = view.read(read, Capacity(min(max_bytes, MAX_ANSWER_BYTES)), whole=False)
     return encode_result(_OK, *page, store.revision)
@@ -66,14 +65,14 @@ def _read(store: Store, revision: int, max_bytes: int, read: Read) -> bytes:
 
 def _changes(store: Store, since: int, start: bytes, end: bytes | None, details: Details) -> bytes:
     if since > store.revision:
-        raise Refused(ResultCode.FUTURE, store.revision)
+        raise Rejected(ResultCode.FUTURE, store.revision)
     return encode_changes(store, store.changes_since(since, start, end, details))
 
 
 def _lease(store: Store, lease_id: int, now_ms: int) -> bytes:
     lease = store.leases.by_id.get(lease_id)
     if lease is None or lease.expires_ms <= now_ms:
-        raise Refused(ResultCode.LEASE_UNKNOWN, lease_id)
+        raise Rejected(ResultCode.LEASE_UNKNOWN, lease_id)
     keys = sorted(store.leases.keys_of(lease_id).keys)
     return encode_result(_OK, lease.ttl_ms, lease.expires_ms - now_ms, keys, store.revision)
 
@@ -87,4 +86,4 @@ def _leases(store: Store, after: int | None, limit: int, now_ms: int) -> bytes:
 
 
 MAX_LEASES = 10_000
-"""In one answer."""
+"""The maximum number of leases in one response."""

@@ -1,4 +1,4 @@
-"""The queries of the state machine: their numbers and their arguments."""
+"""Query codes and argument validation. `query_handlers` executes the queries."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zraft.statemachine.limits import (
     check_count,
     check_integer,
     check_key,
-    check_key_alone,
+    check_single_key,
     check_value,
 )
 from zraft.statemachine.txn_schema import check_lease, parse_read
@@ -22,17 +22,17 @@ from zraft.statemachine.txn_schema import check_lease, parse_read
 
 @direct_members
 class Query(IntEnum):
-    """What a query reads. Ranges go from `start` to before `end` (None: to the last key).
+    """The query codes and their arguments. Ranges are [start, end), and unbounded if `end` is None.
 
     - GET: key
     - RANGE: start, end, limit, max_bytes
     - WATCH: since, start, end
-    - READ: revision (0: the present one), max_bytes, then the fields of `operations.Read`
+    - READ: revision (0 for the current one), max_bytes, then the fields of `txn_schema.Read`
     - CHANGES: since, start, end, then the fields of `Details`
     - LEASE: lease
-    - LEASES: after which lease (None: from the first on), limit
+    - LEASES: lease id to continue after (None for the first page), limit
     - CONTENDERS: name of a lock, limit
-    - POSITION: key of a contender, value of the contenders to skip (None: none)
+    - POSITION: key of a contender, value of the contenders to skip (or None)
     """
 
     GET = 1
@@ -47,8 +47,11 @@ class Query(IntEnum):
 
 
 class Details(NamedTuple):
-    """Which changes the query CHANGES returns (`puts`, `deletes`), and how: with the entry from before the change
-    (`previous`), or without values (`keys_only`)."""
+    """The options of a CHANGES query.
+
+    `puts` and `deletes` select the kinds of change, `previous` adds each key's previous entry, and `keys_only` omits
+    values.
+    """
 
     previous: bool = False
     keys_only: bool = False
@@ -57,8 +60,10 @@ class Details(NamedTuple):
 
 
 def parse_query(query: int, arguments: Arguments) -> Arguments:
-    """Return the arguments of `query`; those that belong together as a `Read` or `Details` at the end. Raises
-    `CodecError` unless their number, types and sizes are correct."""
+    """Validate and return the arguments of a query, with trailing fields parsed into a `Read` or `Details`.
+
+    Raises `CodecError` if their count, types or sizes are wrong.
+    """
     parse = _PARSERS.get(query)
     if parse is None:
         raise CodecError(f"unknown query {query}; known are {', '.join(f'{q.value} ({q.name})' for q in Query)}")
@@ -123,7 +128,7 @@ def _check_position(arguments: Arguments) -> None:
 
 
 _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
-    Query.GET: check_key_alone,
+    Query.GET: check_single_key,
     Query.RANGE: _check_range,
     Query.WATCH: _check_watch,
     Query.READ: _parse_read,

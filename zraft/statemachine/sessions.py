@@ -1,8 +1,8 @@
-"""Client sessions, by which a command takes effect once however often it is sent (Ongaro's dissertation, 6.3).
+"""Client sessions, which make a retried command take effect exactly once (Ongaro's dissertation, 6.3).
 
-A session keeps the answer to each of its commands until the client acknowledges it. Answers are kept by number, and not
-only the last one, because many commands may be in flight and arrive in any order (exactly-once). The number of sessions
-is bounded, and a session ends after a time without use; both follow from the log alone (expiry-follows-the-log).
+A session caches each command's result until the client acknowledges it. Caching only the latest result is not enough,
+because many commands may be in flight and arrive in any order (exactly-once). The number of sessions is bounded, and
+idle sessions expire. Both eviction and expiry depend only on the log (expiry-follows-the-log).
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from struct import Struct
 from zraft.statemachine.codec import MAX_CHUNK_ROWS
 from zraft.statemachine.limits import MAX_SESSIONS, MAX_UNANSWERED, SESSION_TIMEOUT_MS
 
-# What a row takes in a piece of a frozen state besides an answer: up to four integers and the headers of msgpack.
+# The size of a snapshot row without its result: up to four integers and the msgpack headers.
 _ROW_OVERHEAD_BYTES = 40
 
 Answers = dict[int, bytes]
-"""Number -> encoded result."""
+"""Encoded command results by sequence number."""
 
 _SUM_MASK = (1 << 64) - 1
 _DIGEST_HEAD = Struct("<QQQQ").pack
@@ -31,9 +31,10 @@ class Session:
     """One client's session.
 
     - `session_id`: see `Contents.last_id`;
-    - `acknowledged`: the client has its answers to all numbers up to this one;
-    - `answers`: number -> encoded result, for the numbers above it;
-    - `last_used_index`, `last_used_ms`: the last entry that named the session, and the log time of that entry."""
+    - `acknowledged`: the client has received all results up to this sequence number;
+    - `answers`: the cached results above `acknowledged`;
+    - `last_used_index`, `last_used_ms`: the index and log time of the last entry that used the session.
+    """
 
     __slots__ = ("_digest", "acknowledged", "answers", "last_used_index", "last_used_ms", "session_id")
 
@@ -45,20 +46,18 @@ class Session:
         self.last_used_ms = now_ms
         self._digest: int | None = None
 
-    def free_answers(self, acknowledged: int, wanted: int) -> int:
-        """Return how many of `wanted` further answers may be kept, once the client has acknowledged up to
-        `acknowledged`."""
+    def free_result_slots(self, acknowledged: int, wanted: int) -> int:
+        """Return the room for `wanted` new results in the cache, after dropping those up to `acknowledged`."""
         if len(self.answers) + wanted <= MAX_UNANSWERED:
             return wanted
         return MAX_UNANSWERED - sum(number > acknowledged for number in self.answers)
 
-    def kept_bytes(self, acknowledged: int) -> int:
-        """Return the size of the answers that are left once the client has acknowledged up to `acknowledged`."""
+    def cached_bytes(self, acknowledged: int) -> int:
+        """Return the total size of the cached results above `acknowledged`."""
         return sum([len(answer) for number, answer in self.answers.items() if number > acknowledged])
 
     def expects(self, first: int, count: int) -> bool:
-        """Whether the `count` commands from number `first` on all come for the first time, and can surely all be
-        kept."""
+        """Whether the `count` commands numbered from `first` are all new and the cache has room for their results."""
         answers = self.answers
         return (
             first > self.acknowledged
@@ -72,7 +71,7 @@ class Session:
         return session
 
     def digest(self) -> int:
-        """Return a 64-bit digest of the whole session, independent of the order in which its answers came."""
+        """Return a 64-bit digest of the session, independent of the order in which its results were cached."""
         if self._digest is None:
             hasher = blake2b(
                 _DIGEST_HEAD(self.session_id, self.acknowledged, self.last_used_index, self.last_used_ms), digest_size=8
@@ -85,13 +84,13 @@ class Session:
 
 
 class Sessions:
-    """All open sessions, the least recently used first. Times are log time, in ms, and never go back."""
+    """All open sessions, least recently used first. Times are in milliseconds of log time, which is monotonic."""
 
     def __init__(self) -> None:
         self._by_use: OrderedDict[int, Session] = OrderedDict()
-        # No session can expire before this log time. A bound and not the exact time, so that the common case of
-        # `expire` is one comparison: using the oldest session moves its expiry up, never down.
-        self._none_expires_before_ms = 0
+        # A lower bound on the next expiry, so that `expire` is usually a single comparison. It needs no update when a
+        # session is used, because that only postpones expiry.
+        self._earliest_expiry_ms = 0
         self._frozen: FrozenSessions | None = None
 
     def __len__(self) -> int:
@@ -99,21 +98,20 @@ class Sessions:
 
     @property
     def digest_sum(self) -> int:
-        """The sum modulo 2^64 of the digests of all sessions. Only those used since the last call are digested
-        again."""
+        """The sum of all session digests modulo 2^64. Only sessions used since the last call are rehashed."""
         return sum(session.digest() for session in self._by_use.values()) & _SUM_MASK
 
     def find(self, session_id: int, now_ms: int) -> Session | None:
-        """Return the session; None if it was never opened, has ended, or expires at `now_ms`."""
+        """Return the session, or None if it does not exist or has expired by `now_ms`."""
         session = self._by_use.get(session_id)
         if session is None or session.last_used_ms + SESSION_TIMEOUT_MS <= now_ms:
             return None
         return session
 
     def open(self, session_id: int, index: int, now_ms: int) -> None:
-        """Open a session. If there are `MAX_SESSIONS` already, the least recently used one ends."""
+        """Open a session, evicting the least recently used one if `MAX_SESSIONS` are already open."""
         if len(self._by_use) >= MAX_SESSIONS:
-            self._end_oldest()
+            self._remove_oldest()
         self._by_use[session_id] = Session(session_id, index, now_ms)
 
     def close(self, session_id: int) -> None:
@@ -122,16 +120,15 @@ class Sessions:
             self._frozen.keep_ended(session)
 
     def keep(self, session: Session) -> None:
-        """Keep the session as it is for a frozen state, if there is one that needs it. Call this before `use`."""
+        """Preserve the session's current state for the snapshot in progress, if any. Call this before `use`."""
         if self._frozen is not None:
             self._frozen.keep(session)
 
     def use(self, session: Session, index: int, now_ms: int, acknowledged: int, new_answers: Answers) -> None:
-        """Note that entry `index` at log time `now_ms` named the session, forget acknowledged answers, and keep those
-        to commands that had none yet.
+        """Mark the session as used by entry `index`, drop its acknowledged results, and cache `new_answers`.
 
-        `acknowledged` may be lower than before, in a retry that was encoded long ago. The session's own mark only
-        rises."""
+        A delayed retry may carry an outdated `acknowledged`, so the session's own value never decreases.
+        """
         self._by_use.move_to_end(session.session_id)
         session.last_used_index = index
         session.last_used_ms = now_ms
@@ -150,53 +147,51 @@ class Sessions:
         answers.update(new_answers)
 
     def expire(self, now_ms: int) -> None:
-        """End every session that no entry has named for `SESSION_TIMEOUT_MS` up to the log time `now_ms`."""
-        if now_ms < self._none_expires_before_ms:
+        """Remove every session that has been idle for `SESSION_TIMEOUT_MS` at log time `now_ms`."""
+        if now_ms < self._earliest_expiry_ms:
             return
         by_use = self._by_use
         while by_use and next(iter(by_use.values())).last_used_ms + SESSION_TIMEOUT_MS <= now_ms:
-            self._end_oldest()
+            self._remove_oldest()
         oldest_ms = next(iter(by_use.values())).last_used_ms if by_use else now_ms
-        self._none_expires_before_ms = oldest_ms + SESSION_TIMEOUT_MS
+        self._earliest_expiry_ms = oldest_ms + SESSION_TIMEOUT_MS
 
     def freeze(self) -> FrozenSessions:
-        """Return the present sessions, to be read in pieces while they are used. Takes O(sessions). There can be one at
-        a time."""
+        """Return a copy-on-write view of the sessions for a snapshot, in O(sessions). Only one may be active."""
         self._frozen = FrozenSessions(self._by_use)
         return self._frozen
 
     def unfreeze(self) -> None:
-        """Stop keeping old sessions for `freeze`."""
+        """Stop preserving sessions for the view returned by `freeze`."""
         self._frozen = None
 
     def load(self, session: Session) -> None:
-        """Add a session of another machine. They come in the order of their last use."""
+        """Add a session from a snapshot. Sessions must be loaded least recently used first."""
         self._by_use[session.session_id] = session
 
     def discard(self, count: int) -> int:
-        """Free sessions that are not needed any more, until they and their answers are `count`. Returns how many were
-        freed."""
+        """Free about `count` sessions and cached results of a discarded machine, and return the number freed."""
         freed = 0
         while self._by_use and freed < count:
             _, session = self._by_use.popitem()
             freed += 1 + len(session.answers)
         return freed
 
-    def _end_oldest(self) -> None:
+    def _remove_oldest(self) -> None:
         _, session = self._by_use.popitem(last=False)
         if self._frozen is not None:
             self._frozen.keep_ended(session)
 
 
 SessionRow = tuple[int, int, int, int]
-"""A session as frozen rows carry it: (session_id, acknowledged, last_used_index, last_used_ms)."""
+"""A session in a snapshot: (session_id, acknowledged, last_used_index, last_used_ms)."""
 
 AnswerRow = tuple[int, bytes]
-"""An answer of the session whose row came last: (number, encoded result)."""
+"""A cached result in a snapshot: (number, encoded result). It belongs to the preceding `SessionRow`."""
 
 
 class FrozenSessions:
-    """The `Sessions` as of one moment, returned in ascending order of ids while they are used.
+    """A point-in-time view of `Sessions`, read in id order while the live sessions keep changing.
 
     A session that is about to change is copied first, unless it has been copied or returned already."""
 
@@ -204,30 +199,30 @@ class FrozenSessions:
         self._by_use = by_use
         self._ids = sorted(by_use)
         self._last = self._ids[-1] if self._ids else 0
-        # The sessions below this id have been returned, or are being returned and do not change any more.
+        # Sessions below this id have already been captured and need no copy.
         self._bound = 0
-        # The sum modulo 2^64 of the digests of the sessions that were returned: in the end, of all.
+        # The running sum, modulo 2^64, of the digests of the sessions captured so far.
         self.digest_sum = 0
         self._kept: dict[int, Session] = {}
         self._rows = self._all_rows()
         self._next_row: SessionRow | AnswerRow | None = next(self._rows, None)
 
     def keep(self, session: Session) -> None:
-        """Keep an open session that is about to be used."""
+        """Copy a session that is about to change, if the snapshot still needs it."""
         if self._bound <= session.session_id <= self._last and session.session_id not in self._kept:
             self._kept[session.session_id] = session.copy()
 
     def keep_ended(self, session: Session) -> None:
-        """Keep a session that has just ended. Nothing changes it any more, so it needs no copy."""
+        """Retain a removed session if the snapshot still needs it. It cannot change, so no copy is made."""
         if self._bound <= session.session_id <= self._last:
             self._kept.setdefault(session.session_id, session)
 
     def take(self, max_bytes: int) -> list[SessionRow | AnswerRow]:
-        """Return the next rows: at most `MAX_CHUNK_ROWS`, of together at most `max_bytes`, but at least one. []: there
-        are no more.
+        """Return the rows of the next chunk, or an empty list at the end.
 
-        Each session's row is followed by its answers in ascending order of numbers, which may go on in the next
-        piece."""
+        A chunk has at least one row, and is otherwise limited by `MAX_CHUNK_ROWS` and `max_bytes`. Each session's row
+        is followed by its cached results in sequence order, which may continue in the next chunk.
+        """
         page: list[SessionRow | AnswerRow] = []
         while (row := self._next_row) is not None:
             max_bytes -= _ROW_OVERHEAD_BYTES + (len(row[1]) if len(row) == 2 else 0)

@@ -1,7 +1,6 @@
-"""Makes a state machine from the pieces of a snapshot, which `zraft.statemachine.snapshot_encoder` describes.
+"""Restores a state machine from snapshot chunks. `snapshot_encoder` documents the format.
 
-Pieces come from files and from other nodes. If anything is wrong with one, a `SnapshotError` says so in words, and no
-machine is made.
+Chunks come from files and from other nodes, so they are fully validated. Any defect raises `SnapshotError`.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from typing import Any
 from zraft.errors import ZraftError
 from zraft.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import CodecError, decode_chunk
-from zraft.statemachine.history import History, Run, bytes_of, is_apart, joined
+from zraft.statemachine.history import History, Run, bytes_of, has_distinct_revisions, joined
 from zraft.statemachine.leases import Lease
 from zraft.statemachine.limits import (
     MAX_BATCH_COMMANDS,
@@ -54,25 +53,26 @@ from zraft.statemachine.store import Store
 __all__ = ["FrozenState", "Restoring", "SnapshotError"]
 
 _ORDER = (HEAD, KEYS, SESSIONS, LEASES, HISTORY, END)
-_HEAD_NUMBERS = ("last_applied", "log_time_ms", "revision", "key count", "session count", "history's begin")
+_HEAD_NUMBERS = ("last_applied", "log_time_ms", "revision", "key count", "session count", "history start")
 _LEVEL_2_HEAD_NUMBERS = (*_HEAD_NUMBERS, "lease count", "level", "oldest revision")
 
 
 class SnapshotError(ZraftError):
-    """The data is no state of a machine, or one of an unknown format. `str()` says what is wrong with it."""
+    """A snapshot is corrupt or has an unsupported format."""
 
 
 class Restoring:
-    """A state machine that is being loaded: `feed` it all pieces in their order, then call `finish`.
+    """Rebuilds a state machine from a snapshot. Call `feed` with each chunk in order, then `finish`.
 
-    Each call takes about as long as applying `MAX_CHUNK_ROWS` entries. After an error it cannot be used any more.
-    `history_bytes`: see `StateMachine`."""
+    Each call takes about as long as applying `MAX_CHUNK_ROWS` entries. The decoder is unusable after an error.
+    `history_bytes` limits the memory of the new machine's history.
+    """
 
     def __init__(self, history_bytes: int | None = None) -> None:
         self._store = Store(history_bytes)
         self._sessions: list[Session] = []
         self._fed = 0
-        self._stage = 0  # the kind of the last good piece
+        self._stage = 0  # the kind of the last valid chunk
         self._format = 0
         self._is_broken = False
         self._last_applied = self._log_time_ms = self._key_count = self._session_count = self._lease_count = 0
@@ -80,29 +80,30 @@ class Restoring:
         self._last_key: bytes | None = None
         self._last_lease = MIN_SIGNED - 1
         self._runs: list[Run] = []
-        self._latest: dict[bytes, bytes] = {}  # the records that these give
-        self._next_change = 1  # its revision
+        self._latest: dict[bytes, bytes] = {}  # each key's latest record in `_runs`
+        self._next_change = 1  # the revision at which the next run must start
 
     def feed(self, chunk: bytes) -> None:
-        """Take the next piece. Raises `SnapshotError` if it is malformed, or cannot come here."""
+        """Decode the next chunk. Raises `SnapshotError` if it is malformed or out of order."""
         if self._is_broken:
-            raise SnapshotError("an earlier piece of this snapshot was refused")
+            raise SnapshotError("an earlier chunk of this snapshot was rejected")
         self._is_broken = True
         self._fed += 1
         try:
-            self._take(decode_chunk(chunk))
+            self._load_chunk(decode_chunk(chunk))
         except (CodecError, SnapshotError) as error:
-            raise SnapshotError(f"piece {self._fed} of the snapshot is wrong: {error}") from error
+            raise SnapshotError(f"chunk {self._fed} of the snapshot is invalid: {error}") from error
         self._is_broken = False
 
     def finish(self) -> StateMachine:
-        """Return the machine, which is equal to the one whose pieces were fed. Call it once.
+        """Return the restored machine. Call this only once.
 
-        Raises `SnapshotError` if pieces are missing, or do not hold the state from which they were made."""
+        Raises `SnapshotError` if chunks are missing or the state hash does not match.
+        """
         if self._is_broken:
-            raise SnapshotError("an earlier piece of this snapshot was refused")
+            raise SnapshotError("an earlier chunk of this snapshot was rejected")
         if self._stage != END:
-            raise SnapshotError(f"the snapshot ends early, after piece {self._fed}")
+            raise SnapshotError(f"the snapshot ends early, after chunk {self._fed}")
         sessions = Sessions()
         before = (0, 0)
         for session in sorted(self._sessions, key=_last_used):
@@ -110,7 +111,7 @@ class Restoring:
             last_used = _last_used(session)
             if last_used[0] == before[0] or last_used[1] < before[1]:
                 raise SnapshotError(
-                    f"sessions of the snapshot were last used at {before} and at {last_used}: impossible"
+                    f"two sessions in the snapshot have an impossible last use (index, time): {before} and {last_used}"
                 )
             before = last_used
             sessions.load(session)
@@ -119,47 +120,46 @@ class Restoring:
         machine = StateMachine.restored(self._store, sessions, self._last_applied, self._log_time_ms)
         if machine.state_hash != self._state_hash:
             raise SnapshotError(
-                f"the snapshot does not hold the state that it was made of: its state hash is {self._state_hash}, "
-                f"that of what it holds is {machine.state_hash}"
+                f"state hash mismatch: the snapshot declares {self._state_hash}, "
+                f"but its contents hash to {machine.state_hash}"
             )
         return machine
 
     def discard_slice(self, count: int) -> bool:
-        """Give up, and free up to `count` keys and sessions. Returns whether anything is left: see
-        `StateMachine.discard_slice`."""
+        """Abort decoding, free about `count` keys and sessions, and return whether any remain."""
         self._is_broken = True
         freed = self._store.discard(count)
         del self._sessions[len(self._sessions) - min(len(self._sessions), count - freed) :]
         return bool(self._store or self._sessions)
 
-    def _take(self, fields: tuple[Any, ...]) -> None:
+    def _load_chunk(self, fields: tuple[Any, ...]) -> None:
         kind, *values = fields
         if kind not in _ORDER:
-            raise SnapshotError(f"unknown kind {kind}")
+            raise SnapshotError(f"unknown chunk kind {kind}")
         if kind == HEAD:
-            self._take_head(values)
+            self._load_header(values)
         elif not self._stage or self._stage == END or _ORDER.index(self._stage) > _ORDER.index(kind):
-            raise SnapshotError(f"kind {kind} cannot follow kind {self._stage}")
+            raise SnapshotError(f"chunk kind {kind} cannot follow kind {self._stage}")
         elif kind == KEYS:
-            self._take_keys(values)
+            self._load_keys(values)
         elif kind == SESSIONS:
-            self._take_sessions(values)
+            self._load_sessions(values)
         elif kind == LEASES:
-            self._take_leases(values)
+            self._load_leases(values)
         elif kind == HISTORY:
-            self._take_history(values)
+            self._load_history(values)
         else:
-            self._take_end(values)
+            self._load_end(values)
         self._stage = kind
 
-    def _take_head(self, values: list[Any]) -> None:
+    def _load_header(self, values: list[Any]) -> None:
         if self._stage:
-            raise SnapshotError("a second head")
-        # A later format may have any other fields: so this comes first.
+            raise SnapshotError("duplicate header")
+        # Check the format first, because a newer one may have different fields.
         if not values or values[0] not in (STATE_FORMAT, LEVEL_2_FORMAT):
             found = f"{values[0]!r:.40}" if values else "missing"
             raise SnapshotError(
-                f"its format is {found}; this version of zraft reads formats {STATE_FORMAT} and {LEVEL_2_FORMAT} alone"
+                f"its format is {found}; this version of zraft reads only formats {STATE_FORMAT} and {LEVEL_2_FORMAT}"
             )
         self._format, *numbers = values
         names = _LEVEL_2_HEAD_NUMBERS if self._format == LEVEL_2_FORMAT else _HEAD_NUMBERS
@@ -167,14 +167,14 @@ class Restoring:
             self._store.last_id = numbers.pop()
             _check_integer("latest id", self._store.last_id, 1, MAX_SIGNED)
         if len(numbers) != len(names):
-            raise SnapshotError(f"a head has {len(names)} numbers, not {len(numbers)}")
+            raise SnapshotError(f"the header must have {len(names)} numbers, not {len(numbers)}")
         for name, number in zip(names, numbers, strict=True):
             _check_integer(name, number, 0, MAX_INTEGER)
         self._last_applied, self._log_time_ms, revision, self._key_count, self._session_count, begin, *rest = numbers
-        _check_integer("history's begin", begin, 0, revision)
+        _check_integer("history start", begin, 0, revision)
         self._next_change = begin + 1
         store = self._store
-        store.history = History(begin, store.history.most_bytes)
+        store.history = History(begin, store.history.max_bytes)
         store.revision = revision
         _check_integer("session count", self._session_count, 0, MAX_SESSIONS)
         if not rest:
@@ -183,54 +183,54 @@ class Restoring:
         self._lease_count, store.level, store.oldest = rest
         if not LEVEL_2 <= store.level <= HIGHEST_LEVEL:
             raise SnapshotError(
-                f"its feature level is {store.level}; this version of zraft knows levels up to {HIGHEST_LEVEL}"
+                f"its feature level is {store.level}; this version of zraft supports levels up to {HIGHEST_LEVEL}"
             )
         lowest = 1 if store.level == LEVEL_2 else 0  # see `Store.raise_level`
         _check_integer("revision", revision, max(lowest, store.oldest), MAX_INTEGER)
 
-    def _take_keys(self, values: list[Any]) -> None:
+    def _load_keys(self, values: list[Any]) -> None:
         if len(values) != 2 or {type(column) for column in values} != {tuple} or not values[0]:
             raise SnapshotError("expected two columns with at least one row")
         keys, records = values
         if len(keys) != len(records):
-            raise SnapshotError(f"{len(keys)} keys with {len(records)} records")
+            raise SnapshotError(f"found {len(keys)} keys but {len(records)} records")
         _check_bytes("key", keys, 0, MAX_KEY_BYTES)
         if len(self._store) + len(keys) > self._key_count:
-            raise SnapshotError(f"more than the {self._key_count} keys that the head says")
-        _check_bytes("record", records, FIELDS_BYTES, self._most_record_bytes)
-        # In C, because there are many.
+            raise SnapshotError(f"more than the {self._key_count} keys declared in the header")
+        _check_bytes("record", records, FIELDS_BYTES, self._max_record_bytes)
+        # `map` keeps these per-key loops in C.
         if not all(map(lt, keys, keys[1:])) or (self._last_key is not None and keys[0] <= self._last_key):
-            raise SnapshotError("keys that do not ascend")
+            raise SnapshotError("keys are not in ascending order")
         _, key_bytes, created, modified, versions = zip(*map(fields_of, records), strict=True)
         if min(created) < 1 or min(versions) < 1:
-            raise SnapshotError("revisions and versions must be integers from 1 on")
+            raise SnapshotError("revisions and versions must be positive integers")
         if not all(map(le, created, modified)) or not all(map(le, versions, modified)):
-            raise SnapshotError("a key that was modified before it was created, or more often than that can be")
+            raise SnapshotError("a key's create revision or version exceeds its mod revision")
         if max(modified) > self._store.revision:
-            raise SnapshotError(f"a key of revision {max(modified)} in a state of revision {self._store.revision}")
+            raise SnapshotError(f"a key has revision {max(modified)}, but the store is at {self._store.revision}")
         if max(key_bytes) >= LEASED and self._format == LEVEL_2_FORMAT:
-            self._take_leased(keys, records)
+            self._attach_leased(keys, records)
             key_bytes = tuple([size & ~LEASED for size in key_bytes])
         if key_bytes != tuple(map(len, keys)) or not all(map(is_record_of, keys, records)):
-            raise SnapshotError("a record that is not of its key, or does not hold what it was made of")
+            raise SnapshotError("a record does not match its key or its digest")
         self._store.load(keys, records)
         self._last_key = keys[-1]
 
     @property
-    def _most_record_bytes(self) -> int:
+    def _max_record_bytes(self) -> int:
         return MAX_VALUE_BYTES + (LEASED_FIELDS_BYTES if self._format == LEVEL_2_FORMAT else FIELDS_BYTES)
 
-    def _take_leased(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Check and take keys of which some belong to leases."""
+    def _attach_leased(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """Validate the records that are marked as leased, and attach their keys to the leases."""
         for key, record in zip(keys, records, strict=True):
             if fields_of(record)[1] >= LEASED:
                 if len(record) < LEASED_FIELDS_BYTES or not lease_of(record):
-                    raise SnapshotError("a record without the lease that it should have")
+                    raise SnapshotError("a record is marked as leased but has no lease id")
                 self._store.leases.attach(key, record)
 
-    def _take_leases(self, values: list[Any]) -> None:
+    def _load_leases(self, values: list[Any]) -> None:
         if self._format != LEVEL_2_FORMAT:
-            raise SnapshotError(f"leases in format {self._format}")
+            raise SnapshotError(f"leases are not allowed in format {self._format}")
         for row in _rows_of(values, "leases"):
             auto_revoke = self._store.level >= LEVEL_3 and type(row) is tuple and row[3:] == (True,)
             if type(row) is not tuple or len(row) != (4 if auto_revoke else 3):
@@ -244,21 +244,21 @@ class Restoring:
             self._store.leases.update({lease_id: Lease(ttl_ms, expires_ms, auto_revoke)})
             self._last_lease = lease_id
 
-    def _take_sessions(self, values: list[Any]) -> None:
-        for row in _rows_of(values, "sessions and their answers"):
+    def _load_sessions(self, values: list[Any]) -> None:
+        for row in _rows_of(values, "sessions and their results"):
             size = len(row) if type(row) is tuple else 0
             if size == 4:
-                self._take_session(*row)
+                self._load_session(*row)
             elif size == 2:
-                self._take_answer(*row)
+                self._load_result(*row)
             else:
-                raise SnapshotError("a row must be a session (4 integers) or an answer (number, result)")
+                raise SnapshotError("a row must be a session (4 integers) or a cached result (number, result)")
 
-    def _take_session(self, session_id: Any, acknowledged: Any, last_used_index: Any, last_used_ms: Any) -> None:
+    def _load_session(self, session_id: Any, acknowledged: Any, last_used_index: Any, last_used_ms: Any) -> None:
         if len(self._sessions) == self._session_count:
-            raise SnapshotError(f"more than the {self._session_count} sessions that the head says")
+            raise SnapshotError(f"more than the {self._session_count} sessions declared in the header")
         after = self._sessions[-1].session_id if self._sessions else 0
-        last_id = self._store.last_id  # without one, the id of a session is the index that opened it
+        last_id = self._store.last_id  # if 0, a session's id is the index of the entry that opened it
         _check_integer("session id", session_id, after + 1, last_id or self._last_applied)
         _check_integer("acknowledged", acknowledged, 0, MAX_INTEGER)
         _check_integer("last_used_index", last_used_index, 1 if last_id else session_id, self._last_applied)
@@ -268,29 +268,29 @@ class Restoring:
         session.acknowledged = acknowledged
         self._sessions.append(session)
 
-    def _take_answer(self, number: Any, answer: Any) -> None:
+    def _load_result(self, number: Any, answer: Any) -> None:
         if not self._sessions:
-            raise SnapshotError("an answer without a session")
+            raise SnapshotError("a cached result has no session")
         session = self._sessions[-1]
         after = next(reversed(session.answers)) if session.answers else session.acknowledged
-        _check_integer("number of an answer", number, after + 1, MAX_INTEGER)
+        _check_integer("sequence number", number, after + 1, MAX_INTEGER)
         if type(answer) is not bytes:
-            raise SnapshotError("an answer must be bytes")
+            raise SnapshotError("a cached result must be bytes")
         if len(session.answers) == MAX_UNANSWERED:
-            raise SnapshotError(f"more than {MAX_UNANSWERED} answers of session {session.session_id}")
+            raise SnapshotError(f"session {session.session_id} has more than {MAX_UNANSWERED} cached results")
         session.answers[number] = answer
 
-    def _take_history(self, values: list[Any]) -> None:
+    def _load_history(self, values: list[Any]) -> None:
         for row in _rows_of(values, "changes"):
             run = self._run_of(row)
             if self._format == LEVEL_2_FORMAT and not run.size_bytes and run.keys and self._runs:
                 whole = joined(self._runs[-1], run)
-                if run[:2] == self._runs[-1][:2] or (run.first == self._next_change and is_apart(whole)):
+                if run[:2] == self._runs[-1][:2] or (run.first == self._next_change and has_distinct_revisions(whole)):
                     self._runs[-1] = whole
                     self._next_change = run.last + 1
                     continue
             if run.first != self._next_change:
-                raise SnapshotError(f"changes from revision {run.first} on where {self._next_change} should come")
+                raise SnapshotError(f"the history continues at revision {run.first}, expected {self._next_change}")
             _check_integer("size of changes", run.size_bytes, 1, MAX_INTEGER)
             self._runs.append(run)
             self._next_change = run.last + 1
@@ -305,23 +305,23 @@ class Restoring:
             (first, keys, records, size_bytes), replaced = row, ()
             last = first + len(keys) - 1
         if len(keys) != len(records) or len(replaced) not in (0, len(keys)):
-            raise SnapshotError("changes with columns of different lengths")
+            raise SnapshotError("a history row has columns of different lengths")
         run = Run(first, last, keys, records, replaced, size_bytes, 0)
-        if not (is_apart(run) or (last == first and self._format == LEVEL_2_FORMAT)) or not last:
-            raise SnapshotError(f"{len(keys)} changes with the revisions {first} to {last}")
+        if not (has_distinct_revisions(run) or (last == first and self._format == LEVEL_2_FORMAT)) or not last:
+            raise SnapshotError(f"{len(keys)} changes cannot have revisions {first} to {last}")
         if keys:
             _check_bytes("key", keys, 0, MAX_KEY_BYTES)
-            _check_bytes("record", records, 0, self._most_record_bytes)
+            _check_bytes("record", records, 0, self._max_record_bytes)
         for revision, key, record in zip(run.revisions, keys, records, strict=True):
             if record and not (is_record_of(key, record) and mod_revision_of(record) == (revision,)):
-                raise SnapshotError(f"the record of revision {revision} does not hold what it was made of")
+                raise SnapshotError(f"the record of revision {revision} does not match its digest or revision")
         if self._format == LEVEL_2_FORMAT:
             replaced = self._replaced_by(run)
             run = run._replace(replaced=replaced, replaced_bytes=bytes_of(replaced))
         return run
 
     def _replaced_by(self, run: Run) -> tuple[bytes | None, ...]:
-        """Return the records before a run's changes, with those that the history has already."""
+        """Return the records that a run replaced, resolving references to earlier changes in the history."""
         latest = self._latest
         replaced = []
         for at, (key, record) in enumerate(zip(run.keys, run.records, strict=True)):
@@ -330,31 +330,31 @@ class Restoring:
                 if old is not None and (
                     type(old) is not bytes or len(old) < FIELDS_BYTES or not is_record_of(key, old)
                 ):
-                    raise SnapshotError("a replaced record that does not hold what it was made of")
+                    raise SnapshotError("a replaced record does not match its key or its digest")
                 replaced.append(old)
             latest[key] = record
         return tuple(replaced)
 
-    def _take_end(self, values: list[Any]) -> None:
+    def _load_end(self, values: list[Any]) -> None:
         found, expected = (len(self._store), len(self._sessions)), (self._key_count, self._session_count)
         if found != expected:
             raise SnapshotError(
-                f"the end comes after {found[0]} of {expected[0]} keys and {found[1]} of {expected[1]} sessions"
+                f"the snapshot ends after {found[0]} of {expected[0]} keys and {found[1]} of {expected[1]} sessions"
             )
         leases = self._store.leases
         if len(leases) != self._lease_count or not leases.by_id.keys() >= set(leases.ids_with_keys()):
             raise SnapshotError(
-                f"there are {len(leases)} of {self._lease_count} leases, or keys of a lease that is not there"
+                f"found {len(leases)} of {self._lease_count} leases, or a key is attached to a missing lease"
             )
         if self._next_change != self._store.revision + 1:
             raise SnapshotError(f"the history ends before revision {self._next_change}, not {self._store.revision + 1}")
         if len(values) != 1 or type(values[0]) is not str or len(values[0]) != 16:
-            raise SnapshotError("the end must say the state hash, a text of 16 hexadecimal digits")
+            raise SnapshotError("the last chunk must contain the state hash as 16 hexadecimal digits")
         self._state_hash = values[0]
         self._digest_last()
 
     def _digest_last(self) -> None:
-        # Each session is digested when it is complete, and remembers that: all of them in `finish` would take long.
+        # Cache each session's digest once it is complete, because hashing them all in `finish` would block too long.
         if self._sessions:
             self._sessions[-1].digest()
 
@@ -369,12 +369,12 @@ def _last_used(session: Session) -> tuple[int, int]:
     return session.last_used_index, session.last_used_ms
 
 
-def _check_integer(name: str, number: object, least: int, most: int) -> None:
-    # bool is an int to isinstance().
-    if type(number) is not int or not least <= number <= most:
-        raise SnapshotError(f"{name} must be an integer from {least} to {most}, not {number!r:.40}")
+def _check_integer(name: str, number: object, minimum: int, maximum: int) -> None:
+    # isinstance() would accept a bool as an int.
+    if type(number) is not int or not minimum <= number <= maximum:
+        raise SnapshotError(f"{name} must be an integer from {minimum} to {maximum}, not {number!r:.40}")
 
 
-def _check_bytes(name: str, column: Sequence[Any], least: int, most: int) -> None:
-    if set(map(type, column)) != {bytes} or max(map(len, column)) > most or min(map(len, column)) < least:
-        raise SnapshotError(f"a {name} must be bytes, {least} to {most}")
+def _check_bytes(name: str, column: Sequence[Any], minimum: int, maximum: int) -> None:
+    if set(map(type, column)) != {bytes} or max(map(len, column)) > maximum or min(map(len, column)) < minimum:
+        raise SnapshotError(f"a {name} must be bytes of length {minimum} to {maximum}")

@@ -1,24 +1,22 @@
-"""The state of a machine as of one moment, serialized in pieces while the machine goes on.
+"""Encodes a point-in-time snapshot in chunks while the state machine keeps applying entries.
 
-The pieces are a pure function of the state: two machines that are equal at the same index give equal bytes, whatever
-is applied to each of them meanwhile. `zraft.statemachine.snapshot_decoder` reads them.
+The chunks are a pure function of the state: equal machines at the same index produce identical bytes, regardless of
+what they apply in the meantime. `snapshot_decoder` reads them. Keys and ids ascend across chunks.
 
     head      [1, format, last_applied, log_time_ms, revision, key count, session count, revision before the history]
-                            from feature level 2 on also: lease count, level, oldest revision that may be read;
-                            in a history with an epoch also: the latest session or lease id
-    keys      [2, keys, records]    two columns; keys ascend over all pieces; `zraft.statemachine.record` has the other
-    sessions  [3, rows]     a session: [id, acknowledged, last_used_index, last_used_ms], ids ascend over all pieces;
-                            then its answers, over several pieces if need be: [number, answer], numbers ascend
-    leases    [6, rows]     from feature level 2 on: [id, ttl_ms, expires_ms], ids ascend over all pieces;
+                            feature level 2 adds the lease count, the level and the compaction revision;
+                            a cluster with an epoch adds the latest session or lease id
+    keys      [2, keys, records]    two parallel arrays; see `record`
+    sessions  [3, rows]     each session as [id, acknowledged, last_used_index, last_used_ms], followed by its cached
+                            results as [number, result] in ascending order, which may span chunks
+    leases    [6, rows]     from feature level 2 on: [id, ttl_ms, expires_ms];
                             from level 3 on a fourth field, true, marks `auto_revoke`
-    history   [5, runs]     the newest changes, for those who watch (`zraft.statemachine.history`); a run:
-                            [revision of its first change, keys, records, size]; none is missing between them
+    history   [5, runs]     the newest changes without gaps, each run as [first revision, keys, records, size]
     end       [4, state_hash]
 
-From feature level 2 on a run is [revision of its first change, revision of its last, keys, records, replaced, size],
-and is followed by the rest of it, with size 0, if it has more than `MAX_CHUNK_ROWS` keys. `replaced` is [] in those
-runs for which it is not saved, else it has for each key: the record before; nil: it was absent; b"": the last that
-stands in this history.
+From feature level 2 on, a run is [first revision, last revision, keys, records, replaced, size]. A run with more than
+`MAX_CHUNK_ROWS` keys continues in rows with size 0. `replaced` is empty if the old records are not saved. Otherwise it
+holds each key's old record, nil if the key did not exist, or b"" to refer to its preceding record in this history.
 """
 
 from __future__ import annotations
@@ -36,37 +34,39 @@ from zraft.statemachine.store import Store
 
 STATE_FORMAT = 3
 LEVEL_2_FORMAT = 4
-"""From feature level 2 on."""
+"""The state format from feature level 2 on."""
 
 HEAD, KEYS, SESSIONS, END, HISTORY, LEASES = 1, 2, 3, 4, 5, 6
 
 CHUNK_BYTES = 128 * 1024
 
-# With what msgpack adds to the rows, a piece is still smaller than the largest that is read.
-_MOST_BYTES = 4 * 1024 * 1024
+# Keeps a chunk below `MAX_CHUNK_BYTES`, including msgpack overhead.
+_MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 
 
 def hashed_numbers(store: Store, log_time_ms: int) -> tuple[int, ...]:
-    """Return the numbers of a state that `hash_state` needs in addition to its sessions."""
+    """Return the inputs to `hash_state` other than the session digests."""
     numbers = (store.revision, log_time_ms, store.digest_sum, *_last_id(store))
     return numbers if store.level < LEVEL_2 else (*numbers, store.level, store.oldest, store.leases.digest_sum)
 
 
 def _last_id(store: Store) -> tuple[int, ...]:
-    """Left out without an epoch, so that hashes and snapshots equal those of older versions."""
+    """Return (last_id,), or () without an epoch so that hashes and snapshots match those of older versions."""
     return (store.last_id,) if store.last_id else ()
 
 
 def hash_state(numbers: tuple[int, ...], sessions_sum: int) -> str:
-    """Return the `state_hash` of a state whose sessions have this sum of digests: 16 hexadecimal digits."""
+    """Compute the `state_hash` from `hashed_numbers` and the sum of the session digests."""
     fields = (*numbers[:3], sessions_sum, *numbers[3:])
     return blake2b(pack(f"<{len(fields)}Q", *fields), digest_size=8).hexdigest()
 
 
 class FrozenState:
-    """The result of `StateMachine.freeze`. Call `next_chunk` until it returns None, or `release` to end it early.
+    """Encodes the snapshot started by `StateMachine.freeze`.
 
-    Until then the machine keeps the old version of what it changes, if that is not serialized yet."""
+    Call `next_chunk` until it returns None, or `release` to abort. Until then, the machine preserves the old version of
+    any data that it changes before it has been encoded.
+    """
 
     def __init__(self, store: Store, sessions: Sessions, last_applied: int, log_time_ms: int) -> None:
         self._store = store
@@ -74,7 +74,7 @@ class FrozenState:
         self._keys = store.freeze()
         self._rows = sessions.freeze()
         runs = self._runs = store.history.saved()
-        # The digests of sessions are added while they are serialized: all at once would take long.
+        # Sessions are hashed as they are encoded, because hashing them all here would block too long.
         self._hashed_numbers = hashed_numbers(store, log_time_ms)
         self._history_begin = runs[0].first - 1 if runs else store.revision
         self._leases = store.leases.rows()
@@ -85,22 +85,23 @@ class FrozenState:
         self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_last_id(store))
         self._is_done = False
         self.is_over = False
-        """Whether all was handed out, or it was released."""
+        """Whether encoding has finished or was aborted."""
 
     def next_chunk(self, max_bytes: int = CHUNK_BYTES) -> bytes | None:
-        """Return the next piece of the state; None: there are no more.
+        """Return the next snapshot chunk, or None at the end.
 
-        A piece has at most `MAX_CHUNK_ROWS` rows that take about `max_bytes` (at most 4 MiB), but at least one: a value
-        of 1 MiB makes a piece of that size. To get equal pieces, use the same `max_bytes` on every node. Raises
-        `ImpossibleState` after `release`."""
+        A chunk is limited to `MAX_CHUNK_ROWS` rows and about `max_bytes` (capped at 4 MiB), but has at least one row
+        regardless of its size. Nodes produce identical chunks only with the same `max_bytes`. Raises `ImpossibleState`
+        if encoding was aborted.
+        """
         if self.is_over:
             if self._is_done:
                 return None
-            raise impossible("a piece of a state that was released")
+            raise impossible("a chunk was requested after the snapshot was released")
         if self._head is not None:
             head, self._head = self._head, None
             return head
-        max_bytes = min(max_bytes, _MOST_BYTES)
+        max_bytes = min(max_bytes, _MAX_PAYLOAD_BYTES)
         page = self._keys.take(max_bytes)
         if page is not None:
             return encode_chunk(KEYS, *page)
@@ -126,7 +127,7 @@ class FrozenState:
         return first, last, keys, records, before, size_bytes
 
     def release(self) -> None:
-        """End it, whether it is complete or not. Further calls do nothing."""
+        """Stop encoding and release the frozen state. This is idempotent."""
         if not self.is_over:
             self.is_over = True
             self._store.unfreeze()

@@ -1,7 +1,7 @@
-"""All keys with their values and revisions, and the latest changes.
+"""The key-value store and its history of recent changes.
 
-Every change is made in two steps: a `WriteSet` works out what becomes of the keys without touching anything, and
-`commit` applies it. Whatever can go wrong goes wrong in the first step (state-and-index-move-together).
+Writes have two phases: a `WriteSet` stages the changes without touching the store, and `commit` applies them. Anything
+that can fail belongs in the first phase (state-and-index-move-together).
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _SUM_MASK = (1 << 64) - 1
 
 
 class Store(Contents):
-    """The contents, their history, and all changes of the two."""
+    """Extends `Contents` with a history and the methods that modify both."""
 
     def __init__(self, history_bytes: int | None = None) -> None:
-        """`history_bytes`: how much memory the history may take; None: `history.HISTORY_BYTES`."""
+        """Create an empty store. `history_bytes` limits the history's memory and defaults to `HISTORY_BYTES`."""
         super().__init__()
-        self.history = History(most_bytes=history_bytes)
+        self.history = History(max_bytes=history_bytes)
         self._digest_sum = 0
         self._frozen: FrozenKeys | None = None
 
@@ -42,30 +42,28 @@ class Store(Contents):
 
     @property
     def digest_sum(self) -> int:
-        """The sum modulo 2^64 of the digests of all keys, values and revisions, which does not depend on their
-        order."""
+        """The sum of all record digests modulo 2^64, which is independent of their order."""
         return self._digest_sum & _SUM_MASK
 
     def commit(self, writes: WriteSet, command_bytes: int = 0) -> None:
-        """Change the contents. The write set must have been begun at the present revision. `command_bytes`: the size of
-        the entry's command."""
+        """Apply a write set that was started at the current revision. `command_bytes` is the size of its command."""
         if not (writes.steps or writes.leases or writes.oldest > self.oldest):
             return
         records = self.records
         changed: dict[bytes, Any] = writes.records  # None only for keys that are deleted
-        # First what allocates memory: the order of keys, and the records that are kept for a frozen state. It does no
-        # harm to keep them if the rest fails.
+        # Do the steps that allocate first, since they can fail: preserving records for a snapshot and updating the key
+        # index. The preserved records are harmless if a later step fails.
         runs = runs_of(writes.steps, command_bytes, self.level >= LEVEL_2)
         if self._frozen is not None:
             self._frozen.keep(writes)
-        gone: Sequence[bytes] = ()
+        removed: Sequence[bytes] = ()
         if writes.created_keys or writes.has_deleted:
             changed = {key: record for key, record in changed.items() if record is not None}
-            gone = [key for key, record in writes.records.items() if record is None and key in records]
-            self._reorder([key for key in writes.created_keys if key in changed], gone)
+            removed = [key for key, record in writes.records.items() if record is None and key in records]
+            self._reorder([key for key in writes.created_keys if key in changed], removed)
         if writes.has_leased:
             self._move_between_leases(writes.records)
-        for key in gone:
+        for key in removed:
             del records[key]
         records.update(changed)
         self._digest_sum += writes.digest_change
@@ -90,42 +88,45 @@ class Store(Contents):
                 self.leases.attach(key, record)
 
     def raise_level(self, level: int) -> None:
-        """Make the commands of a feature level valid. This takes a revision, without a change of a key, except in a
-        store that starts at level 3 or above: its first write has revision 1."""
+        """Raise the feature level.
+
+        This consumes a revision, except in a store that starts at level 3 or above, whose first write has revision 1.
+        """
         self.level = level
         if level >= LEVEL_3 and not self.revision:
             return
         self.revision += 1
         self.history.add(Run(self.revision, self.revision, (), (), (), 1, 0))
 
-    def begin_anew(self, revision: int) -> None:
-        """Keep the keys, and continue at a later revision; all changes before it are forgotten.
+    def restart_history(self, revision: int) -> None:
+        """Jump to `revision` and clear the history, keeping the keys.
 
-        A watcher that has read the keys at this revision may watch from it on, itself included. Nothing was changed at
-        it, which only the state format of feature level 2 can say."""
-        most_bytes = self.history.most_bytes
+        A client that has read at this revision may start a watch that includes it. That needs an empty run in the
+        history, which snapshots can represent only from feature level 2 on.
+        """
+        max_bytes = self.history.max_bytes
         if self.level >= LEVEL_2 and revision > self.revision:
-            self.history = History(revision - 1, most_bytes)
+            self.history = History(revision - 1, max_bytes)
             self.history.add(Run(revision, revision, (), (), (), 1, 0))
         else:
-            self.history = History(revision, most_bytes)
+            self.history = History(revision, max_bytes)
         self.revision = revision
 
     def forget(self, oldest: int) -> None:
-        """Make `oldest` the oldest revision that may be read, and forget the changes before it."""
+        """Compact the history so that `oldest` is the oldest readable revision."""
         self.oldest = oldest
         self.history.forget(oldest - 1)
 
-    def _reorder(self, come: Sequence[bytes], gone: Sequence[bytes]) -> None:
-        """Add and remove keys in the order of keys: all of them, or none if it raises."""
+    def _reorder(self, added: Sequence[bytes], removed: Sequence[bytes]) -> None:
+        """Atomically add keys to and remove keys from the sorted index."""
         keys = self.order
         try:
-            keys.update(come)
-            for key in gone:
+            keys.update(added)
+            for key in removed:
                 keys.remove(key)
         except BaseException:
             keys.clear()
-            keys.update(self.records)  # which are as they were
+            keys.update(self.records)  # roll back: the records have not been changed yet
             raise
 
     def get(self, key: bytes) -> Entry | None:
@@ -135,8 +136,10 @@ class Store(Contents):
     def changes_since(
         self, since: int, start: bytes, end: bytes | None, details: Details | None = None
     ) -> ChangeBatch | None:
-        """Return what was changed after revision `since` in the keys from `start` to before `end` (None: to the last
-        key), as much as `History.since` returns at once; None: not all of that is remembered."""
+        """Return the changes to keys in [start, end) after revision `since`, or None if some were compacted.
+
+        `History.since` limits the size of the batch.
+        """
         if since < self.history.begin:
             return None
         record = self.records.get(start) if end == start + b"\0" else None
@@ -150,40 +153,38 @@ class Store(Contents):
         return max(self.oldest, self.history.begin, self.history.readable)
 
     def view(self, revision: int, start: bytes, end: bytes | None) -> View:
-        """Return the keys from `start` to before `end` as they were at a revision, which must be readable."""
+        """Return a view of the keys in [start, end) at `revision`, which must be readable."""
         replaced = self.history.replaced_since(revision, start, end) if revision < self.revision else {}
         return View(self, replaced)
 
     def freeze(self) -> FrozenKeys:
-        """Return the present entries, to be read in pieces while commits go on. Copies nothing. There can be one at a
-        time."""
+        """Return a copy-on-write view of the keys for a snapshot. Only one may be active."""
         self._frozen = FrozenKeys(self, self.records, self.order)
         return self._frozen
 
     def unfreeze(self) -> None:
-        """Stop keeping old entries for `freeze`."""
+        """Stop preserving records for the view returned by `freeze`."""
         self._frozen = None
 
     def load(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Add records of another store, in ascending order, all behind the present ones. The revision stays."""
+        """Add records from a snapshot without changing the revision. Keys must arrive in ascending order."""
         self.records.update(zip(keys, records, strict=True))
         self.order.update(keys)
         self._digest_sum += sum([fields_of(record)[0] for record in records])
 
-    def discard(self, most: int) -> int:
-        """Free up to `most` entries, then leases and history, of a store that is not needed any more. Returns how many
-        were freed."""
+    def discard(self, limit: int) -> int:
+        """Free about `limit` keys, leases and changes of a discarded store, and return the number freed."""
         records, keys = self.records, self.order
-        count = min(most, len(records))
+        count = min(limit, len(records))
         for _ in range(count):
             records.popitem()
             keys.pop()
-        count += self.leases.discard(most - count)
-        return count + self.history.discard(most - count)
+        count += self.leases.discard(limit - count)
+        return count + self.history.discard(limit - count)
 
 
 class FrozenKeys:
-    """The entries of a `Store` as of one moment, returned in the order of keys while the store changes.
+    """A point-in-time view of a `Store`, read in key order while the store keeps changing.
 
     Nothing is copied in advance. The store reports what it is about to replace (`keep`), and the old record is kept
     until it has been returned."""
@@ -194,14 +195,14 @@ class FrozenKeys:
         self._keys = keys
         self._revision = store.revision
         self._left = len(records)
-        # All keys below it have been returned.
+        # All keys below this bound have been returned.
         self._bound = b""
-        # The former records of keys that were changed since the freeze; None: the key was absent.
+        # The old records of keys changed since the freeze, with None for keys that did not exist.
         self._kept: dict[bytes, bytes | None] = {}
-        self._changed: list[bytes] = []  # those of them that `take` came across
-        # Keys that were deleted since the freeze, and so may be missing in the store's order of keys.
+        self._changed: list[bytes] = []  # the keys in `_kept` that the current `take` has scanned
+        # Keys deleted since the freeze, which may be missing from the store's sorted index.
         self._deleted: SortedList[bytes] = SortedList()
-        self._last_count = MAX_CHUNK_ROWS  # of entries in a piece
+        self._last_count = MAX_CHUNK_ROWS  # the number of entries in the previous chunk
 
     def keep(self, writes: WriteSet) -> None:
         """Keep the records that this write set is about to replace."""
@@ -211,25 +212,26 @@ class FrozenKeys:
                 if key >= bound:
                     kept.setdefault(key, record)
         if writes.has_deleted:
-            gone = {key for key, record in writes.records.items() if record is None and kept.get(key) is not None}
-            self._deleted.update(gone.difference(self._deleted))
+            removed = {key for key, record in writes.records.items() if record is None and kept.get(key) is not None}
+            self._deleted.update(removed.difference(self._deleted))
 
     def take(self, max_bytes: int) -> tuple[list[bytes], list[bytes]] | None:
-        """Return the next keys and their records: at most `MAX_CHUNK_ROWS` and `max_bytes` of them, but at least one.
-        None: there are no more.
+        """Return the keys and records of the next chunk, or None at the end.
 
-        Where a piece ends depends on the frozen entries alone, never on later changes of the store. The work is bounded
-        by the size of the piece, and by how many keys were created in its range since the freeze."""
+        A chunk has at least one entry, and is otherwise limited by `MAX_CHUNK_ROWS` and `max_bytes`. Chunk boundaries
+        depend only on the frozen entries. The cost is bounded by the chunk size plus the number of keys created in its
+        range since the freeze.
+        """
         if not self._left:
             return None
         keys: list[bytes] = []
         records: list[bytes] = []
         self._changed.clear()
         wanted = min(MAX_CHUNK_ROWS, self._left)
-        count, look = 0, self._last_count
+        count, scan_count = 0, self._last_count
         while count == len(keys) < wanted:
-            look = min(2 * look, MAX_CHUNK_ROWS)  # further each time: many may have been created since the freeze
-            self._look_further(keys, records, look)
+            scan_count = min(2 * scan_count, MAX_CHUNK_ROWS)  # many keys may have been created since the freeze
+            self._scan_ahead(keys, records, scan_count)
             count = min(wanted, _count_within(keys, records, max_bytes))
         if count < len(keys):
             self._bound = keys[count]
@@ -243,42 +245,41 @@ class FrozenKeys:
                 del self._kept[key]
         return keys, records
 
-    def _look_further(self, keys: list[bytes], records: list[bytes], count: int) -> None:
-        """Add the next `count` entries to these columns, without the keys that were absent at the freeze.
+    def _scan_ahead(self, keys: list[bytes], records: list[bytes], count: int) -> None:
+        """Append the next `count` entries to `keys` and `records`, skipping keys created since the freeze.
 
-        This runs in C, column by column, for the reason that `look_up` gives. The keys are a slice, not an iterator, so
-        that the processor can wait for several of them at a time."""
+        Working on whole slices keeps the loops in C and lets the CPU overlap cache misses (see `look_up`).
+        """
         index = self._keys.bisect_left(self._bound)
         found: list[bytes] = self._keys[index : index + count]
         if self._deleted:
-            gone = islice(self._deleted.irange(self._bound), count)
-            found = sorted({*found, *gone})[:count]
+            removed = islice(self._deleted.irange(self._bound), count)
+            found = sorted({*found, *removed})[:count]
         if not found:
-            raise impossible("frozen keys got lost", left=self._left - len(keys), bound=self._bound)
+            raise impossible("keys are missing from the frozen state", left=self._left - len(keys), bound=self._bound)
         self._bound = found[-1] + b"\0"
-        then = list(look_up(self._records, found))
+        frozen_records = list(look_up(self._records, found))
         if self._deleted:  # some may have no record now
             changed = [position for position, key in enumerate(found) if key in self._kept]
-        elif self._kept:  # quicker, for the records are needed anyway
-            revisions = map(mod_revision_of, cast("list[bytes]", then))
+        elif self._kept:  # faster, because the records are read anyway
+            revisions = map(mod_revision_of, cast("list[bytes]", frozen_records))
             changed = [position for position, (revision,) in enumerate(revisions) if revision > self._revision]
         else:
             changed = []
         for position in changed:
             key = found[position]
-            then[position] = self._kept[key]
+            frozen_records[position] = self._kept[key]
             self._changed.append(key)
-        if not all(then):
-            keys += compress(found, then)
-            records += filter(None, then)
+        if not all(frozen_records):
+            keys += compress(found, frozen_records)
+            records += filter(None, frozen_records)
         else:
             keys += found
-            records += cast("list[bytes]", then)
+            records += cast("list[bytes]", frozen_records)
 
 
 def _count_within(keys: list[bytes], records: list[bytes], max_bytes: int) -> int:
-    """Return how many of these entries, from the first on, take at most `max_bytes`, but at least one if there is
-    any."""
+    """Return how many leading entries fit into `max_bytes`. The first entry always counts as fitting."""
     if sum(map(len, keys)) + sum(map(len, records)) <= max_bytes:
         return len(keys)
     sizes = accumulate(map(add, map(len, keys), map(len, records)))

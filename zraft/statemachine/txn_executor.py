@@ -1,4 +1,4 @@
-"""Transactions: several comparisons and changes of which all take effect or none."""
+"""Executes transactions atomically against a write set."""
 
 from __future__ import annotations
 
@@ -6,23 +6,23 @@ from collections.abc import Iterator
 from typing import Any
 
 from zraft.statemachine.capacity import Capacity
-from zraft.statemachine.codec import Refused, ResultCode
+from zraft.statemachine.codec import Rejected, ResultCode
 from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS, CodecError
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
 from zraft.statemachine.txn_schema import Delete, Put, Read, Transaction
 from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES
-from zraft.statemachine.write_set import Together, WriteSet
+from zraft.statemachine.write_set import AtomicChanges, WriteSet
 
 Result = tuple[Any, ...]
 
 
 def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> tuple[bool, list[Result]]:
-    """Add the effect of a transaction to `writes`. Return whether its comparisons held, and the results of its
-    operations.
+    """Stage a transaction in `writes`, and return whether its comparisons held and its operations' results.
 
-    Raises `Refused` and `CodecError`; then `writes` is as it was."""
+    Raises `Rejected` or `CodecError` if the transaction is rejected, leaving `writes` unchanged.
+    """
     branches = list(_decide(writes, transaction, capacity))
-    with Together(writes, capacity) as changes:
+    with AtomicChanges(writes, capacity) as changes:
         execution = _Execution(writes, changes, capacity, iter(branches))
         result = execution.run(transaction)
         if any(map(writes.is_lease_full, execution.leases)):
@@ -33,8 +33,10 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
 
 
 def _decide(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> Iterator[bool]:
-    """Yield whether the comparisons hold: those of this transaction, then those of each nested one in the branch that
-    it takes, in the order of their execution. All look at the keys as they are before anything is changed."""
+    """Yield the outcome of the transaction's comparisons, then of each nested transaction that will run.
+
+    Outcomes are in execution order. All comparisons see the state from before the transaction.
+    """
     comparisons, then, otherwise = transaction
     holds = all(writes.holds(comparison, capacity) for comparison in comparisons)
     yield holds
@@ -44,18 +46,18 @@ def _decide(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> I
 
 
 class _Execution:
-    """`branches`: the results of `_decide`."""
+    """Runs the operations of a transaction, following the `branches` chosen by `_decide`."""
 
-    def __init__(self, writes: WriteSet, changes: Together, capacity: Capacity, branches: Iterator[bool]) -> None:
+    def __init__(self, writes: WriteSet, changes: AtomicChanges, capacity: Capacity, branches: Iterator[bool]) -> None:
         self._writes = writes
         self._changes = changes
         self._capacity = capacity
         self._branches = branches
         self.leases: set[int] = set()
-        """Those that keys were given."""
+        """The leases to which the transaction has attached keys."""
 
     def run(self, transaction: Transaction) -> tuple[bool, list[Result]]:
-        """Execute a transaction, nested or not, and return what `execute` does."""
+        """Run a top-level or nested transaction, and return whether its comparisons held and its results."""
         holds = next(self._branches)
         operations = transaction.then if holds else transaction.otherwise
         return holds, [self._run_one(operation) for operation in operations]
@@ -74,11 +76,11 @@ class _Execution:
         old = writes.find(key)
         if value is None or lease is None:
             if old is None:
-                raise Refused(ResultCode.KEY_UNKNOWN, key)
+                raise Rejected(ResultCode.KEY_UNKNOWN, key)
             value = value_of(old) if value is None else value
             lease = lease_of(old) if lease is None else lease
         if lease and writes.find_lease(lease) is None:
-            raise Refused(ResultCode.LEASE_UNKNOWN, lease)
+            raise Rejected(ResultCode.LEASE_UNKNOWN, lease)
         self._changes.put(key, value, lease)
         if lease:
             self.leases.add(lease)
@@ -93,5 +95,5 @@ class _Execution:
         return len(deleted), [self._entry(*each) for each in deleted] if previous else []
 
     def _entry(self, key: bytes, record: bytes) -> Result:
-        self._capacity.answer(ENTRY_OVERHEAD_BYTES + len(key) + len(record))
+        self._capacity.respond(ENTRY_OVERHEAD_BYTES + len(key) + len(record))
         return full_entry_of(key, record)

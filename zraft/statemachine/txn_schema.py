@@ -1,7 +1,6 @@
-"""The parts of transactions and reads, as values and as the arrays that clients send. docs/PROTOCOL.md describes them.
+"""Types and validation for transactions and reads. docs/PROTOCOL.md describes their wire format.
 
-The texts and limits here are part of the replicated state, as those of `zraft.statemachine.limits` are: none may
-change.
+The error messages and limits are replicated state and must never change (see `limits`).
 """
 
 from __future__ import annotations
@@ -27,8 +26,10 @@ from zraft.statemachine.limits import (
 
 @direct_members
 class Field(IntEnum):
-    """What a comparison looks at, and what a read sorts by: the position in a `record.FullEntry`. COUNT, in comparisons
-    of transactions only, is the number of keys in the range."""
+    """A field to compare or sort by, numbered by its position in a `FullEntry`.
+
+    COUNT is the number of keys in the range, and is valid only in the comparisons of a transaction.
+    """
 
     KEY = 0
     VALUE = 1
@@ -51,7 +52,7 @@ class Operator(IntEnum):
 
 @direct_members
 class Operation(IntEnum):
-    """What an operation of a transaction does."""
+    """The code of an operation in a transaction."""
 
     PUT = 1
     DELETE = 2
@@ -60,7 +61,7 @@ class Operation(IntEnum):
 
 
 class Condition(NamedTuple):
-    """A comparison of a field of each key with a value."""
+    """A read filter that compares one field of each key with an operand."""
 
     field: int
     operator: int
@@ -68,8 +69,10 @@ class Condition(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """A condition that all keys from `start` to before `end` (None: to the last key) must fulfil. If there are none, it
-    is applied to a key without a value, whose other fields are 0."""
+    """A condition that every key in [start, end) must satisfy. An `end` of None means unbounded.
+
+    An empty range is treated as one missing key, which has no value and whose other fields are 0.
+    """
 
     start: bytes
     end: bytes | None
@@ -79,8 +82,10 @@ class Comparison(NamedTuple):
 
 
 class Put(NamedTuple):
-    """Give `key` a value and a lease (0: none). None keeps what the key has. `previous`: answer the entry from
-    before."""
+    """Set the value and lease of `key`.
+
+    None keeps the current value or lease, and lease 0 means no lease. With `previous`, the old entry is returned.
+    """
 
     key: bytes
     value: bytes | None
@@ -89,7 +94,7 @@ class Put(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """Delete the keys from `start` to before `end` (None: to the last key). `previous`: answer their entries."""
+    """Delete the keys in [start, end), unbounded if `end` is None. With `previous`, their entries are returned."""
 
     start: bytes
     end: bytes | None
@@ -97,8 +102,10 @@ class Delete(NamedTuple):
 
 
 class Read(NamedTuple):
-    """Read the keys from `start` to before `end` (None: to the last key) that fulfil all conditions: at most `limit`
-    (None: all), sorted by the field `order`."""
+    """Read up to `limit` keys in [start, end) that satisfy all `conditions`, sorted by the field `order`.
+
+    An `end` or `limit` of None means unbounded.
+    """
 
     start: bytes
     end: bytes | None
@@ -119,7 +126,7 @@ class Transaction(NamedTuple):
 
 _COMPARED = frozenset(map(int, Field)) - {int(Field.KEY)}
 _CONDITIONS = _COMPARED - {int(Field.COUNT)}
-_ORDERS = _CONDITIONS - {int(Field.VALUE)} | {int(Field.KEY)}  # to sort values would take as much memory as they do
+_ORDERS = _CONDITIONS - {int(Field.VALUE)} | {int(Field.KEY)}  # sorting by value would copy all values
 _OPERATORS = frozenset(map(int, Operator))
 _BOUNDS = ((bytes,), (bytes, NoneType))
 _CONDITION = ((int,), (int,), (bytes, int))
@@ -137,11 +144,11 @@ _SHAPES: dict[type, tuple[tuple[tuple[type, ...], ...], str]] = {
         "a transaction takes [comparison, ...], [operation, ...], [operation, ...]",
     ),
 }
-"""The types that each field may have, and the words for anything else."""
+"""For each structure, the allowed types of its fields and the error message for a mismatch."""
 
 
 def parse_read(fields: Arguments) -> Read:
-    """Return the fields of an operation READ, which follow its number. Raises `CodecError`."""
+    """Parse the fields that follow a READ code. Raises `CodecError` if they are invalid."""
     read: Read = _shaped(Read, fields)
     check_bounds(read.start, read.end)
     if read.order not in _ORDERS:
@@ -157,7 +164,7 @@ def parse_read(fields: Arguments) -> Read:
 
 
 def parse_transaction(fields: Arguments) -> Transaction:
-    """Return the arguments of a transaction. Raises `CodecError`."""
+    """Parse the arguments of a TRANSACTION command. Raises `CodecError` if they are invalid."""
     transaction, _ = _Parser().transaction(fields, MAX_NESTING)
     return transaction
 
@@ -180,13 +187,13 @@ class _Writes(NamedTuple):
 
 
 class _Parser:
-    """Parses a transaction and what is nested in it, and counts the elements of all lists together."""
+    """Parses a transaction recursively, enforcing the limit on its total number of elements."""
 
     def __init__(self) -> None:
         self._count = 0
 
     def transaction(self, fields: Any, depth: int) -> tuple[Transaction, _Writes]:
-        """Return a transaction, and what its two branches write. `depth`: how deep further ones may be nested."""
+        """Parse a transaction and collect the writes of both branches. `depth` is the remaining nesting allowance."""
         comparisons, then, otherwise = _shaped(Transaction, fields)
         self._count += len(comparisons) + len(then) + len(otherwise)
         if max(map(len, (comparisons, then, otherwise))) > MAX_LIST or self._count > MAX_OPERATIONS:
@@ -196,15 +203,15 @@ class _Parser:
         branches = []
         writes = _Writes(set(), [])
         for branch in (then, otherwise):
-            together = _Writes(set(), [])
+            branch_writes = _Writes(set(), [])
             operations = []
             for each in branch:
                 operation, written = self._operation(each, depth - 1)
                 operations.append(operation)
-                together.add(written)
+                branch_writes.add(written)
             branches.append(tuple(operations))
-            writes.puts.update(together.puts)
-            writes.deletes.extend(together.deletes)
+            writes.puts.update(branch_writes.puts)
+            writes.deletes.extend(branch_writes.deletes)
         return Transaction(tuple(map(_parse_comparison, comparisons)), *branches), writes
 
     def _operation(self, fields: Any, depth: int) -> tuple[Any, _Writes]:
@@ -242,16 +249,16 @@ def _shaped(form: type[Any], fields: Any) -> Any:
     types, text = _SHAPES[form]
     if isinstance(fields, (tuple, list)):
         try:
-            made = form(*fields)
-        except TypeError:  # too few or too many
-            made = ()
-        if made and all(map(_is_one_of, made, types)):
-            return made
+            parsed = form(*fields)
+        except TypeError:  # wrong number of fields
+            parsed = ()
+        if parsed and all(map(_is_one_of, parsed, types)):
+            return parsed
     raise CodecError(text)
 
 
 def _is_one_of(field: object, types: tuple[type, ...]) -> bool:
-    # Not isinstance: true is an int to it. Clients may use the names of numbers.
+    # isinstance() would accept a bool as an int. Clients may pass enum members for integers.
     return type(field) in types or (isinstance(field, IntEnum) and int in types)
 
 
@@ -278,6 +285,6 @@ def fields_of_transaction(transaction: Transaction) -> Arguments:
 
 
 def check_lease(lease: object, or_none: bool = False) -> None:
-    """Raise `CodecError` unless this can be the id of a lease. `or_none`: 0 is allowed too, and means no lease."""
+    """Raise `CodecError` unless `lease` is a valid lease id. `or_none` also allows 0, meaning no lease."""
     if type(lease) is not int or not MIN_SIGNED <= lease <= MAX_SIGNED or not (lease or or_none):
         raise CodecError(f"a lease is an integer from {MIN_SIGNED} to {MAX_SIGNED}" + ", but not 0" * (not or_none))

@@ -1,4 +1,4 @@
-"""The keys with some records replaced: as a write set changes them, or as they were at an earlier revision."""
+"""Reads through an overlay of records, which holds either staged writes or the records of a past revision."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
-from zraft.statemachine.limits import TooMuch
+from zraft.statemachine.limits import LimitExceeded
 from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
 from zraft.statemachine.txn_schema import Comparison, Field, Operator, Read
 
-# What an entry takes in an answer besides its key and its value: its numbers and the headers of msgpack.
+# The size of an entry in a response, excluding key and value: its integers and the msgpack headers.
 ENTRY_OVERHEAD_BYTES = 60
 
 _KEY, _VALUE, _LEASE = int(Field.KEY), int(Field.VALUE), int(Field.LEASE)
@@ -21,8 +21,7 @@ _OPERATORS = {int(Operator.EQUAL): eq, int(Operator.UNEQUAL): ne, int(Operator.L
 
 
 class Page(NamedTuple):
-    """The result of a read. `total`: the number of keys in its range. `more`: whether entries that fulfil it were left
-    out."""
+    """The result of a read. `total` counts all keys in the range, and `more` is true if matches were omitted."""
 
     entries: list[FullEntry]
     total: int
@@ -30,7 +29,7 @@ class Page(NamedTuple):
 
 
 class View:
-    """`records`: those that differ from the contents; None: there is no such key."""
+    """The store's contents overlaid with `records`, in which None marks a key as absent."""
 
     __slots__ = ("_contents", "records")
 
@@ -39,11 +38,11 @@ class View:
         self.records = records
 
     def find(self, key: bytes) -> bytes | None:
-        """Return the record of a key; None if it is absent."""
+        """Return the record of a key, or None if the key does not exist."""
         return self.records[key] if key in self.records else self._contents.records.get(key)
 
     def keys(self, start: bytes, end: bytes | None, descending: bool = False) -> Iterator[bytes]:
-        """Return the keys from `start` to before `end` (None: to the last key), in order."""
+        """Iterate in order over the keys in [start, end). An `end` of None means unbounded."""
         if end is not None and end <= start:
             return iter(())
         keys: Iterator[bytes] = self._contents.order.irange(start, end, (True, False), descending)
@@ -56,7 +55,7 @@ class View:
         return (key for key in keys if records.get(key, b"") is not None)
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """Return the number of keys from `start` to before `end` (None: to the last key)."""
+        """Count the keys in [start, end). An `end` of None means unbounded."""
         if end == start + b"\0":
             return int(self.find(start) is not None)
         last = len(self._contents.order) if end is None else self._contents.order.bisect_left(end)
@@ -66,30 +65,33 @@ class View:
         return count
 
     def holds(self, comparison: Comparison, capacity: Capacity) -> bool:
-        """Whether a comparison is true. Raises `TooMuch`."""
+        """Evaluate a comparison. Raises `LimitExceeded` if it would scan too many keys."""
         start, end, field, operator, operand = comparison
         condition = field, operator, operand
         if field == Field.COUNT:
             return bool(_OPERATORS[operator](self.count(start, end), operand))
         if end == start + b"\0":
-            return _fulfils(start, self.find(start), *condition)
+            return _satisfies(start, self.find(start), *condition)
         capacity.look_up(self.count(start, end))
         keys = list(self.keys(start, end))
         return (
-            all(_fulfils(key, self.find(key), *condition) for key in keys) if keys else _fulfils(b"", None, *condition)
+            all(_satisfies(key, self.find(key), *condition) for key in keys)
+            if keys
+            else _satisfies(b"", None, *condition)
         )
 
     def read(self, read: Read, capacity: Capacity, whole: bool) -> Page:
-        """Return the entries that fulfil `read`. Raises `TooMuch`.
+        """Return the entries that match `read`. Raises `LimitExceeded` if that exceeds `capacity`.
 
-        `whole`: all of them must fit into the answer. Otherwise a page may end early, after at least one entry, so that
-        the client reads on behind its last key. That needs the order of keys: in another order all must fit."""
+        With `whole`, all matches must fit into one response. Otherwise the page may end after any entry, and the client
+        continues from its last key. Pagination requires key order, so in any other order all matches must fit.
+        """
         start, end, limit, order, descending, keys_only, conditions = read
         total = self.count(start, end)
         keys: Iterable[bytes] = self.keys(start, end, descending and order == _KEY)
         if order != _KEY or conditions:
             capacity.look_up(total)
-            keys = [key for key in keys if all(_fulfils(key, self.find(key), *each) for each in conditions)]
+            keys = [key for key in keys if all(_satisfies(key, self.find(key), *each) for each in conditions)]
         if order != _KEY:
             keys = sorted(keys, key=lambda key: field_of(key, self.find(key), order), reverse=descending)
         entries: list[FullEntry] = []
@@ -102,13 +104,15 @@ class View:
             if len(entries) == limit:
                 return Page(entries, total, True)
             if whole:
-                capacity.answer(size_bytes)
-            elif size_bytes > capacity.answer_bytes and entries:
+                capacity.respond(size_bytes)
+            elif size_bytes > capacity.response_bytes and entries:
                 if order == _KEY:
                     return Page(entries, total, True)
-                raise TooMuch("a read sorted by another field than the key must fit into one answer: it needs a limit")
+                raise LimitExceeded(
+                    "a read sorted by another field than the key must fit into one answer: it needs a limit"
+                )
             else:
-                capacity.answer_bytes -= size_bytes  # below 0 if the first entry is larger than a page
+                capacity.response_bytes -= size_bytes  # below 0 if the first entry is larger than a page
             entry = full_entry_of(key, record)
             entries.append((key, None, *entry[2:]) if keys_only else entry)
         return Page(entries, total, False)
@@ -128,6 +132,6 @@ def field_of(key: bytes, record: bytes | None, field: int) -> Any:
     return lease_of(record) if field == _LEASE else fields_of(record)[field]
 
 
-def _fulfils(key: bytes, record: bytes | None, field: int, operator: int, operand: bytes | int) -> bool:
+def _satisfies(key: bytes, record: bytes | None, field: int, operator: int, operand: bytes | int) -> bool:
     found = field_of(key, record, field)
     return found is not None and bool(_OPERATORS[operator](found, operand))

@@ -1,4 +1,4 @@
-"""What the commands of one log entry change, worked out before anything is changed."""
+"""Write sets, which stage the changes of one log entry before they are committed to the store."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_re
 from zraft.statemachine.view import View
 
 _from_bytes = int.from_bytes
-_new = tuple.__new__  # of a NamedTuple, quicker than its own
-_FULL_CAPACITY = Capacity()  # never changed: commands take from a copy
+_new = tuple.__new__  # faster than a NamedTuple's own constructor
+_FULL_CAPACITY = Capacity()  # never modified: commands charge a copy
 
 
 class Step(NamedTuple):
-    """Changes of keys, one after the other. `replaced`: the records before (None: the key was absent); `records`: those
-    after (b"": the key is deleted). Each change has a revision of its own, from `first` to `last`, or all share one."""
+    """A sequence of key changes, which have consecutive revisions `first` to `last` or share one revision.
+
+    `replaced` holds the old records (None if the key did not exist) and `records` the new ones (b"" for a deletion).
+    """
 
     first: int
     last: int
@@ -30,20 +32,20 @@ class Step(NamedTuple):
 
 
 class WriteSet(View):
-    """The effect of one log entry. Each command sees what those before it do; the contents stay as they are.
+    """The staged changes of one log entry. Each command sees the writes of earlier ones, but the store is untouched.
 
-    It begins with what changes by the time alone: leases end that have expired.
+    A write set starts by revoking the leases that have expired at the entry's time.
 
-    - `index`, `now_ms`: of the entry;
-    - `records`: the new record of each changed key; None: the key is deleted;
-    - `created_keys`: those of them that are absent in the contents; some may be deleted again;
-    - `has_deleted`: whether any key is deleted on the way;
-    - `steps`: the changes in their order;
-    - `digest_change`: the difference that they make to the sum of digests;
-    - `revision`: the store's revision after them;
-    - `leases`: those that are new, renewed or ended (None); `has_leased`: whether a changed key has or had a lease;
-    - `oldest`: the oldest revision that may be read after them; `last_id`: the latest id that was assigned;
-    - `capacity`: how much more the transactions of this entry may do; None: nothing.
+    - `index`, `now_ms`: the entry's index and log time;
+    - `records`: the new record of each changed key, or None if it is deleted;
+    - `created_keys`: the changed keys that are not in the store, including any that were deleted again;
+    - `has_deleted`: whether any step deletes a key;
+    - `has_leased`: whether any changed key has or had a lease;
+    - `steps`: the changes in order;
+    - `digest_change`: the change in the sum of record digests;
+    - `leases`: granted and renewed leases, and None for revoked ones;
+    - `revision`, `oldest`, `last_id`: the new values of these `Contents` fields;
+    - `capacity`: the entry's remaining budget, or None if it may not execute transactions.
     """
 
     __slots__ = (
@@ -52,7 +54,7 @@ class WriteSet(View):
     )  # fmt: skip
 
     def __init__(self, contents: Contents, index: int, now_ms: int) -> None:
-        # As View.__init__, without a call: there is a write set for each entry.
+        # View.__init__ is inlined, because this runs for every entry.
         self._contents = contents
         self.records: dict[bytes, bytes | None] = {}
         self.index = index
@@ -67,21 +69,21 @@ class WriteSet(View):
         self.leases: dict[int, Lease | None] = {}
         self.capacity: Capacity | None = _FULL_CAPACITY
         if contents.leases.by_id:
-            self._end_due_leases()
+            self._expire_leases()
 
     def set_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Give each key its value, and no lease, one after the other. An equal value is a change like any other."""
+        """Set each key in order and detach it from any lease. Writing an unchanged value still creates a revision."""
         records = self.records
         revision, digest_change = self.revision, self.digest_change
         replaced = look_up(self._contents.records, keys)
         changed_before: list[bytes | None] | None = None
-        made: list[bytes] = []
+        new_records: list[bytes] = []
         for key, value, old in zip(keys, values, replaced, strict=True):
             revision += 1
             if key in records:
                 if changed_before is None:
                     changed_before = list(replaced)
-                old = changed_before[len(made)] = records[key]
+                old = changed_before[len(new_records)] = records[key]
             if old is None:
                 create_revision, version = revision, 1
             else:
@@ -90,23 +92,23 @@ class WriteSet(View):
                 digest_change -= digest
                 if key_bytes > MAX_KEY_BYTES:
                     self.has_leased = True
-            head = pack_head(len(key), create_revision, revision, version)  # as make_record
+            head = pack_head(len(key), create_revision, revision, version)  # `make_record`, inlined
             hasher = begin_digest()
             hasher.update(head + key + value)
             digest_bytes = hasher.digest()
             if old is None and key not in records:
                 self.created_keys.append(key)
             records[key] = record = digest_bytes + head + value
-            made.append(record)
+            new_records.append(record)
             digest_change += _from_bytes(digest_bytes, "little")
-        step = (self.revision + 1, revision, keys, changed_before or replaced, tuple(made))
+        step = (self.revision + 1, revision, keys, changed_before or replaced, tuple(new_records))
         self.steps.append(_new(Step, step))
         self.revision, self.digest_change = revision, digest_change
 
     # --- leases
 
     def find_lease(self, lease_id: int) -> Lease | None:
-        """Return the lease; None if there is none, or if it has expired and only its keys are still there."""
+        """Return the lease, or None if it does not exist or has expired, even if its keys are not yet deleted."""
         lease = self.leases[lease_id] if lease_id in self.leases else self._contents.leases.by_id.get(lease_id)
         return None if lease is None or lease.expires_ms <= self.now_ms else lease
 
@@ -115,7 +117,7 @@ class WriteSet(View):
         return (self.leases if lease_id in self.leases else self._contents.leases.by_id).get(lease_id) is not None
 
     def new_lease_id(self) -> int:
-        """Return an id that no lease has or had."""
+        """Allocate an unused lease id."""
         lease_id = self.last_id + 1 if self.last_id else self.index * MAX_BATCH_COMMANDS
         while lease_id in self.leases or lease_id in self._contents.leases.by_id:
             lease_id += 1
@@ -124,7 +126,7 @@ class WriteSet(View):
         return lease_id
 
     def keys_of_lease(self, lease_id: int) -> list[bytes]:
-        """Return the keys that belong to a lease, in order."""
+        """Return the keys attached to a lease, in order."""
         keys = self._contents.leases.keys_of(lease_id).keys
         added = [key for key, record in self.records.items() if record is not None and lease_of(record) == lease_id]
         return sorted(keys.difference(self.records).union(added))
@@ -143,28 +145,28 @@ class WriteSet(View):
                 size_bytes += len(key) + len(record)
         return count > MAX_CHANGED_KEYS or size_bytes > MAX_CHANGED_BYTES
 
-    def end_lease(self, lease_id: int, capacity: Capacity | None) -> None:
-        """End a lease, and delete its keys in one revision. `capacity`: as in `Together`."""
-        with Together(self, capacity) as changes:
+    def revoke_lease(self, lease_id: int, capacity: Capacity | None) -> None:
+        """Revoke a lease and delete its keys in one revision, charging `capacity` unless it is None."""
+        with AtomicChanges(self, capacity) as changes:
             for key in self.keys_of_lease(lease_id):
                 changes.delete(key)
         self.leases[lease_id] = None
 
-    def _end_due_leases(self) -> None:
-        """End all leases that have expired, each in a revision of its own. If they have very many keys, some wait for
-        the next entry."""
+    def _expire_leases(self) -> None:
+        """Revoke expired leases, each in its own revision. Those beyond `MAX_CHANGED_KEYS` wait for the next entry."""
         left = MAX_CHANGED_KEYS
         for lease_id in self._contents.leases.due(self.now_ms):
             left -= 1 + len(self._contents.leases.keys_of(lease_id).keys)
             if left < 0 and self.leases:
                 return
-            self.end_lease(lease_id, None)
+            self.revoke_lease(lease_id, None)
 
 
-class Together:
-    """Changes that share one revision, in a `with` block: all are made at its end, or none if it raises.
+class AtomicChanges:
+    """A context manager for atomic changes that share one revision. They are rolled back if the block raises.
 
-    `capacity`: what they are taken from; None: they have no limit."""
+    Each change is charged to `capacity`, unless that is None.
+    """
 
     def __init__(self, writes: WriteSet, capacity: Capacity | None = None) -> None:
         self._writes = writes
@@ -173,11 +175,11 @@ class Together:
         self._keys: list[bytes] = []
         self._replaced: list[bytes | None] = []
         self._records: list[bytes] = []
-        # To undo them: what the write set had for these keys, if it had anything.
+        # For rollback: the records that the write set had already staged for the changed keys.
         self._before: dict[bytes, bytes | None] = {}
         self._created, self._digest_change = len(writes.created_keys), writes.digest_change
 
-    def __enter__(self) -> Together:
+    def __enter__(self) -> AtomicChanges:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: object, traceback: object) -> None:
@@ -187,7 +189,7 @@ class Together:
             self._undo()
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
-        """Give `key` this value and lease (0: none)."""
+        """Set the value and lease of `key`. Lease 0 means no lease."""
         old = self._writes.find(key)
         create_revision, version = self._revision, 1
         if old is not None:
@@ -196,7 +198,7 @@ class Together:
         self._change(key, old, make_record(key, value, create_revision, self._revision, version, lease))
 
     def delete(self, key: bytes) -> bytes | None:
-        """Remove `key`. Return its record, or None if it is absent: then nothing changes."""
+        """Delete `key` and return its old record, or None if it does not exist."""
         old = self._writes.find(key)
         if old is not None:
             self._change(key, old, b"")
@@ -242,10 +244,10 @@ class Together:
 
 
 def look_up(records: dict[bytes, bytes], keys: Sequence[bytes]) -> Sequence[bytes | None]:
-    """Return the records of these keys, at least one; None for each that is absent.
+    """Return the record of each key, with None for missing keys. `keys` must not be empty.
 
-    All at once, before anything else is done with them: in a large state each look at a key waits for memory, and the
-    processor waits for several at a time only if there is little to do between them."""
+    In a large state every lookup is a cache miss. Doing them back to back lets the CPU overlap the misses.
+    """
     try:
         return itemgetter(*keys)(records) if len(keys) > 1 else (records[keys[0]],)
     except KeyError:

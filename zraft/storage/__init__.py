@@ -1,7 +1,7 @@
-"""The write-ahead log and the snapshot files: bytes, checksums and fsync. Nothing here knows Raft or sockets.
+"""Durable storage for the write-ahead log and snapshots, independent of Raft and the network.
 
-A node must not lose what it has promised, so the tests crash it at every single disk operation. For that, every class
-is given its `Disk`.
+All I/O goes through an injected `Disk`, so that tests can crash at every disk operation and verify that no acknowledged
+data is lost.
 """
 
 from zraft.errors import StorageError

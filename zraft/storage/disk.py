@@ -1,4 +1,4 @@
-"""All access to the file system. `RealDisk` uses real files; the tests and the simulator have disks of their own."""
+"""The file system interface. `RealDisk` uses real files; the tests and the simulator provide in-memory disks."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from typing import Protocol
 
 MAX_FREE_BYTES = (1 << 63) - 1  # some file systems report more than fits into a message
 
-OPEN_AGAIN_SECONDS = 0.05
+OPEN_RETRY_SECONDS = 0.05
 
 log = logging.getLogger(__name__)
 
 
 class Disk(Protocol):
-    """What the log and the snapshots need of a disk. A handle is an int. Every method raises `OSError` when it fails.
+    """The file operations that storage needs. Handles are integers, and failures raise `OSError`.
 
-    Only `sync` makes bytes durable, and only `sync_directory` makes names durable.
+    File contents are durable only after `sync`, and file names only after `sync_directory`.
     """
 
     def make_directory(self, path: str) -> None:
-        """Create `path` and its missing parents durably. An existing directory is no error."""
+        """Durably create `path` and its parents, unless they already exist."""
 
     def list_directory(self, path: str) -> list[str]:
         """Return the names in the directory, in any order."""
@@ -34,49 +34,47 @@ class Disk(Protocol):
         """Make the names in the directory durable."""
 
     def lock(self, path: str) -> int:
-        """Lock the file at `path` for this handle, and write the process id into it in decimal.
+        """Lock the file at `path`, creating it if necessary, write the process id into it, and return its handle.
 
-        The file is created if it is missing. Raises `BlockingIOError` if another handle holds the lock. The lock is
-        released by `close`, and by the end of the process.
+        Raises `BlockingIOError` if another handle holds the lock. The lock is released by `close` or at process exit.
         """
 
     def create(self, path: str) -> int:
-        """Create an empty file, or empty an existing one, and open it for reading and writing."""
+        """Create or truncate a file, and open it for reading and writing."""
 
     def open(self, path: str) -> int:
-        """Open an existing file for reading and writing. Raises `FileNotFoundError`."""
+        """Open a file for reading and writing. Raises `FileNotFoundError` if it does not exist."""
 
     def close(self, handle: int) -> None:
-        """Close the handle, without a sync."""
+        """Close the handle without syncing."""
 
     def size(self, handle: int) -> int:
         """Return the length of the file in bytes."""
 
     def read(self, handle: int, offset: int, length: int) -> bytes:
-        """Return `length` bytes from `offset` on, or fewer if the file ends before."""
+        """Read `length` bytes at `offset`, or fewer at the end of the file."""
 
     def write(self, handle: int, offset: int, parts: Sequence[bytes]) -> None:
-        """Write all parts, one after the other, from `offset` on. If this raises, some bytes may have been written."""
+        """Write the concatenated `parts` at `offset`. A failed write may be partial."""
 
     def sync(self, handle: int) -> None:
-        """Make the file's bytes durable, and its size as far as it is needed to read them."""
+        """Make the file's contents durable, along with the metadata needed to read them (like fdatasync)."""
 
     def uncache(self, handle: int) -> None:
-        """Release the page cache of the synced part of the file, because nobody will read it soon."""
+        """Evict the file's synced pages from the page cache."""
 
     def free_bytes(self, path: str) -> int:
-        """Return how many bytes may still be written to the file system of `path`; 0 if that is unknown."""
+        """Return the free space on the file system containing `path`, or 0 if it is unknown."""
 
     def rename(self, source: str, target: str) -> None:
-        """Rename the file atomically. A file that has the new name is replaced."""
+        """Rename a file atomically, replacing `target` if it exists."""
 
     def unlink(self, path: str) -> None:
         """Remove the name from its directory."""
 
 
 def _choose_sync() -> Callable[[int], None]:
-    """Return the function that syncs a file to the medium. On macOS fsync stops at the drive's cache, F_FULLFSYNC does
-    not."""
+    """Return the platform's durable sync function. macOS needs F_FULLFSYNC to flush the drive's cache."""
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
     if full_sync is not None:
 
@@ -88,24 +86,24 @@ def _choose_sync() -> Callable[[int], None]:
 
 
 def _open(path: str, flags: int) -> int:
-    """Open a file, and wait for a descriptor if all are in use: that passes, and says nothing about the disk."""
-    waits = False
+    """Open a file, retrying while file descriptors are exhausted, which is temporary and not a disk failure."""
+    warned = False
     while True:
         try:
-            return os.open(path, flags, 0o600)  # the files hold everybody's values
+            return os.open(path, flags, 0o600)  # owner only, because the files contain user data
         except OSError as error:
             if error.errno not in (errno.EMFILE, errno.ENFILE):
                 raise
-            if not waits:
-                log.warning("%s: too many open files: waits until it can be opened; raise the limit (ulimit -n)", path)
-                waits = True
-        time.sleep(OPEN_AGAIN_SECONDS)
+            if not warned:
+                log.warning("%s: too many open files: retrying until it opens; raise the limit (ulimit -n)", path)
+                warned = True
+        time.sleep(OPEN_RETRY_SECONDS)
 
 
 class RealDisk:
     def __init__(self) -> None:
         self._sync = _choose_sync()
-        # Of each lock: its directory, which stays open to be synced, as long as it is locked.
+        # Maps each lock handle to the path and handle of its directory, which stays open for `sync_directory`.
         self._locked: dict[int, tuple[str, int]] = {}
 
     def make_directory(self, path: str) -> None:
@@ -139,7 +137,7 @@ class RealDisk:
         handle = _open(path, os.O_RDWR | os.O_CREAT)
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            with suppress(OSError):  # the process id is only for people, so a full disk must not prevent the start
+            with suppress(OSError):  # the pid is informational, so a full disk must not prevent startup
                 os.ftruncate(handle, 0)
                 os.pwrite(handle, str(os.getpid()).encode(), 0)
             directory = os.path.dirname(path)
@@ -186,7 +184,7 @@ class RealDisk:
 
     def uncache(self, handle: int) -> None:
         if hasattr(os, "posix_fadvise"):  # not on macOS
-            with suppress(OSError):  # this is only advice, and not every file system supports it
+            with suppress(OSError):  # only a hint, which not every file system supports
                 os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def free_bytes(self, path: str) -> int:

@@ -14,24 +14,23 @@ class DirectoryInUse(StorageError):
 
 
 class CorruptLog(StorageError):
-    """Bytes of the log that were durable are missing or changed. Nothing was cut, and nothing was written."""
+    """Durable log data is missing or corrupt. The files were left untouched."""
 
 
 class CorruptSnapshot(StorageError):
-    """The bytes of a snapshot are not those that were written. It cannot be used, but an older one may be intact."""
+    """A snapshot is corrupt or incomplete. An older one may still be intact."""
 
 
 class DiskFull(StorageError):
-    """There is no space left (ENOSPC, EDQUOT). The call has written nothing that counts, and may be repeated later.
+    """The disk is full (ENOSPC or EDQUOT). The call did not take effect and may be retried.
 
-    If the node crashes before the next successful append, some of it may be found in the log, as after any interrupted
-    write.
+    As with any interrupted write, part of it may appear in the log if the node crashes before the next successful
+    append.
     """
 
 
 class SyncFailed(StorageError):
-    """An fsync or another disk operation has failed. What is on disk is unknown, and every later call raises this
-    again.
+    """An fsync or other disk operation failed. The on-disk state is unknown, so all later calls fail too.
 
     It is never retried: after a failed fsync the kernel may treat the lost pages as clean (Rebello et al. 2020;
     failed-sync-stops-the-node).
@@ -47,17 +46,17 @@ class WrongCluster(StorageError):
 
 
 class UnsupportedVersion(StorageError):
-    """A file has a format that this version of zraft does not know."""
+    """A file has a format that this version of zraft does not support."""
 
 
 def is_full(error: OSError) -> bool:
-    """Return whether `error` says that there is no space left, so that the operation may be repeated later."""
+    """Return whether `error` means that the disk is full or the quota is exceeded."""
     return error.errno in _FULL
 
 
 def corrupt(path: str, offset: int, what: str) -> CorruptLog:
-    """Return the error for damaged durable bytes, to be used as ``raise corrupt(path, 8192, "bad checksum")``."""
+    """Build the error for corrupt durable data, as in ``raise corrupt(path, 8192, "bad checksum")``."""
     return CorruptLog(
-        f"{path}: corrupt at byte {offset}: {what}; this node would forget what it promised, so it does not start: "
+        f"{path}: corrupt at byte {offset}: {what}; refusing to start, because acknowledged data may be lost: "
         "check the disk, then remove this node from the cluster, delete its data directory and add it again"
     )

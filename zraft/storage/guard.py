@@ -1,4 +1,4 @@
-"""What becomes of a store when a disk operation fails."""
+"""Fail-stop handling of disk errors."""
 
 from __future__ import annotations
 
@@ -9,37 +9,39 @@ from zraft.storage.errors import DiskFull, SyncFailed, is_full
 class Guard:
     """Turns every `OSError` in a ``with guard(...)`` block into a `StorageError`.
 
-    After a failed or interrupted operation nobody knows what is on disk, so the store takes no more calls. `ended`: why
-    that is so; "": it takes calls. `what`: the store, for the error.
+    After a failed or interrupted operation the on-disk state is unknown, so the store rejects all further calls.
+    `stop_reason` is empty until that happens. `what` names the store in error messages.
     """
 
     def __init__(self, what: str) -> None:
-        self.ended = ""
+        self.stop_reason = ""
         self._what = what
 
     def check(self) -> None:
-        """Raise `SyncFailed` if the store takes no more calls."""
-        if self.ended:
-            raise SyncFailed(f"{self._what} takes no more calls: {self.ended}")
+        """Raise `SyncFailed` if the store has failed or was closed."""
+        if self.stop_reason:
+            raise SyncFailed(f"{self._what} is no longer usable: {self.stop_reason}")
 
     def __call__(self, doing: str, path: str, if_full: str = "") -> GuardedBlock:
-        """The block raises what `failure` returns."""
+        """Return a context manager that converts an `OSError` with `failure`."""
         return GuardedBlock(self, doing, path, if_full)
 
     def failure(self, error: OSError, doing: str, path: str, if_full: str = "") -> StorageError:
-        """Return what to raise when an operation has failed: `SyncFailed`, after which the store takes no more calls.
+        """Convert `error` into `SyncFailed` and disable the store.
 
-        `if_full`: what a full disk means, where the operation may be repeated then; that is `DiskFull`."""
+        If the operation can be retried after a full disk, pass `if_full`, a phrase that describes the outcome. A full
+        disk then yields `DiskFull`, and the store stays usable.
+        """
         if if_full and is_full(error):
             return DiskFull(f"{path}: no space ({error}): {if_full}: free some space")
-        self.ended = f"{doing} {path} failed: {error}"
+        self.stop_reason = f"{doing} {path} failed: {error}"
         return SyncFailed(
-            f"{self.ended}: what is on disk is unknown now, so this node stops: check the disk, then start it again"
+            f"{self.stop_reason}: stopping this node, because the on-disk state is unknown: check the disk, then restart it"
         )
 
 
 class GuardedBlock:
-    """See `Guard`. It may be entered again and again, which no generator could be."""
+    """The context manager returned by `Guard`. Unlike a generator-based one, it is reusable."""
 
     __slots__ = ("_doing", "_guard", "_if_full", "_path")
 
@@ -57,4 +59,4 @@ class GuardedBlock:
             return
         if isinstance(error, OSError):
             raise self._guard.failure(error, self._doing, self._path, self._if_full) from error
-        self._guard.ended = f"interrupted while {self._doing} {self._path}"
+        self._guard.stop_reason = f"interrupted while {self._doing} {self._path}"

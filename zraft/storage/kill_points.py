@@ -8,7 +8,7 @@ from zraft.storage.disk import Disk
 
 
 class KillPointDisk:
-    """Passes all calls on to `disk`, and calls `kill_point` before each operation that changes the disk."""
+    """Forwards all calls to `disk`, and calls `kill_point` before each operation that changes the disk."""
 
     def __init__(self, disk: Disk, kill_point: Callable[[], None]) -> None:
         self._disk = disk

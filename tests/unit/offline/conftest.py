@@ -1,4 +1,4 @@
-"""Fixtures for the tests of tools that work on data directories while no node runs."""
+"""Fixtures for the offline recovery tests."""
 
 import os
 from functools import partial
@@ -10,9 +10,8 @@ from zraft.storage import WriteAheadLog
 
 
 @pytest.fixture(autouse=True)
-def _quick_disk(monkeypatch):
-    """Use small segments, which are quickly filled with zeros, and no fsync: what a dead process wrote stays in the
-    page cache."""
+def _fast_disk(monkeypatch):
+    """Use small segments and skip fsync. The page cache survives the process crashes that these tests inject."""
     monkeypatch.setattr("zraft.storage.disk._choose_sync", lambda: lambda handle: None)
     monkeypatch.setattr(os, "fsync", lambda handle: None)
     monkeypatch.setattr(WriteAheadLog, "open", partial(WriteAheadLog.open, segment_bytes=64 * 1024))

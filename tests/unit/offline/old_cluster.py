@@ -1,4 +1,4 @@
-"""The data directories of an old cluster's nodes, its backup, and a way to look into the directories made from them."""
+"""Builds an old cluster's data directories and backup, and inspects the directories recovered from them."""
 
 import pytest
 
@@ -42,7 +42,7 @@ def state_at(last):
 
 
 def in_new_cluster(epoch=0):
-    """Return the hash of the state with which a new cluster begins if it continues from the last entry."""
+    """Return the initial state hash of a new cluster that starts from the last entry."""
     machine = state_at(LAST_INDEX)
     machine.jump(LAST_INDEX + INDEX_JUMP, HIGHEST_LEVEL)
     machine.start_epoch(epoch)
@@ -50,7 +50,7 @@ def in_new_cluster(epoch=0):
 
 
 def encoded(machine, term=1, config=CONFIG):
-    """Return the bytes of a snapshot file. A backup is one, too."""
+    """Return the bytes of a snapshot file, which is also the backup format."""
     encoder = SnapshotEncoder(SnapshotHeader(machine.last_applied, term, config))
     frozen, parts = machine.freeze(), [encoder.begin()]
     while (chunk := frozen.next_chunk(500)) is not None:
@@ -88,8 +88,8 @@ def force(data_dir, node="n1"):
         return offline.force_new_cluster(survivor, MEMBERS[node])
 
 
-class Found:
-    """What a node finds that starts on this directory."""
+class RecoveredNode:
+    """The state that a node recovers when it starts on this directory."""
 
     def __init__(self, data_dir, node="n1"):
         offline.settle(data_dir)
@@ -112,13 +112,12 @@ class Found:
 
 
 def names(path):
-    """Return the files in a directory, except a segment that is prepared for later. If it is none, return whether it
-    exists."""
+    """List a directory without its spare segment. If `path` is not a directory, return whether it exists."""
     return sorted(path.name for path in path.iterdir() if path.name != "spare") if path.is_dir() else path.exists()
 
 
-def words(data_dir, call):
-    """Return the error message of the call. It has one line, and the call has changed nothing."""
+def error_message(data_dir, call):
+    """Return the error message of `call`, asserting that it is one line and the directory listing is unchanged."""
     before = names(data_dir)
     with pytest.raises(StorageError) as caught:
         call()

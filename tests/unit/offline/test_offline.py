@@ -1,4 +1,4 @@
-"""New clusters from a backup or from one remaining node: what they contain, and what is refused."""
+"""Creating a new cluster from a backup or from one surviving node: the resulting data, and invalid input."""
 
 import os
 import time
@@ -13,15 +13,15 @@ from tests.unit.offline.old_cluster import (
     MEMBERS,
     OLD_CLUSTER,
     SNAPSHOT_INDEX,
-    Found,
+    RecoveredNode,
     encoded,
+    error_message,
     force,
     in_new_cluster,
     make_node,
     quiet,
     restore,
     state_at,
-    words,
 )
 from zraft import offline
 from zraft.errors import ConfigError
@@ -41,13 +41,13 @@ from zraft.storage import (
 # --- restore
 
 
-def test_restore_makes_each_member_of_one_new_cluster(tmp_path, backup):
+def test_restored_nodes_share_one_new_cluster(tmp_path, backup):
     made = {node: restore(backup, tmp_path / "new" / node, node) for node in MEMBERS}
     assert len({one.cluster_id for one in made.values()}) == 1 and made["n1"].cluster_id not in (0, OLD_CLUSTER)
     for node, one in made.items():
-        found = Found(tmp_path / "new" / node, node)
+        found = RecoveredNode(tmp_path / "new" / node, node)
         assert found.hash == in_new_cluster()
-        assert found.cluster_id == 0, "the first leader draws it"
+        assert found.cluster_id == 0, "the first leader chooses it"
         assert found.state.members.is_provisional and found.state.members.cluster_id == one.cluster_id
         assert found.state.members.voters == MEMBERS
         assert (found.base, found.last_index) == ((LAST_INDEX + INDEX_JUMP, 2), LAST_INDEX + INDEX_JUMP)
@@ -55,35 +55,35 @@ def test_restore_makes_each_member_of_one_new_cluster(tmp_path, backup):
         assert (one.keys, one.revision) == (30, 98)
 
 
-def test_new_disk_is_a_new_node__each_restore_makes_another_store(tmp_path, backup):
+def test_new_disk_is_a_new_node__each_restore_gets_a_new_store_id(tmp_path, backup):
     """Otherwise a node that is restored again counts as the voter that an older configuration names."""
     for name in ("first", "second"):
         restore(backup, tmp_path / name)
-    first, second = Found(tmp_path / "first"), Found(tmp_path / "second")
+    first, second = RecoveredNode(tmp_path / "first"), RecoveredNode(tmp_path / "second")
     assert first.state.members.stores == {"n1": first.store_id, "n2": VACANT, "n3": VACANT}
     assert first.store_id != second.store_id
 
 
-def test_new_disk_is_a_new_node__and_so_does_each_forced_cluster(tmp_path):
+def test_new_disk_is_a_new_node__each_forced_cluster_gets_a_new_store_id(tmp_path):
     data_dir = make_node(tmp_path / "n1")
     force(data_dir)
-    first = Found(data_dir)
+    first = RecoveredNode(data_dir)
     assert first.state.members.stores == {"n1": first.store_id}
     force(data_dir)
-    assert Found(data_dir).store_id != first.store_id
+    assert RecoveredNode(data_dir).store_id != first.store_id
 
 
-def test_equal_members_in_another_order_are_the_same_cluster_and_others_are_not(tmp_path, backup):
+def test_provisional_id_depends_on_the_members_but_not_their_order(tmp_path, backup):
     one = restore(backup, tmp_path / "a")
     other = offline.restore(backup, tmp_path / "b", "n1", dict(reversed(MEMBERS.items())), quiet)
     fewer = offline.restore(backup, tmp_path / "c", "n1", {"n1": MEMBERS["n1"]}, quiet)
     assert one == other and fewer.cluster_id != one.cluster_id
 
 
-def test_a_session_opened_after_the_backup_means_nobody_in_the_new_cluster(tmp_path, backup):
-    """The session's id is the index of an entry that the old cluster had and the new one never has."""
+def test_session_opened_after_the_backup_is_unknown_in_the_new_cluster(tmp_path, backup):
+    """The session's id is a log index that the new cluster skips."""
     restore(backup, tmp_path / "new")
-    machine = Found(tmp_path / "new").state.machine
+    machine = RecoveredNode(tmp_path / "new").state.machine
     stale = encode_command(LAST_INDEX + 1, 1, 0, Op.SET, b"k", b"v")
     opened = encode_command(0, 0, 0, Op.OPEN_SESSION)
     first = machine.last_applied + 1
@@ -92,52 +92,54 @@ def test_a_session_opened_after_the_backup_means_nobody_in_the_new_cluster(tmp_p
     machine.apply(first + 1, 5000, stale)
     assert machine.revision == revision
     machine.apply(first + 2, 5000, encode_command(2, LAST_INDEX - 1, 0, Op.SET, b"k", b"v"))
-    assert machine.revision == revision + 1, "a session that the backup knows goes on"
+    assert machine.revision == revision + 1, "a session in the backup stays valid"
 
 
-def test_restore_refuses_a_node_that_is_no_member(tmp_path, backup):
+def test_restore_rejects_a_non_member(tmp_path, backup):
     with pytest.raises(ConfigError, match=r"^n9 is not among the members of the new cluster \(n1, n2, n3\)$"):
         restore(backup, tmp_path / "new", "n9")
     assert not (tmp_path / "new").exists()
 
 
-def test_restore_into_an_empty_directory_but_never_into_a_used_one(tmp_path, backup):
+def test_restore_requires_an_empty_directory(tmp_path, backup):
     (tmp_path / "empty").mkdir()
     restore(backup, tmp_path / "empty")
     for used in (tmp_path / "empty", make_node(tmp_path / "n1")):
-        assert "not empty" in words(used, lambda used=used: restore(backup, used))
-    assert Found(tmp_path / "n1").is_old
+        assert "not empty" in error_message(used, lambda used=used: restore(backup, used))
+    assert RecoveredNode(tmp_path / "n1").is_old
 
 
-def test_restore_where_no_directory_can_be(tmp_path, backup):
-    assert words(backup, lambda: restore(backup, backup / "new")).endswith(f"File exists: {backup}")
-    assert "Not a directory" in words(backup, lambda: restore(backup, backup))
+def test_restore_reports_a_file_in_the_target_path(tmp_path, backup):
+    assert error_message(backup, lambda: restore(backup, backup / "new")).endswith(f"File exists: {backup}")
+    assert "Not a directory" in error_message(backup, lambda: restore(backup, backup))
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write anywhere")
 def test_restore_without_permission(tmp_path, backup):
     (tmp_path / "closed").mkdir(mode=0o500)
-    assert "Permission denied" in words(tmp_path / "closed", lambda: restore(backup, tmp_path / "closed" / "new"))
+    assert "Permission denied" in error_message(
+        tmp_path / "closed", lambda: restore(backup, tmp_path / "closed" / "new")
+    )
 
 
-def test_a_backup_cut_at_any_byte_is_refused(tmp_path, backup):
+def test_backup_truncated_at_any_byte_is_rejected(tmp_path, backup):
     whole = backup.read_bytes()
     for length in [*range(200), *range(200, len(whole), 37), *range(len(whole) - 60, len(whole))]:
         backup.write_bytes(whole[:length])
-        text = words(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
-        assert text.startswith(f"{backup}: this is no whole backup: ") and "truncated" in text, length
+        text = error_message(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
+        assert text.startswith(f"{backup}: not a valid backup: ") and "truncated" in text, length
 
 
-def test_a_backup_with_any_byte_altered_is_refused(tmp_path, backup):
+def test_a_backup_with_any_byte_altered_is_rejected(tmp_path, backup):
     """This covers magic, version, header, members, the framing of a chunk, its contents and the end."""
     whole = backup.read_bytes()
     for offset in [*range(300), *range(300, len(whole), 41), *range(len(whole) - 60, len(whole))]:
         backup.write_bytes(whole[:offset] + bytes([whole[offset] ^ 0x10]) + whole[offset + 1 :])
-        text = words(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
+        text = error_message(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
         assert text.startswith(f"{backup}: ") and text.endswith("nothing was restored"), offset
 
 
-def renumbered(whole, version):
+def with_version(whole, version):
     """Return the backup as if a version of zraft with another format had written it."""
     preamble = whole[:8] + version.to_bytes(4, "little")
     return preamble + crc32(preamble).to_bytes(4, "little") + whole[16:]
@@ -148,29 +150,29 @@ def renumbered(whole, version):
     [
         (lambda whole: b"", "truncated"),
         (lambda whole: b"\x7fELF" + bytes(5000), "corrupt at byte 0"),
-        (lambda whole: whole + b"x", "bytes behind its end"),
-        (lambda whole: whole * 2, "bytes behind its end"),
-        (lambda whole: renumbered(whole, 2), "format version 2"),
-        (lambda whole: encoded(state_at(20), 1, b"[]"), "its members are not what a leader writes"),
-        (lambda whole: encoded(state_at(20), 1, b'{"cluster_id": 1, "voters": 5}'), "its members are not"),
-        (lambda whole: moved(whole), "its state is that of entry 100, not of 101"),
+        (lambda whole: whole + b"x", "data after the end"),
+        (lambda whole: whole * 2, "data after the end"),
+        (lambda whole: with_version(whole, 2), "format version 2"),
+        (lambda whole: encoded(state_at(20), 1, b"[]"), "its membership is malformed"),
+        (lambda whole: encoded(state_at(20), 1, b'{"cluster_id": 1, "voters": 5}'), "its membership is malformed"),
+        (lambda whole: with_wrong_index(whole), "its state is at index 100, but its header says 101"),
     ],
 )
-def test_what_is_no_backup(tmp_path, backup, change, expected):
+def test_invalid_backup_is_rejected_with_the_reason(tmp_path, backup, change, expected):
     backup.write_bytes(change(backup.read_bytes()))
-    text = words(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
+    text = error_message(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
     assert text.startswith(f"{backup}: ") and expected in text
 
 
-def moved(whole):
+def with_wrong_index(whole):
     """Return a backup with valid checksums, but with a header that does not belong to its state."""
     encoder = SnapshotEncoder(SnapshotHeader(LAST_INDEX + 1, 2, CONFIG))
     return b"".join((encoder.begin(), *map(encoder.add, SnapshotParser().feed(whole)), encoder.finish()))
 
 
-def test_a_backup_that_is_not_there_or_a_directory(tmp_path):
+def test_unreadable_backup_is_reported(tmp_path):
     for file, expected in ((tmp_path / "none", "No such file"), (tmp_path, "Is a directory")):
-        text = words(tmp_path / "new", lambda file=file: restore(file, tmp_path / "new"))
+        text = error_message(tmp_path / "new", lambda file=file: restore(file, tmp_path / "new"))
         assert text.startswith(f"{file}: cannot read this backup: ") and expected in text
 
 
@@ -181,32 +183,32 @@ def test_force_new_cluster_keeps_the_state_and_the_old_data(tmp_path):
     data_dir = make_node(tmp_path / "n1")
     began_us = time.time_ns() // 1000
     made, old = force(data_dir)
-    found = Found(data_dir)
+    found = RecoveredNode(data_dir)
     assert found.hash == in_new_cluster(found.state.members.epoch)
     assert began_us <= found.state.machine.revision <= time.time_ns() // 1000
     assert list(found.state.members.voters) == ["n1"]
     assert found.cluster_id == made.cluster_id not in (0, OLD_CLUSTER)
     assert found.hard_state == HardState(5, None)
-    assert (old, Found(old).is_old) == (tmp_path / "n1.old-1", True)
-    assert force(data_dir)[1] == tmp_path / "n1.old-2", "nothing that was kept is replaced"
+    assert (old, RecoveredNode(old).is_old) == (tmp_path / "n1.old-1", True)
+    assert force(data_dir)[1] == tmp_path / "n1.old-2", "older data is never overwritten"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["n1", "n1.old-1", "n1.old-2"]
 
 
-def test_a_data_directory_behind_a_link_stays_on_its_disk(tmp_path):
+def test_symlinked_data_directory_stays_on_its_disk(tmp_path):
     make_node(tmp_path / "disk" / "n1")
     (tmp_path / "link").symlink_to(tmp_path / "disk" / "n1")
     _, old = force(tmp_path / "link")
     assert old == (tmp_path / "disk" / "n1.old-1").resolve()
-    assert (tmp_path / "link").is_symlink() and not Found(tmp_path / "link").is_old
+    assert (tmp_path / "link").is_symlink() and not RecoveredNode(tmp_path / "link").is_old
 
 
-def test_a_mounted_directory_is_refused(tmp_path, monkeypatch):
+def test_a_mounted_directory_is_rejected(tmp_path, monkeypatch):
     data_dir = make_node(tmp_path / "n1")
     monkeypatch.setattr(Path, "is_mount", lambda self: self == data_dir)
-    assert "mounted" in words(tmp_path, lambda: force(data_dir))
+    assert "mount point" in error_message(tmp_path, lambda: force(data_dir))
 
 
-def test_the_newest_snapshot_is_damaged(tmp_path):
+def test_corrupt_newest_snapshot_falls_back_to_the_older_one(tmp_path):
     data_dir = make_node(tmp_path / "n1", (30, SNAPSHOT_INDEX))
     newest = data_dir / f"{SNAPSHOT_INDEX:016d}.snapshot"
     newest.write_bytes(newest.read_bytes()[:-1])
@@ -215,17 +217,17 @@ def test_the_newest_snapshot_is_damaged(tmp_path):
         assert len(survivor.damaged) == 1 and str(newest) in survivor.damaged[0]
 
 
-def test_a_log_that_begins_behind_the_snapshot_is_refused(tmp_path):
+def test_gap_between_snapshot_and_log_is_rejected(tmp_path):
     data_dir = make_node(tmp_path / "n1", (30,))
     log = WriteAheadLog.open(RealDisk(), str(data_dir), "n1", new_store_id=5)
     log.append([], None, (LAST_INDEX, 2))
     log.close()
-    text = words(data_dir, lambda: force(data_dir))
-    assert "the log begins after entry 100, but the newest whole snapshot reaches only to 30" in text
+    text = error_message(data_dir, lambda: force(data_dir))
+    assert "the log begins after entry 100, but the newest valid snapshot ends at 30" in text
 
 
-def test_a_log_that_a_received_snapshot_stands_for_is_not_replayed(tmp_path):
-    """The node died before it could reset the log, whose further entries were never committed."""
+def test_log_superseded_by_a_received_snapshot_is_not_replayed(tmp_path):
+    """The node crashed before resetting its log, whose later entries were never committed."""
     data_dir = make_node(tmp_path / "n1")
     store = SnapshotStore.open(RealDisk(), str(data_dir))
     store.begin("received", 80)
@@ -239,17 +241,17 @@ def test_a_log_that_a_received_snapshot_stands_for_is_not_replayed(tmp_path):
         assert (survivor.state.machine.last_applied, survivor.state.members.voters) == (LAST_INDEX, MEMBERS)
 
 
-def test_what_is_no_survivor(tmp_path):
+def test_force_new_cluster_rejects_missing_foreign_or_locked_data(tmp_path):
     data_dir = make_node(tmp_path / "n1")
-    assert "there is no node's data here" in words(tmp_path, lambda: force(tmp_path / "none"))
-    assert "there is no node's data here" in words(tmp_path, lambda: force(tmp_path))
-    assert "belongs to node 'n1', not 'n2'" in words(data_dir, lambda: force(data_dir, "n2"))
+    assert "no node data found" in error_message(tmp_path, lambda: force(tmp_path / "none"))
+    assert "no node data found" in error_message(tmp_path, lambda: force(tmp_path))
+    assert "belongs to node 'n1', not 'n2'" in error_message(data_dir, lambda: force(data_dir, "n2"))
     with offline.stopped_node(data_dir, "n1"):
-        assert f"in use by process {os.getpid()}" in words(data_dir, lambda: force(data_dir))
-    assert Found(data_dir).is_old
+        assert f"in use by process {os.getpid()}" in error_message(data_dir, lambda: force(data_dir))
+    assert RecoveredNode(data_dir).is_old
 
 
-def test_a_node_that_never_applied_anything(tmp_path):
+def test_force_new_cluster_rejects_an_empty_log(tmp_path):
     WriteAheadLog.open(RealDisk(), str(tmp_path / "n1"), "n1", new_store_id=5).close()
-    assert "there is nothing to begin a cluster with" in words(tmp_path / "n1", lambda: force(tmp_path / "n1"))
+    assert "there is no state to start a cluster from" in error_message(tmp_path / "n1", lambda: force(tmp_path / "n1"))
     assert [path.name for path in tmp_path.iterdir()] == ["n1"]

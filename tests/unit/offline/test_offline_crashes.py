@@ -1,4 +1,4 @@
-"""New clusters from a backup or from one remaining node: what a crash or an error at any moment leaves."""
+"""Crashes and disk errors at every step of `restore` and `force_new_cluster`."""
 
 import errno
 import os
@@ -7,7 +7,15 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.unit.offline.old_cluster import Found, force, in_new_cluster, make_node, names, restore, words
+from tests.unit.offline.old_cluster import (
+    RecoveredNode,
+    error_message,
+    force,
+    in_new_cluster,
+    make_node,
+    names,
+    restore,
+)
 from zraft import offline
 from zraft.errors import StorageError
 from zraft.offline import MARK_NAME, data_directory, new_cluster
@@ -47,9 +55,8 @@ def interpose(monkeypatch, before):
     return disk
 
 
-def dies(monkeypatch, call, at):
-    """Run `call` in a process that ends at this operation without any clean-up. Return False if the call had finished
-    before."""
+def crashes(monkeypatch, call, at):
+    """Run `call` in a child process that crashes at disk operation `at`. Return False if it finished first."""
     child = os.fork()
     if not child:
         status = 1
@@ -65,12 +72,12 @@ def dies(monkeypatch, call, at):
 
 
 def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch):
-    """No node starts on what is left, and repeating the call gives the same result as without the crash."""
+    """No node starts on an incomplete directory, and a retry gives the same result as an uninterrupted restore."""
     expected = restore(backup, tmp_path / "whole")
     refused = 0
     for at in range(1, 500):
         data_dir = tmp_path / f"died-{at}"
-        died = dies(monkeypatch, lambda data_dir=data_dir: restore(backup, data_dir), at)
+        crashed = crashes(monkeypatch, lambda data_dir=data_dir: restore(backup, data_dir), at)
         try:
             offline.settle(data_dir)
         except StorageError as error:
@@ -78,40 +85,40 @@ def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch):
             refused += 1
         else:
             if data_dir.exists() and any(data_dir.iterdir()):
-                assert Found(data_dir).hash == in_new_cluster()
+                assert RecoveredNode(data_dir).hash == in_new_cluster()
                 shutil.rmtree(data_dir)
         assert restore(backup, data_dir) == expected
         assert not (data_dir / MARK_NAME).exists()
-        assert Found(data_dir).state.members.cluster_id == expected.cluster_id
-        if not died:
+        assert RecoveredNode(data_dir).state.members.cluster_id == expected.cluster_id
+        if not crashed:
             break
-    assert not died and refused > 15
+    assert not crashed and refused > 15
 
 
 def test_a_crash_anywhere_in_force_new_cluster(tmp_path, monkeypatch):
     """A node that starts afterwards finds either all of the old data or all of the new, never nothing."""
     outcomes = set()
     for at in range(1, 500):
-        folder = tmp_path / f"died-{at}"
-        data_dir = make_node(folder / "n1")
-        died = dies(monkeypatch, lambda data_dir=data_dir: force(data_dir), at)
-        found = Found(data_dir)
+        directory = tmp_path / f"died-{at}"
+        data_dir = make_node(directory / "n1")
+        crashed = crashes(monkeypatch, lambda data_dir=data_dir: force(data_dir), at)
+        found = RecoveredNode(data_dir)
         assert found.is_old or found.hash == in_new_cluster(found.state.members.epoch)
         outcomes.add(found.is_old)
-        kept = folder / "n1.old-1"
-        assert found.is_old or Found(kept).is_old
+        kept = directory / "n1.old-1"
+        assert found.is_old or RecoveredNode(kept).is_old
         force(data_dir)
-        assert not Found(data_dir).is_old
-        assert names(folder) == ["n1", "n1.old-1", "n1.old-2"][: 2 if found.is_old else 3]
-        shutil.rmtree(folder)
-        if not died:
+        assert not RecoveredNode(data_dir).is_old
+        assert names(directory) == ["n1", "n1.old-1", "n1.old-2"][: 2 if found.is_old else 3]
+        shutil.rmtree(directory)
+        if not crashed:
             break
-    assert not died and outcomes == {True, False}
+    assert not crashed and outcomes == {True, False}
 
 
 @pytest.mark.parametrize("failure", [errno.ENOSPC, errno.EIO, errno.EROFS])
-def test_an_error_anywhere_leaves_what_was_there(tmp_path, backup, monkeypatch, failure):
-    """All operations fail from that one on until the call ends."""
+def test_disk_error_at_any_step_preserves_the_data(tmp_path, backup, monkeypatch, failure):
+    """Once one disk operation has failed, all later ones fail too."""
 
     def fail_from(first):
         def before(number):
@@ -137,13 +144,13 @@ def test_an_error_anywhere_leaves_what_was_there(tmp_path, backup, monkeypatch, 
                 break
             raise
         use_disk(monkeypatch, RealDisk)
-        found = Found(data_dir)
+        found = RecoveredNode(data_dir)
         assert found.is_old or found.hash == in_new_cluster(found.state.members.epoch)
         if not found.is_old:
             break
 
 
-def test_the_old_data_goes_back_if_the_new_cannot_take_its_place(tmp_path, monkeypatch):
+def test_old_data_is_moved_back_if_the_second_rename_fails(tmp_path, monkeypatch):
     class Disk(RealDisk):
         def rename(self, source, target):
             if source.endswith(".new-cluster"):
@@ -152,9 +159,9 @@ def test_the_old_data_goes_back_if_the_new_cannot_take_its_place(tmp_path, monke
 
     data_dir = make_node(tmp_path / "n1")
     use_disk(monkeypatch, Disk)
-    with pytest.raises(StorageError, match="cannot put .*new-cluster in its place: Input/output error"):
+    with pytest.raises(StorageError, match="cannot replace it with .*new-cluster: Input/output error"):
         force(data_dir)
-    assert names(tmp_path) == ["n1"] and Found(data_dir).is_old
+    assert names(tmp_path) == ["n1"] and RecoveredNode(data_dir).is_old
 
 
 def test_ctrl_c_in_a_restore_leaves_nothing(tmp_path, backup, monkeypatch):
@@ -168,18 +175,18 @@ def test_ctrl_c_in_a_restore_leaves_nothing(tmp_path, backup, monkeypatch):
     assert not any((tmp_path / "new").iterdir())
 
 
-def test_two_restores_into_one_directory_at_once(tmp_path, backup):
+def test_concurrent_restore_into_the_same_directory_is_rejected(tmp_path, backup):
     (tmp_path / "new").mkdir()
     other = RealDisk().lock(str(tmp_path / "new" / MARK_NAME))
-    assert "another program is restoring" in words(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
+    assert "another process is restoring" in error_message(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
     os.close(other)
     restore(backup, tmp_path / "new")
 
 
-def test_a_node_that_starts_leaves_the_work_of_another_program_alone(tmp_path):
+def test_starting_node_does_not_disturb_a_running_force_new_cluster(tmp_path):
     data_dir = make_node(tmp_path / "n1")
     with offline.stopped_node(data_dir, "n1"):
         (tmp_path / "n1.new-cluster").mkdir()
-        assert "in use by process" in words(tmp_path, lambda: offline.settle(data_dir))
+        assert "in use by process" in error_message(tmp_path, lambda: offline.settle(data_dir))
     offline.settle(data_dir)
     assert not (tmp_path / "n1.new-cluster").exists()

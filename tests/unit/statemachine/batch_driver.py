@@ -1,6 +1,6 @@
-"""Feeds batches to a state machine, and to another one the same commands one by one."""
+"""Compares a state machine that receives batches with one that receives the same commands individually."""
 
-from tests.unit.statemachine.statemachine_driver import Driver
+from tests.unit.statemachine.driver import Driver
 from zraft.statemachine.codec import (
     MAX_KEY_BYTES,
     MAX_VALUE_BYTES,
@@ -14,35 +14,35 @@ from zraft.statemachine.codec import (
 
 
 def send(driver, session, first, acknowledged, *commands):
-    """The decoded answers to the commands of one batch."""
+    """Apply a batch and return the decoded result of each command."""
     result = driver.raw(pack_batch(session, first, acknowledged, commands))
     assert result[0] == ResultCode.OK
     return [decode_result(answer) for answer in batch_results(result, len(commands))]
 
 
-KEYS_OF_LOG = [b"k%d" % number for number in range(6)]
+LOG_KEYS = [b"k%d" % number for number in range(6)]
 VALUES = [b"", b"x", b"a longer value"]
-WRONG_COMMANDS = [
+INVALID_COMMANDS = [
     (Op.SET,), (Op.SET, b"k1"), (Op.SET, "k1", b"x"), (Op.SET, b"k1", None), (Op.SET, b"k1", (b"x", (b"y",))),
     (Op.SET, b"k1", b"x", b"x"), (Op.SET, bytes(MAX_KEY_BYTES + 1), b""), (Op.SET, b"", bytes(MAX_VALUE_BYTES + 1)),
     (Op.DELETE,), (Op.DELETE, 1.5), (Op.DELETE, b"k1", b"x"), (Op.CAS, b"k1", None, None), (Op.CAS, b"k1", True, b""),
 ]  # fmt: skip
 
 
-def any_command(rng, wrong):
-    if rng.random() < wrong:
-        return rng.choice(WRONG_COMMANDS)
+def any_command(rng, invalid_rate):
+    if rng.random() < invalid_rate:
+        return rng.choice(INVALID_COMMANDS)
     op = rng.choice((Op.SET, Op.SET, Op.DELETE, Op.CAS))
     if op == Op.DELETE:
-        return op, rng.choice(KEYS_OF_LOG)
-    return op, rng.choice(KEYS_OF_LOG), *([rng.choice([None, *VALUES])] if op == Op.CAS else []), rng.choice(VALUES)
+        return op, rng.choice(LOG_KEYS)
+    return op, rng.choice(LOG_KEYS), *([rng.choice([None, *VALUES])] if op == Op.CAS else []), rng.choice(VALUES)
 
 
 class Pair:
-    """A machine that is fed batches, and one that is fed their commands one by one, at the same time.
+    """Two machines in lockstep: one receives batches, the other the same commands individually.
 
-    Before a batch, the first passes over as many entries as the other one takes more: so sessions have the same ids, a
-    batch is at the index of its last command, and the whole states must be equal, not their keys alone.
+    The first skips entries before each batch, so that the batch has the index of its last command. Session ids then
+    match, and the full states must be equal.
     """
 
     def __init__(self):

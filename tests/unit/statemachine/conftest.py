@@ -1,6 +1,6 @@
 import pytest
 
-from tests.unit.statemachine.statemachine_driver import Driver, User
+from tests.unit.statemachine.driver import Driver, User
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
-"""What the state machine should do at feature level 2, the slow and plain way: every revision is kept as a whole.
+"""A simple reference model of the state machine at feature level 2, which keeps a full copy of every revision.
 
-It shares no code with the shipped one. Keys are kept as their entries (see docs/PROTOCOL.md): key, value,
-create_revision, mod_revision, version, lease.
+It shares no code with the implementation. Entries are (key, value, create_revision, mod_revision, version, lease).
 """
 
 from typing import Any
@@ -14,19 +13,19 @@ COUNT = 6
 Keys = dict[bytes, tuple[Any, ...]]
 
 
-class Refusal(Exception):
-    """The result of a command that has no effect."""
+class Rejection(Exception):
+    """A command was rejected. The exception's arguments are its result."""
 
 
 class Model:
-    """`states`: the keys at each revision; `changes`: (key, entry or None, entry before or None) by revision."""
+    """By revision, `states` holds all keys, and `changes` holds (key, new entry or None, old entry or None)."""
 
     def __init__(self):
         self.revision = 1
         self.oldest = 0
         self.states = {0: {}, 1: {}}
         self.changes = {1: []}
-        self.leases = {}  # id -> ttl, when it expires
+        self.leases = {}  # id -> (ttl, expiry time)
         self.now = 0
 
     @property
@@ -34,7 +33,7 @@ class Model:
         return self.states[self.revision]
 
     def pass_time(self, now):
-        """Before each entry."""
+        """Advance the clock and expire leases. Call this before each entry."""
         self.now = max(self.now, now)
         for expires, lease in sorted((expires, lease) for lease, (_, expires) in self.leases.items()):
             if expires <= self.now:
@@ -45,38 +44,38 @@ class Model:
         self.change([(key, None) for key, entry in sorted(self.keys.items()) if entry[5] == lease])
 
     def change(self, changes):
-        """All in one revision. Each: the key, and (value, lease) or None."""
+        """Apply changes in one revision. Each is (key, (value, lease)), or (key, None) for a deletion."""
         if not changes:
             return
-        keys, told = dict(self.keys), []
+        keys, events = dict(self.keys), []
         self.revision += 1
         for key, new in changes:
             before = keys.pop(key, None)
             if new is not None:
                 created, version = (before[2], before[4] + 1) if before else (self.revision, 1)
                 keys[key] = (key, new[0], created, self.revision, version, new[1])
-            told.append((key, keys.get(key), before))
-        self.states[self.revision], self.changes[self.revision] = keys, told
+            events.append((key, keys.get(key), before))
+        self.states[self.revision], self.changes[self.revision] = keys, events
 
     # --- commands
 
     def execute(self, name, *arguments):
-        """The whole result."""
+        """Execute a command and return its result, including the code."""
         before = self.revision, dict(self.leases), self.oldest
         try:
             return (OK, *getattr(self, name)(*arguments))
-        except Refusal as refusal:
+        except Rejection as rejection:
             assert before == (self.revision, self.leases, self.oldest)
-            return refusal.args
+            return rejection.args
 
     def set(self, key, value):
         self.change([(key, (value, 0))])
         return (self.revision,)
 
     def delete(self, key):
-        there = key in self.keys
-        self.change([(key, None)] if there else [])
-        return there, self.revision
+        existed = key in self.keys
+        self.change([(key, None)] if existed else [])
+        return existed, self.revision
 
     def cas(self, key, expected, new):
         if (self.keys[key][1] if key in self.keys else None) != expected:
@@ -86,7 +85,7 @@ class Model:
 
     def grant(self, lease, ttl):
         if lease in self.leases:
-            raise Refusal(LEASE_EXISTS, lease)
+            raise Rejection(LEASE_EXISTS, lease)
         self.leases[lease] = ttl, self.now + ttl
         return lease, ttl, self.revision
 
@@ -101,15 +100,15 @@ class Model:
 
     def revoke(self, lease):
         if lease not in self.leases:
-            raise Refusal(LEASE_UNKNOWN, lease)
+            raise Rejection(LEASE_UNKNOWN, lease)
         self.end(lease)
         return (self.revision,)
 
     def forget(self, revision):
         if revision <= self.oldest:
-            raise Refusal(FORGOTTEN, self.oldest)
+            raise Rejection(FORGOTTEN, self.oldest)
         if revision > self.revision:
-            raise Refusal(FUTURE, self.revision)
+            raise Rejection(FUTURE, self.revision)
         self.oldest = revision
         return (self.revision,)
 
@@ -121,26 +120,26 @@ class Model:
         return self.revision, holds, results
 
     def branch(self, now, changes, comparisons, then, otherwise):
-        """now: the keys as the operations see them; comparisons see those of `self`."""
+        """Run the chosen branch. Operations see the working copy `now`, while comparisons see `self.keys`."""
         holds = all(self.compare(*comparison) for comparison in comparisons)
         return holds, tuple(self.operate(now, changes, *operation) for operation in (then if holds else otherwise))
 
     def compare(self, start, end, field, operator, operand):
         if field == COUNT:
-            return is_so(len(within(self.keys, start, end)), operator, operand)
+            return satisfies(len(within(self.keys, start, end)), operator, operand)
         entries = within(self.keys, start, end) or [(start, None, 0, 0, 0, 0)]
-        return all(is_so(entry[field], operator, operand) for entry in entries)
+        return all(satisfies(entry[field], operator, operand) for entry in entries)
 
     def operate(self, now, changes, kind, *fields):
         if kind == PUT:
             key, value, lease, previous = fields
             before = now.get(key)
             if before is None and (value is None or lease is None):
-                raise Refusal(KEY_UNKNOWN, key)
+                raise Rejection(KEY_UNKNOWN, key)
             value = before[1] if value is None else value
             lease = before[5] if lease is None else lease
             if lease and lease not in self.leases:
-                raise Refusal(LEASE_UNKNOWN, lease)
+                raise Rejection(LEASE_UNKNOWN, lease)
             changes.append((key, (value, lease)))
             new = self.revision + 1
             created, version = (before[2], before[4] + 1) if before else (new, 1)
@@ -167,7 +166,7 @@ class Model:
         return (OK, *read(self.states[revision or self.revision], *fields), self.revision)
 
     def range(self, start, end, limit):
-        """As nodes of feature level 1 answer: without leases."""
+        """Return the result of a RANGE query, whose entries have no lease field."""
         entries = [entry[:5] for entry in within(self.keys, start, end)]
         return OK, tuple(entries[:limit]), len(entries) > limit, self.revision
 
@@ -177,7 +176,7 @@ class Model:
             return FUTURE, self.revision
         if since < self.oldest - 1:
             return FORGOTTEN, self.oldest - 1
-        told = []
+        events = []
         for revision in range(since + 1, min(until, self.revision) + 1):
             for key, entry, before in self.changes[revision]:
                 if key < start or (end is not None and key >= end) or not (puts if entry else deletes):
@@ -186,18 +185,18 @@ class Model:
                 if known is not None and keys_only:
                     known = (known[0], None, *known[2:])
                 if entry is None:
-                    told.append((key, None, revision, 0, 0, 0, known))
+                    events.append((key, None, revision, 0, 0, 0, known))
                 else:
                     value = None if keys_only else entry[1]
-                    told.append((key, value, revision, entry[2], entry[4], entry[5], known))
-        return OK, tuple(told), until
+                    events.append((key, value, revision, entry[2], entry[4], entry[5], known))
+        return OK, tuple(events), until
 
 
 def within(keys, start, end):
     return [entry for key, entry in sorted(keys.items()) if start <= key and (end is None or key < end)]
 
 
-def is_so(found, operator, operand):
+def satisfies(found, operator, operand):
     if found is None:
         return False
     if operator in (EQUAL, UNEQUAL):
@@ -206,9 +205,9 @@ def is_so(found, operator, operand):
 
 
 def read(keys, start, end, limit, order, descending, keys_only, wanted):
-    """(entries, how many keys are in the range, whether there are more)."""
+    """Return (entries, number of keys in the range, whether matches were omitted)."""
     entries = within(keys, start, end)
-    found = [entry for entry in entries if all(is_so(entry[field], *rest) for field, *rest in wanted)]
+    found = [entry for entry in entries if all(satisfies(entry[field], *rest) for field, *rest in wanted)]
     found.sort(key=lambda entry: entry[order], reverse=descending)
     chosen = found if limit is None else found[:limit]
     if keys_only:

@@ -1,4 +1,4 @@
-"""Batches beside a frozen state, and states that they made, from pieces."""
+"""Batches applied during a snapshot, and snapshots of states built by batches."""
 
 import random
 from itertools import groupby
@@ -7,7 +7,7 @@ import msgpack
 import pytest
 
 from tests.unit.statemachine.batch_driver import Pair, any_command, send
-from tests.unit.statemachine.statemachine_driver import Driver, drain, restored
+from tests.unit.statemachine.driver import Driver, drain, restored
 from zraft.statemachine.codec import MAX_BATCH_COMMANDS, Op
 from zraft.statemachine.history import History
 from zraft.statemachine.snapshot_encoder import HISTORY, KEYS
@@ -31,7 +31,7 @@ def batches_on(key):
         "created and deleted": [(Op.SET, new, b"late"), (Op.DELETE, new)],
         "created, deleted, created": [(Op.SET, new, b"1"), (Op.DELETE, new), (Op.SET, new, b"2")],
         "all are deleted": [(Op.DELETE, b"key %d" % number) for number in range(5)],
-        "all change places": [
+        "all are renamed": [
             command
             for number in range(5)
             for command in ((Op.DELETE, b"key %d" % number), (Op.SET, b"key %d+" % number, b"late"))
@@ -40,24 +40,24 @@ def batches_on(key):
 
 
 @pytest.mark.parametrize("name", batches_on(b""))
-def test_what_a_batch_does_during_the_freeze_is_not_in_it_wherever_the_cursor_is(name):
+def test_snapshot_excludes_batches_applied_at_any_point_during_it(name):
     expected = drain(filled().machine.freeze(), 1)
     for when in range(len(expected) + 1):
         for which in range(5):
             driver = filled()
             frozen = driver.machine.freeze()
-            pieces = [frozen.next_chunk(1) for _ in range(when)]
+            chunks = [frozen.next_chunk(1) for _ in range(when)]
             commands = batches_on(b"key %d" % which)[name]
             send(driver, 1, 6, 2, *commands)
-            # The old entry of a key may be asked for again, and answers go with acknowledgements.
+            # Change the same keys again, and drop more cached results by acknowledging them.
             send(driver, 1, 6 + len(commands), 4, *commands)
-            assert pieces + drain(frozen, 1) == expected, (when, which)
+            assert chunks + drain(frozen, 1) == expected, (when, which)
             assert driver.machine.state_hash == driver.replayed().state_hash
             assert drain(driver.machine.freeze(), 1) == drain(driver.replayed().freeze(), 1)
 
 
 @pytest.mark.parametrize("others", [0, 40])
-def test_a_key_created_and_deleted_within_one_batch_leaves_revisions_alone(others):
+def test_key_created_and_deleted_in_one_batch_only_consumes_revisions(others):
     pair = Pair()
     session = pair.open()
     if others:
@@ -78,41 +78,41 @@ def test_a_state_whose_revision_is_larger_than_its_index_is_restored():
     send(driver, session, 1, 0, *[(Op.SET, key, b"v") for key in keys])
     send(driver, session, 257, 0, *[(Op.SET, b"key 000", b"w")] * MAX_BATCH_COMMANDS)
     assert (driver.machine.last_applied, driver.machine.revision) == (3, 512)
-    pieces = drain(driver.machine.freeze(), 64 * 1024)
-    machine = restored(pieces)
+    chunks = drain(driver.machine.freeze(), 64 * 1024)
+    machine = restored(chunks)
     for name in ("last_applied", "revision", "key_count", "session_count", "state_hash"):
         assert getattr(machine, name) == getattr(driver.machine, name), name
-    assert drain(machine.freeze(), 64 * 1024) == pieces
+    assert drain(machine.freeze(), 64 * 1024) == chunks
     successor = Driver()
     successor.machine = machine
     assert send(successor, session, 512, 0, (Op.SET, b"x", b""), (Op.SET, b"k", b"v")) == [(0, 512), (0, 513)]
 
 
-def test_the_largest_revision_that_so_many_entries_can_make_is_restored():
+def test_largest_revision_allowed_for_the_index_is_restored():
     driver = Driver()
     session = driver.open()
     driver.skip()
     send(driver, session, 1, 0, *[(Op.SET, b"k", b"v")] * 3)
-    # No log makes it: opening a session takes an entry. But no more than this is asked of a head.
+    # No real log gets this far, because opening a session takes an entry, but it is the decoder's bound.
     driver.machine._store.revision = driver.machine.last_applied * MAX_BATCH_COMMANDS
     driver.machine._store.history = History()
-    pieces = drain(driver.machine.freeze(), 64 * 1024)
-    assert restored(pieces).revision == 3 * MAX_BATCH_COMMANDS
+    chunks = drain(driver.machine.freeze(), 64 * 1024)
+    assert restored(chunks).revision == 3 * MAX_BATCH_COMMANDS
 
 
-def is_history(piece):
-    return bool(msgpack.unpackb(piece)[0] == HISTORY)
+def is_history(chunk):
+    return bool(msgpack.unpackb(chunk)[0] == HISTORY)
 
 
-def test_pieces_are_the_same_whether_keys_came_in_batches_or_one_by_one():
+def test_snapshot_chunks_do_not_depend_on_batching():
     pair = Pair()
     session = pair.open()
     rng = random.Random(7)
     for number in range(1, 400, 20):
         pair.send(session, number, number - 1, [any_command(rng, 0.0) for _ in range(20)])
-    pieces = drain(pair.batched.machine.freeze(), 100)
+    chunks = drain(pair.batched.machine.freeze(), 100)
     others = drain(pair.single.machine.freeze(), 100)
-    # The history tells entry from entry.
-    assert [each for each in pieces if not is_history(each)] == [each for each in others if not is_history(each)]
-    assert [kind for kind, _ in groupby(msgpack.unpackb(piece)[0] for piece in pieces)][1] == KEYS
-    assert restored(pieces).state_hash == pair.single.machine.state_hash
+    # History chunks differ, because they preserve entry boundaries.
+    assert [each for each in chunks if not is_history(each)] == [each for each in others if not is_history(each)]
+    assert [kind for kind, _ in groupby(msgpack.unpackb(chunk)[0] for chunk in chunks)][1] == KEYS
+    assert restored(chunks).state_hash == pair.single.machine.state_hash

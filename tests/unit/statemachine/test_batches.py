@@ -1,30 +1,30 @@
-"""Batches of writes: one entry, whose commands take effect and are answered as if each had come alone."""
+"""A batch is one log entry whose commands have the same effects and results as if sent individually."""
 
 import random
 
 import pytest
 
-from tests.unit.statemachine.batch_driver import KEYS_OF_LOG, VALUES, Pair, any_command, send
+from tests.unit.statemachine.batch_driver import LOG_KEYS, VALUES, Pair, any_command, send
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, ResultCode, columns_of_sets
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS, Session
 
-MOST = 2**64 - 1
+MAX_UINT64 = 2**64 - 1
 
 
-# ---- as one by one -----------------------------------------------------------------------------------------------
+# ---- equivalence to single commands ------------------------------------------------------------------------------
 
 
 def any_commands(rng):
     count = rng.choice([1, 2, 3, 5, 8, 13])
     if rng.random() < 0.5:
-        return [(Op.SET, rng.choice(KEYS_OF_LOG), rng.choice(VALUES)) for _ in range(count)]
+        return [(Op.SET, rng.choice(LOG_KEYS), rng.choice(VALUES)) for _ in range(count)]
     wrong = rng.choice([0.0, 0.3])
     return [any_command(rng, wrong) for _ in range(count)]
 
 
 def run(seed, pair):
-    """A random log of few keys and few numbers: copies in other groupings, late ones, full sessions are among it."""
+    """Apply a random log that includes regrouped retries, delayed commands and full result caches."""
     rng = random.Random(seed)
     opened = []
     sent = []
@@ -48,67 +48,67 @@ def run(seed, pair):
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_a_batch_does_what_its_commands_do_one_by_one(seed, monkeypatch):
-    # Few, so that sessions are often full and often have just room for a part of a batch.
+def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
+    # Small limits, so that result caches are often full or have room for only part of a batch.
     monkeypatch.setattr(sessions, "MAX_UNANSWERED", 16)
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 3)
     pair = Pair()
     run(seed, pair)
-    assert pair.codes == set(range(ResultCode.FORGOTTEN)), "all that there are at level 1"
+    assert pair.codes == set(range(ResultCode.FORGOTTEN)), "every level 1 result code occurs"
     assert pair.single.machine.revision > 100
     assert pair.batched.replayed().state_hash == pair.single.machine.state_hash
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_the_quick_way_of_right_sets_does_what_the_slow_one_does(seed, monkeypatch):
+def test_set_fast_path_matches_the_general_path(seed, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_UNANSWERED", 40)
     pair = Pair()
     run(seed, pair)
-    quick = 0
+    fast_path_count = 0
 
     def never(session, first, count):
-        nonlocal quick
-        quick += expects(session, first, count)
+        nonlocal fast_path_count
+        fast_path_count += expects(session, first, count)
         return False
 
     expects = Session.expects
     monkeypatch.setattr(Session, "expects", never)
     assert pair.batched.replayed().state_hash == pair.batched.machine.state_hash
-    assert quick > 20
+    assert fast_path_count > 20
 
 
 @pytest.mark.parametrize("room", range(5))
-@pytest.mark.parametrize("last", [(Op.SET, b"z", b"v"), (Op.DELETE, b"z")], ids=["sets alone", "others too"])
-def test_a_session_takes_as_many_commands_of_a_batch_as_it_has_room_for(room, last, monkeypatch):
-    monkeypatch.setattr(sessions, "MAX_UNANSWERED", most := 100)
+@pytest.mark.parametrize("last", [(Op.SET, b"z", b"v"), (Op.DELETE, b"z")], ids=["only sets", "mixed"])
+def test_batch_executes_only_the_commands_that_fit_the_result_cache(room, last, monkeypatch):
+    monkeypatch.setattr(sessions, "MAX_UNANSWERED", limit := 100)
     pair = Pair()
     session = pair.open()
-    first = most - room + 1
+    first = limit - room + 1
     for number in range(1, first, 64):
         pair.send(session, number, 0, [(Op.DELETE, b"absent")] * min(64, first - number))
     commands = [*((Op.SET, b"k %d" % at, b"v") for at in range(3)), last]
     pair.send(session, first, 0, commands)
-    assert len(pair.batched.machine._sessions.find(session, 0).answers) == min(most, first + 3)
+    assert len(pair.batched.machine._sessions.find(session, 0).answers) == min(limit, first + 3)
     assert (ResultCode.TOO_MANY_UNANSWERED in pair.codes) == (room < 4)
-    # What was not executed still can be, when the client has acknowledged enough.
+    # The remaining commands execute once the client has acknowledged enough results.
     pair.send(session, first, 4 - room, commands)
     held = pair.batched.keys()
     assert {entry[0] for entry in held} >= {b"k 0", b"k 1", b"k 2"}
 
 
-def test_the_largest_keys_and_values_and_the_last_numbers_are_taken_in_batches(driver):
+def test_batch_accepts_the_largest_keys_values_and_sequence_numbers(driver):
     session = driver.open()
     commands = [(Op.SET, b"k" * MAX_KEY_BYTES, b"v" * MAX_VALUE_BYTES), (Op.SET, b"", b"")]
     assert columns_of_sets(commands) is not None
-    assert send(driver, session, MOST - 1, 0, *commands) == [(0, 1), (0, 2)]
-    assert driver.set(session, MOST, b"x", b"v") == (0, 2)
+    assert send(driver, session, MAX_UINT64 - 1, 0, *commands) == [(0, 1), (0, 2)]
+    assert driver.set(session, MAX_UINT64, b"x", b"v") == (0, 2)
 
 
 # ---- exactly once ------------------------------------------------------------------------------------------------
 
 
 def groupings(rng, count):
-    """Parts (first, end) of 0..count, one after the other."""
+    """Yield (first, end) slices that randomly partition range(count)."""
     first = 0
     while first < count:
         end = rng.randint(first + 1, count)
@@ -116,8 +116,8 @@ def groupings(rng, count):
         first = end
 
 
-@pytest.mark.parametrize("is_mixed", [False, True], ids=["sets alone", "others too"])
-def test_exactly_once__a_batch_is_exactly_once_sent_again_whole_in_parts_or_in_other_groupings(driver, is_mixed):
+@pytest.mark.parametrize("is_mixed", [False, True], ids=["only sets", "mixed"])
+def test_exactly_once__batch_retried_in_any_grouping_is_applied_once(driver, is_mixed):
     session, rng = driver.open(), random.Random(16)
     commands = [(Op.SET, b"k%d" % (at % 5), b"%d" % at) for at in range(40)]
     if is_mixed:
@@ -136,15 +136,15 @@ def test_exactly_once__a_batch_is_exactly_once_sent_again_whole_in_parts_or_in_o
     assert (driver.keys(), driver.machine.revision) == before
 
 
-def test_what_a_session_has_room_for_is_counted_once_for_a_batch(driver, monkeypatch):
-    """Counting goes through all answers: once for each command, one batch would keep a node for a tenth of a second."""
+def test_free_result_slots_are_counted_once_per_batch(driver, monkeypatch):
+    """Counting scans all cached results, so doing it per command would block the node for 100 ms per batch."""
     counted = []
-    original = Session.free_answers
+    original = Session.free_result_slots
 
-    def free_answers(session, acknowledged, wanted):
+    def free_result_slots(session, acknowledged, wanted):
         counted.append(wanted)
         return original(session, acknowledged, wanted)
 
-    monkeypatch.setattr(Session, "free_answers", free_answers)
+    monkeypatch.setattr(Session, "free_result_slots", free_result_slots)
     assert len(send(driver, driver.open(), 1, 0, *[(Op.DELETE, b"k")] * 9)) == 9
     assert counted == [9]

@@ -1,4 +1,4 @@
-"""Working out an entry in advance changes nothing, whether that entry comes next, later or never."""
+"""Precomputing an entry has no visible effect, whether that entry commits next, later or never."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.unit.statemachine.statemachine_driver import Driver, drain, restored
+from tests.unit.statemachine.driver import Driver, drain, restored
 from zraft.statemachine.codec import encode_command, pack_batch
 from zraft.statemachine.command_schema import Op
 from zraft.statemachine.limits import SESSION_TIMEOUT_MS
@@ -28,37 +28,37 @@ def driver() -> Driver:
     return driver
 
 
-def test_an_expected_entry_is_worked_out_once(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
-    worked_out: list[int] = []
-    work_out = StateMachine._work_out
-    monkeypatch.setattr(StateMachine, "_work_out", lambda *given: worked_out.append(given[1]) or work_out(*given))
+def test_expected_entry_is_computed_once(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+    planned: list[int] = []
+    plan = StateMachine._plan
+    monkeypatch.setattr(StateMachine, "_plan", lambda *given: planned.append(given[1]) or plan(*given))
     before = driver.machine.state_hash
     driver.machine.expect(2, driver.time_ms, put(1, b"a"))
-    assert worked_out == [2] and driver.machine.state_hash == before and driver.get(b"k") is None
+    assert planned == [2] and driver.machine.state_hash == before and driver.get(b"k") is None
     assert driver.raw(put(1, b"a")) == (0, 1)
-    assert worked_out == [2] and driver.get(b"k")[1] == b"a"
+    assert planned == [2] and driver.get(b"k")[1] == b"a"
     driver.raw(put(2, b"b"))
-    assert worked_out == [2, 3]
+    assert planned == [2, 3]
     driver.machine.expect(4, driver.time_ms, put(3, b"c"))
     driver.machine.expect(5, driver.time_ms, put(4, b"d"))  # before the other one is committed
     driver.raw(put(3, b"c"))
-    assert worked_out == [2, 3, 4]
+    assert planned == [2, 3, 4]
 
 
-def test_an_entry_behind_the_next_one_is_not_worked_out(driver: Driver) -> None:
+def test_only_the_next_entry_is_precomputed(driver: Driver) -> None:
     driver.machine.expect(3, driver.time_ms, put(2, b"b"))
     driver.raw(encode_command(1, 1, 0, Op.DELETE, b"k"))
     assert driver.raw(put(2, b"b")) == (0, 1)
 
 
-def test_a_state_that_is_frozen_meanwhile_lacks_the_expected_entry(driver: Driver) -> None:
+def test_snapshot_excludes_a_precomputed_entry(driver: Driver) -> None:
     driver.raw(put(1, b"old"))
     driver.machine.expect(3, driver.time_ms, put(2, b"new"))
     before = driver.machine.state_hash
     frozen = driver.machine.freeze()
     driver.raw(put(2, b"new"))
-    pieces = drain(frozen)
-    assert restored(pieces).state_hash == before != driver.machine.state_hash
+    chunks = drain(frozen)
+    assert restored(chunks).state_hash == before != driver.machine.state_hash
 
 
 numbers = st.integers(1, 6)
@@ -76,13 +76,13 @@ entries = st.one_of(
     st.builds(lambda session, number: encode_command(session, number, 0, Op.CLOSE_SESSION), sessions, numbers),
     st.sampled_from([OPEN, b"nonsense"]),
 )  # fmt: skip
-# (what is expected: nothing, this entry, or another one; the entry; how much later it comes)
+# (the entry to precompute: none, the right one, or another; the entry that commits; its delay)
 steps = st.tuples(st.sampled_from(["", "right"]) | entries, entries, st.sampled_from([0, 0, 0, SESSION_TIMEOUT_MS]))
 
 
 @given(st.lists(steps, max_size=25))
 @settings(max_examples=400)
-def test_a_machine_that_works_ahead_equals_one_that_does_not(log: list[tuple[Any, bytes, int]]) -> None:
+def test_precomputing_does_not_change_results_or_state(log: list[tuple[Any, bytes, int]]) -> None:
     plain, ahead = StateMachine(), StateMachine()
     time_ms = 1_000
     for index, (expected, data, later_ms) in enumerate([("", OPEN, 0), ("", OPEN, 0), *log], start=1):

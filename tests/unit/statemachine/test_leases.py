@@ -1,12 +1,12 @@
-"""Leases: keys that go when nobody renews them. `test_naive_model` has all the combinations."""
+"""Lease expiry, limits and the lock index. `test_naive_model` covers combinations with other commands."""
 
-from tests.unit.statemachine.statemachine_driver import one, pieces_of, restored
-from zraft.statemachine import write_set as writes
+from tests.unit.statemachine.driver import chunks_of, one, restored
+from zraft.statemachine import write_set
 from zraft.statemachine.codec import Op, Query, ResultCode, pack_batch
 from zraft.statemachine.txn_schema import Delete, Put
 
 
-def test_a_lease_ends_with_the_first_entry_of_its_time_and_takes_its_keys_along(user):
+def test_lease_expires_at_the_first_entry_past_its_ttl_and_deletes_its_keys(user):
     assert user.do(Op.GRANT, 7, 5_000) == (0, 7, 5_000, 1)
     user.transact([], (Put(b"b", b"", lease=7), Put(b"a", b"", lease=7), Put(b"c", b"")))
     user.time_ms += 4_999
@@ -14,7 +14,7 @@ def test_a_lease_ends_with_the_first_entry_of_its_time_and_takes_its_keys_along(
     assert user.machine.lease_count == 1
     user.time_ms += 1
     assert user.query(Query.LEASE, 7)[:3] == (0, 5_000, 1)
-    assert user.do(Op.SET, b"d", b"") == (0, 4), "the two keys went in one revision, and this is the next"
+    assert user.do(Op.SET, b"d", b"") == (0, 4), "the two keys were deleted in one revision, and this is the next"
     assert set(user.values()) == {b"c", b"d"}
     gone = user.query(Query.CHANGES, 2, b"", None)[1][:2]
     assert gone == ((b"a", None, 3, 0, 0, 0, None), (b"b", None, 3, 0, 0, 0, None)), "in the order of keys"
@@ -26,7 +26,7 @@ def test_contenders_are_indexed_in_order_of_arrival(user):
         user.do(Op.GRANT, lease, 5_000)
         user.transact([], (Put(b"x/%x" % lease, value, lease), Put(b"x/nested/%x" % lease, b"", lease)))
     user.transact([], (Put(b"x/c", b"rewritten", 12), Put(b"x/0", b"data")))
-    for machine in (user.machine, restored(pieces_of(user.machine))):
+    for machine in (user.machine, restored(chunks_of(user.machine))):
         user.machine = machine
         _, (first, second), total, _ = user.query(Query.CONTENDERS, b"x", 2)
         assert (first[0], second[0], total) == (b"x/c", b"x/a", 3)
@@ -38,13 +38,13 @@ def test_contenders_are_indexed_in_order_of_arrival(user):
     assert [user.query(Query.POSITION, key, None)[1] for key in (b"x/c", b"x/0")] == [None, None]
 
 
-def test_a_lock_counts_while_somebody_has_a_place_in_its_line(user):
+def test_lock_is_counted_while_it_has_a_contender(user):
     for lease in (10, 11, 12):
         user.do(Op.GRANT, lease, 5_000)
     user.transact([], (Put(b"jobs/a/a", b"", 10), Put(b"jobs/a/b", b"", 11), Put(b"jobs/b/c", b"", 12)))
     user.transact([], (Put(b"service/web", b"", 10), Put(b"jobs/c/a", b""), Put(b"jobs/d/a", b"", 11)))
     assert user.machine.lock_count == 2, "jobs/a and jobs/b"
-    assert restored(pieces_of(user.machine)).lock_count == 2
+    assert restored(chunks_of(user.machine)).lock_count == 2
     user.do(Op.SET, b"jobs/b/c", b"belongs to no lease")
     user.do(Op.REVOKE, 10)
     assert user.machine.lock_count == 1, "the next one holds jobs/a"
@@ -52,18 +52,18 @@ def test_a_lock_counts_while_somebody_has_a_place_in_its_line(user):
     assert user.machine.lock_count == 0
 
 
-def test_a_lease_that_one_entry_ends_and_grants_anew_ends_by_its_new_time(user):
+def test_lease_revoked_and_regranted_in_one_entry_uses_the_new_ttl(user):
     user.do(Op.GRANT, 7, 60_000)
     user.number += 2
     user.raw(pack_batch(user.session, user.number - 1, 0, [(Op.REVOKE, 7), (Op.GRANT, 7, 5_000)]))
-    again = restored(pieces_of(user.machine))
+    again = restored(chunks_of(user.machine))
     user.time_ms += 5_000
     user.skip()
     again.skip(again.last_applied + 1, user.time_ms)
     assert (user.machine.lease_count, user.machine.state_hash) == (0, again.state_hash)
 
 
-def test_a_renewal_counts_from_the_time_of_its_entry_and_one_that_comes_too_late_says_so(user):
+def test_renewal_counts_from_its_entry_and_returns_0_if_too_late(user):
     user.do(Op.GRANT, 7, 5_000)
     user.time_ms += 4_999
     assert user.do(Op.RENEW, (7, 8)) == (0, (5_000, 0), 1)
@@ -72,7 +72,7 @@ def test_a_renewal_counts_from_the_time_of_its_entry_and_one_that_comes_too_late
     assert user.do(Op.RENEW, (7,)) == (0, (0,), 1)
 
 
-def test_the_cluster_chooses_an_id_that_was_never_used(user):
+def test_generated_lease_ids_are_never_reused(user):
     ids = [user.do(Op.GRANT, 0, 5_000)[1] for _ in range(3)]
     user.do(Op.REVOKE, ids[0])
     ids.append(user.do(Op.GRANT, 0, 5_000)[1])
@@ -80,8 +80,8 @@ def test_the_cluster_chooses_an_id_that_was_never_used(user):
     assert user.do(Op.GRANT, ids[1], 5_000) == (ResultCode.LEASE_EXISTS, ids[1])
 
 
-def test_a_lease_has_as_many_keys_as_one_entry_may_change(user, monkeypatch):
-    monkeypatch.setattr(writes, "MAX_CHANGED_KEYS", 3)
+def test_lease_is_limited_to_the_keys_that_one_entry_may_change(user, monkeypatch):
+    monkeypatch.setattr(write_set, "MAX_CHANGED_KEYS", 3)
     user.do(Op.GRANT, 7, 5_000)
     user.transact([], (Put(b"a", b"", 7), Put(b"b", b"", 7)))
     user.transact([], (Put(b"a", b"", 7), Put(b"c", b"", 7)))
@@ -94,8 +94,8 @@ def test_a_lease_has_as_many_keys_as_one_entry_may_change(user, monkeypatch):
     assert user.transact([], (Delete(*one(b"a")), Put(b"d", b"", 7)))[0] == ResultCode.OK
 
 
-def test_very_many_keys_of_leases_go_in_several_entries(user, monkeypatch):
-    monkeypatch.setattr(writes, "MAX_CHANGED_KEYS", 10)
+def test_mass_expiry_is_spread_over_several_entries(user, monkeypatch):
+    monkeypatch.setattr(write_set, "MAX_CHANGED_KEYS", 10)
     for lease in range(1, 7):
         user.do(Op.GRANT, lease, 5_000 + lease)
         user.transact([], tuple(Put(b"%d%d" % (lease, number), b"", lease) for number in range(4)))
@@ -107,7 +107,7 @@ def test_very_many_keys_of_leases_go_in_several_entries(user, monkeypatch):
     assert counts == [16, 8, 0]
 
 
-def test_renewals_leave_nothing_behind(user):
+def test_expiry_heap_stays_bounded(user):
     for _ in range(1_000):
         user.do(Op.GRANT, 7, 1 << 40)
         user.do(Op.RENEW, (7,))

@@ -1,8 +1,8 @@
-"""Snapshots of feature level 2: how far back they can be read, and what no machine can have made."""
+"""Snapshots at feature level 2: reads of past revisions after a restore, and validation."""
 
 import pytest
 
-from tests.unit.statemachine.statemachine_driver import User, pieces_of, restored
+from tests.unit.statemachine.driver import User, chunks_of, restored
 from zraft.statemachine import history
 from zraft.statemachine.codec import MAX_CHUNK_BYTES, Op, Query, ResultCode, decode_chunk, encode_chunk
 from zraft.statemachine.limits import MAX_VALUE_BYTES
@@ -31,7 +31,7 @@ def read_at(user, revision):
 
 
 def test_old_revisions_can_be_read_after_a_restart(user):
-    user.machine = restored(pieces_of(user.machine))
+    user.machine = restored(chunks_of(user.machine))
     assert [read_at(user, revision) for revision in (1, 2, 3, 4)] == [
         {},
         {b"c": b"1"},
@@ -40,30 +40,31 @@ def test_old_revisions_can_be_read_after_a_restart(user):
     ]
 
 
-def test_a_snapshot_holds_some_replaced_records_and_all_nodes_the_same(user, monkeypatch):
+def test_snapshot_includes_a_deterministic_subset_of_replaced_records(user, monkeypatch):
     monkeypatch.setattr(history, "SAVED_REPLACED_BYTES", 300)
     for number in range(10):
         user.do(Op.SET, b"x", b"%d" % number * 64)
-    first = pieces_of(user.machine)
+    first = chunks_of(user.machine)
     before, user.machine = user.machine, restored(first)
-    assert pieces_of(user.machine) == first
-    assert user.machine.history.begin == before.history.begin, "watches go on from anywhere"
-    assert [read_at(user, revision) for revision in (10, 11)] == [(ResultCode.FORGOTTEN, 11), read_at(user, 11)]
-    assert user.query(Query.CHANGES, 10, b"", None, True)[1][0][6] is None, "not known any more"
+    assert chunks_of(user.machine) == first
+    assert user.machine.history.begin == before.history.begin, "watches can resume from any revision"
+    assert read_at(user, 10) == (ResultCode.FORGOTTEN, 11)
+    assert read_at(user, 11) == {b"a": b"2", b"b": b"1", b"x": b"6" * 64}
+    assert user.query(Query.CHANGES, 10, b"", None, True)[1][0][6] is None, "the previous entry was not saved"
     assert user.query(Query.CHANGES, 11, b"", None, True)[1][0][6] is not None
 
 
 def test_changes_that_keep_large_values_are_restored(user):
-    """Their commands are small, so many of them would fit into one piece if only that counted."""
+    """These commands are small, so sizing chunks by command size would exceed the chunk limit."""
     user.do(Op.SET, b"large", bytes(MAX_VALUE_BYTES))
     for _ in range(10):
         user.transact([], (Put(b"large", None),))
-    pieces = pieces_of(user.machine)
-    assert max(map(len, pieces)) <= MAX_CHUNK_BYTES
-    assert restored(pieces).history.begin == user.machine.history.begin
+    chunks = chunks_of(user.machine)
+    assert max(map(len, chunks)) <= MAX_CHUNK_BYTES
+    assert restored(chunks).history.begin == user.machine.history.begin
 
 
-def test_replaced_records_count_in_memory(user, monkeypatch):
+def test_replaced_records_count_toward_the_memory_limit(user, monkeypatch):
     monkeypatch.setattr(history, "SLACK_BYTES", 0)
     machine = StateMachine(history_bytes=100_000)
     machine.skip(1, 0, level=2)
@@ -77,7 +78,7 @@ def test_replaced_records_count_in_memory(user, monkeypatch):
     assert len(machine.history) == 21
 
 
-def test_what_was_before_level_2_can_be_watched_but_not_read():
+def test_revisions_before_level_2_can_be_watched_but_not_read():
     user = User()
     user.machine = StateMachine()
     user.session, user.number = user.open(), 0
@@ -86,7 +87,7 @@ def test_what_was_before_level_2_can_be_watched_but_not_read():
     assert read_at(user, 2) == {b"a": b"2"}
     user.skip(level=2)
     user.do(Op.SET, b"a", b"3")
-    user.machine = restored(pieces_of(user.machine))
+    user.machine = restored(chunks_of(user.machine))
     assert [read_at(user, revision) for revision in (1, 2, 3, 4)] == [
         (ResultCode.FORGOTTEN, 2),
         {b"a": b"2"},
@@ -96,23 +97,23 @@ def test_what_was_before_level_2_can_be_watched_but_not_read():
     assert [change[2] for change in user.query(Query.CHANGES, 0, b"", None)[1]] == [1, 2, 4]
 
 
-def changed(pieces, kind, *fields):
-    """With other fields in the piece of that kind."""
-    return [encode_chunk(kind, *fields) if decode_chunk(piece)[0] == kind else piece for piece in pieces]
+def changed(chunks, kind, *fields):
+    """Return the chunks with the fields of those of `kind` replaced."""
+    return [encode_chunk(kind, *fields) if decode_chunk(chunk)[0] == kind else chunk for chunk in chunks]
 
 
-def test_pieces_that_no_machine_can_have_made_are_refused(user):
-    pieces = pieces_of(user.machine)
-    found = {decode_chunk(piece)[0]: decode_chunk(piece)[1:] for piece in pieces}
+def test_inconsistent_chunks_are_rejected(user):
+    chunks = chunks_of(user.machine)
+    found = {decode_chunk(chunk)[0]: decode_chunk(chunk)[1:] for chunk in chunks}
     (head, (keys, records), (leases,), (runs,)) = (found[kind] for kind in (HEAD, KEYS, LEASES, HISTORY))
-    assert restored(changed(pieces, HEAD, *head)).state_hash == user.machine.state_hash
+    assert restored(changed(chunks, HEAD, *head)).state_hash == user.machine.state_hash
 
     no_lease = make_record(b"b", b"1", 3, 3, 1)
     unknown_lease = make_record(b"b", b"1", 3, 3, 1, 9)
     raised, first, second, third = runs
     wrong = [
         (HEAD, head[:-1]),
-        (HEAD, (*head[:7], 3, head[8])),  # a feature level of tomorrow
+        (HEAD, (*head[:7], 3, head[8])),  # a feature level that does not match the state hash
         (HEAD, (*head[:7], 1, head[8])),
         (HEAD, (*head[:8], 5)),
         (HEAD, (*head[:6], 1, *head[7:])),
@@ -139,14 +140,14 @@ def test_pieces_that_no_machine_can_have_made_are_refused(user):
     ]
     for number, (kind, fields) in enumerate(wrong):
         with pytest.raises(SnapshotError):
-            pytest.fail(f"{number} was taken: {restored(changed(pieces, kind, *fields))}")
+            pytest.fail(f"{number} was accepted: {restored(changed(chunks, kind, *fields))}")
 
 
-def test_after_a_restore_the_present_revision_can_be_watched(user):
-    """Itself included: a client reads the keys, and watches from the revision that it is told."""
+def test_current_revision_can_be_watched_after_a_restore(user):
+    """Clients read the keys and then watch from the returned revision, inclusive."""
     user.machine.jump(user.machine.last_applied + 1_000, level=3)
     user.machine.start_epoch(1_004)
-    user.machine = restored(pieces_of(user.machine))
+    user.machine = restored(chunks_of(user.machine))
     present = user.machine.revision
     assert present == 1_004
     assert user.query(Query.CHANGES, present - 1, b"", None) == (ResultCode.OK, (), present)

@@ -1,9 +1,9 @@
-"""Feature level 3: the first revision of a new store, and leases that end with their last key."""
+"""Feature level 3: the first revision of a new store, and leases that are revoked with their last key."""
 
 import msgpack
 import pytest
 
-from tests.unit.statemachine.statemachine_driver import User, one, pieces_of, restored
+from tests.unit.statemachine.driver import User, chunks_of, one, restored
 from zraft.statemachine.codec import Op, Query, ResultCode
 from zraft.statemachine.txn_schema import Delete, Put
 
@@ -15,7 +15,7 @@ def user():
 
 def reload(user):
     before = user.machine.state_hash
-    user.machine = restored(pieces_of(user.machine))
+    user.machine = restored(chunks_of(user.machine))
     assert user.machine.state_hash == before
 
 
@@ -27,7 +27,7 @@ def test_the_first_write_has_revision_1_and_stays_readable(user):
     assert user.query(Query.READ, 1, 1 << 20, b"", None)[1][0][:2] == (b"a", b"red")
 
 
-def test_an_empty_transaction_leaves_revision_0_as_at_level_2(user):
+def test_empty_transaction_advances_past_revision_0(user):
     assert [user.transact([], ())[1] for _ in range(2)] == [1, 1]
     user.do(Op.SET, b"a", b"")
     reload(user)

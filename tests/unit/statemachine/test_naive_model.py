@@ -1,5 +1,4 @@
-"""The whole surface of feature level 2 beside a naive model: any commands, alone and in batches, retries, time that
-passes, snapshots in between, and any queries."""
+"""Checks feature level 2 against a reference model, with random commands, batches, retries, snapshots and queries."""
 
 from random import Random
 from unittest import mock
@@ -8,22 +7,22 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from tests.unit.statemachine.any_commands import Draw
+from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.unit.statemachine.naive_model import Model
-from tests.unit.statemachine.statemachine_driver import Driver, pieces_of, restored
+from tests.unit.statemachine.random_commands import Draw
 from zraft.statemachine import history
 from zraft.statemachine.codec import Query, ResultCode, decode_result, encode_query, pack_batch
 
 seeds = st.integers(0, 2**32 - 1)
 
 
-class Surface(RuleBasedStateMachine):
-    """Hypothesis draws what happens in which order, and seeds for the rest: it would take long to draw all of it."""
+class ModelComparison(RuleBasedStateMachine):
+    """Hypothesis chooses the steps, but only seeds for their details, because drawing everything would be slow."""
 
     def __init__(self):
         super().__init__()
         self.patches = [
-            mock.patch.object(history, "MAX_TOLD_BYTES", 5),
+            mock.patch.object(history, "MAX_WATCH_BYTES", 5),
             mock.patch.object(history, "MAX_LOOKED_AT", 7),
             mock.patch.object(history, "MAX_CHUNK_ROWS", 2),  # changes of one revision in several rows
         ]
@@ -32,7 +31,7 @@ class Surface(RuleBasedStateMachine):
         self.driver, self.model = Driver(level=2), Model()
         self.session = self.driver.open()
         self.model.pass_time(self.driver.time_ms)
-        self.answers = []  # command and answer of each number
+        self.answers = []  # (command, result) by sequence number
 
     def draw(self, seed):
         return Draw(Random(seed), self.model.oldest, self.model.revision)
@@ -67,7 +66,7 @@ class Surface(RuleBasedStateMachine):
             self.expect(command, decode_result(answer))
 
     @rule(back=st.integers(1, 4))
-    def again(self, back):
+    def retry(self, back):
         if len(self.answers) >= back:
             command, answer = self.answers[-back]
             self.model.pass_time(self.driver.time_ms)
@@ -75,8 +74,10 @@ class Surface(RuleBasedStateMachine):
 
     @rule(step_ms=st.integers(-4_000, 4_000), is_idle=st.booleans())
     def pass_time(self, step_ms, is_idle):
-        """The clock of the next leader may be behind. is_idle: the leader appends an empty entry; else leases end with
-        the next command."""
+        """Move the clock, possibly backward as after a leader change.
+
+        With `is_idle` the leader appends an empty entry. Otherwise leases expire with the next command.
+        """
         self.driver.time_ms = max(0, self.driver.time_ms + step_ms)
         if is_idle:
             self.driver.skip()
@@ -84,7 +85,7 @@ class Surface(RuleBasedStateMachine):
 
     @rule()
     def restart(self):
-        self.driver.machine = restored(pieces_of(self.driver.machine, 100))
+        self.driver.machine = restored(chunks_of(self.driver.machine, 100))
 
     @rule(seed=seeds)
     def queries(self, seed):
@@ -99,7 +100,7 @@ class Surface(RuleBasedStateMachine):
                 self.watch(*arguments)
 
     def watch(self, since, *wanted):
-        """As many questions as it takes, for little is told at a time; but always whole revisions."""
+        """Page through the changes, checking that each response contains only whole revisions."""
         while True:
             answer = self.query(Query.CHANGES, since, *wanted)
             until = answer[2] if answer[0] == ResultCode.OK else 0
@@ -127,5 +128,5 @@ class Surface(RuleBasedStateMachine):
         assert self.driver.replayed().state_hash == self.driver.machine.state_hash
 
 
-TestSurface = Surface.TestCase
-TestSurface.settings = settings(max_examples=60, stateful_step_count=30)
+TestModelComparison = ModelComparison.TestCase
+TestModelComparison.settings = settings(max_examples=60, stateful_step_count=30)

@@ -1,4 +1,4 @@
-"""Random commands with a freeze, its pieces, its release and a restore at every point between them."""
+"""Random commands interleaved with starting, encoding, aborting and decoder snapshots."""
 
 from random import Random
 from unittest import mock
@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from tests.unit.statemachine.any_commands import Draw
-from tests.unit.statemachine.statemachine_driver import Driver, pieces_of
+from tests.unit.statemachine.driver import Driver, chunks_of
+from tests.unit.statemachine.random_commands import Draw
 from zraft.statemachine import history, sessions, store
 from zraft.statemachine.codec import Op, encode_command, pack_batch
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS
@@ -24,11 +24,11 @@ batched = st.one_of(
 
 
 class Snapshots(RuleBasedStateMachine):
-    """A machine that is frozen again and again, and restored copies of it that are fed the same log further on."""
+    """A machine that takes snapshots repeatedly, and restored copies that continue with the same log."""
 
     def __init__(self):
         super().__init__()
-        # Few, so that a short run has many pieces, and sessions that have to go.
+        # Small limits, so that a short run produces many chunks and session evictions.
         self.patches = [
             mock.patch.object(store, "MAX_CHUNK_ROWS", 3),
             mock.patch.object(sessions, "MAX_CHUNK_ROWS", 3),
@@ -49,7 +49,7 @@ class Snapshots(RuleBasedStateMachine):
             patch.stop()
 
     def feed(self, data):
-        """One entry, to the machine and to all copies: a command, or one that names a feature level."""
+        """Apply a command, or an entry with a feature level, to the machine and all copies."""
         driver = self.driver
         index, time_ms = driver.machine.last_applied + 1, driver.time_ms
         driver.entries.append((time_ms, data))
@@ -99,8 +99,8 @@ class Snapshots(RuleBasedStateMachine):
         self.command(which, Op.CLOSE_SESSION, 1, ())
 
     @rule(seed=st.integers(0, 2**32 - 1), count=st.integers(1, 6))
-    def later(self, seed, count):
-        """Commands of feature level 2, which begins with the first of them."""
+    def level_2_commands(self, seed, count):
+        """Apply random level 2 commands, raising the feature level first if necessary."""
         if self.driver.machine.level < 2:
             self.feed(2)
         for turn in range(count):
@@ -125,12 +125,12 @@ class Snapshots(RuleBasedStateMachine):
     @rule(max_bytes=st.sampled_from([1, 100, 200, 64 * 1024]))
     def freeze(self, max_bytes):
         self.max_bytes = max_bytes
-        self.expected = pieces_of(self.driver.replayed(), max_bytes)
+        self.expected = chunks_of(self.driver.replayed(), max_bytes)
         for frozen in [copy.freeze() for copy in self.copies]:
             assert [frozen.next_chunk(max_bytes) for _ in self.expected] == self.expected
             assert frozen.next_chunk(max_bytes) is None
         self.frozen_at, self.frozen_hash = self.driver.machine.last_applied, self.driver.machine.state_hash
-        self.restoring = Restoring()
+        self.decoder = Restoring()
         self.frozen = self.driver.machine.freeze()
 
     @precondition(lambda self: self.frozen is not None)
@@ -141,11 +141,11 @@ class Snapshots(RuleBasedStateMachine):
             chunk = self.frozen.next_chunk(self.max_bytes)
             if chunk is None:
                 assert not self.expected
-                self.adopt(self.restoring.finish())
+                self.adopt(self.decoder.finish())
                 self.frozen = None
                 return
             assert chunk == self.expected.pop(0)
-            self.restoring.feed(chunk)
+            self.decoder.feed(chunk)
 
     @precondition(lambda self: self.frozen is not None)
     @rule()
@@ -160,7 +160,7 @@ class Snapshots(RuleBasedStateMachine):
         self.frozen = None
 
     def adopt(self, machine):
-        """A restored machine catches up, then goes on beside the first."""
+        """Catch a restored machine up with the log and add it to the copies."""
         assert (machine.last_applied, machine.state_hash) == (self.frozen_at, self.frozen_hash)
         for index, (time_ms, data) in enumerate(self.driver.entries[self.frozen_at :], start=self.frozen_at + 1):
             if isinstance(data, int):

@@ -12,15 +12,15 @@ def path_of(index):
     return f"{DIRECTORY}/{index:016d}.snapshot"
 
 
-def pieces_of(index, size=1500):
-    """Return a snapshot in pieces, as its owner writes it. Snapshots of the same index have the same bytes."""
+def parts_of(index, size=1500):
+    """Return a snapshot file as the sequence of writes that produces it. The bytes depend only on the arguments."""
     encoder = SnapshotEncoder(SnapshotHeader(index, index // 10, b"config %d" % index))
     chunks = [(b"%d." % index * size)[:size], b"%d" % index]
     return [encoder.begin(), *(encoder.add(chunk) for chunk in chunks), encoder.finish()]
 
 
 def bytes_of(index):
-    return b"".join(pieces_of(index))
+    return b"".join(parts_of(index))
 
 
 def info_of(index):
@@ -29,8 +29,8 @@ def info_of(index):
 
 def put(store, index, kind="local"):
     store.begin(kind, index)
-    for piece in pieces_of(index):
-        store.write(kind, piece)
+    for part in parts_of(index):
+        store.write(kind, part)
     assert store.finish(kind) == info_of(index)
 
 
@@ -38,10 +38,10 @@ def read_all(store, index, step=700):
     data = b""
     size = None
     while len(data) != size:
-        piece, size = store.read(index, len(data), step)
-        if not piece:
+        part, size = store.read(index, len(data), step)
+        if not part:
             break
-        data += piece
+        data += part
     return data
 
 
@@ -50,16 +50,14 @@ def open_store(disk):
 
 
 class Moment(NamedTuple):
-    """A disk between two operations, and the indexes of the snapshots that may be the newest after a crash at this
-    moment."""
+    """A disk image between two operations, and the snapshot indexes that may be the newest after a crash there."""
 
     image: Image
     newest: set[int]
 
 
 class Script:
-    """Makes calls on a store and notes what it must contain. With `record`, it keeps a `Moment` after every disk
-    operation."""
+    """Drives a store and tracks its expected contents. With `record`, saves a `Moment` after each disk operation."""
 
     def __init__(self, disk, record=False):
         self.disk = disk
@@ -78,17 +76,17 @@ class Script:
 
     def put(self, index, kind="local"):
         self.store.begin(kind, index)
-        for piece in pieces_of(index):
-            self.store.write(kind, piece)
+        for part in parts_of(index):
+            self.store.write(kind, part)
         self.finish(kind, index)
 
     def begin(self, index, kind):
         self.store.begin(kind, index)
-        self.store.write(kind, pieces_of(index)[0])
+        self.store.write(kind, parts_of(index)[0])
 
-    def go_on(self, index, kind):
-        for piece in pieces_of(index)[1:]:
-            self.store.write(kind, piece)
+    def resume(self, index, kind):
+        for part in parts_of(index)[1:]:
+            self.store.write(kind, part)
         self.finish(kind, index)
 
     def reopen(self):
@@ -101,14 +99,14 @@ STEPS = [
     lambda s: s.put(20),
     lambda s: s.begin(30, "local"),
     lambda s: s.begin(40, "received"),
-    lambda s: s.go_on(30, "local"),
-    lambda s: s.go_on(40, "received"),
+    lambda s: s.resume(30, "local"),
+    lambda s: s.resume(40, "received"),
     lambda s: s.begin(44, "received"),
     Script.reopen,
     lambda s: s.put(40),
     lambda s: s.begin(50, "local"),
     lambda s: s.begin(51, "local"),
-    lambda s: s.go_on(51, "local"),
+    lambda s: s.resume(51, "local"),
     lambda s: s.put(45, "received"),
     lambda s: s.put(60, "received"),
 ]

@@ -1,4 +1,4 @@
-"""The real disk while no file can be opened, because too many are open: that passes, and is no fault of the disk."""
+"""`RealDisk`: file descriptor exhaustion and file permissions."""
 
 import os
 import resource
@@ -11,7 +11,7 @@ from zraft.storage.disk import RealDisk
 
 @contextmanager
 def no_descriptor_left():
-    """Whoever opens a file is told that too many are open."""
+    """Make every attempt to open a file fail with EMFILE."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     free = os.dup(0)
     os.close(free)
@@ -22,7 +22,7 @@ def no_descriptor_left():
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_a_file_is_opened_when_there_is_a_descriptor_again(tmp_path):
+def test_open_waits_for_a_free_descriptor(tmp_path):
     disk = RealDisk()
     created = []
     thread = threading.Thread(target=lambda: created.append(disk.create(str(tmp_path / "file"))))

@@ -40,8 +40,7 @@ def moments(many_syncs):
 
 
 def check_survivor(disk, allowed):
-    """Open the store after a crash. It has a complete snapshot that is allowed here, which is durable, and the next can
-    be taken."""
+    """Check that the store recovers an allowed, durable snapshot after a crash and can write another."""
     store = open_store(disk)
     assert store.damaged == []
     index = 0 if store.newest is None else store.newest.header.index
@@ -68,7 +67,7 @@ def test_crash_at_every_disk_operation(moments, mode):
 
 
 @pytest.mark.parametrize("mode", ["lost", "kept", "torn-1"])
-def test_crash_at_every_disk_operation_of_the_start_after_a_crash(moments, mode):
+def test_crash_at_every_disk_operation_of_recovery(moments, mode):
     for moment in moments:
         disk = moment.image.after_crash("torn-3")
         images = []
@@ -90,7 +89,7 @@ def test_both_outcomes_of_a_crash_in_finish_occur(moments):
     assert {("lost", False), ("kept", True), ("torn", False), ("torn", True)} <= outcomes
 
 
-def test_actor_killed_at_every_disk_operation_then_opened_again_on_the_same_disk():
+def test_store_reopens_after_a_kill_at_every_disk_operation():
     for disk, script in each_failure(Script, STEPS, Killed(), least=80):
         if script is not None:
             with pytest.raises(SyncFailed):
@@ -174,7 +173,7 @@ def test_failed_sync_is_not_retried_and_never_trusted():
         assert open_store(copy).newest == info_of(10)
 
 
-def test_the_new_name_is_durable_before_an_old_file_goes():
+def test_new_snapshot_is_durable_before_an_old_one_is_removed():
     disk = MemoryDisk()
     store = open_store(disk)
     put(store, 10)

@@ -1,4 +1,4 @@
-"""The snapshot format: snapshots are read back in pieces of any size, and every change to the bytes is detected."""
+"""The snapshot file format: it parses from reads of any size, and all corruption is detected."""
 
 import struct
 from zlib import crc32
@@ -16,14 +16,14 @@ HEADER = SnapshotHeader(7, 3, b"members")
 CHUNKS = [b"first chunk", b"", b"second", b"\xff" * 40]
 
 
-def pieces_of(header, chunks):
+def parts_of(header, chunks):
     """Return the beginning, each chunk and the end as bytes."""
     encoder = SnapshotEncoder(header)
     return [encoder.begin(), *(encoder.add(chunk) for chunk in chunks), encoder.finish()]
 
 
 def encoded(header=HEADER, chunks=CHUNKS):
-    return b"".join(pieces_of(header, chunks))
+    return b"".join(parts_of(header, chunks))
 
 
 def fed(data, step):
@@ -39,14 +39,14 @@ def fed(data, step):
     st.lists(st.binary(max_size=60), max_size=6),
     st.integers(1, 100),
 )
-def test_chunks_come_back_whatever_the_pieces(header, chunks, step):
+def test_round_trip_with_any_read_size(header, chunks, step):
     parser, found = fed(encoded(header, chunks), step)
     assert (parser.header, found, parser.complete) == (header, chunks, True)
 
 
 def test_bytes_are_pinned():
     """These bytes are on disks and travel between nodes. A change here is a new format version."""
-    begin, chunk, end = pieces_of(SnapshotHeader(258, 3, b"cfg"), [b"abc"])
+    begin, chunk, end = parts_of(SnapshotHeader(258, 3, b"cfg"), [b"abc"])
     expected = b"zraftsnp" + struct.pack("<I", 1)
     crc = crc32(expected)
     expected += struct.pack("<I", crc)
@@ -62,7 +62,7 @@ def test_bytes_are_pinned():
     assert end == last + struct.pack("<I", crc32(last, after))
 
 
-def test_every_flipped_bit_is_found():
+def test_every_flipped_bit_is_detected():
     data = encoded()
     for bit in range(len(data) * 8):
         changed = bytearray(data)
@@ -71,31 +71,31 @@ def test_every_flipped_bit_is_found():
             fed(bytes(changed), 17)
 
 
-def test_trusted_chunks_are_not_looked_at_but_what_frames_them_is():
-    pieces = pieces_of(HEADER, CHUNKS)
+def test_trusting_parser_verifies_only_the_framing():
+    parts = parts_of(HEADER, CHUNKS)
     parser = SnapshotParser(trusts_chunks=True)
-    changed = b"".join(pieces).replace(b"second", b"tenth!")
+    changed = b"".join(parts).replace(b"second", b"tenth!")
     assert [parser.feed(changed[offset : offset + 7]) for offset in range(0, len(changed), 7)][-1] == []
     assert (parser.header, parser.complete) == (HEADER, True)
-    for wrong in (pieces[:2] + pieces[3:], [*pieces[:3], pieces[1], *pieces[3:]], [*pieces[:2], b"x", *pieces[2:]]):
+    for wrong in (parts[:2] + parts[3:], [*parts[:3], parts[1], *parts[3:]], [*parts[:2], b"x", *parts[2:]]):
         with pytest.raises(CorruptSnapshot):
             SnapshotParser(trusts_chunks=True).feed(b"".join(wrong))
 
 
-def test_damage_is_found_as_soon_as_its_piece_is_there():
+def test_corruption_is_detected_without_further_input():
     """A flipped bit in a length must not make the parser wait for megabytes that never come."""
-    pieces = pieces_of(HEADER, CHUNKS)
-    for number, piece in enumerate(pieces):
-        for offset in range(len(piece)):
-            changed = bytearray(piece)
+    parts = parts_of(HEADER, CHUNKS)
+    for number, part in enumerate(parts):
+        for offset in range(len(part)):
+            changed = bytearray(part)
             changed[offset] ^= 0x20
             parser = SnapshotParser()
-            parser.feed(b"".join(pieces[:number]))
+            parser.feed(b"".join(parts[:number]))
             with pytest.raises(CorruptSnapshot):
                 parser.feed(bytes(changed))
 
 
-def test_a_snapshot_that_stops_early_is_never_complete():
+def test_truncated_snapshot_is_never_complete():
     data = encoded()
     for length in range(len(data)):
         parser, chunks = fed(data[:length], 9)
@@ -103,10 +103,10 @@ def test_a_snapshot_that_stops_early_is_never_complete():
         assert chunks == CHUNKS[: len(chunks)]
 
 
-def test_chunks_can_be_neither_missing_nor_doubled_nor_exchanged():
-    begin, one, two, three, four, end = pieces_of(HEADER, CHUNKS)
-    other = pieces_of(HEADER._replace(term=4), CHUNKS)
-    for pieces in (
+def test_missing_duplicated_or_reordered_chunks_are_rejected():
+    begin, one, two, three, four, end = parts_of(HEADER, CHUNKS)
+    other = parts_of(HEADER._replace(term=4), CHUNKS)
+    for parts in (
         [begin, two, three, four, end],
         [begin, one, two, three, end],
         [begin, one, one, two, three, four, end],
@@ -118,21 +118,21 @@ def test_chunks_can_be_neither_missing_nor_doubled_nor_exchanged():
         [begin, begin, one, two, three, four, end],
     ):
         with pytest.raises(CorruptSnapshot):
-            fed(b"".join(pieces), 1000)
+            fed(b"".join(parts), 1000)
 
 
-def test_bytes_behind_the_end_are_refused():
-    with pytest.raises(CorruptSnapshot, match="bytes behind its end"):
+def test_trailing_data_is_rejected():
+    with pytest.raises(CorruptSnapshot, match="data after the end"):
         fed(encoded() + b"\0", 1000)
     parser, _ = fed(encoded(), 1000)
     assert parser.feed(b"") == []
-    with pytest.raises(CorruptSnapshot, match="bytes behind its end"):
+    with pytest.raises(CorruptSnapshot, match="data after the end"):
         parser.feed(b"x")
 
 
-def test_other_files_are_refused_at_their_first_byte():
+def test_other_files_are_rejected_at_their_first_byte():
     for data in (b"\0", b"zraftwal", b"{"):
-        with pytest.raises(CorruptSnapshot, match="does not begin as a snapshot"):
+        with pytest.raises(CorruptSnapshot, match="not a zraft snapshot file"):
             fed(data, 1)
 
 
@@ -141,12 +141,12 @@ def with_version(version):
     return preamble + struct.pack("<I", crc32(preamble))
 
 
-def test_unknown_version_is_no_damage():
-    with pytest.raises(UnsupportedVersion, match="snapshot of format version 2, .*knows only 1"):
+def test_unknown_version_is_not_reported_as_corruption():
+    with pytest.raises(UnsupportedVersion, match="snapshot of format version 2, .*supports only 1"):
         SnapshotParser().feed(with_version(2))
 
 
-def sealed(data, seed):
+def with_crc(data, seed):
     return data + struct.pack("<I", crc32(data, seed))
 
 
@@ -154,17 +154,17 @@ def crc_at_end(data):
     return int(struct.unpack("<I", data[-4:])[0])
 
 
-def test_too_much_is_refused_before_it_comes():
-    """The checksums are right, but zraft never writes such lengths, so they come from somebody else."""
+def test_oversized_length_is_rejected_before_its_data_arrives():
+    """The checksums are valid, but zraft never writes such lengths."""
     preamble = with_version(1)
     for index, config_bytes in ((1, MAX_CONFIG_BYTES + 1), (1, 2**32 - 1), (0, 3)):
-        header = sealed(struct.pack("<QQI", index, 1, config_bytes), crc_at_end(preamble))
+        header = with_crc(struct.pack("<QQI", index, 1, config_bytes), crc_at_end(preamble))
         with pytest.raises(CorruptSnapshot, match=f"index {index} and {config_bytes} bytes of membership"):
             fed(preamble + header, 1000)
     begin = SnapshotEncoder(HEADER).begin()
     for length in (MAX_CHUNK_BYTES + 1, 2**32 - 2):
-        with pytest.raises(CorruptSnapshot, match=f"a chunk of {length} bytes, more than"):
-            fed(begin + sealed(struct.pack("<II", length, 0), crc_at_end(begin)), 1000)
+        with pytest.raises(CorruptSnapshot, match=f"a chunk of {length} bytes exceeds the limit"):
+            fed(begin + with_crc(struct.pack("<II", length, 0), crc_at_end(begin)), 1000)
 
 
 def test_largest_chunk_and_membership_pass():
@@ -175,16 +175,16 @@ def test_largest_chunk_and_membership_pass():
     assert [len(chunk) for chunk in chunks] == [MAX_CHUNK_BYTES]
 
 
-def test_end_with_other_counts_is_refused():
-    pieces = pieces_of(HEADER, [b"abc"])
-    seed = crc32(b"abc", crc32(struct.pack("<I", 3), crc_at_end(pieces[0])))
+def test_end_record_with_wrong_counts_is_rejected():
+    parts = parts_of(HEADER, [b"abc"])
+    seed = crc32(b"abc", crc32(struct.pack("<I", 3), crc_at_end(parts[0])))
     for count, total in ((2, 3), (1, 4), (0, 0)):
-        end = sealed(struct.pack("<IQQ", 0xFFFFFFFF, count, total), seed)
-        with pytest.raises(CorruptSnapshot, match=f"1 chunks of 3 bytes, not the {count} of {total} written"):
-            fed(pieces[0] + pieces[1] + end, 1000)
+        end = with_crc(struct.pack("<IQQ", 0xFFFFFFFF, count, total), seed)
+        with pytest.raises(CorruptSnapshot, match=rf"found 1 chunks \(3 bytes\), expected {count} \({total} bytes\)"):
+            fed(parts[0] + parts[1] + end, 1000)
 
 
-def test_what_no_owner_may_write_is_a_programming_error():
+def test_encoding_an_invalid_header_or_chunk_is_a_programming_error():
     for header in (HEADER._replace(index=0), HEADER._replace(config=bytes(MAX_CONFIG_BYTES + 1))):
         with pytest.raises(ImpossibleState):
             SnapshotEncoder(header)
@@ -192,13 +192,13 @@ def test_what_no_owner_may_write_is_a_programming_error():
         SnapshotEncoder(HEADER).add(bytes(MAX_CHUNK_BYTES + 1))
 
 
-def test_parser_keeps_no_more_than_is_on_its_way():
+def test_parser_buffers_only_the_incomplete_chunk():
     parser = SnapshotParser()
     encoder = SnapshotEncoder(HEADER)
     parser.feed(encoder.begin())
     for _ in range(100):
-        piece = encoder.add(bytes(10_000))
-        parser.feed(piece[:5_000])
+        part = encoder.add(bytes(10_000))
+        parser.feed(part[:5_000])
         assert len(parser._buffer) <= 5_000
-        parser.feed(piece[5_000:])
+        parser.feed(part[5_000:])
         assert not parser._buffer

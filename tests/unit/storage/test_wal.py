@@ -1,4 +1,4 @@
-"""Each call of the log, on the real disk where that matters."""
+"""The `WriteAheadLog` API, on a real disk where that matters."""
 
 import os
 import subprocess
@@ -59,7 +59,7 @@ def test_contents_survive_closing(tmp_path):
     log.close()
 
 
-def test_read_begins_with_the_batch_that_holds_the_entry_and_keeps_to_max_bytes():
+def test_read_starts_at_the_containing_batch_and_respects_max_bytes():
     log = open_log(MemoryDisk(), segment_bytes=10**5)
     batches = [Batch(1, 5, 1, b"a" * 100), Batch(6, 5, 1, b"b" * 100), Batch(11, 5, 1, b"c" * 100)]
     log.append(batches, None)
@@ -77,7 +77,7 @@ def test_read_begins_with_the_batch_that_holds_the_entry_and_keeps_to_max_bytes(
     "batch",
     [Batch(3, 1, 1, b""), Batch(0, 1, 1, b""), Batch(2, 0, 1, b""), Batch(2, 1, 1, bytes(MAX_PAYLOAD_BYTES + 1))],
 )
-def test_impossible_batches_are_refused_before_anything_is_written(disk, batch):
+def test_impossible_batches_are_rejected_before_anything_is_written(disk, batch):
     log = open_log(disk)
     log.append([Batch(1, 1, 1, b"")], None)
     operations = len(disk.operations)
@@ -88,14 +88,14 @@ def test_impossible_batches_are_refused_before_anything_is_written(disk, batch):
     assert log.hard_state is None
 
 
-def test_an_append_is_one_write_one_sync_and_the_mark(disk):
+def test_append_is_one_write_one_sync_and_the_end_marker(disk):
     log = open_log(disk)
     disk.operations.clear()
     log.append([Batch(1, 2, 1, b"abc"), Batch(3, 2, 1, b"defg")], HardState(1, "n2"))
     assert [operation.split()[0] for operation in disk.operations if "wal" in operation] == ["write", "sync", "write"]
 
 
-def test_segment_has_room_for_its_mark_however_full_it_is():
+def test_segment_always_has_room_for_the_end_marker():
     """Otherwise the end marker would make the file longer, or would be missing."""
     room = set()
     for length in range(3800, 4200, 8):
@@ -109,7 +109,7 @@ def test_segment_has_room_for_its_mark_however_full_it_is():
     assert min(left for _, left in room) == layout.MARK_BYTES
 
 
-def test_call_larger_than_a_segment_gets_its_own(tmp_path):
+def test_oversized_append_gets_its_own_segment(tmp_path):
     log = open_real(tmp_path, segment_bytes=20_000)
     log.append([Batch(1, 1, 1, b"small")], None)
     log.append([Batch(2, 1, 1, bytes(MAX_PAYLOAD_BYTES))], None)
@@ -139,7 +139,7 @@ def test_prepared_spare_makes_a_new_segment_without_writing_zeros(disk):
     ]
 
 
-def test_sealed_segment_leaves_the_operating_systems_memory(disk):
+def test_sealed_segment_is_evicted_from_the_page_cache(disk):
     uncached = []
     disk.uncache = uncached.append
     log = open_log(disk, segment_bytes=15_000)
@@ -165,14 +165,14 @@ def test_spare_is_prepared_in_slices_at_the_pace_of_the_appends(disk):
     assert len(disk.names["/data/spare"].view) == 2 * 256 * 1024
 
 
-def test_append_prepares_the_spare_where_nobody_else_does(disk):
+def test_append_preallocates_if_prepare_ahead_is_not_called(disk):
     log = open_log(disk, segment_bytes=4 * 256 * 1024)
     for index in range(1, 9):
         log.append([Batch(index, 1, 1, bytes(100 * 1024))], None)
     assert len(disk.names["/data/spare"].view) >= 3 * 256 * 1024
 
 
-def test_second_log_on_a_directory_is_refused_with_the_process_id(tmp_path):
+def test_second_log_on_a_directory_is_rejected_with_the_process_id(tmp_path):
     log = open_real(tmp_path)
     with pytest.raises(DirectoryInUse, match=f"{tmp_path}: in use by process {os.getpid()}: "):
         open_real(tmp_path)
@@ -190,7 +190,7 @@ for index in itertools.count(1):
 """
 
 
-def test_killed_process_loses_the_lock_and_nothing_acknowledged(tmp_path):
+def test_killed_process_releases_the_lock_and_keeps_acknowledged_appends(tmp_path):
     command = [sys.executable, "-c", APPEND_UNTIL_KILLED, str(tmp_path)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
         lines = [child.stdout.readline() for _ in range(100)]
@@ -205,7 +205,7 @@ def test_killed_process_loses_the_lock_and_nothing_acknowledged(tmp_path):
     log.close()
 
 
-def test_directory_of_another_node_is_refused_and_let_go(tmp_path):
+def test_directory_of_another_node_is_rejected_and_unlocked(tmp_path):
     open_real(tmp_path).close()
     with pytest.raises(WrongNode, match=r"belongs to node 'n1', not 'n2'"):
         open_real(tmp_path, "n2")
@@ -226,7 +226,7 @@ def test_cluster_id_is_set_once(tmp_path):
     log.close()
 
 
-def test_closed_log_takes_no_calls(tmp_path):
+def test_closed_log_rejects_calls(tmp_path):
     log = open_real(tmp_path)
     log.close()
     log.close()
@@ -234,7 +234,7 @@ def test_closed_log_takes_no_calls(tmp_path):
         log.append([], HardState(1, None))
 
 
-def test_path_that_cannot_be_a_directory_is_refused_in_one_line(tmp_path):
+def test_path_that_cannot_be_a_directory_is_rejected_in_one_line(tmp_path):
     (tmp_path / "file").write_text("")
     for path in (tmp_path / "file", tmp_path / "file" / "data"):
         with pytest.raises(StorageError) as caught:
@@ -255,7 +255,7 @@ def test_progress_is_reported_by_segment(disk):
 
 
 def test_payloads_are_not_kept_in_memory():
-    """The index keeps the places of batches, not their bytes, so a log of large batches needs little memory."""
+    """The index keeps the locations of batches, not their bytes, so a log of large batches needs little memory."""
     log = open_log(MemoryDisk(), segment_bytes=10**6)
     log.append([Batch(1, 1, 1, bytes(100_000))], None)
     assert not any(isinstance(value, bytes) for value in vars(log._index).values())

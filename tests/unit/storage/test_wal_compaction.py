@@ -1,4 +1,4 @@
-"""Compaction, resets, marked batches, and what a start finds afterwards (index-order)."""
+"""Log compaction, resets and marked batches, and recovery after them (index-order)."""
 
 import errno
 import os
@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 
 from tests.unit.memory_disk import CRASH_MODES, MemoryDisk
 from tests.unit.storage.snapshot_model import open_store, put
-from tests.unit.storage.test_wal_corruption import damaged
-from tests.unit.storage.wal_model import Contents, Script, contents_of, open_log, payload
+from tests.unit.storage.wal_model import Contents, Script, contents_of, damaged, open_log, payload
 from zraft.errors import ImpossibleState
 from zraft.storage import Batch, CorruptLog, HardState, UnsupportedVersion
 from zraft.storage.log import format as layout
@@ -22,13 +21,13 @@ def segments(disk):
     return sorted(int(name[-20:-4]) for name in disk.names if name.endswith(".wal"))
 
 
-def found_later(script):
-    """Return the log that a start finds after a crash in which everything that was not synced is lost."""
+def recovered(script):
+    """Return the log recovered after a crash that loses all unsynced data."""
     return open_log(script.disk.image().after_crash("lost"))
 
 
 def filled(count=8, size=1200):
-    """Return a script with batches of 3 entries, three batches a segment, in the terms 1, 1, 2, 2, ..."""
+    """Return a script with batches of 3 entries, three batches per segment, in terms 1, 1, 2, 2, ..."""
     script = Script(MemoryDisk())
     for number in range(count):
         script.append([Batch(number * 3 + 1, 3, number // 2 + 1, payload(number, size))], HardState(number + 1, "n1"))
@@ -40,7 +39,7 @@ def script():
     return filled()
 
 
-def test_segments_before_the_entry_are_removed_one_a_call_oldest_first(script):
+def test_compact_removes_one_segment_per_call_oldest_first(script):
     assert segments(script.disk) == [1, 2, 3]
     script.disk.operations.clear()
     assert script.log.compact(22)
@@ -72,14 +71,14 @@ def test_compaction_past_the_end_is_a_programming_error(script):
     assert segments(script.disk) == [1, 2, 3]
 
 
-def test_removed_segment_that_was_being_read_is_let_go(script):
+def test_compaction_closes_a_segment_that_was_being_read(script):
     assert script.log.read(1, 0)[0].first_index == 1
     script.compact(24)
     assert all(inode.path in script.disk.names for inode in script.disk.handles.values())
     assert [batch.first_index for batch in script.log.read(20, 10**6)] == [19, 22]
 
 
-def test_log_without_any_entry_that_it_could_begin_with_is_refused():
+def test_compacted_log_without_entries_is_rejected():
     """Compaction never leaves such a log, so the missing segments had entries that are needed."""
     script = filled(3)
     script.append([], HardState(9, "n" * 1000))
@@ -88,7 +87,7 @@ def test_log_without_any_entry_that_it_could_begin_with_is_refused():
     script.append([], HardState(12, "n" * 1000))
     copy = script.disk.image().after_crash("kept")
     copy.unlink("/data/0000000000000001.wal")
-    with pytest.raises(CorruptLog, match="no entry is left that the log begins with"):
+    with pytest.raises(CorruptLog, match="the remaining ones contain no entries"):
         open_log(copy)
     assert not copy.handles
 
@@ -96,7 +95,7 @@ def test_log_without_any_entry_that_it_could_begin_with_is_refused():
 def test_reset_may_go_back_but_not_before_the_base(script):
     """A snapshot that conflicts with the log ends before the log does. One from before the base would be outdated."""
     script.append([], None, (20, 9))
-    assert contents_of(found_later(script)) == Contents(HardState(8, "n1"), (), (20, 9))
+    assert contents_of(recovered(script)) == Contents(HardState(8, "n1"), (), (20, 9))
     for index in (19, 0):
         with pytest.raises(ImpossibleState, match=f"index={index}, base=20"):
             script.log.append([], None, (index, 9))
@@ -105,22 +104,22 @@ def test_reset_may_go_back_but_not_before_the_base(script):
     script.append([], None, (20, 9))
 
 
-def test_all_segments_before_a_reset_can_go(script):
+def test_segments_before_a_reset_can_be_compacted(script):
     script.append([], None, (100, 8))
     script.compact(100)
     assert segments(script.disk) == [3]
     assert script.contents.base == (100, 8)
-    assert contents_of(found_later(script)) == script.contents
+    assert contents_of(recovered(script)) == script.contents
     script.append([Batch(101, 1, 8, payload(1, 4000))])
     script.append([Batch(102, 1, 8, payload(1, 4000))])
     script.compact(100)
     assert script.contents.base == (100, 8), "its record is the base"
     script.compact(102)
     assert script.contents.base == (102, 8)
-    assert contents_of(found_later(script)) == script.contents
+    assert contents_of(recovered(script)) == script.contents
 
 
-def test_unknown_flags_are_refused_as_a_newer_version(monkeypatch):
+def test_unknown_flags_are_rejected_as_a_newer_version(monkeypatch):
     script = Script(MemoryDisk())
     tail = script.log._tail
     newer = layout.Encoder(tail.crc, tail.end, 0, tail.identity)
@@ -132,7 +131,7 @@ def test_unknown_flags_are_refused_as_a_newer_version(monkeypatch):
 
 
 @pytest.mark.parametrize("kind", ["batch", "reset then batch"])
-def test_sound_records_below_a_known_base_are_refused(script, kind):
+def test_well_formed_records_that_leave_a_gap_are_rejected(script, kind):
     """A batch may begin below the base only if older segments were removed and no reset has set the base."""
     script.compact(24)
     tail = script.log._tail
@@ -148,21 +147,20 @@ def test_sound_records_below_a_known_base_are_refused(script, kind):
 
 @pytest.mark.parametrize("mode", CRASH_MODES)
 def test_crash_at_every_step_of_taking_and_installing_a_snapshot(mode):
-    """Log and snapshots are on one disk, and are used in the order in which a node uses them
-    (snapshot-survives-a-crash, index-order).
+    """Use the log and snapshots on one disk in the same order as a node (snapshot-survives-a-crash, index-order).
 
-    After a crash the snapshot reaches at least to the log's base, and what was acknowledged is in one of them.
+    After a crash, the snapshot covers the log's base, and every acknowledged entry is in one of the two.
     """
     disk = MemoryDisk()
     moments = []
-    promised = {"last": 0, "term": 0}
-    disk.after = lambda: moments.append((disk.image(), dict(promised)))
+    acknowledged = {"last": 0, "term": 0}
+    disk.after = lambda: moments.append((disk.image(), dict(acknowledged)))
     log, store = open_log(disk), open_store(disk)
 
     def append(batches, hard_state, reset=None):
         log.append(batches, hard_state, reset)
-        promised["last"] = log.last_index
-        promised["term"] = log.hard_state.term if log.hard_state else 0
+        acknowledged["last"] = log.last_index
+        acknowledged["term"] = log.hard_state.term if log.hard_state else 0
 
     for number in range(6):
         append([Batch(number * 3 + 1, 3, 1, payload(number, 1300))], HardState(1, "n1"))

@@ -1,5 +1,4 @@
-"""Damage to durable bytes is refused with a clear message. Only a tail that was never synced is cut off
-(cut-only-torn-tails)."""
+"""Corruption of durable data raises a clear error. Only an unsynced tail is truncated (cut-only-torn-tails)."""
 
 import json
 import struct
@@ -8,22 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from tests.unit.memory_disk import MemoryDisk
-from tests.unit.storage.wal_model import SEGMENT_BYTES, Script, contents_of, open_log, payload
+from tests.unit.storage.wal_model import SEGMENT_BYTES, Script, contents_of, damaged, open_log, payload
 from zraft.storage import Batch, CorruptLog, HardState, UnsupportedVersion, WriteAheadLog
 from zraft.storage.log import format as layout
 
 FIRST = "/data/0000000000000001.wal"
 SECOND = "/data/0000000000000002.wal"
 THIRD = "/data/0000000000000003.wal"
-
-
-def damaged(disk, path, offset, data):
-    """Return a copy of the disk, all of it durable, with other bytes at `offset` of one file."""
-    copy = disk.image().after_crash("kept")
-    inode = copy.names[path]
-    inode.view[offset : offset + len(data)] = data
-    inode.durable = bytes(inode.view)
-    return copy
 
 
 def flipped(disk, path, offset):
@@ -39,8 +29,8 @@ def script():
     return script
 
 
-def opens_unharmed_or_is_refused(disk, contents):
-    """Return whether the log was refused. If it opens, it must have all of the contents."""
+def is_rejected(disk, contents):
+    """Return whether opening the log fails. If it succeeds, assert that the contents are intact."""
     try:
         log = open_log(disk)
     except CorruptLog as error:
@@ -52,26 +42,24 @@ def opens_unharmed_or_is_refused(disk, contents):
     return False
 
 
-def test_every_flipped_byte_of_a_synced_record_is_refused(script):
+def test_every_flipped_byte_of_a_synced_record_is_rejected(script):
     end = script.log._tail.end
-    refused = [
-        offset
-        for offset in range(8192, end)
-        if opens_unharmed_or_is_refused(flipped(script.disk, FIRST, offset), script.contents)
+    rejected = [
+        offset for offset in range(8192, end) if is_rejected(flipped(script.disk, FIRST, offset), script.contents)
     ]
-    assert len(refused) > (end - 8192) * 0.9  # the rest is padding
+    assert len(rejected) > (end - 8192) * 0.9  # the rest is padding
 
 
-def test_every_flipped_byte_of_the_header_is_refused(script):
+def test_every_flipped_byte_of_the_header_is_rejected(script):
     for offset in range(4096):
         with pytest.raises((CorruptLog, UnsupportedVersion)):
             open_log(flipped(script.disk, FIRST, offset))
 
 
-def test_a_flipped_byte_of_the_mark_costs_nothing(script):
+def test_corrupt_end_marker_is_harmless(script):
     end = script.log._tail.end
     for offset in (*range(4096, 8192, 5), *range(end, end + layout.MARK_BYTES)):
-        assert not opens_unharmed_or_is_refused(flipped(script.disk, FIRST, offset), script.contents)
+        assert not is_rejected(flipped(script.disk, FIRST, offset), script.contents)
 
 
 def unmarked(script):
@@ -81,39 +69,34 @@ def unmarked(script):
     return damaged(script.disk, FIRST, end, bytes(layout.MARK_BYTES))
 
 
-def test_without_the_mark_the_records_behind_tell_that_a_damaged_one_was_durable(script):
+def test_without_the_end_marker_later_records_reveal_corruption(script):
     disk = unmarked(script)
     last = script.log._index.place(3).offset
-    refused = [
-        offset
-        for offset in range(8192, last)
-        if opens_unharmed_or_is_refused(flipped(disk, FIRST, offset), script.contents)
-    ]
-    assert len(refused) > (last - 8192) * 0.9
+    rejected = [offset for offset in range(8192, last) if is_rejected(flipped(disk, FIRST, offset), script.contents)]
+    assert len(rejected) > (last - 8192) * 0.9
 
 
-def test_without_the_mark_a_damaged_last_batch_is_taken_for_a_torn_one(script):
-    """Nothing on the disk says that it was durable. The next append does."""
+def test_without_the_end_marker_a_corrupt_last_batch_is_treated_as_torn(script):
+    """Until the next append, nothing on disk shows that the batch was durable."""
     log = open_log(flipped(unmarked(script), FIRST, script.log._tail.end - 20))
     assert log.last_index == 4
 
 
-def test_a_torn_append_over_the_mark_tells_as_much(script):
+def test_torn_append_over_the_end_marker_still_reveals_corruption(script):
     """The first sector of the append was written. It has the record header that took the place of the end marker."""
     before, end = script.contents, script.log._tail.end
     images = []
     script.disk.after = lambda: images.append(script.disk.image())
     script.append([Batch(6, 1, 1, payload(5, 1500))])
     torn = damaged(images[0].after_crash("kept"), FIRST, 8192 + 512, bytes(2000))
-    assert not opens_unharmed_or_is_refused(torn.image().after_crash("kept"), before)
+    assert not is_rejected(torn.image().after_crash("kept"), before)
     for offset in range(script.log._index.place(3).offset, end - 7):
         with pytest.raises(CorruptLog):
             open_log(flipped(torn, FIRST, offset))
 
 
-def test_log_of_a_version_that_kept_its_mark_elsewhere_opens(script):
-    """That version wrote the end marker at 4096, and did not note the size of the file. In a full segment it has no
-    room."""
+def test_log_with_the_legacy_end_marker_opens(script):
+    """The legacy layout has the marker at offset 4096 and no file size, and may leave no room after the records."""
     contents, end = script.contents, script.log._tail.end
     old = damaged(unmarked(script), FIRST, 4096, struct.pack("<QI", end, 0x1234_5678))
     header = layout.decode_header(bytes(old.names[FIRST].view[:4096]))
@@ -128,7 +111,7 @@ def test_log_of_a_version_that_kept_its_mark_elsewhere_opens(script):
         assert contents_of(open_log(disk.image().after_crash("lost"))) == contents.with_batch(Batch(6, 1, 1, b"next"))
 
 
-def test_cut_tail_is_zeroed(script):
+def test_truncated_tail_is_zeroed(script):
     end = script.log._tail.end
     disk = damaged(script.disk, FIRST, end, b"\x01garbage" * 90)
     log = open_log(disk)
@@ -136,7 +119,7 @@ def test_cut_tail_is_zeroed(script):
     assert not any(disk.names[FIRST].durable[end:])
 
 
-def test_user_data_that_looks_like_a_record_is_no_proof_of_damage(script):
+def test_payload_that_resembles_a_record_is_not_mistaken_for_corruption(script):
     """A payload may contain a record of another store, whose durable offset would mean damage here."""
     forged = b"zRec" + bytes(12) + b"\xff" * 4 + bytes(12)
     end = script.log._tail.end
@@ -157,19 +140,19 @@ def long_script(script):
     return script
 
 
-def test_every_flipped_byte_before_the_last_segment_is_refused(long_script):
+def test_every_flipped_byte_before_the_last_segment_is_rejected(long_script):
     end = 8192 + 300
-    refused = [
+    rejected = [
         offset
         for offset in range(8192, end)
-        if opens_unharmed_or_is_refused(flipped(long_script.disk, FIRST, offset), long_script.contents)
+        if is_rejected(flipped(long_script.disk, FIRST, offset), long_script.contents)
     ]
-    assert len(refused) > 200
-    with pytest.raises(CorruptLog, match=f"{FIRST}: corrupt at byte 8192: a record"):
+    assert len(rejected) > 200
+    with pytest.raises(CorruptLog, match=f"{FIRST}: corrupt at byte 8192: a durable record"):
         open_log(flipped(long_script.disk, FIRST, 8192 + 40))
 
 
-def test_missing_segments_are_refused(long_script):
+def test_missing_segments_are_rejected(long_script):
     long_script.append([Batch(7, 1, 2, payload(6, 4000))])
     for missing, named in (([SECOND], SECOND), ([FIRST, SECOND, THIRD], FIRST)):
         copy = long_script.disk.image().after_crash("kept")
@@ -179,7 +162,7 @@ def test_missing_segments_are_refused(long_script):
             open_log(copy)
 
 
-def test_shortened_segment_is_refused(long_script):
+def test_truncated_segment_is_rejected(long_script):
     for path in (FIRST, SECOND):
         for length in (0, 100, 5000, 8192, 8300, *([SEGMENT_BYTES - 8] if path == SECOND else [])):
             copy = long_script.disk.image().after_crash("kept")
@@ -188,7 +171,7 @@ def test_shortened_segment_is_refused(long_script):
                 open_log(copy)
 
 
-def test_segment_of_another_store_is_refused(script):
+def test_segment_of_another_store_is_rejected(script):
     other = MemoryDisk()
     WriteAheadLog.open(other, "/data", "n1", new_store_id=42, segment_bytes=20000)
     copy = script.disk.image().after_crash("kept")
@@ -197,7 +180,7 @@ def test_segment_of_another_store_is_refused(script):
         open_log(copy)
 
 
-def test_segment_that_does_not_continue_the_one_before_it_is_refused(long_script):
+def test_segment_that_does_not_continue_the_one_before_it_is_rejected(long_script):
     """The segment belongs to the same store, but to a copy of the directory on which a node has also run."""
     other = Script(MemoryDisk())
     other.append([Batch(1, 1, 1, payload(9, 50))])
@@ -218,7 +201,7 @@ def test_segment_that_does_not_continue_the_one_before_it_is_refused(long_script
             open_log(damaged(long_script.disk, SECOND, 0, layout.encode_header(wrong)))
 
 
-def test_sound_record_that_makes_no_sense_is_refused(script):
+def test_inconsistent_record_with_valid_checksums_is_rejected(script):
     """The checksums are right, so the record was written like this, by a bug or by a newer version."""
     tail = script.log._tail
     gap = layout.Encoder(tail.crc, tail.end, 0, tail.identity)
@@ -227,7 +210,7 @@ def test_sound_record_that_makes_no_sense_is_refused(script):
         open_log(damaged(script.disk, FIRST, tail.end, b"".join(gap.parts)))
 
 
-def test_record_of_an_unknown_kind_is_refused_as_a_newer_version(script, monkeypatch):
+def test_record_of_an_unknown_kind_is_rejected_as_a_newer_version(script, monkeypatch):
     tail = script.log._tail
     newer = layout.Encoder(tail.crc, tail.end, 0, tail.identity)
     monkeypatch.setattr(layout, "Kind", SimpleNamespace(HARD_STATE=77))
@@ -237,7 +220,7 @@ def test_record_of_an_unknown_kind_is_refused_as_a_newer_version(script, monkeyp
         open_log(damaged(script.disk, FIRST, tail.end, b"".join(newer.parts)))
 
 
-def test_missing_or_damaged_meta_is_refused(script):
+def test_missing_or_damaged_meta_is_rejected(script):
     copy = script.disk.image().after_crash("kept")
     copy.unlink("/data/meta")
     with pytest.raises(CorruptLog, match="meta: corrupt.*missing"):
@@ -253,7 +236,7 @@ def test_missing_or_damaged_meta_is_refused(script):
             open_log(copy)
 
 
-def test_unknown_versions_are_refused_in_words(script):
+def test_unknown_versions_raise_a_clear_error(script):
     with pytest.raises(UnsupportedVersion, match=r"0001\.wal: format version 2"):
         open_log(damaged(script.disk, FIRST, 8, b"\x02"))
     meta = json.loads(bytes(script.disk.names["/data/meta"].view))
@@ -263,7 +246,7 @@ def test_unknown_versions_are_refused_in_words(script):
         open_log(copy)
 
 
-def test_read_of_a_batch_that_was_damaged_since_the_start_is_refused(long_script):
+def test_read_detects_corruption_after_startup(long_script):
     log = long_script.log
     for index, path in ((2, FIRST), (6, SECOND)):
         place = log._index.place(log._index.position_of(index))

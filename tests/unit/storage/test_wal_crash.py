@@ -1,4 +1,4 @@
-"""A crash after every disk operation: everything that `append` has returned for is there, and nothing old reappears."""
+"""Crashes after every disk operation: completed appends survive, and overwritten data never reappears."""
 
 import pytest
 
@@ -17,8 +17,7 @@ def moments():
 
 
 def check_survivor(disk, contents, cluster_ids):
-    """Open the log after a crash. Its contents are allowed here and durable, and it takes appends that survive the next
-    crash."""
+    """Check that the log recovers allowed, durable contents, and that a new append survives the next crash."""
     log = open_log(disk)
     found = contents_of(log)
     assert found in contents
@@ -62,7 +61,7 @@ def test_both_outcomes_of_a_crash_in_an_append_occur(moments):
     assert any(mode.startswith("torn") and position in (1, 2) for mode, position in outcomes)
 
 
-def test_actor_killed_at_every_disk_operation_then_log_opened_again_on_the_same_disk():
+def test_log_reopens_after_a_kill_at_every_disk_operation():
 
     for disk, script in each_failure(Script, STEPS, Killed(), least=80):
         allowed = [Contents()] if script is None else script.allowed

@@ -1,5 +1,4 @@
-"""Disk operations that fail: after a full disk the call can be repeated, any other failure ends the log
-(failed-sync-stops-the-node)."""
+"""Disk errors: a full disk is retryable, and any other failure disables the log (failed-sync-stops-the-node)."""
 
 import errno
 import os
@@ -43,7 +42,7 @@ def test_io_error_at_every_disk_operation():
         assert found in script.allowed
 
 
-def test_read_error_ends_the_log(disk):
+def test_read_error_disables_the_log(disk):
     script = Script(disk)
     script.append([Batch(1, 1, 1, b"x")])
     disk.fail("read", BROKEN, ".wal")
@@ -54,10 +53,10 @@ def test_read_error_ends_the_log(disk):
         script.log.append([], HardState(1, None))
 
 
-def test_failed_sync_is_not_laundered_by_opening_the_log_again(disk):
+def test_reopening_after_a_failed_sync_rewrites_the_unsynced_data(disk):
     """After a failed fsync the page cache has data that the disk does not have, and the next fsync succeeds.
 
-    The next start under the same kernel may only announce what it has made durable itself.
+    After a restart without a reboot, the log may report only data that it has made durable itself.
     """
     script = Script(disk)
     script.append([Batch(1, 1, 1, payload(1, 700))])
@@ -84,7 +83,7 @@ def test_failed_sync_is_not_retried(disk, error):
     assert script.log.last_index == 0
 
 
-def test_full_disk_at_every_write_then_the_same_append_again():
+def test_retry_succeeds_after_a_full_disk_at_every_write():
     """Some bytes are written before ENOSPC. The call has no effect, and the same call succeeds later."""
     position = 0
     full_disks = 0
@@ -117,9 +116,8 @@ def check_untouched(script):
         assert contents_of(open_log(script.disk.image().after_crash(mode))) == script.contents
 
 
-def test_what_a_full_disk_left_behind_never_comes_back(disk):
-    """The append of [a, b] finds the disk full after both were written; then [a] succeeds. `b` must not be found after
-    it."""
+def test_partial_write_on_a_full_disk_never_reappears(disk):
+    """An append fails after writing two batches, and only the first is retried. The second must not be recovered."""
     script = Script(disk)
     first, second, third = Batch(1, 1, 1, b"a" * 100), Batch(2, 1, 1, b"b" * 100), Batch(3, 1, 1, b"c" * 300)
     disk.fail("write", FULL, ".wal")
@@ -131,7 +129,7 @@ def test_what_a_full_disk_left_behind_never_comes_back(disk):
     assert len(script.contents.entries) == 1
 
 
-def test_what_a_full_disk_left_behind_a_sealed_segment_is_not_read(disk):
+def test_partial_write_at_the_end_of_a_sealed_segment_is_ignored(disk):
     script = Script(disk)
     disk.fail("write", FULL, ".wal")
     with pytest.raises(DiskFull):
@@ -143,7 +141,7 @@ def test_what_a_full_disk_left_behind_a_sealed_segment_is_not_read(disk):
 
 
 @pytest.mark.parametrize("operation", ["create", "write", "sync"])
-def test_no_space_for_the_spare_fails_no_append_that_fits(disk, operation):
+def test_full_disk_during_preallocation_does_not_fail_appends_that_fit(disk, operation):
     script = Script(disk)
     disk.fail(operation, FULL, "spare")
     for index in range(1, 10):
@@ -155,11 +153,11 @@ def test_no_space_for_the_spare_fails_no_append_that_fits(disk, operation):
     disk.heal()
     disk.operations.clear()
     script.append([Batch(11, 1, 1, payload(11, 1000))])
-    assert ("create spare" in disk.operations) == (operation != "write"), "a file whose sync failed is used no more"
+    assert ("create spare" in disk.operations) == (operation != "write"), "a file whose sync failed is not reused"
     assert contents_of(open_log(disk.image().after_crash("lost"))) == script.contents
 
 
-def test_no_space_for_the_mark_fails_no_append(disk):
+def test_full_disk_at_the_end_marker_does_not_fail_the_append(disk):
     script = Script(disk)
     writes = 0
 
@@ -175,7 +173,7 @@ def test_no_space_for_the_mark_fails_no_append(disk):
     assert contents_of(open_log(disk.image().after_crash("kept"))) == script.contents
 
 
-def test_no_space_for_the_cluster_id_can_be_tried_again(disk):
+def test_set_cluster_id_can_be_retried_after_a_full_disk(disk):
     script = Script(disk)
     disk.fail("write", FULL, "meta.unfinished")
     with pytest.raises(DiskFull):
@@ -186,7 +184,7 @@ def test_no_space_for_the_cluster_id_can_be_tried_again(disk):
     assert open_log(disk.image().after_crash("lost")).cluster_id == 5
 
 
-def test_full_disk_at_first_start_then_space_again(disk):
+def test_first_open_can_be_retried_after_a_full_disk(disk):
     disk.fail("write", FULL, "spare")
     with pytest.raises(DiskFull, match="free some space"):
         open_log(disk)
@@ -195,7 +193,7 @@ def test_full_disk_at_first_start_then_space_again(disk):
     assert open_log(disk).hard_state is None
 
 
-def test_io_error_at_every_operation_of_a_start(disk):
+def test_io_error_at_every_operation_of_recovery(disk):
     script = Script(disk)
     script.append([Batch(1, 1, 1, b"x" * 3000)], HardState(1, "n1"))
     script.append([Batch(2, 1, 1, b"x" * 3000)])

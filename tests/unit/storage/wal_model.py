@@ -16,7 +16,7 @@ Entry = tuple[int, bytes, int]  # term, payload of its batch, position in the ba
 
 
 class Contents(NamedTuple):
-    """Everything in a log that matters to its user. `entries`: those behind `base`."""
+    """The observable contents of a log. `entries` are those after `base`."""
 
     hard_state: HardState | None = None
     entries: tuple[Entry, ...] = ()
@@ -38,8 +38,7 @@ class Contents(NamedTuple):
 
 
 def prefixes(before, batches, hard_state, reset=None):
-    """Return what a crash during the append may leave: every prefix of its records. The last one is the whole
-    append."""
+    """Return the states that a crash during an append may leave, one per prefix of its records, shortest first."""
     states = [before]
     if hard_state is not None:
         states.append(before.with_hard_state(hard_state))
@@ -55,7 +54,7 @@ def open_log(disk, node_id="n1", segment_bytes=SEGMENT_BYTES):
 
 
 def contents_of(log, page_bytes=3000):
-    """Read the whole log back page by page, and check that the pages fit together."""
+    """Read the whole log back page by page, and check that the pages are contiguous."""
     contents = Contents(log.hard_state, base=log.base)
     entries = []
     begin = log.base[0] + 1
@@ -64,7 +63,7 @@ def contents_of(log, page_bytes=3000):
         page = log.read(begin + len(entries), page_bytes)
         assert page, "entries are missing"
         for batch in page:
-            skipped = 0 if entries else begin - batch.first_index  # the base, if its batch has entries behind it
+            skipped = 0 if entries else begin - batch.first_index  # skip the base entry
             assert batch.first_index + skipped == begin + len(entries)
             entries += [(batch.term, batch.payload, position) for position in range(skipped, batch.count)]
             marked += [batch] * batch.marked
@@ -82,7 +81,7 @@ def _term_runs(begin, entries):
 
 
 class Moment(NamedTuple):
-    """A disk between two operations, and what a start may find after a crash at this moment."""
+    """A disk image between two operations, and the outcomes allowed after a crash there."""
 
     image: Image
     contents: list[Contents]
@@ -90,8 +89,7 @@ class Moment(NamedTuple):
 
 
 class Script:
-    """Makes calls on a log and keeps `contents` up to date. With `record`, it keeps a `Moment` after every disk
-    operation."""
+    """Drives a log and tracks its expected `contents`. With `record`, saves a `Moment` after each disk operation."""
 
     def __init__(self, disk, record=False):
         self.disk = disk
@@ -111,7 +109,7 @@ class Script:
         self.allowed = [self.contents]
 
     def compact(self, through):
-        """Compact as far as possible. Every base on the way is allowed after a crash; none is past `through`."""
+        """Compact as far as possible. After a crash, any base up to `through` is allowed."""
         self.allowed = [self.contents.with_base(index) for index in range(self.contents.base[0], through + 1)]
         while self.log.compact(through):
             pass
@@ -131,6 +129,15 @@ class Script:
 
     def _note(self):
         self.moments.append(Moment(self.disk.image(), self.allowed, self.cluster_ids))
+
+
+def damaged(disk, path, offset, data):
+    """Return a fully durable copy of the disk, with `data` written at `offset` of one file."""
+    copy = disk.image().after_crash("kept")
+    inode = copy.names[path]
+    inode.view[offset : offset + len(data)] = data
+    inode.durable = bytes(inode.view)
+    return copy
 
 
 def payload(number, length):

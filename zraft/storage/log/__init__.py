@@ -1,1 +1,1 @@
-"""The write-ahead log: segment files of batches, and the hard state."""
+"""The write-ahead log, which stores entry batches and the hard state in segment files."""

@@ -1,4 +1,4 @@
-"""Encodes and decodes the log's segment files, format version 1. No file is touched here.
+"""Encodes and decodes the log's segment files, format version 1. This module does no I/O.
 
 A segment is a header block, an unused block, records, an end marker, and zeros up to the file's preallocated size. All
 numbers are little endian.
@@ -6,32 +6,32 @@ numbers are little endian.
     0     header   written and synced before the file gets its name, and never changed:
                    magic, version, CRC32 of the rest of the block; number of the segment, store id, cluster id,
                    offset at which the previous segment ends, CRC of its last record, the hard state at that point;
-                   in the last 8 bytes the least size of the file (0: not known)
-    4096  unused   the end marker was here once, which cost each fsync another page
+                   in the last 8 bytes the minimum file size (0 if unknown)
+    4096  unused   kept for compatibility; an end marker here would add a page to each fsync
     8192  records  each begins at a multiple of 8
 
 A record is a header of 32 bytes and a body:
 
-    magic   4   serves to find the records behind a damaged one
+    magic   4   lets recovery find the records after a corrupt one
     check   4   CRC32 of the 20 bytes from `length` on, seeded with `crc` XOR the identity of store and segment. It
-                tells the header of a record from user data that looks like one
+                distinguishes a record header from user data that looks like one
     crc     4   CRC32 of those 20 bytes and the body, seeded with the `crc` of the previous record. So a record is valid
-                only behind the record after which it was written, and the rest of an overwritten tail stays invalid
-    length  4   bytes of the body
+                only after its original predecessor, and the remainder of an overwritten tail stays invalid
+    length  4   size of the body
     durable 8   everything before this offset of the segment was durable when the record was written
-    attempt 4   how many appends have met a full disk, so that what they left behind never continues the chain
+    attempt 4   counts appends that failed on a full disk, so that their partial writes never continue the chain
     kind    1   and 3 bytes of zeros
 
 After each fsync the end marker is written where the next record will be; it is not synced itself. It is the header of a
 record that is too long to exist, and its `durable` is its own offset. Without it, damage in the last record would look
-like a torn tail. The next append overwrites it, and its records say the same in `durable`.
+like a torn tail. The next append overwrites it, and its records carry the same `durable` offset.
 
 Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bits 1, 2: feature levels 2, 3), payload.
 Body of a hard state: term 8, length of the vote 2 (0xFFFF: none), vote in UTF-8. Body of a reset: index 8, term 8. A
 reset empties the log, which then begins after the entry of this index and term.
 
-Compaction removes the oldest segments of a log. The header of the oldest one left has all that is needed of those
-before it, and its first valid entry becomes the base (see `BatchIndex`).
+Compaction removes the oldest segments. The header of the oldest remaining one has the state that recovery needs from
+its predecessors, and its first valid entry becomes the base (see `BatchIndex`).
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ _BATCH = struct.Struct("<QQII")
 _HARD_STATE = struct.Struct("<QH")
 _RESET = struct.Struct("<QQ")
 _MARKED = 1
-# Older versions refuse flags that they do not know, and so never replay entries of a higher feature level.
+# Older versions reject unknown flags, so they never replay entries of a higher feature level.
 _LEVEL_FLAGS = {LEVEL_2: 0b010, LEVEL_3: 0b110}
 _ZEROS = bytes(64 * 1024)
 _PADDING = (b"", b"\0" * 7, b"\0" * 6, b"\0" * 5, b"\0" * 4, b"\0" * 3, b"\0" * 2, b"\0")
@@ -78,28 +78,28 @@ BATCH_BODY_BYTES = _BATCH.size
 
 
 class HardState(NamedTuple):
-    """What a node must never forget about elections: the latest term that it has seen, and its vote in that term."""
+    """Raft's persistent election state: the node's current term and its vote in that term."""
 
     term: int
     voted_for: str | None
 
 
 class Batch(NamedTuple):
-    """Consecutive entries of one term, from `first_index` on. `payload` holds them, encoded by the owner of the log.
+    """Consecutive entries of one term, starting at `first_index`. `payload` is opaque to storage.
 
-    If later batches have replaced entries of this one, `count` is smaller than the number of entries in `payload`, and
-    only the first `count` are valid. `marked`: the owner wants to find this batch without reading the whole log.
+    Only the first `count` entries in `payload` are valid, because later batches may have overwritten the rest. A
+    `marked` batch can be found without reading the whole log.
     """
 
     first_index: int
-    count: int  # type: ignore[assignment]  # hides tuple.count, which nobody needs here
+    count: int  # type: ignore[assignment]  # shadows the unused tuple.count
     term: int
     payload: bytes
     marked: bool = False
 
 
 BatchFields = tuple[int, int, int, bytes, bool]
-"""The fields of a `Batch`. Where batches are written, such a tuple may be given in place of one."""
+"""A `Batch` as a plain tuple, which the write methods also accept."""
 
 
 @direct_members
@@ -110,10 +110,10 @@ class Kind(IntEnum):
 
 
 class SegmentHeader(NamedTuple):
-    """The decoded header block.
+    """The decoded header block of a segment.
 
-    `previous_end`: 0 in the first segment. `seed`: the CRC from which the chain of records continues. `file_bytes`: the
-    least size of the file; 0 if an older version wrote the header, which did not note it.
+    `previous_end` and `seed` are the end offset and last CRC of the previous segment; `previous_end` is 0 in the first
+    one. `file_bytes` is the minimum file size, or 0 in headers written by older versions.
     """
 
     number: int
@@ -126,7 +126,7 @@ class SegmentHeader(NamedTuple):
 
 
 class Record(NamedTuple):
-    """A record with a valid header. `body`: offset of its body. `end`: offset of the next record."""
+    """A record with a valid header. `body` is the offset of its body, and `end` the offset of the next record."""
 
     crc: int
     length: int
@@ -137,7 +137,7 @@ class Record(NamedTuple):
 
 
 class UnknownVersion(Exception):
-    """The file has a format version, or a record a kind or flag, that this code does not know."""
+    """A segment has an unsupported format version, record kind or flag."""
 
     def __init__(self, version: int) -> None:
         super().__init__(version)
@@ -145,12 +145,12 @@ class UnknownVersion(Exception):
 
 
 def identity_of(store_id: int, number: int) -> int:
-    """Return a number that ties the headers of records to one segment of one store."""
+    """Return the checksum salt that ties record headers to one segment of one store."""
     return crc32(_OFFSET.pack(number), crc32(_OFFSET.pack(store_id)))
 
 
 def first_seed(store_id: int) -> int:
-    """Return the CRC with which the chain of a store's records begins."""
+    """Return the initial value of a store's CRC chain."""
     return crc32(b"zraft", crc32(_OFFSET.pack(store_id)))
 
 
@@ -164,7 +164,7 @@ def encode_header(header: SegmentHeader) -> bytes:
 
 
 def decode_header(block: bytes) -> SegmentHeader | None:
-    """Return the header, or None if the block is damaged. Raises `UnknownVersion`."""
+    """Decode a segment header, or return None if it is corrupt. Raises `UnknownVersion` for other formats."""
     if len(block) != HEADER_BYTES:
         return None
     magic, version, checksum = _PREAMBLE.unpack_from(block)
@@ -186,9 +186,9 @@ def decode_header(block: bytes) -> SegmentHeader | None:
 
 
 def encode_mark(durable: int, identity: int) -> bytes:
-    """Return the end marker for offset `durable`, before which everything is on disk.
+    """Encode the end marker, which declares everything before offset `durable` to be on disk.
 
-    `durable_claim` takes it into account, `record_at` does not take it for a record.
+    `durable_claim` recognizes the marker, but `record_at` does not accept it as a record.
     """
     tail = _TAIL.pack(_NO_LENGTH, durable, 0, 0)
     return _CHECKS.pack(_RECORD_MAGIC, crc32(tail, identity), 0) + tail
@@ -208,9 +208,9 @@ RESET_RECORD_BYTES = RECORD_HEADER_BYTES + _RESET.size
 
 
 class Encoder:
-    """Encodes the records of one write, from offset `durable` on.
+    """Encodes the records of one write that starts at offset `durable`.
 
-    `crc`: the last CRC of the chain, with which the next record is seeded. `end`: the offset of that record.
+    `end` is the offset of the next record, and `crc` is the seed for its checksum.
     """
 
     __slots__ = ("_attempt", "_durable", "_identity", "crc", "end", "parts")
@@ -270,7 +270,7 @@ def record_at(data: bytes, offset: int, identity: int, seed: int) -> Record | No
 
 
 def content_end(data: bytes, begin: int) -> int:
-    """Return the offset in `data` from which on everything is zero; at least `begin`."""
+    """Return the offset at which the trailing zeros of `data` start, but at least `begin`."""
     end = len(data)
     while end - begin > len(_ZEROS) and data[end - len(_ZEROS) : end] == _ZEROS:
         end -= len(_ZEROS)
@@ -278,7 +278,7 @@ def content_end(data: bytes, begin: int) -> int:
 
 
 def durable_claim(data: bytes, begin: int, end: int, identity: int) -> int:
-    """Return the largest durable offset that a record header in `data[begin:end]` names; 0 if there is none."""
+    """Return the highest `durable` offset in any record header in `data[begin:end]`, or 0 if there is none."""
     claim = 0
     position = data.find(_RECORD_MAGIC, begin, end)
     while position >= 0:

@@ -1,4 +1,4 @@
-"""An index of the log's batches in memory. It grows with the number of batches, not of entries: by 41 bytes a batch."""
+"""The in-memory index of the log. It takes 41 bytes per batch, regardless of the number of entries."""
 
 from __future__ import annotations
 
@@ -10,15 +10,14 @@ from typing import NamedTuple
 from zraft.errors import impossible
 
 
-class Place(NamedTuple):
-    """A batch of the valid log, and where its record is.
+class BatchLocation(NamedTuple):
+    """A batch's metadata and the location of its record, by `segment` number and byte `offset`.
 
-    `segment`: number of the segment. `offset`: of the record. `payload_bytes`: length of the payload. `seed`: the CRC
-    from which the record continues the chain, so that a reader can check it. `marked`: see `Batch`.
+    `seed` is the previous record's CRC, which is needed to verify this one. For `marked`, see `Batch`.
     """
 
     first_index: int
-    count: int  # type: ignore[assignment]  # hides tuple.count, which nobody needs here
+    count: int  # type: ignore[assignment]  # shadows the unused tuple.count
     term: int
     segment: int
     offset: int
@@ -28,11 +27,10 @@ class Place(NamedTuple):
 
 
 class BatchIndex:
-    """The valid log, as ascending batches without gaps. A new batch replaces older entries from its first index on.
+    """The log's live batches, in order and without gaps. A new batch overwrites entries from its first index on.
 
-    `base`: (index, term) of the last entry before those that can be read. It is (0, 0) if the log is complete, and
-    after a reset what that named. If compaction has removed the oldest segments, it is the first entry left, whose
-    batch is then at position 0.
+    `base` is the (index, term) of the entry just before the first readable one. It is (0, 0) for a complete log, and
+    the reset point after a reset. After compaction it is the oldest remaining entry, whose batch is at position 0.
     """
 
     def __init__(self) -> None:
@@ -59,7 +57,7 @@ class BatchIndex:
     def __len__(self) -> int:
         return len(self._first_indexes)
 
-    def add(self, place: Place) -> None:
+    def add(self, place: BatchLocation) -> None:
         """Append the batch, which replaces everything from its first index on. A gap raises `ImpossibleState`."""
         first_index, count = place[:2]
         if not self.base[0] < first_index <= self.last_index + 1 or count < 1:
@@ -68,17 +66,17 @@ class BatchIndex:
             self._keep(bisect_right(self._first_indexes, first_index - 1))
         self._append(place)
 
-    def begin_with(self, place: Place) -> None:
-        """Drop everything and begin with this batch, the oldest one left of a log. Its first entry becomes the base."""
+    def begin_with(self, place: BatchLocation) -> None:
+        """Restart the index from the oldest remaining batch of a compacted log. Its first entry becomes the base."""
         if place.first_index < 1 or place.count < 1:
-            raise impossible("not a batch", first=place.first_index, count=place.count)
+            raise impossible("invalid batch", first=place.first_index, count=place.count)
         self._keep(0)
         self._append(place)
         self.base = (place.first_index, place.term)
         self._base_segment = place.segment
 
     def reset(self, index: int, term: int, segment: int) -> None:
-        """Drop everything: the log begins after entry `index` of this term, as a record in `segment` says."""
+        """Empty the index and set its base to (index, term). `segment` contains the reset record."""
         self._keep(0)
         self.base = (index, term)
         self.last_index = index
@@ -94,26 +92,26 @@ class BatchIndex:
         return self._segments[self.position_of(index)]
 
     def drop_through(self, segment: int) -> None:
-        """Drop the batches in segments up to this one. If that includes the base, the oldest entry left replaces it."""
+        """Drop the batches up to and including `segment`, moving the base to the oldest remaining entry if needed."""
         gone = bisect_right(self._segments, segment)
         if self._base_segment <= segment:
             if gone == len(self):
-                raise impossible("nothing would be left of the log", segment=segment, last=self.last_index)
+                raise impossible("compaction would remove the whole log", segment=segment, last=self.last_index)
             self.base = (self._first_indexes[gone], self._terms[gone])
             self._base_segment = self._segments[gone]
         for column in self._columns:
             del column[:gone]
 
     def position_of(self, index: int) -> int:
-        """Return the position of the batch that holds this entry. The entry must be in the log and behind the base."""
+        """Return the position of the batch that holds this entry. The entry must be in the log and after the base."""
         if not self.base[0] < index <= self.last_index:
             raise impossible("no such entry", index=index, last=self.last_index, base=self.base[0])
         return bisect_right(self._first_indexes, index) - 1
 
-    def place(self, position: int) -> Place:
+    def place(self, position: int) -> BatchLocation:
         """Return the batch at `position`, counted from 0. Its `count` is the number of entries that are still valid."""
         first_index = self._first_indexes[position]
-        return Place(
+        return BatchLocation(
             first_index,
             self._end_of(position) - first_index,
             self._terms[position],
@@ -124,8 +122,8 @@ class BatchIndex:
             bool(self._marks[position]),
         )
 
-    def marked(self) -> Iterator[Place]:
-        """Yield the marked batches that have an entry behind the base, in ascending order."""
+    def marked(self) -> Iterator[BatchLocation]:
+        """Yield the marked batches that have an entry after the base, in ascending order."""
         marks = self._marks.tobytes()
         position = marks.find(1, self._begin())
         while position >= 0:
@@ -133,7 +131,7 @@ class BatchIndex:
             position = marks.find(1, position + 1)
 
     def term_runs(self) -> list[tuple[int, int]]:
-        """Return (first index, term) of each run of entries of one term behind the base, in ascending order."""
+        """Return (first index, term) for each term among the entries after the base, in order."""
         runs: list[tuple[int, int]] = []
         latest = None
         begin = self._begin()
@@ -144,7 +142,7 @@ class BatchIndex:
         return runs
 
     def _begin(self) -> int:
-        """Return the position of the first batch that has an entry behind the base: 1 if batch 0 is only the base."""
+        """Return the position of the first batch that has an entry after the base: 1 if batch 0 is only the base."""
         return 1 if len(self) and self._end_of(0) == self.base[0] + 1 else 0
 
     def _end_of(self, position: int) -> int:
@@ -152,7 +150,7 @@ class BatchIndex:
         following = position + 1
         return self._first_indexes[following] if following < len(self) else self.last_index + 1
 
-    def _append(self, place: Place) -> None:
+    def _append(self, place: BatchLocation) -> None:
         first_index, count, term, segment, offset, payload_bytes, seed, marked = place
         self._first_indexes.append(first_index)
         self._terms.append(term)

@@ -1,4 +1,4 @@
-"""The file `meta`, which says to which node and cluster a data directory belongs. It is small, and written as JSON."""
+"""The `meta` file, a small JSON document that identifies the node and cluster owning a data directory."""
 
 from __future__ import annotations
 
@@ -17,10 +17,7 @@ _MAX_BYTES = 64 * 1024
 
 
 class Meta(NamedTuple):
-    """The contents of the file.
-
-    `store_id`: a random number, chosen when the data directory was made. `cluster_id`: 0 until the node knows it.
-    """
+    """A data directory's identity. `store_id` is chosen randomly at creation, and `cluster_id` is 0 until known."""
 
     node_id: str
     store_id: int
@@ -28,7 +25,7 @@ class Meta(NamedTuple):
 
 
 def load_meta(disk: Disk, directory: str) -> Meta | None:
-    """Read the file; return None if there is none. Raises `CorruptLog`, `UnsupportedVersion`, `OSError`."""
+    """Read the `meta` file, or return None if it is missing. Raises `CorruptLog`, `UnsupportedVersion` or `OSError`."""
     path = os.path.join(directory, NAME)
     try:
         handle = disk.open(path)
@@ -42,7 +39,7 @@ def load_meta(disk: Disk, directory: str) -> Meta | None:
 
 
 def save_meta(disk: Disk, directory: str, meta: Meta) -> None:
-    """Replace the file durably. After a crash it has either the old or the new contents. Raises `OSError`."""
+    """Replace the `meta` file atomically and durably. Raises `OSError` on failure."""
     unfinished = os.path.join(directory, UNFINISHED_NAME)
     handle = disk.create(unfinished)
     try:
@@ -66,13 +63,13 @@ def _decode(path: str, data: bytes) -> Meta:
         version, checksum = fields["format"], fields.pop("crc32")
         meta = Meta(fields["node_id"], fields["store_id"], fields["cluster_id"])
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise corrupt(path, 0, "not the JSON object that was written") from error
+        raise corrupt(path, 0, "invalid JSON or missing fields") from error
     if version != VERSION:
         raise UnsupportedVersion(
-            f"{path}: format version {version}, but this zraft knows only {VERSION}: start the version that wrote it"
+            f"{path}: format version {version}, but this zraft supports only {VERSION}: start the version that wrote it"
         )
     if checksum != _checksum(fields):
-        raise corrupt(path, 0, "its checksum does not fit its contents")
+        raise corrupt(path, 0, "checksum mismatch")
     return meta
 
 

@@ -1,4 +1,4 @@
-"""Opens or creates a data directory, before its log is read: the lock, the owner's name, the first segment."""
+"""Prepares a data directory for recovery: locks it, checks which node owns it, and initializes it if new."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LOCK_NAME = "lock"
 
 
 def take_lock(disk: Disk, directory: str) -> int:
-    """Lock the directory and return the handle that holds the lock. Raises `DirectoryInUse`, `OSError`."""
+    """Lock the directory and return the lock's handle. Raises `DirectoryInUse` if it is already locked."""
     path = os.path.join(directory, LOCK_NAME)
     try:
         return disk.lock(path)
@@ -29,14 +29,14 @@ def take_lock(disk: Disk, directory: str) -> int:
             holder = disk.read(handle, 0, 20).decode("ascii", "replace").strip()
         finally:
             disk.close(handle)
-        who = f"process {holder}" if holder.isdigit() else "another process"
+        owner = f"process {holder}" if holder.isdigit() else "another process"
         raise DirectoryInUse(
-            f"{directory}: in use by {who}: stop that one first, or give this node another data directory"
+            f"{directory}: in use by {owner}: stop that process, or give this node another data directory"
         ) from error
 
 
 def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, segment_bytes: int) -> Meta:
-    """Return the meta of the data directory, which is made if it is new. Remove what an interrupted write has left.
+    """Remove leftover temporary files and return the directory's `Meta`, initializing the directory if it is new.
 
     Raises `WrongNode`, `CorruptLog`, `UnsupportedVersion`, `OSError`.
     """
@@ -57,7 +57,7 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
 
 
 def _create_store(disk: Disk, directory: str, meta: Meta, numbers: list[int], segment_bytes: int) -> None:
-    """Make the first segment, and then `meta`. So `meta` without a segment always means that segments were lost."""
+    """Create the first segment before `meta`, so that `meta` without a segment always indicates data loss."""
     if numbers:
         _check_unfinished_segment(disk, directory, numbers)
     header = SegmentHeader(1, meta.store_id, meta.cluster_id, 0, layout.first_seed(meta.store_id), None)
@@ -71,7 +71,7 @@ def _create_store(disk: Disk, directory: str, meta: Meta, numbers: list[int], se
 
 
 def _check_unfinished_segment(disk: Disk, directory: str, numbers: list[int]) -> None:
-    """Refuse segments without `meta`, except a single one without records: an interrupted creation leaves that."""
+    """Reject segments that have no `meta`, except the single empty one left by an interrupted initialization."""
     path = segment_path(directory, numbers[0])
     header = read_header(disk, path)
     handle = disk.open(path)

@@ -1,4 +1,4 @@
-"""Reads batches from segment files and checks each one: a damaged entry must not reach a peer or the state machine."""
+"""Reads and verifies batches, so that a corrupt entry never reaches a peer or the state machine."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from zraft.storage.disk import Disk
 from zraft.storage.errors import corrupt
 from zraft.storage.log import format as layout
 from zraft.storage.log.format import Batch
-from zraft.storage.log.index import Place
+from zraft.storage.log.index import BatchLocation
 from zraft.storage.log.segment import Tail, segment_path
 
 
 class Reader:
-    """Reads from the last segment's open file, and keeps one older segment open: the one that was read last."""
+    """Reads batches from any segment, caching the handle of the most recently read sealed segment."""
 
     def __init__(self, disk: Disk, directory: str, store_id: int) -> None:
         self._disk = disk
@@ -20,8 +20,8 @@ class Reader:
         self._number = 0
         self._handle = 0
 
-    def read(self, place: Place, tail: Tail) -> Batch:
-        """Return the batch at `place`. Raises `CorruptLog`, `OSError`."""
+    def read(self, place: BatchLocation, tail: Tail) -> Batch:
+        """Read the batch at `place`. Raises `CorruptLog` if it fails verification."""
         if place.segment == tail.number:
             handle = tail.handle
         else:
@@ -32,12 +32,12 @@ class Reader:
         record = layout.record_at(data, 0, layout.identity_of(self._store_id, place.segment), place.seed)
         if record is None:
             path = segment_path(self._directory, place.segment)
-            raise corrupt(path, place.offset, "a record that was durable is damaged or missing")
+            raise corrupt(path, place.offset, "a durable record is damaged or missing")
         payload = data[record.body + layout.BATCH_BODY_BYTES : record.body + record.length]
         return Batch(place.first_index, place.count, place.term, payload, place.marked)
 
-    def forget(self, number: int) -> None:
-        """Close this segment's file if it is open, because the segment is being removed."""
+    def evict(self, number: int) -> None:
+        """Close the cached handle of a segment that is about to be removed."""
         if number == self._number:
             self.close()
 

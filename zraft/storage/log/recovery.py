@@ -1,5 +1,7 @@
-"""Reads the segments when a node starts: checks them all, cuts off a torn tail, and refuses damage
-(failed-sync-stops-the-node, cut-only-torn-tails)."""
+"""Log recovery at startup: verifies every segment, truncates a torn tail, and rejects any other corruption.
+
+See the safety rules failed-sync-stops-the-node and cut-only-torn-tails.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +13,17 @@ from zraft.storage.disk import Disk
 from zraft.storage.errors import UnsupportedVersion, corrupt, is_full
 from zraft.storage.log import format as layout
 from zraft.storage.log.format import BATCH_BODY_BYTES, DATA_START, HardState, Kind, Record, SegmentHeader
-from zraft.storage.log.index import BatchIndex, Place
+from zraft.storage.log.index import BatchIndex, BatchLocation
 from zraft.storage.log.meta import Meta
 from zraft.storage.log.segment import Tail, segment_path
 
 Progress = Callable[[int, int], None]
 
-_RECORD_DAMAGED = "a record that was durable is damaged or missing"
+_RECORD_DAMAGED = "a durable record is damaged or missing"
 
 
 class Recovered(NamedTuple):
-    """The log as it was found. Everything in it is durable.
-
-    `oldest`: number of the first segment. `tail`: the last segment, whose file is open.
-    """
+    """The recovered log, all of it durable. `oldest` is the first segment's number, and `tail` is left open."""
 
     batches: BatchIndex
     hard_state: HardState | None
@@ -39,7 +38,7 @@ def read_header(disk: Disk, path: str) -> SegmentHeader:
         header = layout.decode_header(disk.read(handle, 0, layout.HEADER_BYTES))
     except layout.UnknownVersion as error:
         raise UnsupportedVersion(
-            f"{path}: format version {error.version}, but this zraft knows only {layout.VERSION}: "
+            f"{path}: format version {error.version}, but this zraft supports only {layout.VERSION}: "
             "start the version that wrote it"
         ) from error
     finally:
@@ -50,11 +49,10 @@ def read_header(disk: Disk, path: str) -> SegmentHeader:
 
 
 class Recovery:
-    """Reads all segments, cuts off a torn tail, and makes the rest durable.
+    """Reads all segments, truncates a torn tail, and makes the rest durable.
 
-    `numbers`: those of the segments, ascending, at least one. If compaction has removed the oldest segments, the first
-    batch that is left begins the log, and its first entry is the base. A later batch with a smaller first index had
-    replaced that batch, so it begins the log instead.
+    `numbers` is the sorted, non-empty list of segment numbers. A compacted log starts at the first remaining batch,
+    whose first entry becomes the base. If a later batch overwrote that entry, the log starts at that batch instead.
     """
 
     def __init__(self, disk: Disk, directory: str, meta: Meta, numbers: list[int]) -> None:
@@ -70,7 +68,10 @@ class Recovery:
         self._base_is_known = True
 
     def run(self, on_progress: Progress | None) -> Recovered:
-        """`on_progress(done, total)` counts segments. Raises `CorruptLog`, `UnsupportedVersion`, `OSError`."""
+        """Recover the log, reporting the number of segments read to `on_progress(done, total)`.
+
+        Raises `CorruptLog`, `UnsupportedVersion` or `OSError`.
+        """
         numbers = range(self._numbers[0], self._numbers[-1] + 1)
         paths = [segment_path(self._directory, number) for number in numbers]
         for number, path in zip(numbers, paths, strict=True):
@@ -78,7 +79,7 @@ class Recovery:
                 raise corrupt(path, 0, "the segment's file is missing")
         headers = [read_header(self._disk, path) for path in paths]
         if numbers[0] > 1:
-            # The header of the oldest segment that is left has the state before it.
+            # The oldest remaining header carries the state of the compacted segments.
             self._crc = headers[0].seed
             self._previous_end = headers[0].previous_end
             self._hard_state = headers[0].hard_state
@@ -97,7 +98,7 @@ class Recovery:
         return Recovered(self._index, self._hard_state, numbers[0], tail)
 
     def _check_header(self, path: str, number: int, header: SegmentHeader) -> None:
-        """Check that the header continues exactly what was read so far."""
+        """Check that the segment belongs to this store and continues exactly where the previous one ended."""
         meta = self._meta
         if header.store_id != meta.store_id or header.cluster_id not in (0, meta.cluster_id):
             raise corrupt(path, 0, "the segment belongs to another store")
@@ -118,31 +119,31 @@ class Recovery:
             raise corrupt(path, found, _RECORD_DAMAGED)
         self._previous_end = end
 
-    def _read_last(self, path: str, number: int, least_bytes: int) -> Tail:
+    def _read_last(self, path: str, number: int, min_bytes: int) -> Tail:
         handle = self._disk.open(path)
         try:
             capacity = self._disk.size(handle)
-            if capacity < max(DATA_START, least_bytes):
-                raise corrupt(path, capacity, "the segment's file was shortened")
+            if capacity < max(DATA_START, min_bytes):
+                raise corrupt(path, capacity, "the segment's file was truncated")
             data = self._disk.read(handle, 0, capacity)
             tail = Tail(self._directory, self._meta.store_id, number, handle, capacity, self._crc)
             tail.end = self._scan(path, number, data)
             tail.crc = self._crc
-            self._settle(tail, data)
+            self._repair_tail(tail, data)
             return tail
         except BaseException:
             self._disk.close(handle)
             raise
 
-    def _settle(self, tail: Tail, data: bytes) -> None:
-        """Tell a torn tail from damage, then make the valid records durable.
+    def _repair_tail(self, tail: Tail, data: bytes) -> None:
+        """Distinguish a torn tail from corruption, then make the valid records durable.
 
-        Unless the end marker is in place, the bytes that no record header declares durable are written again before the
-        sync. They may exist only in the page cache. If an fsync of an earlier process has failed, the kernel may take
-        them for clean, and would sync nothing.
+        Unless the end marker is present, bytes that no record header declares durable are rewritten before the sync.
+        They may exist only in the page cache, and after a failed fsync in an earlier process the kernel may consider
+        them clean and skip them.
         """
         if self._index.base == (0, 0) and not self._base_is_known:
-            raise corrupt(tail.path, tail.end, "older segments are gone, and no entry is left that the log begins with")
+            raise corrupt(tail.path, tail.end, "older segments are missing, and the remaining ones contain no entries")
         leftover_end = layout.content_end(data, tail.end)
         claim = layout.durable_claim(data, tail.end, leftover_end, tail.identity)
         if claim > tail.end:
@@ -150,33 +151,33 @@ class Recovery:
         mark = layout.encode_mark(tail.end, tail.identity)
         is_marked = data[tail.end : leftover_end] == mark.rstrip(b"\0")
         durable = max(claim, self._durable_claim)
-        unsure = b"" if is_marked else data[durable : tail.end] + bytes(leftover_end - tail.end)
-        if unsure:
-            self._disk.write(tail.handle, durable, [unsure])
+        unsynced = b"" if is_marked else data[durable : tail.end] + bytes(leftover_end - tail.end)
+        if unsynced:
+            self._disk.write(tail.handle, durable, [unsynced])
         self._disk.sync(tail.handle)
         try:
             self._disk.write(tail.handle, tail.end, [mark])
-        except OSError as error:  # the marker only helps the next start, so a full disk must not prevent this one
+        except OSError as error:  # the marker is optional, so a full disk must not prevent startup
             if not is_full(error):
                 raise
         self._disk.sync_directory(self._directory)
 
     def _scan(self, path: str, number: int, data: bytes) -> int:
-        """Take over the records of `data` that continue the chain. Return the offset of the first that does not."""
+        """Replay the records in `data` while the CRC chain holds, and return the offset at which it ends."""
         identity = layout.identity_of(self._meta.store_id, number)
         offset = DATA_START
         self._durable_claim = DATA_START
         while (record := layout.record_at(data, offset, identity, self._crc)) is not None:
-            self._take(path, number, offset, data, record)
+            self._replay_record(path, number, offset, data, record)
             self._durable_claim = record.durable
             self._crc = record.crc
             offset = record.end
         return offset
 
-    def _take(self, path: str, number: int, offset: int, data: bytes, record: Record) -> None:
+    def _replay_record(self, path: str, number: int, offset: int, data: bytes, record: Record) -> None:
         try:
             if record.kind == Kind.BATCH:
-                self._take_batch(number, offset, data, record)
+                self._replay_batch(number, offset, data, record)
             elif record.kind == Kind.HARD_STATE:
                 self._hard_state = layout.hard_state_of(data, record)
             elif record.kind == Kind.RESET:
@@ -192,9 +193,11 @@ class Recovery:
                 "start the version that wrote it"
             ) from error
 
-    def _take_batch(self, number: int, offset: int, data: bytes, record: Record) -> None:
+    def _replay_batch(self, number: int, offset: int, data: bytes, record: Record) -> None:
         first_index, term, count, marked = layout.batch_fields(data, record)
-        place = Place(first_index, count, term, number, offset, record.length - BATCH_BODY_BYTES, self._crc, marked)
+        place = BatchLocation(
+            first_index, count, term, number, offset, record.length - BATCH_BODY_BYTES, self._crc, marked
+        )
         if not self._base_is_known and (not len(self._index) or first_index <= self._index.base[0]):
             self._index.begin_with(place)
         else:

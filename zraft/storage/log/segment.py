@@ -1,4 +1,4 @@
-"""The names of segment files, and the segment to which records are appended."""
+"""Segment file names, and the state of the active segment."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _NAME = re.compile(r"[0-9]{16}\.wal")
 
 
 def segment_path(directory: str, number: int) -> str:
-    """Return the path of the segment. Paths sort in the order of the numbers."""
+    """Return the path of segment `number`. Names are zero-padded so that they sort numerically."""
     return os.path.join(directory, f"{number:016d}.wal")
 
 
@@ -21,10 +21,10 @@ def segment_numbers(names: list[str]) -> list[int]:
 
 
 class Tail:
-    """The last segment, with its open file and the position of the next record.
+    """The active segment, to which records are appended.
 
-    `capacity`: size of the file in bytes. `end`: offset of the next record; everything before it is durable. `crc`:
-    with which that record is seeded.
+    `capacity` is the file size in bytes. `end` is the offset of the next record, and `crc` is the seed for its
+    checksum. Everything before `end` is durable.
     """
 
     __slots__ = ("capacity", "crc", "end", "handle", "identity", "number", "path")

@@ -1,7 +1,7 @@
-"""The next segment file, filled with zeros in advance, so that no append has to wait for a new file.
+"""Preallocates the next segment file, so that appends never wait for a new one.
 
-The zeros are written, not allocated with fallocate: the first fdatasync over an extent that was only allocated writes
-metadata, too.
+The file is filled with zeros instead of using fallocate, because the first fdatasync of an unwritten extent also has to
+write metadata.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _ZEROS = bytes(SLICE_BYTES)
 
 
 class Spare:
-    """Prepares one file at a time under the name `spare`. `take` gives it its header and its final name."""
+    """Preallocates a file named `spare`, which `take` turns into the next segment."""
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int) -> None:
         self._disk = disk
@@ -47,8 +47,8 @@ class Spare:
     def take(self, path: str, minimum_bytes: int, header: SegmentHeader) -> int:
         """Make the file at least `minimum_bytes` long, rename it to `path`, and return its handle.
 
-        The header is made durable before the name, so a crash cannot leave a segment with a bad header: one that has it
-        is damaged. The caller syncs the directory. Raises `OSError`; `take` may be called again then.
+        The header is synced before the rename, so a bad header always indicates corruption, never a crash. The caller
+        must sync the directory. The call may be retried after an `OSError`.
         """
         size = max(self._segment_bytes, minimum_bytes)
         while self.prepared_bytes < size:
@@ -79,7 +79,7 @@ class Spare:
         self.prepared_bytes = size
 
     def _sync(self, handle: int) -> None:
-        """Sync the file. If that fails, begin a new one, because the contents of this one are unknown now."""
+        """Sync the file. On failure its contents are unknown, so preallocation starts over."""
         try:
             self._disk.sync(handle)
         except OSError:

@@ -1,6 +1,6 @@
 """The write-ahead log: batches of entries and the hard state, durable when `append` returns.
 
-It is used by one thread. It works with bytes and indexes, and knows nothing of Raft.
+It is not thread-safe. It handles only bytes and indexes, and contains no Raft logic.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from zraft.storage.guard import Guard
 from zraft.storage.log import format as layout
 from zraft.storage.log import meta as meta_file
 from zraft.storage.log.format import DATA_START, Batch, BatchFields, Encoder, HardState, SegmentHeader
-from zraft.storage.log.index import Place
+from zraft.storage.log.index import BatchLocation
 from zraft.storage.log.meta import Meta
 from zraft.storage.log.opening import load_or_create, take_lock
 from zraft.storage.log.reader import Reader
@@ -28,21 +28,23 @@ _NOTHING_APPENDED = "nothing was appended"
 
 
 class WriteAheadLog:
-    """A log in its own directory, made by `open`. After a `SyncFailed` every call raises it again.
+    """A write-ahead log in one directory. Create it with `open`. After `SyncFailed`, every call raises it again.
 
-    These attributes describe what is durable: `hard_state` (None if none was ever written), `store_id`, `cluster_id` (0
-    if not set yet), `base`, and `last_index` (that of the base if the log is empty).
+    The attributes `hard_state` (None until first written), `store_id`, `cluster_id`, `base` and `last_index` always
+    reflect durable state.
     """
 
-    def __init__(self, disk: Disk, directory: str, lock: int, meta: Meta, found: Recovered, segment_bytes: int) -> None:
-        self.hard_state = found.hard_state
+    def __init__(
+        self, disk: Disk, directory: str, lock: int, meta: Meta, recovered: Recovered, segment_bytes: int
+    ) -> None:
+        self.hard_state = recovered.hard_state
         self._disk = disk
         self._directory = directory
         self._lock: int | None = lock
         self._meta = meta
-        self._index = found.batches
-        self._tail = found.tail
-        self._oldest = found.oldest
+        self._index = recovered.batches
+        self._tail = recovered.tail
+        self._oldest = recovered.oldest
         self._spare = Spare(disk, directory, segment_bytes)
         self._reader = Reader(disk, directory, meta.store_id)
         self._attempt = 0
@@ -60,14 +62,14 @@ class WriteAheadLog:
         segment_bytes: int = SEGMENT_BYTES,
         on_progress: Progress | None = None,
     ) -> WriteAheadLog:
-        """Open the log, or create it on first use. Everything that it then contains is durable.
+        """Recover the log, or create it on first use. All recovered data is durable when this returns.
 
-        `new_store_id`: a random number of up to 63 bits, used if the store is new. `segment_bytes`: size of new segment
-        files. `on_progress(done, total)` counts segments. Raises `DirectoryInUse`, `WrongNode`, `CorruptLog`,
-        `UnsupportedVersion`, `DiskFull`, `StorageError`.
+        `new_store_id` is a random number of up to 63 bits, used only for a new store. `segment_bytes` is the size of
+        new segment files. `on_progress(done, total)` counts segments. Raises `DirectoryInUse`, `WrongNode`,
+        `CorruptLog`, `UnsupportedVersion`, `DiskFull` or another `StorageError`.
         """
         if segment_bytes <= DATA_START or not 0 < new_store_id < 1 << 63:
-            raise impossible("wrong parameters", segment_bytes=segment_bytes, new_store_id=new_store_id)
+            raise impossible("invalid parameters", segment_bytes=segment_bytes, new_store_id=new_store_id)
         try:
             disk.make_directory(directory)
             lock = take_lock(disk, directory)
@@ -76,7 +78,7 @@ class WriteAheadLog:
                 numbers = segment_numbers(disk.list_directory(directory))
                 if not numbers:
                     raise corrupt(segment_path(directory, 1), 0, "the segment's file is missing")
-                found = Recovery(disk, directory, meta, numbers).run(on_progress)
+                recovered = Recovery(disk, directory, meta, numbers).run(on_progress)
             except BaseException:
                 disk.close(lock)
                 raise
@@ -84,7 +86,7 @@ class WriteAheadLog:
             if is_full(error):
                 raise DiskFull(f"{directory}: no space to open the log ({error}): free some space") from error
             raise StorageError(f"{directory}: cannot open the log: {error}: check path, owner and disk") from error
-        return cls(disk, directory, lock, meta, found, segment_bytes)
+        return cls(disk, directory, lock, meta, recovered, segment_bytes)
 
     @property
     def store_id(self) -> int:
@@ -97,7 +99,7 @@ class WriteAheadLog:
 
     @property
     def size_bytes(self) -> int:
-        """The size of its segment files, as if all were as large as the last."""
+        """The total size of the segment files, estimated from the size of the active one."""
         return (self._tail.number - self._oldest + 1) * self._tail.capacity
 
     @property
@@ -107,11 +109,10 @@ class WriteAheadLog:
 
     @property
     def base(self) -> tuple[int, int]:
-        """(index, term) of the last entry before those that can be read; (0, 0) if the log is complete.
+        """The (index, term) of the entry just before the first readable one, or (0, 0) if the log is complete.
 
-        After a reset it is what that named, and after a compaction the oldest entry left. The owner must have a
-        snapshot that reaches at least this far. Storage does not check that, and cannot tell a lost segment from a
-        compacted one.
+        This is the reset point after a reset, and the oldest remaining entry after compaction. The caller must check
+        that a snapshot covers it, because storage cannot distinguish a lost segment from a compacted one.
         """
         return self._index.base
 
@@ -120,10 +121,10 @@ class WriteAheadLog:
         return self._index.base[0] + 1
 
     def set_cluster_id(self, cluster_id: int) -> None:
-        """Store the cluster's id durably. Raises `WrongCluster` if another one is stored, `DiskFull`, `SyncFailed`."""
+        """Store the cluster id durably. Raises `WrongCluster` if a different one is already stored."""
         self._guard.check()
         if not 0 < cluster_id < 1 << 64:
-            raise impossible("not a cluster id", cluster_id=cluster_id)
+            raise impossible("invalid cluster id", cluster_id=cluster_id)
         if cluster_id == self.cluster_id:
             return
         if self.cluster_id:
@@ -143,15 +144,15 @@ class WriteAheadLog:
         reset: tuple[int, int] | None = None,
         level: int = 1,
     ) -> None:
-        """Write the hard state, the reset and the batches that are given. Everything is durable when this returns.
+        """Durably append an optional hard state, an optional reset, and batches, in that order.
 
-        `level`: the cluster's feature level. Versions that do not know it refuse batches that are written with it.
+        A batch that starts at or before `last_index` overwrites all entries from there on. A reset (index, term) drops
+        all entries and restarts the log after that index, which a durable snapshot must cover. A crash during the call
+        leaves a prefix of these records. A write that exceeds the segment size gets its own, larger segment.
 
-        A batch whose first index is at most `last_index` replaces all entries from there on. A reset (index, term)
-        drops all entries; the log then begins after that index, which a durable snapshot must cover. If the node
-        crashes during the call, the log afterwards has a prefix of (hard state, reset, batch, batch, ...). A call that
-        is larger than a segment gets a larger segment of its own. Raises `DiskFull` (nothing was written that counts;
-        try again later), `SyncFailed`.
+        Batches are tagged with the feature level `level`, so that versions that do not support it reject them.
+
+        Raises `DiskFull`, after which the call may be retried, or `SyncFailed`.
         """
         self._guard.check()
         if not batches and hard_state is None and reset is None:
@@ -165,7 +166,7 @@ class WriteAheadLog:
             self._write(batches, hard_state, reset, level)
 
     def compact(self, through: int) -> bool:
-        """Remove the oldest segment if all its valid entries lie before entry `through`, which itself stays.
+        """Remove the oldest segment if all its valid entries precede entry `through`.
 
         Returns whether another call would remove another segment. The oldest goes first, and each removal is made
         durable, so a crash leaves a log without a gap. A durable snapshot must cover `through`. Raises `SyncFailed`.
@@ -179,7 +180,7 @@ class WriteAheadLog:
             return False
         path = segment_path(self._directory, number)
         with self._guard("removing", path):
-            self._reader.forget(number)
+            self._reader.evict(number)
             self._disk.unlink(path)
             self._disk.sync_directory(self._directory)
         self._index.drop_through(number)
@@ -187,19 +188,19 @@ class WriteAheadLog:
         return self._oldest < needed
 
     def prepare_ahead(self) -> None:
-        """Prepare one slice of the next segment. The owner calls this when the replies to an append are sent.
+        """Preallocate one slice of the next segment. Call this after sending the responses to an append.
 
-        Without these calls `append` does the work, and the replies wait for it. Raises `SyncFailed`.
+        Otherwise `append` has to do the work, which delays its responses. Raises `SyncFailed` on a disk error.
         """
         self._guard.check()
         with self._guard("preparing", self._spare.path):
             self._spare.prepare_slice(2 * self._tail.end)
 
     def read(self, first_index: int, max_bytes: int) -> list[Batch]:
-        """Return batches from the one that holds `first_index` on: up to `max_bytes` of payload, but at least one.
+        """Return batches with up to `max_bytes` of payload, starting with the one that contains `first_index`.
 
-        The first batch may begin before `first_index`. There are none if that is greater than `last_index`. An index up
-        to the base raises `ImpossibleState`. Raises `CorruptLog`, `SyncFailed`.
+        The first batch is returned regardless of its size. The result is empty if `first_index` exceeds `last_index`.
+        Raises `ImpossibleState` for an index at or before the base, and `CorruptLog` or `SyncFailed` if reading fails.
         """
         self._guard.check()
         if first_index > self.last_index:
@@ -218,22 +219,21 @@ class WriteAheadLog:
         return batches
 
     def marked(self) -> list[Batch]:
-        """Return the marked batches that have an entry behind the base, ascending. Raises `CorruptLog`,
-        `SyncFailed`."""
+        """Return the marked batches after the base, in order. Raises `CorruptLog` or `SyncFailed` on failure."""
         self._guard.check()
         with self._guard("reading", self._directory):
             return [self._reader.read(place, self._tail) for place in self._index.marked()]
 
     def term_runs(self) -> list[tuple[int, int]]:
-        """Return (first index, term) of each run of entries of one term behind the base, in ascending order."""
+        """Return (first index, term) for each term among the entries after the base, in order."""
         return self._index.term_runs()
 
     def close(self) -> None:
-        """Close the files and release the lock. Everything is durable already. May be called again."""
+        """Close the files and release the lock. This is idempotent, and needs no sync."""
         if self._lock is None:
             return
         lock, self._lock = self._lock, None
-        self._guard.ended = self._guard.ended or "closed"
+        self._guard.stop_reason = self._guard.stop_reason or "closed"
         self._spare.close()
         self._reader.close()
         self._disk.close(self._tail.handle)
@@ -242,14 +242,14 @@ class WriteAheadLog:
     def _check(
         self, batches: Sequence[BatchFields], hard_state: HardState | None, reset: tuple[int, int] | None
     ) -> int:
-        """Return how many bytes the call needs in a segment, with the end marker. Raises `ImpossibleState` on a gap."""
+        """Validate an append and return its size, including the end marker. Raises `ImpossibleState` if invalid."""
         size = layout.MARK_BYTES
         if hard_state is not None:
             size += layout.hard_state_record_bytes(hard_state)
         base, last_index = self._index.base[0], self._index.last_index
         if reset is not None:
             if reset[0] < max(1, base):
-                raise impossible("reset to before the log's begin", index=reset[0], base=base, last=last_index)
+                raise impossible("reset to before the start of the log", index=reset[0], base=base, last=last_index)
             base = last_index = reset[0]
             size += layout.RESET_RECORD_BYTES
         for first_index, count, _, payload, _ in batches:
@@ -267,7 +267,8 @@ class WriteAheadLog:
     ) -> None:
         """Write all records at once, sync, and write the end marker.
 
-        The hard state comes first, so that a torn tail never has the entries without it.
+        The hard state comes first, so that a torn tail never has the entries without it. `O_DIRECT` would save 35 to
+        50 µs per sync, but would turn the end marker into a second disk write.
         """
         tail = self._tail
         encoder = Encoder(tail.crc, tail.end, self._attempt, tail.identity)
@@ -278,9 +279,11 @@ class WriteAheadLog:
         places = []
         for batch in batches:
             first_index, count, term, payload, marked = batch
-            places.append(Place(first_index, count, term, tail.number, encoder.end, len(payload), encoder.crc, marked))
+            places.append(
+                BatchLocation(first_index, count, term, tail.number, encoder.end, len(payload), encoder.crc, marked)
+            )
             encoder.add_batch(batch, level)
-        # Here, where each write comes along, no `with`: it takes five calls.
+        # This is the hot path, and `with self._guard(...)` would cost five extra calls.
         try:
             self._disk.write(tail.handle, tail.end, encoder.parts)
         except OSError as error:
@@ -301,9 +304,9 @@ class WriteAheadLog:
         self._write_mark()
 
     def _write_mark(self) -> None:
-        """Write the end marker, which says how far the segment is durable.
+        """Write the end marker, which records how much of the segment is durable.
 
-        It only helps the next start, so a full disk is no error here.
+        Recovery works without it, so a full disk is not an error here.
         """
         tail = self._tail
         try:
@@ -313,16 +316,16 @@ class WriteAheadLog:
                 raise self._guard.failure(error, "writing", tail.path) from error
 
     def _keep_spare_in_step(self) -> None:
-        """Prepare as much of the next segment as was appended to this one, in case nobody calls `prepare_ahead`."""
+        """Keep preallocation level with the active segment, in case `prepare_ahead` is not being called."""
         with self._guard("preparing", self._spare.path):
             while self._spare.prepare_slice(self._tail.end - DATA_START):
                 pass
 
     def _start_segment(self, minimum_bytes: int) -> None:
-        """Continue in the next segment, whose header says where the old one ends.
+        """Roll over to the next segment, whose header records where the old one ends.
 
-        The old segment is removed from the page cache, so that the next one can use that memory. In a virtual machine
-        it takes ten times as long to write to memory that has not been used for long.
+        The old segment is evicted from the page cache so that its pages can be reused. In a virtual machine, writing to
+        long-unused memory is ten times slower.
         """
         old = self._tail
         path = segment_path(self._directory, old.number + 1)

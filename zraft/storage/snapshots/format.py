@@ -1,4 +1,4 @@
-"""Encodes and decodes snapshot files, format version 1. No file is touched here. All numbers are little endian.
+"""Encodes and decodes snapshot files, format version 1. This module does no I/O. All numbers are little endian.
 
     preamble  16  magic 8, version 4, CRC32 of these 12 bytes; every version begins like this
     header    24  index 8, term 8, length of the membership 4, CRC32 of these 20 bytes
@@ -6,7 +6,7 @@
     chunks        each: length 4, CRC32 of length and chunk 4, CRC32 of these 8 bytes 4, chunk
     end           length 0xFFFFFFFF, number of chunks 8, their total bytes 8, CRC32 of these 20 bytes
 
-Every CRC is seeded with the one before it, so no piece can be missing, repeated or from another snapshot. A length is
+Every CRC is seeded with the one before it, so no chunk can be missing, repeated or from another snapshot. A length is
 checked before the parser waits for that many bytes. The same contents in the same chunks give the same bytes.
 """
 
@@ -37,22 +37,22 @@ _CRC_BYTES = _CRC.size
 
 
 class SnapshotHeader(NamedTuple):
-    """What a snapshot covers: the paper's last included index and term, and the membership that is valid at that index.
+    """A snapshot's last included index and term, and the membership at that index.
 
-    `config`: the encoded membership, which storage does not look into; up to MAX_CONFIG_BYTES.
+    `config` is the encoded membership. It is opaque to storage and limited to `MAX_CONFIG_BYTES`.
     """
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     term: int
     config: bytes
 
 
 class SnapshotEncoder:
-    """Encodes a snapshot piece by piece: call `begin`, `add` for each chunk, and `finish`."""
+    """Encodes a snapshot file incrementally. Call `begin`, then `add` for each chunk, then `finish`."""
 
     def __init__(self, header: SnapshotHeader) -> None:
         if header.index < 1 or len(header.config) > MAX_CONFIG_BYTES:
-            raise impossible("not a snapshot's header", index=header.index, config_bytes=len(header.config))
+            raise impossible("invalid snapshot header", index=header.index, config_bytes=len(header.config))
         self._header = header
         self._crc = 0
         self._count = 0
@@ -60,34 +60,37 @@ class SnapshotEncoder:
 
     def begin(self) -> bytes:
         index, term, config = self._header
-        parts = [self._sealed(_PREAMBLE.pack(_MAGIC, VERSION)), self._sealed(_HEADER.pack(index, term, len(config)))]
-        return b"".join((*parts, self._sealed(config)))
+        parts = [
+            self._with_crc(_PREAMBLE.pack(_MAGIC, VERSION)),
+            self._with_crc(_HEADER.pack(index, term, len(config))),
+        ]
+        return b"".join((*parts, self._with_crc(config)))
 
     def add(self, chunk: bytes) -> bytes:
-        """Return the bytes of one more chunk, which may have up to MAX_CHUNK_BYTES."""
+        """Return `chunk` framed with its length and checksums. It must not exceed `MAX_CHUNK_BYTES`."""
         if len(chunk) > MAX_CHUNK_BYTES:
             raise impossible("chunk too large for a snapshot", bytes=len(chunk), limit=MAX_CHUNK_BYTES)
         self._count += 1
         self._total += len(chunk)
         crc = _chunk_crc(len(chunk), chunk, self._crc)
-        head = self._sealed(_CHUNK.pack(len(chunk), crc))
+        head = self._with_crc(_CHUNK.pack(len(chunk), crc))
         self._crc = crc
         return head + chunk
 
     def finish(self) -> bytes:
-        return self._sealed(_END_RECORD.pack(_END, self._count, self._total))
+        return self._with_crc(_END_RECORD.pack(_END, self._count, self._total))
 
-    def _sealed(self, data: bytes) -> bytes:
+    def _with_crc(self, data: bytes) -> bytes:
         self._crc = crc32(data, self._crc)
         return data + _CRC.pack(self._crc)
 
 
 class SnapshotParser:
-    """Checks the bytes of a snapshot, given in pieces of any size, and returns its chunks.
+    """A streaming parser that verifies a snapshot file and extracts its chunks.
 
-    `header`: None until it is complete. `complete`: the end was read. At most one chunk, and what was fed last, is kept
-    in memory. `trusts_chunks`: the chunks come from a `SnapshotEncoder` of this process. Then only the framing is
-    checked, and chunks are not returned.
+    `header` is None until it has been parsed, and `complete` becomes true at the end record. The parser buffers at most
+    one chunk plus the latest input. With `trusts_chunks`, meant for data that this process has just encoded, it
+    verifies only the framing and returns no chunks.
     """
 
     def __init__(self, trusts_chunks: bool = False) -> None:
@@ -95,8 +98,8 @@ class SnapshotParser:
         self.header: SnapshotHeader | None = None
         self.complete = False
         self._buffer = bytearray()
-        self._begin = 0  # position in the buffer from which on it is not parsed yet
-        self._offset = 0  # position in the file of the buffer's first byte
+        self._begin = 0  # buffer position of the first unparsed byte
+        self._offset = 0  # file offset of the buffer's first byte
         self._crc = 0
         self._count = 0
         self._total = 0
@@ -105,24 +108,24 @@ class SnapshotParser:
         self._chunk: tuple[int, int] | None = None  # length and CRC of the chunk that is being read
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the chunks that `data` completes, each verified. After an error the parser cannot be used any more.
+        """Parse more bytes and return the verified chunks that they complete.
 
-        Raises `CorruptSnapshot` as soon as damage is visible, also if there are bytes behind the end;
-        `UnsupportedVersion`.
+        Raises `CorruptSnapshot` on corruption or trailing data, and `UnsupportedVersion` for an unknown format. The
+        parser is unusable after an error.
         """
         self._buffer += data
         chunks: list[bytes] = []
         while not self.complete and self._step(chunks):
             pass
         if self.complete and self._begin < len(self._buffer):
-            raise self._damaged("there are bytes behind its end")
+            raise self._damaged("unexpected data after the end of the snapshot")
         del self._buffer[: self._begin]
         self._offset += self._begin
         self._begin = 0
         return chunks
 
     def _step(self, chunks: list[bytes]) -> bool:
-        """Parse one more part of the file. Return False if it is not complete yet."""
+        """Parse the next part of the file. Return False if more input is needed."""
         if not self._has_preamble:
             return self._read_preamble()
         if self.header is None:
@@ -134,14 +137,14 @@ class SnapshotParser:
     def _read_preamble(self) -> bool:
         start = bytes(self._buffer[: len(_MAGIC)])
         if not _MAGIC.startswith(start):
-            raise self._damaged("it does not begin as a snapshot of zraft does")
-        data = self._take_sealed(_PREAMBLE.size, "its first bytes")
+            raise self._damaged("not a zraft snapshot file")
+        data = self._take_verified(_PREAMBLE.size, "the preamble")
         if data is None:
             return False
         version = _PREAMBLE.unpack(data)[1]
         if version != VERSION:
             raise UnsupportedVersion(
-                f"snapshot of format version {version}, but this zraft knows only {VERSION}: "
+                f"snapshot of format version {version}, but this zraft supports only {VERSION}: "
                 "use the version that wrote it"
             )
         self._has_preamble = True
@@ -149,14 +152,14 @@ class SnapshotParser:
 
     def _read_header(self) -> bool:
         if self._fields is None:
-            data = self._take_sealed(_HEADER.size, "its header")
+            data = self._take_verified(_HEADER.size, "the header")
             if data is None:
                 return False
             self._fields = index, _, length = _HEADER.unpack(data)
             if index < 1 or length > MAX_CONFIG_BYTES:
-                raise self._damaged(f"its header names index {index} and {length} bytes of membership")
+                raise self._damaged(f"invalid header with index {index} and {length} bytes of membership")
         index, term, length = self._fields
-        config = self._take_sealed(length, "its membership")
+        config = self._take_verified(length, "the membership")
         if config is None:
             return False
         self.header = SnapshotHeader(index, term, config)
@@ -168,11 +171,11 @@ class SnapshotParser:
         (length,) = _LENGTH.unpack_from(self._buffer, self._begin)
         if length == _END:
             return self._read_end()
-        data = self._take_sealed(_CHUNK.size, "a chunk's length", advance=False)
+        data = self._take_verified(_CHUNK.size, "a chunk's length", advance=False)
         if data is None:
             return False
         if length > MAX_CHUNK_BYTES:
-            raise self._damaged(f"a chunk of {length} bytes, more than {MAX_CHUNK_BYTES}")
+            raise self._damaged(f"a chunk of {length} bytes exceeds the limit of {MAX_CHUNK_BYTES}")
         self._chunk = _CHUNK.unpack(data)
         return True
 
@@ -186,7 +189,7 @@ class SnapshotParser:
             if chunk is None:
                 return False
             if _chunk_crc(length, chunk, self._crc) != crc:
-                raise self._damaged("a chunk's checksum does not fit it")
+                raise self._damaged("checksum mismatch in a chunk")
             chunks.append(chunk)
         self._begin += length
         self._crc = crc
@@ -196,12 +199,12 @@ class SnapshotParser:
         return True
 
     def _read_end(self) -> bool:
-        data = self._take_sealed(_END_RECORD.size, "its end")
+        data = self._take_verified(_END_RECORD.size, "the end record")
         if data is None:
             return False
         _, count, total = _END_RECORD.unpack(data)
         if (count, total) != (self._count, self._total):
-            raise self._damaged(f"{self._count} chunks of {self._total} bytes, not the {count} of {total} written")
+            raise self._damaged(f"found {self._count} chunks ({self._total} bytes), expected {count} ({total} bytes)")
         self.complete = True
         return True
 
@@ -211,16 +214,18 @@ class SnapshotParser:
         with memoryview(self._buffer) as view:
             return bytes(view[self._begin : self._begin + length])
 
-    def _take_sealed(self, length: int, what: str, advance: bool = True) -> bytes | None:
-        """Return the next `length` bytes once they and their CRC are complete. `advance`: the CRC chain goes on from
-        them."""
-        sealed = self._peek(length + _CRC_BYTES)
-        if sealed is None:
+    def _take_verified(self, length: int, what: str, advance: bool = True) -> bytes | None:
+        """Consume and verify `length` bytes and their CRC, or return None if more input is needed.
+
+        With `advance`, their CRC becomes the seed of the next one.
+        """
+        framed = self._peek(length + _CRC_BYTES)
+        if framed is None:
             return None
-        data = sealed[:length]
+        data = framed[:length]
         crc = crc32(data, self._crc)
-        if sealed[length:] != _CRC.pack(crc):
-            raise self._damaged(f"the checksum of {what} does not fit")
+        if framed[length:] != _CRC.pack(crc):
+            raise self._damaged(f"checksum mismatch in {what}")
         self._begin += length + _CRC_BYTES
         if advance:
             self._crc = crc

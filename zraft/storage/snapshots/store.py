@@ -2,13 +2,12 @@
 
 Each is written under a temporary name, verified, synced and renamed. The two newest are kept.
 
-They are used by another thread than the log, so that the long fsync of a snapshot delays no append. Bytes from a peer
-are verified before they are written. Of this node's own chunks only order and lengths are checked, because their
-checksums were computed just before. Every file is verified in full at a start, when it is restored, and when a peer
-receives it.
+Snapshots are written on a different thread than the log, so that their long fsyncs do not delay appends. Data from a
+peer is verified before it is written. For local chunks, whose checksums were just computed, only the framing is
+checked. A file is verified in full at startup, when it is restored, and when a peer receives it.
 
-The node's own snapshots are removed from the page cache. The memory is more useful for other things. Besides, a large
-snapshot would fill pages that have not been used for long, which a virtual machine may have to get from its host first.
+Local snapshots are evicted from the page cache. Otherwise a large one would waste memory and touch long-unused pages,
+which a virtual machine may first have to get back from its host.
 """
 
 from __future__ import annotations
@@ -38,14 +37,14 @@ _NAME = re.compile(r"[0-9]{16}\.snapshot")
 
 
 class SnapshotInfo(NamedTuple):
-    """A complete and valid snapshot on disk. `size`: of its file in bytes."""
+    """The header and file size in bytes of a complete, valid snapshot."""
 
     header: SnapshotHeader
     size: int
 
 
 class _Unfinished:
-    """A file that is being written, and the parser that verifies it. `unsynced`: bytes since the last sync."""
+    """A snapshot file being written, and the parser that verifies it. `unsynced` counts bytes since the last sync."""
 
     __slots__ = ("handle", "index", "parser", "path", "size", "unsynced")
 
@@ -59,11 +58,11 @@ class _Unfinished:
 
     def info(self) -> SnapshotInfo:
         """Return the info of the finished file. Raises `CorruptSnapshot` if it is not complete."""
-        return _whole(self.parser, self.index, self.size)
+        return _complete_info(self.parser, self.index, self.size)
 
 
-class _Reading:
-    """A finished file that is open for readers. `used`: it was read since the last snapshot was finished."""
+class _OpenFile:
+    """A snapshot file open for reading. `used` is true if it has been read since the last snapshot was finished."""
 
     __slots__ = ("handle", "size", "used")
 
@@ -74,27 +73,26 @@ class _Reading:
 
 
 class SnapshotStore:
-    """The snapshots in a node's data directory. Made by `open`, while the log holds the directory's lock.
+    """The snapshots in a node's data directory. Create it with `open` while the log holds the directory lock.
 
-    `damaged`: one line for each file that is no complete, valid snapshot. After a `SyncFailed` every call raises it
-    again.
+    `damaged` has an error message for each corrupt file found. After `SyncFailed`, every call raises it again.
     """
 
     def __init__(self, disk: Disk, directory: str, indexes: list[int]) -> None:
         self.damaged: list[str] = []
         self._disk = disk
         self._directory = directory
-        self._unchecked = indexes  # of files that were not verified yet, in ascending order
+        self._unchecked = indexes  # files not yet verified, in ascending order
         self._valid: dict[int, SnapshotInfo] = {}
         self._unfinished: dict[Kind, _Unfinished] = {}
-        self._readings: dict[int, _Reading] = {}  # the least recently used first
-        self._guard = Guard(f"{directory}: the store of snapshots")
+        self._open_files: dict[int, _OpenFile] = {}  # the least recently used first
+        self._guard = Guard(f"{directory}: the snapshot store")
 
     @classmethod
     def open(cls, disk: Disk, directory: str, on_progress: Progress | None = None) -> SnapshotStore:
-        """Find the newest valid snapshot, and remove unfinished files. The directory is made if it is missing.
+        """Find the newest valid snapshot, and remove unfinished files. The directory is created if it is missing.
 
-        `on_progress(done, total)` counts bytes of the file that is being verified. A damaged file is noted in
+        `on_progress(done, total)` counts bytes of the file that is being verified. A damaged file is recorded in
         `damaged`, and the next older one is used. Raises `UnsupportedVersion`, `StorageError`.
         """
         try:
@@ -103,7 +101,7 @@ class SnapshotStore:
             for kind in KINDS:
                 if _unfinished_name(kind) in names:
                     disk.unlink(os.path.join(directory, _unfinished_name(kind)))
-            # If only the process has crashed, a finished snapshot may have a name that is not durable yet.
+            # After a process crash, the rename of a finished snapshot may not be durable yet.
             disk.sync_directory(directory)
             store = cls(disk, directory, sorted(int(name[:16]) for name in names if _NAME.fullmatch(name)))
             store._check_until(1, on_progress)
@@ -131,27 +129,27 @@ class SnapshotStore:
         return self._disk.free_bytes(self._directory)
 
     def begin(self, kind: Kind, index: int) -> None:
-        """Start a new unfinished file of this kind, and remove an older one. Raises `DiskFull`, `SyncFailed`."""
+        """Start writing a snapshot, discarding any unfinished one of this kind. Raises `DiskFull` or `SyncFailed`."""
         self._guard.check()
         if not 1 <= index <= MAX_INDEX:
-            raise impossible("not the index of a snapshot", index=index)
+            raise impossible("invalid snapshot index", index=index)
         path = os.path.join(self._directory, _unfinished_name(kind))
-        with self._dropping(kind, "creating", path):
+        with self._drop_on_error(kind, "creating", path):
             self._drop(kind)
             self._unfinished[kind] = _Unfinished(kind, path, index, self._disk.create(path))
 
     def write(self, kind: Kind, data: bytes) -> int:
         """Check `data`, append it to the unfinished file of this kind, and return the file's size.
 
-        After `CorruptSnapshot`, `UnsupportedVersion` and `DiskFull` the unfinished file is removed. Raises these and
-        `SyncFailed`.
+        Raises `CorruptSnapshot`, `UnsupportedVersion` or `DiskFull` after removing the unfinished file, and
+        `SyncFailed` on any other disk error.
         """
         unfinished = self._unfinished_of(kind)
-        with self._dropping(kind, "writing", unfinished.path):
+        with self._drop_on_error(kind, "writing", unfinished.path):
             unfinished.parser.feed(data)
             header = unfinished.parser.header
             if header is not None and header.index != unfinished.index:
-                raise CorruptSnapshot(f"snapshot of index {header.index}, not {unfinished.index} as announced")
+                raise CorruptSnapshot(f"the snapshot has index {header.index}, not {unfinished.index} as announced")
             self._disk.write(unfinished.handle, unfinished.size, [data])
             unfinished.size += len(data)
             unfinished.unsynced += len(data)
@@ -167,7 +165,7 @@ class SnapshotStore:
         """
         unfinished = self._unfinished_of(kind)
         path = self._path(unfinished.index)
-        with self._dropping(kind, "writing", unfinished.path):
+        with self._drop_on_error(kind, "writing", unfinished.path):
             info = unfinished.info()
             self._sync(kind, unfinished)
             self._disk.rename(unfinished.path, path)
@@ -175,36 +173,37 @@ class SnapshotStore:
         self._disk.close(unfinished.handle)
         with self._guard("finishing", path):
             self._disk.sync_directory(self._directory)
-            self._take_in(info)
-            self._remove_superfluous()
+            self._register(info)
+            self._prune()
         return info
 
     def read(self, index: int, offset: int, max_bytes: int) -> tuple[bytes, int]:
-        """Return (bytes from `offset` on, size of the file), or (b"", 0) without such a snapshot. Index 0: the newest.
+        """Return up to `max_bytes` at `offset` and the file size, or (b"", 0) if the snapshot does not exist.
 
-        A reader can finish reading a file that has been removed meanwhile. Raises `SyncFailed`.
+        Index 0 selects the newest snapshot. A transfer in progress can continue after its file has been removed. Raises
+        `SyncFailed` on a disk error.
         """
         self._guard.check()
         index = index or max(self._valid, default=0)
         with self._guard("reading", self._path(index)):
-            reading = self._readings.pop(index, None) or self._open_reading(index)
-            if reading is None:
+            file = self._open_files.pop(index, None) or self._open_file(index)
+            if file is None:
                 return b"", 0
-            self._readings[index] = reading
-            reading.used = True
-            if offset >= reading.size:  # an offset sent by a client may be too large for the operating system
-                return b"", reading.size
-            return self._disk.read(reading.handle, offset, max_bytes), reading.size
+            self._open_files[index] = file
+            file.used = True
+            if offset >= file.size:  # an offset sent by a client may be too large for the operating system
+                return b"", file.size
+            return self._disk.read(file.handle, offset, max_bytes), file.size
 
     def close(self) -> None:
-        """Close the files. Unfinished ones are removed at the next start. May be called again."""
-        self._guard.ended = self._guard.ended or "closed"
+        """Close the files. Unfinished ones are removed at the next start. This is idempotent."""
+        self._guard.stop_reason = self._guard.stop_reason or "closed"
         for unfinished in self._unfinished.values():
             self._disk.close(unfinished.handle)
-        for reading in self._readings.values():
-            self._disk.close(reading.handle)
+        for file in self._open_files.values():
+            self._disk.close(file.handle)
         self._unfinished.clear()
-        self._readings.clear()
+        self._open_files.clear()
 
     # --- finished files
 
@@ -225,7 +224,7 @@ class SnapshotStore:
             try:
                 self._valid[index] = self._check(index, on_progress)
             except CorruptSnapshot as error:
-                self.damaged.append(f"{self._path(index)}: {error}: it is not used")
+                self.damaged.append(f"{self._path(index)}: {error}: ignoring this file")
             except UnsupportedVersion as error:
                 raise UnsupportedVersion(f"{self._path(index)}: {error}") from error
             self._unchecked.pop()
@@ -244,23 +243,22 @@ class SnapshotStore:
             self._disk.close(handle)
         if on_progress is not None:
             on_progress(size, size)
-        return _whole(parser, index, size)
+        return _complete_info(parser, index, size)
 
-    def _take_in(self, info: SnapshotInfo) -> None:
-        """Note a file that has got its final name.
+    def _register(self, info: SnapshotInfo) -> None:
+        """Register a snapshot that has been renamed to its final name.
 
-        If it replaces a file that is being read, the readers go on in the new one: snapshots of equal states have equal
-        bytes.
+        If it replaces a file being read, readers continue in the new one, because equal states have identical bytes.
         """
         index = info.header.index
         self._valid[index] = info
         with suppress(ValueError):
             self._unchecked.remove(index)
-        replaced = self._readings.pop(index, None)
+        replaced = self._open_files.pop(index, None)
         if replaced is not None:
             self._disk.close(replaced.handle)
 
-    def _remove_superfluous(self) -> None:
+    def _prune(self) -> None:
         """Remove all but the newest valid snapshots, and close files that have not been read for a while."""
         self._check_until(KEPT_SNAPSHOTS, None)
         kept = sorted(self._valid, reverse=True)[:KEPT_SNAPSHOTS]
@@ -269,18 +267,18 @@ class SnapshotStore:
                 self._disk.unlink(os.path.join(self._directory, name))
         self._valid = {index: self._valid[index] for index in kept}
         self._unchecked = []
-        idle = [index for index, reading in self._readings.items() if not reading.used]
-        removed = [index for index in self._readings if index not in kept and index not in idle]
+        idle = [index for index, file in self._open_files.items() if not file.used]
+        removed = [index for index in self._open_files if index not in kept and index not in idle]
         for index in idle + removed[:-KEPT_SNAPSHOTS]:
-            self._disk.close(self._readings.pop(index).handle)
-        for reading in self._readings.values():
-            reading.used = False
+            self._disk.close(self._open_files.pop(index).handle)
+        for file in self._open_files.values():
+            file.used = False
 
-    def _open_reading(self, index: int) -> _Reading | None:
+    def _open_file(self, index: int) -> _OpenFile | None:
         if index in self._unchecked:
             self._check_until(KEPT_SNAPSHOTS, None)
         info = self._valid.get(index)
-        return None if info is None else _Reading(self._disk.open(self._path(index)), info.size)
+        return None if info is None else _OpenFile(self._disk.open(self._path(index)), info.size)
 
     # --- unfinished files
 
@@ -292,7 +290,7 @@ class SnapshotStore:
         return unfinished
 
     def _sync(self, kind: Kind, unfinished: _Unfinished) -> None:
-        """Sync an unfinished file. Only one from the leader stays in the page cache, because it is loaded soon."""
+        """Sync an unfinished file. A received snapshot stays in the page cache, because it is about to be loaded."""
         self._disk.sync(unfinished.handle)
         unfinished.unsynced = 0
         if kind == "local":
@@ -306,11 +304,13 @@ class SnapshotStore:
             self._disk.unlink(unfinished.path)
 
     @contextmanager
-    def _dropping(self, kind: Kind, doing: str, path: str) -> Iterator[None]:
-        """Guard work on an unfinished file, and remove the file if it is damaged or the disk is full. Even if the sync
-        finds the disk full, it can be given up, because no acknowledgement depends on it."""
+    def _drop_on_error(self, kind: Kind, doing: str, path: str) -> Iterator[None]:
+        """Guard an operation on an unfinished file, removing the file if it is corrupt or the disk is full.
+
+        Even a sync that fails on a full disk is recoverable here, because no acknowledgment depends on the file.
+        """
         try:
-            with self._guard(doing, path, "no snapshot was made"):
+            with self._guard(doing, path, "no snapshot was written"):
                 yield
         except (CorruptSnapshot, UnsupportedVersion, DiskFull):
             with self._guard("removing", self._directory):
@@ -318,13 +318,13 @@ class SnapshotStore:
             raise
 
 
-def _whole(parser: SnapshotParser, index: int, size: int) -> SnapshotInfo:
+def _complete_info(parser: SnapshotParser, index: int, size: int) -> SnapshotInfo:
     """Return the info of a file whose `size` bytes were parsed. Raises `CorruptSnapshot` if it is incomplete."""
     header = parser.header
     if header is None or not parser.complete:
-        raise CorruptSnapshot(f"snapshot stops after {size} bytes, before its end")
+        raise CorruptSnapshot(f"the snapshot is truncated after {size} bytes")
     if header.index != index:
-        raise CorruptSnapshot(f"snapshot of index {header.index} under the name of {index}")
+        raise CorruptSnapshot(f"the snapshot has index {header.index}, but its file name says {index}")
     return SnapshotInfo(header, size)
 
 

@@ -1,7 +1,7 @@
-"""Refused commands leave the same state in every version of zraft, for sessions keep the answers, texts included.
+"""Rejected commands must produce the same state in every version, because sessions cache their error messages.
 
-The texts and hashes are those of the first release. If a test here is red, take the change of a text, a limit or a
-check back; `zraft/statemachine/limits.py` says why. Never adjust what is expected.
+The messages and hashes are pinned to released versions. If a test here fails, revert the change to the message, limit
+or check; `zraft/statemachine/limits.py` explains why. Never update the expected values.
 """
 
 from hashlib import blake2b
@@ -9,14 +9,14 @@ from random import Random
 
 import msgpack
 
-from tests.unit.statemachine.any_commands import Draw
-from zraft.statemachine.write_set import Together
+from tests.unit.statemachine.random_commands import Draw
+from zraft.statemachine.write_set import AtomicChanges
 
 SET, DELETE, CAS, BATCH = 3, 4, 5, 6
 KEY, VALUE = b"k" * 4096, b"v" * (1 << 20)
 
 KNOWN = "1 (OPEN_SESSION), 2 (CLOSE_SESSION), 3 (SET), 4 (DELETE), 5 (CAS), 6 (BATCH)"
-KEPT = [
+CACHED = [
     ([0], f"unknown command 0; known are {KNOWN}"),
     ([7, b"k"], f"unknown command 7; known are {KNOWN}"),
     ([-1], f"unknown command -1; known are {KNOWN}"),
@@ -41,9 +41,9 @@ KEPT = [
     ([CAS, b"k", None, None], "value must be bytes, not NoneType"),
     ([CAS, b"k", None, VALUE + b"v"], "value has 1048577 bytes; the limit is 1048576"),
 ]
-"""What comes after [session, number, acknowledged], and the text of the answer that the session keeps."""
+"""The fields after [session, number, acknowledged], and the error message that the session caches."""
 
-NOT_KEPT = [
+NOT_CACHED = [
     ([], "a command has at least 4 fields (session, number, acknowledged, op), not 0"),
     ([-1, 1, 0, SET], "session must be an integer from 0 to 18446744073709551615"),
     ([1, True, 0, SET], "number must be an integer from 0 to 18446744073709551615"),
@@ -57,41 +57,41 @@ NOT_KEPT = [
     ([1, 500, 0, BATCH, [[7, b"k"]]], "a batch takes SET, DELETE and CAS alone"),
     ([1, 2**64 - 1, 0, BATCH, [[DELETE, b"k"]] * 2], "numbers must be at most 18446744073709551615"),
 ]
-"""Commands that cannot be assigned to a session or one of its numbers; no state depends on their texts."""
+"""Commands with an invalid envelope, whose error messages are not cached in any session."""
 
 
-def refuse_all(driver, monkeypatch):
-    """A log with every kind of refusal, and with commands that are just within the limits."""
+def apply_rejections(driver, monkeypatch):
+    """Apply every kind of rejected command, and commands that are just within the limits."""
 
     def send(*fields):
         return driver.raw(msgpack.packb(fields))
 
     first, second = driver.open(), driver.open()
-    for number, (fields, text) in enumerate(KEPT, start=1):
+    for number, (fields, text) in enumerate(CACHED, start=1):
         assert send(first, number, 0, *fields) == (2, text)
-    for fields, text in NOT_KEPT:
+    for fields, text in NOT_CACHED:
         assert send(*fields) == (2, text)
     assert send(first, 500, 0, BATCH, [[DELETE, b"k"]] * 257)[0] == 2, "too many commands"
     assert send(second, 1, 0, SET, KEY, VALUE) == (0, 1)
 
-    commands = [fields for fields, _ in KEPT if fields[0] in (SET, DELETE, CAS)]
+    commands = [fields for fields, _ in CACHED if fields[0] in (SET, DELETE, CAS)]
     others = [[CAS, KEY, VALUE, b""], *[[DELETE, b"k"]] * (255 - len(commands))]
     _, answers = send(second, 2, 0, BATCH, commands + others)
     assert [msgpack.unpackb(answer)[0] for answer in answers] == [2] * len(commands) + [0] * len(others)
 
     with monkeypatch.context() as patch:
-        patch.delattr(Together, "delete")
+        patch.delattr(AtomicChanges, "delete")
         assert send(first, 100, 0, DELETE, b"k") == (2, "the command failed: AttributeError")
     assert send(first, 101, 2, DELETE, b"k")[0] == 0
     assert send(first, 2, 0, DELETE, b"k") == (3,), "already answered"
 
 
-def test_refused_commands_leave_the_state_that_they_always_left(driver, monkeypatch):
-    refuse_all(driver, monkeypatch)
+def test_state_hash_after_rejections_is_pinned(driver, monkeypatch):
+    apply_rejections(driver, monkeypatch)
     assert driver.machine.state_hash == "ecc10e61a1cf3994"
 
 
-def test_the_limits_of_sessions_are_where_they_always_were(driver):
+def test_session_limits_are_pinned(driver):
     session = driver.open()
     for first in range(1, 8192, 256):
         driver.raw(msgpack.packb([session, first, 0, BATCH, [[DELETE, b"k"]] * 256]))
@@ -100,25 +100,25 @@ def test_the_limits_of_sessions_are_where_they_always_were(driver):
     driver.time_ms += 15 * 60 * 1000 - 1
     for _ in range(9_999):
         last = driver.open()
-    assert driver.raw(msgpack.packb([session, 8193, 1, DELETE, b"k"])) == (1,), "the oldest had to go"
+    assert driver.raw(msgpack.packb([session, 8193, 1, DELETE, b"k"])) == (1,), "the oldest session was evicted"
     driver.time_ms += 1
     assert driver.raw(msgpack.packb([second, 1, 0, DELETE, b"k"])) == (1,), "not used for 15 minutes"
     assert driver.raw(msgpack.packb([last, 1, 0, DELETE, b"k"]))[0] == 0
     assert driver.machine.state_hash == "8b1821d35e068d54"
 
 
-def test_a_snapshot_of_this_state_has_the_bytes_that_it_always_had(driver, monkeypatch):
-    """A follower that is sent a snapshot goes on with the same bytes of the next leader, whatever version that runs."""
-    refuse_all(driver, monkeypatch)
+def test_snapshot_bytes_are_pinned(driver, monkeypatch):
+    """A follower resumes a snapshot transfer from a new leader, which may run a different version."""
+    apply_rejections(driver, monkeypatch)
     session = driver.open()
     for number in range(1, 1000):
         driver.set(session, number, b"%d" % (number % 700), b"%d" % number * 2000, acknowledged=number // 2)
-    for number in range(1000, 1010):  # of which only a part counts when it is decided how much history is saved
+    for number in range(1000, 1010):  # these exceed MAX_WEIGHT, which affects how much history is saved
         driver.set(session, number, b"%d" % number, bytes(200_000), acknowledged=number // 2)
     frozen = driver.machine.freeze()
     hasher = blake2b(digest_size=8)
-    while piece := frozen.next_chunk():
-        hasher.update(piece)
+    while chunk := frozen.next_chunk():
+        hasher.update(chunk)
     assert hasher.hexdigest() == "c093330f451f2fa3"
 
 
@@ -128,7 +128,7 @@ TRANSACTION, GRANT, RENEW, REVOKE, FORGET = 7, 8, 9, 10, 11
 SHAPE = "a transaction takes [comparison, ...], [operation, ...], [operation, ...]"
 READS = "a read takes start, end or nil, limit or nil, order, descending, keys_only, [condition, ...]"
 LEASES = "a lease is an integer from -9223372036854775808 to 9223372036854775807"
-LEVEL_2_KEPT = [
+LEVEL_2_CACHED = [
     ([12], "unknown command 12"),
     ([TRANSACTION], SHAPE),
     ([TRANSACTION, [], [], 7], SHAPE),
@@ -171,21 +171,21 @@ LEVEL_2_KEPT = [
 ]
 
 
-def test_refused_commands_of_level_2_leave_the_state_that_they_always_left(driver):
-    """And what is refused at level 1 is refused at level 2 in the same words, but for the list of commands."""
+def test_state_hash_after_level_2_rejections_is_pinned(driver):
+    """Level 1 rejections keep their messages at level 2, except for the list of known commands."""
     driver.skip(level=2)
     session = driver.open()
-    level_1 = [(fields, text) for fields, text in KEPT if "unknown command" not in text]
-    for number, (fields, text) in enumerate([*level_1, *LEVEL_2_KEPT], start=1):
+    level_1 = [(fields, text) for fields, text in CACHED if "unknown command" not in text]
+    for number, (fields, text) in enumerate([*level_1, *LEVEL_2_CACHED], start=1):
         assert driver.raw(msgpack.packb([session, number, 0, *fields])) == (2, text)
-    batched = [fields for fields, _ in LEVEL_2_KEPT if fields[0] < 12]
+    batched = [fields for fields, _ in LEVEL_2_CACHED if fields[0] < 12]
     _, answers = driver.raw(msgpack.packb([session, 100, 0, BATCH, batched]))
     assert {msgpack.unpackb(answer)[0] for answer in answers} == {2}
     assert driver.raw(msgpack.packb([session, 200, 0, BATCH, [[12]]]))[0] == 2
     assert driver.machine.state_hash == "2ef4296ef751dd1d"
 
 
-def test_any_commands_of_level_2_lead_to_the_state_and_snapshot_that_they_always_did(driver):
+def test_state_and_snapshot_after_random_level_2_commands_are_pinned(driver):
     driver.skip(level=2)
     session = driver.open()
     codes = set()
@@ -196,6 +196,6 @@ def test_any_commands_of_level_2_lead_to_the_state_and_snapshot_that_they_always
     assert codes == {0, 5, 7, 8, 9}
     frozen = driver.machine.freeze()
     hasher = blake2b(digest_size=8)
-    while piece := frozen.next_chunk():
-        hasher.update(piece)
+    while chunk := frozen.next_chunk():
+        hasher.update(chunk)
     assert (driver.machine.state_hash, hasher.hexdigest()) == ("26b84367c49372dc", "7b7a171122d9045d")

@@ -1,11 +1,11 @@
-"""The state of one moment, serialized in pieces while entries are applied."""
+"""Encoding a point-in-time snapshot in chunks while entries are applied."""
 
 import tracemalloc
 from hashlib import blake2b
 
 import pytest
 
-from tests.unit.statemachine.statemachine_driver import Driver, drain
+from tests.unit.statemachine.driver import Driver, drain
 from zraft.errors import ImpossibleState
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import (
@@ -37,18 +37,18 @@ def filled(keys, value=b"v"):
 
 
 def expected_of(driver, max_bytes=64 * 1024):
-    """The pieces of an undisturbed machine that was fed the same log."""
+    """Return the snapshot chunks of an idle machine that applied the same log."""
     return drain(driver.replayed().freeze(), max_bytes)
 
 
-def test_the_empty_state_is_a_head_and_an_end():
+def test_empty_state_has_only_head_and_end_chunks():
     machine = StateMachine()
     head, end = drain(machine.freeze())
     assert decode_chunk(head) == (HEAD, 3, 0, 0, 0, 0, 0, 0)
     assert decode_chunk(end) == (END, machine.state_hash)
 
 
-def test_the_layout_is_the_documented_one():
+def test_chunk_layout_matches_the_documentation():
     driver = Driver()
     session = driver.open()
     driver.set(session, 1, b"b", b"one")
@@ -69,13 +69,13 @@ def test_the_layout_is_the_documented_one():
     assert end == (END, driver.machine.state_hash)
 
 
-def test_the_layout_of_a_record_is_the_documented_one():
+def test_record_layout_matches_the_documentation():
     record = make_record(b"key", b"value", 1, 3, 2)
     fields = b"\3\0\0\0" + b"".join(number.to_bytes(8, "little") for number in (1, 3, 2))
     assert record == blake2b(fields + b"keyvalue", digest_size=8).digest() + fields + b"value"
 
 
-def test_a_piece_has_so_many_rows_and_bytes_at_most_but_at_least_one_row():
+def test_chunks_respect_row_and_byte_limits_but_are_never_empty():
     driver = filled(2 * MAX_CHUNK_ROWS + 1)
     rows = [len(decode_chunk(chunk)[1]) for chunk in drain(driver.machine.freeze())[1:-1]]
     assert rows[:4] == [MAX_CHUNK_ROWS, MAX_CHUNK_ROWS, 1, 2], "keys, and a session with an answer"
@@ -84,7 +84,7 @@ def test_a_piece_has_so_many_rows_and_bytes_at_most_but_at_least_one_row():
     assert single == [1] * (2 * (2 * MAX_CHUNK_ROWS + 1) + 1), "keys one by one, the session, and changes"
 
 
-def test_no_piece_is_larger_than_one_may_be_whatever_is_asked_for():
+def test_chunks_never_exceed_max_chunk_bytes():
     driver = Driver()
     session = driver.open()
     for number in range(1, 10):
@@ -95,41 +95,41 @@ def test_no_piece_is_larger_than_one_may_be_whatever_is_asked_for():
         assert sum(len(decode_chunk(chunk)[1]) for chunk in chunks if decode_chunk(chunk)[0] == KEYS) == 9
 
 
-def test_the_answers_of_one_session_may_take_several_pieces():
+def test_cached_results_of_one_session_may_span_chunks():
     driver = Driver()
     first, second = driver.open(), driver.open()
     for number in range(MAX_UNANSWERED, 0, -1):
         driver.command(second, number, 0, Op.DELETE, b"absent")
     driver.command(first, 1, 0, Op.DELETE, b"absent")
-    pieces = [decode_chunk(chunk)[1] for chunk in drain(driver.machine.freeze(), 1 << 20)[1:-1]]
-    assert {len(piece) for piece in pieces[:-1]} == {MAX_CHUNK_ROWS}
-    rows = [row for piece in pieces for row in piece]
+    chunks = [decode_chunk(chunk)[1] for chunk in drain(driver.machine.freeze(), 1 << 20)[1:-1]]
+    assert {len(chunk) for chunk in chunks[:-1]} == {MAX_CHUNK_ROWS}
+    rows = [row for chunk in chunks for row in chunk]
     assert [row[0] for row in rows] == [first, 1, second, *range(1, MAX_UNANSWERED + 1)]
 
 
 @pytest.mark.parametrize("first_bytes", [1, 64 * 1024])
-def test_keys_created_ahead_are_passed_by_in_few_looks(monkeypatch, first_bytes):
-    """However small the piece before was, and however little the present one lacks: the node waits meanwhile."""
+def test_keys_created_during_a_snapshot_are_skipped_in_few_scans(monkeypatch, first_bytes):
+    """Scanning blocks the node, so it must stay fast after a tiny chunk or when the current one is nearly full."""
     driver = filled(600)
     frozen = driver.machine.freeze()
     for _ in range(2):
         frozen.next_chunk(first_bytes)
     for number in range(601, 20_601):
         driver.set(1, number, b"key 00511 %05d" % number, b"new", acknowledged=number - 1)
-    looks = []
-    look_further = FrozenKeys._look_further
+    scans = []
+    scan_ahead = FrozenKeys._scan_ahead
 
     def counted(self, keys, records, count):
-        looks.append(count)
-        look_further(self, keys, records, count)
+        scans.append(count)
+        scan_ahead(self, keys, records, count)
 
-    monkeypatch.setattr(FrozenKeys, "_look_further", counted)
+    monkeypatch.setattr(FrozenKeys, "_scan_ahead", counted)
     while frozen.next_chunk() is not None:
         pass
-    assert len(looks) < 20_000 / MAX_CHUNK_ROWS + 20, len(looks)
+    assert len(scans) < 20_000 / MAX_CHUNK_ROWS + 20, len(scans)
 
 
-def test_what_happens_to_sessions_during_the_freeze_is_not_in_it(monkeypatch):
+def test_snapshot_excludes_concurrent_session_changes(monkeypatch):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 3)
 
     def use(driver, session):
@@ -143,7 +143,7 @@ def test_what_happens_to_sessions_during_the_freeze_is_not_in_it(monkeypatch):
         use(driver, session)
         driver.command(session, 11, 0, Op.CLOSE_SESSION)
 
-    def push_out(driver, session):
+    def evict(driver, session):
         for _ in range(session):
             driver.open()
 
@@ -151,7 +151,7 @@ def test_what_happens_to_sessions_during_the_freeze_is_not_in_it(monkeypatch):
         driver.time_ms += SESSION_TIMEOUT_MS
         driver.skip()
 
-    for change in (use, close, use_and_close, push_out, expire):
+    for change in (use, close, use_and_close, evict, expire):
         for when in range(13):
             for which in (1, 2, 3):
                 driver = Driver()
@@ -166,7 +166,7 @@ def test_what_happens_to_sessions_during_the_freeze_is_not_in_it(monkeypatch):
                 assert driver.machine.state_hash == driver.replayed().state_hash
 
 
-def test_one_freeze_at_a_time_until_it_is_done_or_released():
+def test_only_one_snapshot_can_be_in_progress():
     driver = filled(3)
     frozen = driver.machine.freeze()
     with pytest.raises(ImpossibleState, match="frozen twice"):
@@ -177,10 +177,10 @@ def test_one_freeze_at_a_time_until_it_is_done_or_released():
     second = driver.machine.freeze()
     frozen.release()
     driver.set(1, 4, b"key 00003", b"late")
-    assert len(drain(second)) == 5, "the release of one that was over does nothing to the next"
+    assert len(drain(second)) == 5, "releasing a finished encoder does not affect the next"
 
 
-def test_nothing_comes_out_of_a_released_one_and_the_next_is_untouched_by_it():
+def test_released_encoder_is_unusable_and_does_not_affect_the_next():
     driver = filled(3)
     frozen = driver.machine.freeze()
     frozen.next_chunk()
@@ -207,7 +207,7 @@ def test_a_machine_is_discarded_in_slices():
     assert frozen.is_over
 
 
-def test_discarding_counts_answers_too():
+def test_discarding_counts_cached_results():
     driver = Driver()
     for session in (driver.open(), driver.open(), driver.open()):
         for number in range(1, 100):
@@ -218,7 +218,7 @@ def test_discarding_counts_answers_too():
     assert driver.machine.session_count == 0
 
 
-def test_large_values_are_not_copied_to_learn_their_size(user):
+def test_large_values_are_not_copied_to_measure_them(user):
     value = bytes(MAX_VALUE_BYTES)
     for number in range(24):
         user.do(Op.SET, b"%02d" % number, value)
@@ -228,7 +228,7 @@ def test_large_values_are_not_copied_to_learn_their_size(user):
         frozen = user.machine.freeze()
         assert decode_chunk(frozen.next_chunk())[0] == HEAD
         assert decode_chunk(frozen.next_chunk())[0] == KEYS
-        assert tracemalloc.get_traced_memory()[1] < 12 * MAX_VALUE_BYTES, "one piece with one value"
+        assert tracemalloc.get_traced_memory()[1] < 12 * MAX_VALUE_BYTES, "one chunk with one value"
         frozen.release()
         tracemalloc.reset_peak()
         user.raw(pack_batch(user.session, user.number + 1, user.number, deletions))

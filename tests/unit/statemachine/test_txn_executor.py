@@ -1,8 +1,8 @@
-"""Transactions, as their users see them. `test_naive_model` has all the combinations."""
+"""Transaction semantics and limits. `test_naive_model` covers combinations with other commands."""
 
 import pytest
 
-from tests.unit.statemachine.statemachine_driver import one
+from tests.unit.statemachine.driver import one
 from zraft.statemachine.codec import CodecError, Op, Query, ResultCode, decode_result, pack_batch
 from zraft.statemachine.limits import MAX_CHANGED_KEYS, MAX_VALUE_BYTES
 from zraft.statemachine.txn_schema import (
@@ -18,7 +18,7 @@ from zraft.statemachine.txn_schema import (
 )
 
 
-def test_all_of_one_branch_happens_in_one_revision(user):
+def test_branch_is_applied_atomically_in_one_revision(user):
     assert user.transact([], (Put(b"stock", b"1"), Put(b"other", b""))) == (0, 2, True, ((None,), (None,)))
     buy = (Put(b"order", b"alice"), Delete(*one(b"stock"), previous=True))
     in_stock = [Comparison(*one(b"stock"), Field.VALUE, Operator.EQUAL, b"1")]
@@ -30,8 +30,8 @@ def test_all_of_one_branch_happens_in_one_revision(user):
     assert changes == ((b"order", b"alice", 3, 3, 1, 0, None), (b"stock", None, 3, 0, 0, 0, None))
 
 
-def test_what_was_read_of_a_range_is_still_all_that_there_is(user):
-    """No key was changed or added, and as many are there: so none is gone, either."""
+def test_count_and_mod_revision_comparisons_detect_a_changed_range(user):
+    """The mod revision reveals changed and added keys, and the count reveals deleted ones."""
     user.transact([], (Put(b"a", b"1"), Put(b"b", b"2")))
     same = [
         Comparison(b"", None, Field.MOD_REVISION, Operator.LESS, 3),
@@ -42,9 +42,9 @@ def test_what_was_read_of_a_range_is_still_all_that_there_is(user):
     assert not user.transact(same, ())[2]
 
 
-def test_an_error_undoes_all_of_it_and_nothing_else_of_its_batch(user):
-    spoilt = fields_of_transaction(Transaction((), (Put(b"a", b"2"), Delete(b"b", None), Put(b"0", None)), ()))
-    batch = [(Op.SET, b"a", b"1"), (Op.SET, b"b", b""), (Op.TRANSACTION, *spoilt), (Op.DELETE, b"b")]
+def test_failed_transaction_is_rolled_back_without_affecting_its_batch(user):
+    failing = fields_of_transaction(Transaction((), (Put(b"a", b"2"), Delete(b"b", None), Put(b"0", None)), ()))
+    batch = [(Op.SET, b"a", b"1"), (Op.SET, b"b", b""), (Op.TRANSACTION, *failing), (Op.DELETE, b"b")]
     _, answers = user.raw(pack_batch(user.session, 1, 0, batch))
     assert list(map(decode_result, answers)) == [(0, 2), (0, 3), (ResultCode.KEY_UNKNOWN, b"0"), (0, True, 4)]
     assert user.values() == {b"a": b"1"}
@@ -72,14 +72,14 @@ def test_no_key_is_put_twice_or_put_and_deleted_in_one_branch(operations):
 
 
 def fill(user, count):
-    """So many keys, 000000, 000001, ..."""
+    """Create `count` keys named 000000, 000001 and so on."""
     for first in range(0, count, 256):
         sets = [(Op.SET, b"%06d" % number, b"") for number in range(first, min(count, first + 256))]
         user.raw(pack_batch(user.session, user.number + 1, user.number, sets))
         user.number += len(sets)
 
 
-def test_one_command_deletes_so_many_keys_and_no_more(user):
+def test_number_of_keys_changed_by_one_command_is_limited(user):
     fill(user, MAX_CHANGED_KEYS + 1)
     state = user.machine.state_hash, user.machine.revision
     code, text = user.transact([], (Put(b"x", b""), Delete(b"0", b"1")))
@@ -89,7 +89,7 @@ def test_one_command_deletes_so_many_keys_and_no_more(user):
     assert user.machine.key_count == 1
 
 
-def test_what_others_of_a_batch_left_no_room_for_is_to_be_sent_again(user):
+def test_transaction_can_be_retried_if_its_batch_exhausted_the_budget(user):
     fill(user, MAX_CHANGED_KEYS + 10)
     first, second = (
         (Op.TRANSACTION, *fields_of_transaction(Transaction((), (Delete(start, end),), ())))
@@ -102,7 +102,7 @@ def test_what_others_of_a_batch_left_no_room_for_is_to_be_sent_again(user):
     assert again[3] == ((106, ()),)
 
 
-def test_changes_are_limited_in_bytes_before_and_after(user):
+def test_replaced_records_count_toward_the_byte_limit(user):
     value = bytes(MAX_VALUE_BYTES)
     for key in (b"a", b"b", b"c", b"d"):
         user.do(Op.SET, key, value)
@@ -110,7 +110,7 @@ def test_changes_are_limited_in_bytes_before_and_after(user):
     assert user.transact([], (Delete(b"a", b"d"),))[0] == ResultCode.OK
 
 
-def test_answers_of_transactions_are_limited_and_those_that_wait_too(user):
+def test_transaction_results_and_cached_results_are_limited_in_size(user):
     value = bytes(MAX_VALUE_BYTES)
     for key in (b"a", b"b", b"c", b"d"):
         user.do(Op.SET, key, value)
@@ -126,7 +126,7 @@ def test_answers_of_transactions_are_limited_and_those_that_wait_too(user):
     assert user.command(user.session, unanswered + 3, unanswered + 2, Op.TRANSACTION, *read)[0] == ResultCode.OK
 
 
-def test_a_sorted_read_that_does_not_fit_into_an_answer_says_so(user):
+def test_sorted_read_that_exceeds_one_response_is_rejected(user):
     for key in (b"a", b"b"):
         user.do(Op.SET, key, bytes(1_000))
     read = b"", None, None, Field.VERSION
@@ -136,7 +136,7 @@ def test_a_sorted_read_that_does_not_fit_into_an_answer_says_so(user):
     assert text == "a read sorted by another field than the key must fit into one answer: it needs a limit"
 
 
-def test_a_transaction_that_nobody_can_have_meant_is_refused_at_any_depth():
+def test_nesting_depth_and_operation_count_are_limited():
     deep = Transaction((), (), ())
     for _ in range(7):
         deep = Transaction((), (deep,), ())

@@ -1,4 +1,4 @@
-"""Each call of the snapshot store, on the real disk where that matters."""
+"""The `SnapshotStore` API, on a real disk where that matters."""
 
 import os
 import subprocess
@@ -26,7 +26,7 @@ from zraft.storage.snapshots.store import MAX_INDEX, SYNC_EVERY_BYTES, VERIFY_BY
 
 
 def changed(disk, index, offset, data):
-    """Return a copy of the disk with other bytes in one snapshot."""
+    """Return a copy of the disk with `data` written at `offset` of one snapshot."""
     copy = disk.image().after_crash("kept")
     inode = copy.names[path_of(index)]
     inode.view[offset : offset + len(data)] = data
@@ -45,7 +45,7 @@ def disk():
     return disk
 
 
-def test_first_start_makes_the_directory_and_finds_nothing(tmp_path):
+def test_first_open_creates_an_empty_directory(tmp_path):
     store = SnapshotStore.open(RealDisk(), str(tmp_path / "deep" / "data"))
     assert (store.newest, store.older, store.damaged) == (None, None, [])
     assert store.read(0, 0, 100) == (b"", 0)
@@ -68,7 +68,7 @@ def test_snapshots_survive_closing_and_the_two_newest_are_kept(tmp_path):
     store.close()
 
 
-def test_read_gives_pieces_and_the_size(disk):
+def test_read_returns_a_byte_range_and_the_file_size(disk):
     store = open_store(disk)
     data = bytes_of(20)
     assert store.read(0, 0, 50) == (data[:50], len(data))
@@ -77,7 +77,7 @@ def test_read_gives_pieces_and_the_size(disk):
     assert store.read(11, 0, 50) == (b"", 0)
 
 
-def test_readers_of_a_replaced_snapshot_go_on_in_the_new_one(disk):
+def test_readers_of_a_replaced_snapshot_continue_in_the_new_one(disk):
     store = open_store(disk)
     start, size = store.read(20, 0, 300)
     put(store, 20)
@@ -87,7 +87,7 @@ def test_readers_of_a_replaced_snapshot_go_on_in_the_new_one(disk):
     assert not disk.handles
 
 
-def test_every_damaged_byte_is_found_and_the_older_one_is_taken(disk):
+def test_any_corrupt_byte_falls_back_to_the_older_snapshot(disk):
     for offset in range(len(bytes_of(20))):
         flipped = bytes([bytes_of(20)[offset] ^ 1 << offset % 8])
         store = open_store(changed(disk, 20, offset, flipped))
@@ -98,17 +98,17 @@ def test_every_damaged_byte_is_found_and_the_older_one_is_taken(disk):
         assert store.read(20, 0, 10) == (b"", 0)
 
 
-def test_every_torn_length_is_found(disk):
+def test_truncation_at_any_length_is_detected(disk):
     for length in range(len(bytes_of(20))):
         copy = disk.image().after_crash("kept")
         del copy.names[path_of(20)].view[length:]
         store = open_store(copy)
         assert store.newest == info_of(10)
-        assert store.damaged == [f"{path_of(20)}: snapshot stops after {length} bytes, before its end: it is not used"]
+        assert store.damaged == [f"{path_of(20)}: the snapshot is truncated after {length} bytes: ignoring this file"]
     assert open_store(changed(disk, 20, len(bytes_of(20)), b"\0")).newest == info_of(10)
 
 
-def test_an_older_one_that_is_damaged_is_not_claimed(disk):
+def test_corrupt_older_snapshot_is_not_served(disk):
     store = open_store(changed(disk, 10, 90, b"damage"))
     assert (store.newest, store.damaged) == (info_of(20), [])
     assert store.read(10, 0, 10) == (b"", 0)
@@ -118,7 +118,7 @@ def test_an_older_one_that_is_damaged_is_not_claimed(disk):
     assert store.older == info_of(20)
 
 
-def test_damaged_files_are_removed_behind_the_next_snapshot(disk):
+def test_corrupt_files_are_removed_after_the_next_snapshot(disk):
     copy = changed(disk, 20, 90, b"damage")
     store = open_store(copy)
     put(store, 30)
@@ -126,7 +126,7 @@ def test_damaged_files_are_removed_behind_the_next_snapshot(disk):
     assert (store.newest, store.older) == (info_of(30), info_of(10))
 
 
-def test_all_damaged_is_like_none(disk):
+def test_store_is_empty_if_all_snapshots_are_corrupt(disk):
     store = open_store(changed(changed(disk, 20, 90, b"damage"), 10, 90, b"damage"))
     assert store.newest is None
     assert [line.split(":")[0] for line in store.damaged] == [path_of(20), path_of(10)]
@@ -134,15 +134,15 @@ def test_all_damaged_is_like_none(disk):
     assert store.newest == info_of(5)
 
 
-def test_file_under_the_name_of_another_is_not_taken(disk):
+def test_file_whose_name_does_not_match_its_index_is_ignored(disk):
     disk.rename(path_of(20), path_of(30))
     store = open_store(disk)
     assert store.newest == info_of(10)
-    assert store.damaged == [f"{path_of(30)}: snapshot of index 20 under the name of 30: it is not used"]
+    assert store.damaged == [f"{path_of(30)}: the snapshot has index 20, but its file name says 30: ignoring this file"]
 
 
-def test_file_of_a_newer_version_is_refused_in_words(disk):
-    """This is not damage. To use the older snapshot would throw away what the newer version of zraft has stored."""
+def test_newer_format_raises_a_clear_error(disk):
+    """Falling back to the older snapshot would discard data stored by the newer version."""
     preamble = b"zraftsnp\x02\0\0\0"
     newer = preamble + crc32(preamble).to_bytes(4, "little")
     copy = changed(disk, 20, 0, newer)
@@ -151,7 +151,7 @@ def test_file_of_a_newer_version_is_refused_in_words(disk):
     assert not copy.handles
 
 
-def test_other_names_are_left_alone(tmp_path):
+def test_unrelated_files_are_left_alone(tmp_path):
     names = ["meta", "0000000000000001.wal", "1.snapshot", "0000000000000001.snapshot.old"]
     for name in names:
         (tmp_path / name).write_bytes(b"x")
@@ -163,7 +163,7 @@ def test_other_names_are_left_alone(tmp_path):
     assert sorted(os.listdir(tmp_path)) == sorted(names + kept)
 
 
-def test_damage_on_the_way_costs_the_received_snapshot(disk):
+def test_snapshot_corrupted_in_transit_is_discarded(disk):
     store = open_store(disk)
     data = bytearray(bytes_of(30))
     data[200] ^= 1
@@ -177,7 +177,7 @@ def test_damage_on_the_way_costs_the_received_snapshot(disk):
     assert not disk.handles
 
 
-def test_snapshot_of_another_index_than_announced_is_refused(disk):
+def test_snapshot_with_an_unexpected_index_is_rejected(disk):
     store = open_store(disk)
     store.begin("received", 31)
     with pytest.raises(CorruptSnapshot, match="index 30, not 31"):
@@ -186,17 +186,17 @@ def test_snapshot_of_another_index_than_announced_is_refused(disk):
 
 
 @pytest.mark.parametrize("length", [0, 10, 200, len(bytes_of(30)) - 1])
-def test_finish_of_a_part_is_refused(disk, length):
+def test_finishing_an_incomplete_snapshot_is_rejected(disk, length):
     store = open_store(disk)
     store.begin("received", 30)
     store.write("received", bytes_of(30)[:length])
-    with pytest.raises(CorruptSnapshot, match=f"stops after {length} bytes"):
+    with pytest.raises(CorruptSnapshot, match=f"truncated after {length} bytes"):
         store.finish("received")
     assert sorted(disk.names) == [path_of(10), path_of(20)]
     assert not disk.handles
 
 
-def test_calls_that_no_owner_may_make(disk):
+def test_api_misuse_raises(disk):
     store = open_store(disk)
     for index in (0, -1, MAX_INDEX + 1):
         with pytest.raises(ImpossibleState):
@@ -210,34 +210,34 @@ def test_calls_that_no_owner_may_make(disk):
         store.read(0, 0, 1)
 
 
-def test_largest_index_has_a_name():
+def test_largest_index_fits_the_file_name():
     disk = MemoryDisk()
     put(open_store(disk), MAX_INDEX)
     assert open_store(disk).newest == info_of(MAX_INDEX)
 
 
-def test_reader_under_way_outlives_the_removal_of_its_snapshot(tmp_path):
+def test_transfer_in_progress_survives_the_removal_of_its_snapshot(tmp_path):
     store = SnapshotStore.open(RealDisk(), str(tmp_path))
     put(store, 10)
     data, size = store.read(0, 0, 100)
     for index in (20, 30, 40, 50):
         put(store, index)
-        piece, still = store.read(10, len(data), 100)
+        part, still = store.read(10, len(data), 100)
         assert still == size
-        data += piece
+        data += part
     assert not (tmp_path / "0000000000000010.snapshot").exists()
     assert data + store.read(10, len(data), size)[0] == bytes_of(10)
     store.close()
 
 
-def test_removed_files_that_nobody_reads_any_more_give_their_space_back():
+def test_idle_removed_files_are_closed():
     disk = MemoryDisk()
     store = open_store(disk)
     put(store, 10)
     store.read(10, 0, 100)
     put(store, 20)
     put(store, 30)
-    assert len(disk.handles) == 0, "nobody read 10 between 20 and 30"
+    assert len(disk.handles) == 0, "snapshot 10 was not read between 20 and 30"
     assert store.read(10, 100, 100) == (b"", 0)
 
 
@@ -255,7 +255,7 @@ def test_at_most_two_removed_files_are_kept_for_readers():
     assert not disk.handles
 
 
-def test_large_snapshots_are_synced_on_the_way_and_verified_in_pieces():
+def test_large_snapshots_are_synced_and_verified_incrementally():
     disk = MemoryDisk()
     store = open_store(disk)
     encoder = SnapshotEncoder(SnapshotHeader(7, 1, b""))
@@ -276,7 +276,7 @@ def test_large_snapshots_are_synced_on_the_way_and_verified_in_pieces():
     assert disk.operations.count("read 0000000000000007.snapshot") == 12
 
 
-def test_the_room_on_the_disk(tmp_path):
+def test_free_bytes_reports_available_space(tmp_path):
     store = SnapshotStore.open(RealDisk(), str(tmp_path))
     status = os.statvfs(tmp_path)
     assert 0 < store.free_bytes <= status.f_blocks * status.f_frsize
@@ -285,7 +285,7 @@ def test_the_room_on_the_disk(tmp_path):
 
 
 @pytest.mark.parametrize(("kind", "uncached"), [("local", 3), ("received", 0)])
-def test_only_what_somebody_reads_soon_stays_in_memory(kind, uncached):
+def test_only_received_snapshots_stay_in_the_page_cache(kind, uncached):
     disk = MemoryDisk()
     calls = []
     disk.uncache = lambda handle: calls.append(disk.operations[-1].split()[0])
@@ -300,7 +300,7 @@ def test_only_what_somebody_reads_soon_stays_in_memory(kind, uncached):
     assert calls == ["sync"] * uncached
 
 
-def test_path_that_cannot_be_a_directory_is_refused_in_one_line(tmp_path):
+def test_path_that_cannot_be_a_directory_is_rejected_in_one_line(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError) as caught:
         SnapshotStore.open(RealDisk(), str(tmp_path / "file" / "data"))
@@ -365,9 +365,9 @@ def test_any_sequence_of_calls_keeps_the_two_newest(steps):
             writing[what] = (number, 0)
         elif call == "write" and what in writing:
             index, begin = writing[what]
-            piece = bytes_of(index)[begin : begin + number]
-            assert store.write(what, piece) == begin + len(piece)
-            writing[what] = (index, begin + len(piece))
+            part = bytes_of(index)[begin : begin + number]
+            assert store.write(what, part) == begin + len(part)
+            writing[what] = (index, begin + len(part))
         elif call == "finish" and what in writing:
             index, begin = writing.pop(what)
             store.write(what, bytes_of(index)[begin:])

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from zraft.errors import ImpossibleState
 from zraft.storage import Batch, HardState
 from zraft.storage.log import format as layout
-from zraft.storage.log.index import BatchIndex, Place
+from zraft.storage.log.index import BatchIndex, BatchLocation
 from zraft.storage.log.segment import segment_numbers, segment_path
 
 IDENTITY = layout.identity_of(1234, 5)
@@ -24,7 +24,7 @@ resets = st.tuples(st.integers(1, 2**64 - 1), st.integers(0, 2**64 - 1))
 
 
 @given(st.tuples(*[st.integers(0, 2**63)] * 5), st.integers(0, 2**32 - 1), st.one_of(st.none(), hard_states))
-def test_header_comes_back(numbers, seed, hard_state):
+def test_header_round_trip(numbers, seed, hard_state):
     header = layout.SegmentHeader(*numbers[:4], seed, hard_state, numbers[4])
     block = layout.encode_header(header)
     assert len(block) == layout.HEADER_BYTES
@@ -32,7 +32,7 @@ def test_header_comes_back(numbers, seed, hard_state):
 
 
 @given(st.lists(st.one_of(hard_states, batches, resets), max_size=6))
-def test_records_come_back_with_the_sizes_foretold(records):
+def test_records_round_trip_with_the_predicted_sizes(records):
     encoder = layout.Encoder(77, 8192, 0, IDENTITY)
     sizes = []
     for record in records:
@@ -63,7 +63,7 @@ def test_records_come_back_with_the_sizes_foretold(records):
     assert seed == encoder.crc
 
 
-def test_record_is_valid_only_behind_its_predecessor_and_in_its_segment():
+def test_record_is_valid_only_after_its_predecessor_and_in_its_segment():
     encoder = layout.Encoder(1, 8192, 0, IDENTITY)
     encoder.add_batch(Batch(1, 1, 1, b"x"))
     data = b"".join(encoder.parts)
@@ -74,7 +74,7 @@ def test_record_is_valid_only_behind_its_predecessor_and_in_its_segment():
     assert layout.record_at(bytes(100), 0, IDENTITY, 0) is None
 
 
-def test_an_attempt_after_a_full_disk_chains_differently():
+def test_retry_after_a_full_disk_has_a_different_crc():
     crcs = set()
     for attempt in range(3):
         encoder = layout.Encoder(1, 8192, attempt, IDENTITY)
@@ -83,7 +83,7 @@ def test_an_attempt_after_a_full_disk_chains_differently():
     assert len(crcs) == 3
 
 
-def test_mark_is_found_in_its_segment_and_is_no_record():
+def test_end_marker_is_tied_to_its_segment_and_is_not_a_record():
     mark = layout.encode_mark(123456, IDENTITY)
     assert len(mark) == layout.MARK_BYTES
     data = bytes(72) + mark + bytes(1000)
@@ -94,11 +94,11 @@ def test_mark_is_found_in_its_segment_and_is_no_record():
         damaged[72 + bit // 8] ^= 1 << bit % 8
         assert layout.durable_claim(bytes(damaged), 0, len(data), IDENTITY) == 0
     unchained = layout.record_header_at(data, 72, IDENTITY)
-    assert unchained is not None and unchained.end > 1 << 32, "whatever it is chained to, no file is that long"
+    assert unchained is not None and unchained.end > 1 << 32, "its length exceeds any segment"
     assert layout.record_at(data, 72, IDENTITY, 0) is None
 
 
-def test_mark_is_covered_by_any_record():
+def test_any_record_fully_overwrites_the_end_marker():
     hard_state_bytes = layout.hard_state_record_bytes(HardState(1, None))
     assert min(layout.batch_record_bytes(0), hard_state_bytes, layout.RESET_RECORD_BYTES) >= layout.MARK_BYTES
 
@@ -122,10 +122,10 @@ def test_segment_names_sort_as_their_numbers():
     assert segment_numbers([*reversed(names), "lock", "meta", "spare", "1.wal", "0000000000000001.wal.old"]) == numbers
 
 
-def test_index_refuses_a_gap_and_names_the_numbers():
+def test_index_rejects_a_gap_and_reports_the_indexes():
     index = BatchIndex()
-    index.add(Place(1, 5, 1, 1, 8192, 10, 0))
+    index.add(BatchLocation(1, 5, 1, 1, 8192, 10, 0))
     with pytest.raises(ImpossibleState, match="first=7, count=1, last=5"):
-        index.add(Place(7, 1, 1, 1, 8192, 10, 0))
+        index.add(BatchLocation(7, 1, 1, 1, 8192, 10, 0))
     with pytest.raises(ImpossibleState, match="index=6, last=5"):
         index.position_of(6)

@@ -1,4 +1,4 @@
-"""The machine as the applier sees it: contiguous, atomic, deterministic, and never raising for any bytes."""
+"""Applying entries is sequential, atomic and deterministic, and no input raises an exception."""
 
 import os
 import subprocess
@@ -10,20 +10,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.unit.statemachine.statemachine_driver import Driver, drain, pieces_of
+from tests.unit.statemachine.driver import Driver, chunks_of, drain
 from zraft.errors import ImpossibleState
-from zraft.statemachine import codec
+from zraft.statemachine import codec, query_handlers, write_set
 from zraft.statemachine import machine as machine_module
-from zraft.statemachine import query_handlers as reading
-from zraft.statemachine import write_set as writes_module
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
 from zraft.statemachine.sessions import FrozenSessions, Session, Sessions
 from zraft.statemachine.store import FrozenKeys
-from zraft.statemachine.write_set import Together, WriteSet
+from zraft.statemachine.write_set import AtomicChanges, WriteSet
 
 
 @pytest.mark.parametrize("index", [-1, 0, 1, 3])
-def test_entries_are_taken_one_after_the_other(driver, index):
+def test_out_of_order_entry_raises(driver, index):
     session = driver.open()
     data = encode_command(session, 1, 0, Op.SET, b"k", b"v")
     with pytest.raises(ImpossibleState, match=f"index={index}, last_applied=1"):
@@ -33,7 +31,7 @@ def test_entries_are_taken_one_after_the_other(driver, index):
     assert (driver.machine.last_applied, driver.machine.revision) == (1, 0)
 
 
-def test_a_page_ends_before_it_exceeds_its_bytes_but_has_one_entry(driver, monkeypatch):
+def test_page_respects_max_bytes_but_has_at_least_one_entry(driver, monkeypatch):
     session = driver.open()
     for number in range(1, 6):
         driver.set(session, number, b"%d" % number, bytes(1_000))
@@ -45,12 +43,12 @@ def test_a_page_ends_before_it_exceeds_its_bytes_but_has_one_entry(driver, monke
         return len(entries)
 
     assert [page(1), page(1_900), page(2_200), page(6_000)] == [1, 1, 2, 5]
-    monkeypatch.setattr(reading, "MAX_ANSWER_BYTES", 3_500)
+    monkeypatch.setattr(query_handlers, "MAX_ANSWER_BYTES", 3_500)
     assert page(2**63) == 3
 
 
 def fail_at(call, patch, *places):
-    """Have the `call`-th call of any of the places fail; what is returned lists the calls so far."""
+    """Make call number `call` to any of `places` raise MemoryError. Returns a list that records the calls."""
     calls = []
 
     def failing(name, original):
@@ -80,8 +78,8 @@ def break_decoding(machine, patch, call):
 
 
 def break_planning(machine, patch, call):
-    places = [(WriteSet, "__init__"), (WriteSet, "set_all"), (WriteSet, "find"), (Together, "delete")]
-    return fail_at(call, patch, *places, (writes_module, "begin_digest"))
+    places = [(WriteSet, "__init__"), (WriteSet, "set_all"), (WriteSet, "find"), (AtomicChanges, "delete")]
+    return fail_at(call, patch, *places, (write_set, "begin_digest"))
 
 
 def break_order(machine, patch, call):
@@ -90,11 +88,11 @@ def break_order(machine, patch, call):
 
 
 def break_lookup(machine, patch, call):
-    return fail_at(call, patch, (Sessions, "find"), (Session, "expects"), (Session, "free_answers"))
+    return fail_at(call, patch, (Sessions, "find"), (Session, "expects"), (Session, "free_result_slots"))
 
 
 def break_keeping(machine, patch, call):
-    """What is about to change is put aside for a frozen state; it may be put aside without changing then."""
+    """Fail while preserving old data for a snapshot, which must be harmless even if the entry is not applied."""
     if machine._frozen is None:
         machine.freeze()
     return fail_at(call, patch, (FrozenKeys, "keep"), (FrozenSessions, "keep"))
@@ -109,23 +107,25 @@ CHANGES = {
     "batch of sets": [(Op.SET, b"a", b"1"), (Op.SET, b"k", b"w"), NEW_SET, (Op.SET, b"a", b"2")],
     "batch of deletions": [DELETION, (Op.DELETE, b"l")],
     "batch of all": [NEW_SET, (Op.SET, b"k", b"w"), NEW_CAS, DELETION, (Op.SET, b"k", b"back"), (Op.DELETE, b"l")],
-    "batch that orders much anew": [*((Op.SET, b"a %d" % at, b"v") for at in range(9)), (Op.DELETE, b"l"), DELETION],
+    "batch that rebuilds the key index": [
+        *((Op.SET, b"a %d" % at, b"v") for at in range(9)),
+        (Op.DELETE, b"l"),
+        DELETION,
+    ],
 }
 
 
 @pytest.mark.parametrize("breaks", BREAKS)
 @pytest.mark.parametrize("name", CHANGES)
 @pytest.mark.parametrize("keys", [0, 60], ids=["few keys", "many keys"])
-def test_state_and_index_move_together__an_exception_leaves_the_state_and_its_index_as_they_were(
-    driver, breaks, name, keys
-):
+def test_state_and_index_move_together__exception_leaves_both_unchanged(driver, breaks, name, keys):
     session = driver.open()
     driver.set(session, 1, b"k", b"v")
     driver.set(session, 2, b"l", b"v")
     for number in range(3, keys + 3):
         driver.set(session, number, b"other %d" % number, b"v", acknowledged=0)
     machine = driver.machine
-    # A time that expires nothing, an acknowledgement that forgets an answer: all of it must wait for the whole.
+    # The entry also advances log time and acknowledges a result. Neither may take effect unless all of it does.
     (op, *arguments), *more = CHANGES[name]
     if more:
         data = pack_batch(session, keys + 3, 1, CHANGES[name])
@@ -138,29 +138,29 @@ def test_state_and_index_move_together__an_exception_leaves_the_state_and_its_in
         assert set(order) == store.records.keys()
         return machine.state_hash, machine.last_applied, machine.revision, machine.key_count, order, driver.keys()
 
-    before, pieces = state(), pieces_of(driver.replayed(), 1)
+    before, chunks = state(), chunks_of(driver.replayed(), 1)
     driver.time_ms = 9_000
-    for call in range(1, 100):  # each call on the way fails once, then none
+    for call in range(1, 100):  # fail each call in turn, until the entry succeeds
         with pytest.MonkeyPatch.context() as patch:
             calls = breaks(machine, patch, call)
             try:
                 machine.apply(machine.last_applied + 1, driver.time_ms, data)
             except MemoryError:
-                assert len(calls) >= call  # more: what puts it right again
+                assert len(calls) >= call  # the rollback may make further calls
             else:
                 assert len(calls) == call - 1, f"a failure of {calls[call - 1]} was swallowed"
                 break
         assert state() == before, f"after a failure of {calls[call - 1]}, call {call} of {calls}"
     assert call > 1, "nothing was broken"
-    assert machine._frozen is None or drain(machine._frozen, 1) == pieces
+    assert machine._frozen is None or drain(machine._frozen, 1) == chunks
     driver.entries.append((driver.time_ms, data))
     assert state()[4] == sorted(machine._store.records)
     assert machine.last_applied == keys + 4
     assert machine.state_hash == driver.replayed().state_hash
 
 
-@pytest.mark.parametrize("has_others", [False, True], ids=["sets alone", "others too"])
-def test_a_command_of_a_batch_that_raises_fails_alone(driver, monkeypatch, has_others):
+@pytest.mark.parametrize("has_others", [False, True], ids=["only sets", "mixed"])
+def test_exception_in_a_batch_fails_only_its_command(driver, monkeypatch, has_others):
     session = driver.open()
     commands = [(Op.SET, b"a", b"1"), (Op.SET, b"b", b"2"), (Op.SET, b"c", b"3")]
     if has_others:
@@ -180,7 +180,7 @@ def test_a_command_of_a_batch_that_raises_fails_alone(driver, monkeypatch, has_o
             return self.hasher.digest()
 
     with monkeypatch.context() as patch:
-        patch.setattr(writes_module, "begin_digest", RaisesForB)
+        patch.setattr(write_set, "begin_digest", RaisesForB)
         code, answers = driver.raw(pack_batch(session, 1, 0, commands))
     failed = (ResultCode.BAD_COMMAND, "the command failed: ValueError")
     last = [(0, True, 3), (0, 4)] if has_others else [(0, 3)]
@@ -195,7 +195,7 @@ def test_a_command_of_a_batch_that_raises_fails_alone(driver, monkeypatch, has_o
 
 
 def varied_log(driver):
-    """A short log that leaves keys, deleted keys, several sessions, kept and forgotten answers."""
+    """Apply a short log that leaves live and deleted keys, several sessions, and cached and acknowledged results."""
     first, second = driver.open(), driver.open()
     for number in range(1, 20):
         driver.time_ms += 7
@@ -208,10 +208,10 @@ def varied_log(driver):
 
 
 def test_the_hash_is_the_same_in_every_process_and_version(driver):
-    # A fixed number: nodes of one cluster may run different Python versions, and compare hashes all the same.
+    # Pinned, because nodes compare hashes even if they run different Python versions.
     varied_log(driver)
     assert driver.machine.state_hash == "ba88fca0b43045be"
-    script = "import tests.unit.statemachine.test_state_machine as t; d = t.Driver(); t.varied_log(d); print(d.machine.state_hash)"
+    script = f"import {__name__} as t; d = t.Driver(); t.varied_log(d); print(d.machine.state_hash)"
     for seed in ("1", "2"):
         paths = os.pathsep.join(path for path in sys.path if path)
         environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": paths}
@@ -221,7 +221,7 @@ def test_the_hash_is_the_same_in_every_process_and_version(driver):
         assert done.stdout.strip() == driver.machine.state_hash
 
 
-def test_the_hash_tells_states_apart():
+def test_different_states_have_different_hashes():
     def state(*commands, skip_ms=0):
         driver = Driver()
         session = driver.open()
@@ -259,7 +259,7 @@ garbage = st.binary(max_size=30) | st.lists(scalars, max_size=8).map(msgpack.pac
 
 
 @given(st.lists(garbage, max_size=30))
-def test_apply_and_query_answer_any_bytes(entries):
+def test_apply_and_query_never_raise_on_arbitrary_bytes(entries):
     driver = Driver()
     driver.open()
     for data in entries:

@@ -1,4 +1,4 @@
-"""Commands, queries and results: what goes through unchanged, and what is refused in words."""
+"""Round trips and validation errors of commands, queries and results."""
 
 import tracemalloc
 
@@ -38,12 +38,12 @@ KEY, VALUE = b"k" * MAX_KEY_BYTES, b"v" * MAX_VALUE_BYTES
         (Op.CAS, (KEY, VALUE, b"")),
     ],
 )
-def test_a_command_comes_back_as_it_went_in(op, arguments):
+def test_command_round_trip(op, arguments):
     data = encode_command(7, 2**64 - 1, 5, op, *arguments)
     assert decode_command(data) == (7, 2**64 - 1, 5, op, arguments)
 
 
-def test_the_bytes_of_a_command_and_a_result_are_those_of_the_format():
+def test_encoding_matches_the_format():
     assert msgpack.unpackb(encode_command(9, 3, 1, Op.CAS, b"k", None, b"v")) == [9, 3, 1, 5, b"k", None, b"v"]
     assert msgpack.unpackb(encode_command(0, 0, 0, Op.OPEN_SESSION)) == [0, 0, 0, 1]
     assert msgpack.unpackb(encode_query(Query.RANGE, b"a", None, 10, 20)) == [2, b"a", None, 10, 20]
@@ -55,7 +55,7 @@ def test_the_bytes_of_a_command_and_a_result_are_those_of_the_format():
 
 
 @pytest.mark.parametrize(
-    ("fields", "words"),
+    ("fields", "message"),
     [
         ([], "at least 4 fields"),
         ([1, 2, 0], "at least 4 fields"),
@@ -74,12 +74,12 @@ def test_the_bytes_of_a_command_and_a_result_are_those_of_the_format():
         ([0, 1, 0, 1], "session 0"),
     ],
 )
-def test_an_envelope_that_does_not_fit_is_refused_in_words(fields, words):
-    with pytest.raises(CodecError, match=words):
+def test_invalid_envelope_raises_a_clear_error(fields, message):
+    with pytest.raises(CodecError, match=message):
         decode_command(msgpack.packb(fields))
 
 
-def test_encoding_refuses_what_decoding_would():
+def test_encoding_validates_like_decoding():
     with pytest.raises(CodecError, match="limit is 4096"):
         encode_command(1, 1, 0, Op.DELETE, KEY + b"k")
     with pytest.raises(CodecError, match="number must be above acknowledged"):
@@ -93,7 +93,7 @@ def test_encoding_refuses_what_decoding_would():
 
 
 @pytest.mark.parametrize(
-    ("fields", "words"),
+    ("fields", "message"),
     [
         ([], "begins with an integer"),
         ([True, b"k"], "begins with an integer"),
@@ -114,18 +114,18 @@ def test_encoding_refuses_what_decoding_would():
         ([2, b"", None, True, 1], "range limit must be an integer from 1"),
     ],
 )
-def test_a_query_that_does_not_fit_is_refused_in_words(fields, words):
-    with pytest.raises(CodecError, match=words):
+def test_invalid_query_raises_a_clear_error(fields, message):
+    with pytest.raises(CodecError, match=message):
         decode_query(msgpack.packb(fields))
 
 
-def test_a_query_comes_back_as_it_went_in():
+def test_query_round_trip():
     after_longest_key = KEY + b"\0"
     for query, arguments in [(Query.GET, (KEY,)), (Query.RANGE, (after_longest_key, after_longest_key, 1, 2**64 - 1))]:
         assert decode_query(encode_query(query, *arguments)) == (query, arguments)
 
 
-def test_a_result_comes_back_with_its_entries_as_tuples():
+def test_result_entries_decode_as_tuples():
     entry = (b"k", b"v", 3, 9, 4)
     assert decode_result(encode_result(ResultCode.OK, [entry, entry], True, 9)) == (0, (entry, entry), True, 9)
     assert decode_result(encode_result(77)) == (77,)
@@ -134,7 +134,7 @@ def test_a_result_comes_back_with_its_entries_as_tuples():
 @pytest.mark.parametrize(
     "data", [b"", b"\x90", b"\xc0", b"\x91\xc3", msgpack.packb({}), b"\x91\0\0", b"\xdd\xff\xff\xff\xff"]
 )
-def test_bytes_that_are_no_result_are_refused(data):
+def test_malformed_result_is_rejected(data):
     with pytest.raises(CodecError, match="not a result"):
         decode_result(data)
 
@@ -153,14 +153,14 @@ def test_bytes_that_are_no_result_are_refused(data):
         pytest.param(msgpack.packb([1, 2, 0, 3, "k"])[:-1] + b"\xff", id="string that is not UTF-8"),
     ],
 )
-def test_bytes_that_are_no_request_are_refused(decode, data):
+def test_malformed_request_is_rejected(decode, data):
     with pytest.raises(CodecError):
         decode(data)
 
 
 @pytest.mark.parametrize("decode", [decode_command, decode_query])
 def test_nested_array_headers_allocate_nothing(decode):
-    # 500 arrays within each other, each claiming as many elements as the whole has bytes.
+    # 500 nested arrays, each claiming about as many elements as the input has bytes.
     hostile = b"\xdd\x00\x01\x00\x00" * 500 + b"\0" * 0x10000
     tracemalloc.start()
     try:
@@ -171,12 +171,12 @@ def test_nested_array_headers_allocate_nothing(decode):
         tracemalloc.stop()
 
 
-def test_a_codec_error_is_one_that_users_can_catch():
+def test_codec_error_is_a_zraft_error():
     assert issubclass(CodecError, ZraftError)
 
 
 @given(st.binary(max_size=60))
-def test_no_bytes_raise_anything_but_a_codec_error(data):
+def test_arbitrary_bytes_raise_only_codec_error(data):
     for decode in (decode_command, decode_query, decode_result):
         try:
             decode(data)

@@ -1,4 +1,4 @@
-"""Random commands and queries of feature level 2, over few keys, so that they meet."""
+"""Random level 2 commands and queries, over a small key space so that they interact."""
 
 from zraft.statemachine.codec import CodecError, Op, Query
 from zraft.statemachine.txn_schema import parse_transaction
@@ -11,7 +11,7 @@ PUT, DELETE, READ, TRANSACTION = range(1, 5)
 
 
 class Draw:
-    """oldest, revision: those that can be read."""
+    """Generates random requests for a store whose readable revisions are `oldest` to `revision`."""
 
     def __init__(self, rng, oldest, revision):
         self.rng = rng
@@ -32,8 +32,8 @@ class Draw:
             return field, operator, self.rng.choice([0, max(0, self.revision - self.rng.randint(0, 6))])
         return field, operator, self.rng.randint(0, 3)
 
-    def some(self, draw, least, most):
-        return tuple(draw() for _ in range(self.rng.randint(least, most)))
+    def some(self, draw, minimum, maximum):
+        return tuple(draw() for _ in range(self.rng.randint(minimum, maximum)))
 
     def comparison(self):
         return *self.bounds(), *self.condition(COUNT)
@@ -53,7 +53,7 @@ class Draw:
         return kind, *(self.read() if kind == READ else self.transaction(depth - 1))
 
     def transaction(self, depth=2):
-        """One that is allowed."""
+        """Return a random valid transaction."""
         while True:
             branches = [self.some(lambda: self.operation(depth), 1, 4) for _ in range(2)]
             transaction = self.some(self.comparison, 0, 2), *branches

@@ -1,4 +1,4 @@
-"""Feeds a state machine as the applier does: one entry after the other, each at the next index."""
+"""Drives a state machine like the applier does, one entry at a time at consecutive indexes."""
 
 from zraft.statemachine.codec import Op, Query, decode_result, encode_command, encode_query
 from zraft.statemachine.machine import StateMachine
@@ -10,21 +10,20 @@ def drain(frozen, max_bytes=64 * 1024):
     return list(iter(lambda: frozen.next_chunk(max_bytes), None))
 
 
-def pieces_of(machine, max_bytes=64 * 1024):
+def chunks_of(machine, max_bytes=64 * 1024):
     return drain(machine.freeze(), max_bytes)
 
 
-def restored(pieces):
-    """The machine that these pieces of a frozen state make."""
-    restoring = Restoring()
-    for piece in pieces:
-        restoring.feed(piece)
-    return restoring.finish()
+def restored(chunks):
+    """Return the machine restored from these snapshot chunks."""
+    decoder = Restoring()
+    for chunk in chunks:
+        decoder.feed(chunk)
+    return decoder.finish()
 
 
 class Driver:
-    """A machine and the log that it is fed: commands, and entries that name a feature level instead. `time_ms` is what
-    the next entries are stamped with."""
+    """A state machine and its log of commands and feature level entries. New entries are stamped with `time_ms`."""
 
     def __init__(self, level=1):
         self.machine = StateMachine()
@@ -64,7 +63,7 @@ class Driver:
         return list(entries)
 
     def replayed(self):
-        """A fresh machine that was fed the same log."""
+        """Return a new machine that has applied the same log."""
         machine = StateMachine()
         for index, (time_ms, data) in enumerate(self.entries, start=1):
             if isinstance(data, int):
@@ -75,7 +74,7 @@ class Driver:
 
 
 class User(Driver):
-    """Has a session, and acknowledges each answer with the next command."""
+    """A driver with one session, which acknowledges each result with the next command."""
 
     def __init__(self, level=2):
         super().__init__(level)

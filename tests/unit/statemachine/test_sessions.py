@@ -1,9 +1,8 @@
-"""Sessions (dissertation 6.3; exactly-once, expiry-follows-the-log): applied once, answered the same, bounded, ended by
-the log."""
+"""Client sessions: deduplication, limits and expiry (dissertation 6.3; exactly-once, expiry-follows-the-log)."""
 
 import pytest
 
-from tests.unit.statemachine.statemachine_driver import Driver
+from tests.unit.statemachine.driver import Driver
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import Op, ResultCode
 from zraft.statemachine.sessions import MAX_UNANSWERED, SESSION_TIMEOUT_MS, Sessions
@@ -13,13 +12,13 @@ ALREADY_ANSWERED = (ResultCode.ALREADY_ANSWERED,)
 TOO_MANY_UNANSWERED = (ResultCode.TOO_MANY_UNANSWERED,)
 
 
-def test_a_sessions_id_is_the_index_of_the_entry_that_opened_it(driver):
+def test_session_id_is_the_index_of_the_entry_that_opened_it(driver):
     driver.skip()
     assert [driver.open(), driver.open()] == [2, 3]
     assert driver.machine.session_count == 2
 
 
-def test_exactly_once__a_retry_is_not_applied_again_and_gets_the_first_answer(driver):
+def test_exactly_once__retry_returns_the_cached_result(driver):
     session = driver.open()
     assert driver.command(session, 1, 0, Op.CAS, b"k", None, b"v") == (0, True, 1)
     other = driver.open()
@@ -45,7 +44,7 @@ def test_a_number_acknowledged_before_it_ever_arrived_is_not_executed(driver):
     assert driver.get(b"k")[1] == b"v"
 
 
-def test_a_large_step_of_the_mark_forgets_all_answers_below_it_and_no_other(driver):
+def test_large_acknowledgment_jump_drops_only_acknowledged_results(driver):
     session = driver.open()
     for number in (1, 2, 10**15, 10**15 + 2):
         driver.set(session, number, b"k", b"v")
@@ -55,14 +54,14 @@ def test_a_large_step_of_the_mark_forgets_all_answers_below_it_and_no_other(driv
 
 
 @pytest.mark.parametrize("session", [0, 1, 3, 2**64 - 1])
-def test_a_session_that_was_never_opened_is_an_error_and_no_new_one(driver, session):
+def test_unknown_session_is_rejected_and_not_created(driver, session):
     driver.skip()
     assert driver.open() == 2
     assert driver.set(session, 1, b"k", b"v") == SESSION_UNKNOWN
     assert (driver.machine.session_count, driver.machine.revision) == (1, 0)
 
 
-def test_a_closed_session_is_gone_with_its_answers(driver):
+def test_closing_a_session_drops_its_cached_results(driver):
     session, other = driver.open(), driver.open()
     driver.set(session, 1, b"k", b"v")
     assert driver.command(session, 2, 1, Op.CLOSE_SESSION) == (0,)
@@ -72,22 +71,22 @@ def test_a_closed_session_is_gone_with_its_answers(driver):
     assert driver.set(other, 1, b"k", b"v") == (0, 2)
 
 
-def test_an_unanswered_command_is_not_executed_when_the_session_is_full(driver):
+def test_new_command_is_rejected_while_the_result_cache_is_full(driver):
     session = driver.open()
     for number in range(2, MAX_UNANSWERED + 2):
         assert driver.command(session, number, 0, Op.DELETE, b"absent")[0] == 0
     before = driver.machine.revision
     assert driver.set(session, 1, b"k", b"v") == TOO_MANY_UNANSWERED
     assert driver.machine.revision == before
-    assert driver.command(session, 2, 0, Op.DELETE, b"absent") == (0, False, 0), "a retry is answered all the same"
-    # Not recorded: with one answer acknowledged there is room, and the number can still be executed.
+    assert driver.command(session, 2, 0, Op.DELETE, b"absent") == (0, False, 0), "a retry still gets its result"
+    # The rejection is not cached, so the command can execute once an acknowledgment makes room.
     assert driver.set(session, MAX_UNANSWERED + 2, b"x", b"v", acknowledged=2)[0] == 0
     assert driver.set(session, MAX_UNANSWERED + 3, b"x", b"v", acknowledged=2) == TOO_MANY_UNANSWERED
     assert driver.set(session, MAX_UNANSWERED + 3, b"x", b"v", acknowledged=3)[0] == 0
     assert driver.command(session, MAX_UNANSWERED + 4, 3, Op.CLOSE_SESSION) == (0,), "a full session can be closed"
 
 
-def test_expiry_follows_the_log__a_session_expires_by_log_time_at_the_entry_that_reaches_it(driver):
+def test_expiry_follows_the_log__session_expires_when_log_time_reaches_its_timeout(driver):
     session = driver.open()
     driver.time_ms += SESSION_TIMEOUT_MS - 1
     driver.skip()
@@ -98,14 +97,14 @@ def test_expiry_follows_the_log__a_session_expires_by_log_time_at_the_entry_that
     assert driver.set(session, 1, b"k", b"v") == SESSION_UNKNOWN
 
 
-def test_expiry_follows_the_log__an_entry_that_comes_too_late_for_its_session_does_not_keep_it(driver):
+def test_expiry_follows_the_log__late_command_does_not_revive_its_session(driver):
     session = driver.open()
     driver.time_ms += SESSION_TIMEOUT_MS
     assert driver.set(session, 1, b"k", b"v") == SESSION_UNKNOWN
     assert (driver.machine.session_count, driver.machine.revision) == (0, 0)
 
 
-def test_every_use_keeps_a_session_a_retry_and_an_error_too(driver):
+def test_retries_and_rejected_commands_keep_a_session_alive(driver):
     session = driver.open()
     driver.set(session, 1, b"k", b"v")
     for number, acknowledged in ((1, 0), (2, 1), (1, 0)):  # a retry, a first arrival, one that was acknowledged
@@ -115,7 +114,7 @@ def test_every_use_keeps_a_session_a_retry_and_an_error_too(driver):
     assert driver.set(session, 3, b"k", b"v") == SESSION_UNKNOWN
 
 
-def test_one_session_more_than_may_be_ends_the_least_recently_used(monkeypatch):
+def test_session_limit_evicts_the_least_recently_used(monkeypatch):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 3)
     driver = Driver()
     first, second, third = driver.open(), driver.open(), driver.open()
@@ -127,7 +126,7 @@ def test_one_session_more_than_may_be_ends_the_least_recently_used(monkeypatch):
         assert driver.set(session, 2, b"k", b"v")[0] == ResultCode.OK
 
 
-def test_an_expired_session_makes_room_before_a_living_one_has_to_go(monkeypatch):
+def test_expired_session_is_removed_before_a_live_one_is_evicted(monkeypatch):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 2)
     driver = Driver()
     driver.open()
@@ -138,7 +137,7 @@ def test_an_expired_session_makes_room_before_a_living_one_has_to_go(monkeypatch
     assert driver.set(living, 1, b"k", b"v")[0] == ResultCode.OK
 
 
-def test_a_sessions_digest_follows_everything_that_happens_to_it():
+def test_session_digest_reflects_every_change():
     opened = Sessions()
     opened.open(7, 7, 1_000)
     session = opened.find(7, 1_000)
