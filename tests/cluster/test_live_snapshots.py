@@ -155,7 +155,7 @@ def test_all_nodes_start_from_snapshots_and_from_the_older_one_if_the_newest_is_
         node.start()
     cluster.wait_converged()
     assert contents(cluster.endpoints) == before
-    assert f"{newest}: snapshot corrupt at byte" in leader.log() and "it is not used" in leader.log()
+    assert f"{newest}: snapshot corrupt at byte" in leader.log() and "ignoring this file" in leader.log()
     assert f"loaded the snapshot of the first {int(older.stem)} entries" in leader.log()
 
     leader.kill()

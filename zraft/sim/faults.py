@@ -113,7 +113,7 @@ class SimFaults(MemberFaults):
             machine.given_up = reason
             invariants.lost.add(machine.name)
             return
-        expected = ("input/output error", "no space", "takes no more calls")
+        expected = ("input/output error", "no space", "is no longer usable")
         if status and not any(text in reason for text in expected):
             raise Violation("no unexpected node exit", f"{machine.name}: {reason}")
         if self._active:

@@ -17,7 +17,7 @@ class Capacity:
     The methods raise `LimitExceeded` when it is exhausted. Their messages are replicated state and must never change.
     """
 
-    __slots__ = ("response_bytes", "changed_bytes", "changed_keys", "lookups")
+    __slots__ = ("changed_bytes", "changed_keys", "lookups", "response_bytes")
 
     def __init__(self, response_bytes: int = MAX_ANSWER_BYTES) -> None:
         self.changed_keys = MAX_CHANGED_KEYS

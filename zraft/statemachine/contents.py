@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from sortedcontainers import SortedList
 
+from zraft.levels import LEVEL_1
 from zraft.statemachine.leases import Leases
 
 
@@ -20,7 +21,7 @@ class Contents:
 
     def __init__(self) -> None:
         self.revision = 0
-        self.level = 1
+        self.level = LEVEL_1
         self.last_id = 0
         self.oldest = 0
         # Not a SortedDict: overwriting an existing key is the common case and must be as fast as in a plain dict.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from zraft.errors import impossible
-from zraft.levels import LEVEL_2
+from zraft.levels import LEVEL_1, LEVEL_2
 from zraft.statemachine.codec import (
     CodecError,
     Command,
@@ -165,7 +165,7 @@ class StateMachine:
             effect = self._plan(index, max(self.log_time_ms, time_ms), data)
             self._expected = None if effect is None else ((index, time_ms, data), effect)
 
-    def skip(self, index: int, time_ms: int, level: int = 1, epoch: int = 0) -> None:
+    def skip(self, index: int, time_ms: int, level: int = LEVEL_1, epoch: int = 0) -> None:
         """Advance past a committed entry that is not a command, such as a leader's no-op.
 
         Log time still advances. The feature level rises to `level` if it is lower. For `epoch`, see `start_epoch`.

@@ -36,7 +36,7 @@ class Guard:
             return DiskFull(f"{path}: no space ({error}): {if_full}: free some space")
         self.stop_reason = f"{doing} {path} failed: {error}"
         return SyncFailed(
-            f"{self.stop_reason}: stopping this node, because the on-disk state is unknown: check the disk, then restart it"
+            f"{self.stop_reason}: stopping, because the on-disk state is unknown: check the disk and restart the node"
         )
 
 

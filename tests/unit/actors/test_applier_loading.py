@@ -87,9 +87,9 @@ def test_loading_a_large_snapshot_starts_a_cooldown_if_the_disk_has_room(room, m
 
 def test_the_configured_history_limit_survives_loading():
     scene = Scene(history_bytes=5_000_000)
-    assert scene.applier.machine.history.most_bytes == 5_000_000
+    assert scene.applier.machine.history.max_bytes == 5_000_000
     scene = Scene(disk=taken(30), history_bytes=5_000_000).begin()
-    assert (scene.applier.machine.last_applied, scene.applier.machine.history.most_bytes) == (30, 5_000_000)
+    assert (scene.applier.machine.last_applied, scene.applier.machine.history.max_bytes) == (30, 5_000_000)
 
 
 def test_the_response_counts_every_request_that_it_covers():

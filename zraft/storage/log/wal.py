@@ -9,6 +9,7 @@ import os
 from collections.abc import Sequence
 
 from zraft.errors import StorageError, impossible
+from zraft.levels import LEVEL_1
 from zraft.storage.disk import Disk
 from zraft.storage.errors import DiskFull, WrongCluster, corrupt, is_full
 from zraft.storage.guard import Guard
@@ -142,7 +143,7 @@ class WriteAheadLog:
         batches: Sequence[BatchFields],
         hard_state: HardState | None,
         reset: tuple[int, int] | None = None,
-        level: int = 1,
+        level: int = LEVEL_1,
     ) -> None:
         """Durably append an optional hard state, an optional reset, and batches, in that order.
 

@@ -99,7 +99,7 @@ def test_restore_by_options(tmp_path, backup):
     again = run("restore", backup, *options)
     assert (again.exit_code, again.stdout) == (1, "")
     assert again.stderr == (
-        f"zraft-cli: {tmp_path / 'new'}: not empty: name a new directory, or move this one away first\n"
+        f"zraft-cli: {tmp_path / 'new'}: not empty: choose a new directory, or move this one away first\n"
     )
 
 
@@ -164,7 +164,7 @@ def test_a_backup_from_stdin_and_one_that_is_compressed(tmp_path, backup):
     result = run("restore", "-", *new, stdin=backup.read_bytes())
     assert result.exit_code == 0, result.stderr
     result = run("restore", "-", *new[2:], "--data-dir", str(tmp_path / "other"), stdin=b"no backup")
-    assert result.stderr.startswith("zraft-cli: stdin: this is no whole backup: ")
+    assert result.stderr.startswith("zraft-cli: stdin: not a valid backup: ")
     backup.write_bytes(gzip.compress(backup.read_bytes()))
     assert "(it is compressed: use gunzip first)" in run("restore", backup, *new).stderr
 
@@ -204,7 +204,7 @@ def test_restore_with_wrong_options(tmp_path, backup, options, words):
 
 def test_restore_rejects_a_truncated_or_missing_backup(tmp_path, backup, config):
     backup.write_bytes(backup.read_bytes()[:-1])
-    for file, words in ((backup, "this is no whole backup"), (tmp_path / "none", "cannot read this backup")):
+    for file, words in ((backup, "not a valid backup"), (tmp_path / "none", "cannot read this backup")):
         result = run("-c", config, "restore", file)
         assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (1, "", 1)
         assert result.stderr.startswith(f"zraft-cli: {file}: {words}")
