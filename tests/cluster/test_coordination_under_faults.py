@@ -104,7 +104,7 @@ class Workload:
         """Keep requesting snapshots, so that nodes are killed while writing or receiving one."""
         for report in await client.status():
             with suppress(ZraftError):
-                await client.compact(report["endpoint"], timeout=1.0)
+                await client.snapshot(report["endpoint"], timeout=1.0)
 
     async def repeat(self, endpoints, work):
         """Run `work` in a loop, with a new client after each failure."""

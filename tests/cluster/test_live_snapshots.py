@@ -92,7 +92,7 @@ def catch_up(cluster, writes):
     with cluster.client(timeout=20.0) as client:
         for _ in range(2):  # the log is compacted only up to the older of two snapshots
             client.set("small", "")
-            client.compact(leader.endpoint)
+            client.snapshot(leader.endpoint)
     eventually("the missed entries are compacted", lambda: leader.status()["compacted_index"] > missed)
     term = leader.status()["term"]
     with RecordedLoad(cluster.endpoints) as load:

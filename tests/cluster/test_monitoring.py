@@ -66,7 +66,7 @@ def test_metrics_reflect_activity(cluster_with_auth):
         client.set("k", "v")
         with pytest.raises(ZraftError):
             client.transfer_leadership("nobody")
-        client.compact(leader.endpoint)
+        client.snapshot(leader.endpoint)
         cluster.kill_actor(leader.name, "election_timer")
         names = (
             'zraft_requests_total{kind="write",outcome="ok"}',

@@ -102,7 +102,7 @@ def test_a_new_member_is_sent_a_snapshot_once(cluster: SlowCluster) -> None:
         for _ in range(2):  # the log is compacted only up to the older of two snapshots
             near.set("small", "")
             for endpoint in cluster.endpoints:
-                near.compact(endpoint)
+                near.snapshot(endpoint)
         size = sum(len(value) for _, value in near.range("large"))
         cluster.network.slow_down()
         before = cluster.elections()

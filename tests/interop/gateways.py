@@ -18,18 +18,18 @@ class Gateways:
     `urls` and `processes` are in node order.
     """
 
-    def __init__(self, cluster: Cluster, key: Path | None = None) -> None:
+    def __init__(self, cluster: Cluster, credentials: Path | None = None) -> None:
         ports = PortReservation()
         self.cluster = cluster
         self.urls = [f"http://127.0.0.1:{ports.take()}" for _ in cluster.nodes]
         ports.close()
-        keys = [f"--key={key}"] if key else []
+        auth = [f"--credentials={credentials}"] if credentials else []
         members = [f"--members={node}={url}" for node, url in zip(cluster.nodes, self.urls, strict=True)]
         self.processes = []
         for number, url in enumerate(self.urls):
             endpoints = cluster.endpoints[number:] + cluster.endpoints[:number]
             nodes = [f"--endpoint={endpoint}" for endpoint in endpoints]
-            command = [sys.executable, "-m", "zraft.cli.etcd", "--listen", url, *nodes, *members, *keys]
+            command = [sys.executable, "-m", "zraft.cli.etcd", "--listen", url, *nodes, *members, *auth]
             self.processes.append(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
 
     def __enter__(self) -> Gateways:

@@ -94,7 +94,7 @@ class Cluster:
         self.folder.mkdir(parents=True, exist_ok=True)
         self.credentials: Path | None = None
         if auth or with_keys:  # `with_keys` is the 0.2.0 spelling
-            settings["keys"] = str(self.folder / "keys")
+            settings["keys"] = str(self.folder / "keys")  # not `auth_dir`: existing programs read `node.config["keys"]`
             settings.setdefault("json_role", "write")
             create(self.folder / "keys")
             self.credentials = key_path(self.folder / "keys", ADMIN)

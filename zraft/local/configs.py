@@ -26,7 +26,7 @@ chaos: true
 
 AUTH_DIRECTORY = "keys"
 _AUTH_SETTINGS = f"""\
-keys: {AUTH_DIRECTORY}
+auth_dir: {AUTH_DIRECTORY}
 json_role: write
 """
 
@@ -54,14 +54,14 @@ def render(node: str, data_root: str, programs: str = "", first_port: int = FIRS
     )
 
 
-def write_configs(directory: Path, first_port: int = FIRST_PORT, with_keys: bool = False) -> list[Path]:
+def write_configs(directory: Path, first_port: int = FIRST_PORT, auth: bool = False) -> list[Path]:
     """Write n1.yaml, n2.yaml and n3.yaml, and return their paths.
 
     Args:
         directory: Where to write them; created if missing.
         first_port: The client port of n1. The other nodes use the next two ports. Peer ports are 100 higher, and JSON
             lines ports 200 higher.
-        with_keys: Whether to require authentication and generate credentials in `directory / "keys"`.
+        auth: Whether to require authentication and generate credentials in `directory / "keys"`.
 
     Raises:
         ConfigError: A file cannot be written, or already exists and may be in use.
@@ -72,12 +72,12 @@ def write_configs(directory: Path, first_port: int = FIRST_PORT, with_keys: bool
             raise ConfigError(f"{path} already exists; remove it or choose another directory")
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        if with_keys:
+        if auth:
             from zraft.auth.directory import create  # deferred, because pyzmq is slow to import
 
             create(directory / AUTH_DIRECTORY)
         for node, path in zip(NODES, paths, strict=True):
-            path.write_text(render(node, "var", first_port=first_port) + _AUTH_SETTINGS * with_keys, encoding="utf-8")
+            path.write_text(render(node, "var", first_port=first_port) + _AUTH_SETTINGS * auth, encoding="utf-8")
     except OSError as error:
         raise ConfigError(f"{error.filename}: cannot write this file: {error.strerror}") from error
     return paths

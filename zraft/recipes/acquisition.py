@@ -93,7 +93,7 @@ class Acquisition:
 
     @property
     def lost_reason(self) -> str | None:
-        """Why the turn is over, or None while it lasts."""
+        """Why the lock is no longer held, or None while it is."""
         return None if self._lease is None else self._lease.lost_reason
 
     @property
@@ -103,7 +103,7 @@ class Acquisition:
 
     @property
     def held(self) -> txn.Comparison:
-        """A comparison for transactions that is true only during this turn."""
+        """A comparison for transactions that is true only while this acquisition is held."""
         if self._lease is not None and self._lease.kept.loss is not None:
             # Never true. The key may still exist: overwritten, or in a cluster that was restored from a backup.
             return txn.key(self.key).create_revision < 0

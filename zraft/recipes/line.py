@@ -90,7 +90,11 @@ class Line:
 
     @property
     def held(self) -> Comparison:
-        """A comparison for transactions that is true only during the caller's turn. Raises as `acquisition` does."""
+        """A comparison for transactions that is true only while the caller is a holder.
+
+        Raises:
+            InvalidRequest: The caller has no `acquisition`.
+        """
         return self.acquisition.held
 
     @property

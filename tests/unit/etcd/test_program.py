@@ -59,7 +59,7 @@ def made(monkeypatch):
 
 
 def test_the_gateway_has_the_id_of_the_node_whose_configuration_it_is_given(tmp_path, made):
-    write_configs(tmp_path, 8101, with_keys=False)
+    write_configs(tmp_path, 8101)
     assert CliRunner().invoke(cli, ["-c", str(tmp_path / "n2.yaml")]).exit_code == 0
     assert made[0][-1] == "n2"
 

@@ -75,7 +75,7 @@ def test_a_rejected_mirror_raises_and_reports_the_difference_when_it_recovers(no
             config.get("c/same")
         client.delete("c/gone")
         client.set("c/new", "1")
-        client.forget(client.set("elsewhere", ""))
+        client.compact_history(client.set("elsewhere", ""))
         node.intercept = lambda item: None
         eventually(lambda: calls)
         assert config.error is None and config.snapshot() == {b"c/new": b"1", b"c/same": b""}
@@ -125,7 +125,7 @@ async def test_an_async_mirror_raises_until_started_and_can_be_entered_again(nod
 def compact(client):
     """Discard the history. That takes two writes, because a watch can still replay the oldest retained revision."""
     client.set("elsewhere", "")
-    client.forget(client.set("elsewhere", ""))
+    client.compact_history(client.set("elsewhere", ""))
 
 
 @pytest.fixture

@@ -1,0 +1,53 @@
+"""docs/API.md is current and covers the whole public API."""
+
+import re
+from importlib import import_module
+
+import pytest
+
+from tests.unit.repository.api_reference import MODULES, PAGE, described, entries, members, render, render_doc
+
+
+def test_the_page_is_current():
+    assert PAGE.read_text("utf-8").splitlines() == render().splitlines(), (
+        "regenerate it: python -m tests.unit.repository.api_reference"
+    )
+
+
+@pytest.mark.parametrize("module", MODULES)
+def test_every_name_parameter_and_field_is_documented(module):
+    problems = []
+    for entry in entries(module):
+        if not entry.doc:
+            problems.append(f"{entry.name} has no docstring")
+        # The symmetric difference also catches documented parameters that no longer exist.
+        names = set(entry.parameters) ^ described(entry.doc, "Args") if entry.declaration else set()
+        names |= set(entry.fields) - described(entry.doc, "Attributes")
+        problems += [f"{entry.name}: {name}" for name in sorted(names)]
+    assert not problems, "\n".join(problems)
+
+
+@pytest.mark.parametrize("module", ["zraft", "zraft.recipes"])
+def test_async_classes_have_all_members_of_their_twins(module):
+    """The page relies on this when it omits them."""
+    exported = import_module(module)
+    for name in exported.__all__:
+        if name.startswith("Async"):
+            twin = getattr(exported, name.removeprefix("Async"))
+            assert members(twin).keys() <= members(getattr(exported, name)).keys(), name
+
+
+def test_every_type_that_users_receive_is_exported():
+    everything = [entry for module in MODULES for entry in entries(module)]
+    results = [re.findall(r"(?:-> |^\w+: )(.*)", entry.declaration) for entry in everything]
+    received = {name for result in results for name in re.findall(r"\b[A-Z]\w+", "".join(result))}
+    standard = {"Any", "ItemsView", "Iterator", "KeysView", "None", "ValuesView"}
+    assert received - {entry.name for entry in everything} - standard == set()
+
+
+def test_docstrings_become_markdown():
+    doc = "Add.\n\n    add(1)\n\n    add(2)\n\nArgs:\n    a, *b: The\n        terms.\n\nReturns:\n    The sum."
+    assert render_doc(doc) == (
+        "Add.\n\n```python\nadd(1)\n\nadd(2)\n```\n\n**Parameters:**\n\n- `a`, `*b`: The terms.\n\n"
+        "**Returns:** The sum."
+    )
