@@ -1,6 +1,6 @@
-"""The throughput of pyzmq alone on this machine: a ROUTER in a process of its own returns what a DEALER sends.
+"""Measures raw pyzmq throughput: a ROUTER in a separate process echoes the messages of a DEALER.
 
-`python echo.py` runs that process, which prints its port. `echoes_per_s` is its client.
+`python echo.py` runs the server and prints its port. `echoes_per_s` is the client.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def serve() -> None:
 
 
 def echoes_per_s(in_flight: int, seconds: float) -> float:
-    """Return how many messages come back per second, with this many under way at any time."""
+    """Return the round trips per second with `in_flight` concurrent messages."""
     with subprocess.Popen([sys.executable, __file__], stdout=subprocess.PIPE, text=True) as server:
         context = zmq.Context()
         socket = context.socket(zmq.DEALER)

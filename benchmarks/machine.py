@@ -1,4 +1,4 @@
-"""This machine: its hardware, its limits, and what processes use of it (Linux)."""
+"""Hardware details, baseline measurements and process resource usage. Requires Linux."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from zraft.bench import cpu
 from zraft.profiling.histogram import Histogram
 
 QUIET_CORES = 0.25
-QUIET_PATIENCE_S = 6.0
+QUIET_TIMEOUT_S = 6.0
 TICKS = os.sysconf("SC_CLK_TCK")
 RECORD_BYTES = 300
 SYNCS = 2000
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """Return the CPU seconds that these processes have used so far, with those of threads that have ended."""
+    """Return the CPU seconds used by these processes, including threads that have exited."""
     total = 0
     for pid in pids:
         with suppress(OSError):
@@ -42,9 +42,9 @@ def memory_mib(pids: Iterable[int]) -> float:
 
 
 def wait_until_quiet() -> None:
-    """Wait until other programs use hardly any CPU for half a second, but not longer than QUIET_PATIENCE_S."""
-    give_up = time.monotonic() + QUIET_PATIENCE_S
-    while time.monotonic() < give_up:
+    """Wait until the machine is nearly idle for half a second, for at most QUIET_TIMEOUT_S."""
+    deadline = time.monotonic() + QUIET_TIMEOUT_S
+    while time.monotonic() < deadline:
         before = cpu.of_machine()
         time.sleep(0.5)
         if cpu.of_machine() - before < 0.5 * QUIET_CORES:
@@ -52,7 +52,7 @@ def wait_until_quiet() -> None:
 
 
 def describe() -> dict[str, Any]:
-    """Return the hardware and software of this machine, for the head of a table."""
+    """Return the hardware and software versions for the report's heading."""
     models = [line.partition(":")[2].strip() for line in _lines("/proc/cpuinfo") if line.startswith("model name")]
     memory = next((int(line.split()[1]) for line in _lines("/proc/meminfo") if line.startswith("MemTotal")), 0)
     return {
@@ -74,7 +74,7 @@ def _lines(path: str) -> list[str]:
 
 
 def yardsticks() -> dict[str, float]:
-    """Measure what limits every store: a durable append, and a message there and back."""
+    """Measure the baselines that limit every store: fdatasync latency and message round trips."""
     sync = _fdatasync()
     return {
         "fdatasync of a 300-byte append, preallocated, p50 us": sync.quantile_us(0.5),
@@ -84,9 +84,9 @@ def yardsticks() -> dict[str, float]:
 
 
 def _fdatasync() -> Histogram:
-    folder = tempfile.mkdtemp(prefix="zraft-benchmarks-", dir=data_folder())
+    directory = tempfile.mkdtemp(prefix="zraft-benchmarks-", dir=data_directory())
     histogram = Histogram()
-    handle = os.open(f"{folder}/log", os.O_CREAT | os.O_RDWR)
+    handle = os.open(f"{directory}/log", os.O_CREAT | os.O_RDWR)
     try:
         os.write(handle, bytes(RECORD_BYTES * SYNCS))
         os.fsync(handle)
@@ -98,10 +98,10 @@ def _fdatasync() -> Histogram:
             histogram.record(int((time.perf_counter() - began) * 1e6))
     finally:
         os.close(handle)
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
     return histogram
 
 
-def data_folder() -> Path:
-    """Return the folder for the data of all stores: ZRAFT_BENCHMARKS_DIR or the system's temporary folder."""
+def data_directory() -> Path:
+    """Return the parent of all data directories: ZRAFT_BENCHMARKS_DIR or the system's temporary directory."""
     return Path(os.environ.get("ZRAFT_BENCHMARKS_DIR") or tempfile.gettempdir())

@@ -6,34 +6,35 @@
     .venv/bin/python benchmarks/run.py --show results/*.json
 
 A round measures each store once, so that changes in the machine's speed affect all of them. README.md says how to
-install the stores, what is measured, and what to know about the figures.
+install the stores, what is measured, and how to interpret the results.
 """
 
 from __future__ import annotations
 
 import datetime
 import json
+import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import click
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # in case zraft is not installed
-
 import machine
 import table
-from peers import NotInstalled, Peer, all_peers
+from peers import NotInstalled, Peer, etcd, pysyncobj, redis, zookeeper, zraft
 from workload import KEYS, Cell, measure
 
 IN_FLIGHT = (1, 16, 64, 256)
 ROUNDS = 5
+PEERS = (zraft.Zraft, etcd.Etcd, zookeeper.ZooKeeper, pysyncobj.Synced, pysyncobj.Unsynced, redis.Redis)
 
 
 class Pace:
-    """The length of a measurement, and the numbers of operations in flight that are measured."""
+    """The duration of each measurement, and the concurrency levels to measure."""
 
     def __init__(self, quick: bool, in_flight: tuple[int, ...]) -> None:
         self.warm_up_s, self.duration_s = (0.5, 1.5) if quick else (1.0, 5.0)
@@ -41,18 +42,36 @@ class Pace:
         self.settle_s = 1.0 if quick else 4.0
 
 
-def say(text: str) -> None:
+def log(text: str) -> None:
     click.echo(f"{time.strftime('%H:%M:%S')} {text}", err=True)
 
 
-def one_peer(peer: Peer, pace: Pace) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """Measure a store. Return its cells, and the memory of its nodes."""
-    peer.start()
+def exit_on_signal(number: int, frame: object) -> None:
+    """Exit through the `finally` blocks. The servers have their own sessions, so no signal reaches them."""
+    sys.exit(128 + number)
+
+
+@contextmanager
+def sigterm_deferred() -> Iterator[None]:
+    """Delay SIGTERM until the block ends, so that it cannot interrupt a cleanup."""
+    received: list[int] = []
+    previous = signal.signal(signal.SIGTERM, lambda number, frame: received.append(number))
     try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+        if received:
+            signal.raise_signal(signal.SIGTERM)
+
+
+def measure_peer(peer: Peer, pace: Pace) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Measure one store. Return its table cells and the memory usage of its nodes."""
+    try:
+        peer.start()
         empty_mib = machine.memory_mib(peer.pids())
         peer.fill()
         for operation in peer.operations:
-            peer.load(Cell(operation, 64, 0.0, pace.settle_s))  # until the heap has grown, and the hot code is compiled
+            peer.load(Cell(operation, 64, 0.0, pace.settle_s))  # lets the heap grow and the JIT warm up
         cells = []
         for operation in peer.operations:
             for in_flight in pace.in_flight:
@@ -60,28 +79,29 @@ def one_peer(peer: Peer, pace: Pace) -> tuple[list[dict[str, Any]], dict[str, An
                 cell = measure(peer, Cell(operation, in_flight, pace.warm_up_s, pace.duration_s))
                 cells.append(cell)
                 disturbed = "" if table.is_clean(cell) else f" (others used {cell['others_cores']:.2f} cores)"
-                say(f"{peer.name}: {operation} x {in_flight}: {cell['ops_per_s']:,.0f}/s{disturbed}")
+                log(f"{peer.name}: {operation} x {in_flight}: {cell['ops_per_s']:,.0f}/s{disturbed}")
         return cells, {"empty_mib": empty_mib, "loaded_mib": machine.memory_mib(peer.pids())}
     finally:
-        peer.stop()
+        with sigterm_deferred():
+            peer.stop()
 
 
-def one_round(peers: list[Peer], pace: Pace) -> dict[str, Any]:
+def measure_round(peers: list[Peer], pace: Pace) -> dict[str, Any]:
     """Measure every store once. If one fails, the others are still measured."""
     found: dict[str, Any] = {"cells": [], "memory": {}, "yardsticks": machine.yardsticks(), "errors": []}
     for peer in peers:
         try:
-            cells, found["memory"][peer.name] = one_peer(peer, pace)
+            cells, found["memory"][peer.name] = measure_peer(peer, pace)
             found["cells"] += cells
         except Exception as error:
-            say(f"{peer.name} failed: {type(error).__name__}: {error}")
+            log(f"{peer.name} failed: {type(error).__name__}: {error}")
             found["errors"].append(f"{peer.name}: {type(error).__name__}: {error}")
     return found
 
 
 def chosen(only: str) -> list[Peer]:
     """Return the stores in `only`, or all that are installed."""
-    known = all_peers()
+    known = {peer.name: peer for peer in PEERS}
     names = [name.strip() for name in only.split(",") if name.strip()] or list(known)
     unknown = [name for name in names if name not in known]
     if unknown:
@@ -95,7 +115,7 @@ def chosen(only: str) -> list[Peer]:
         except (NotInstalled, OSError, subprocess.CalledProcessError) as error:
             if only:
                 raise click.UsageError(f"{name}: {error}") from None
-            say(f"leaves {name} out: {error}")
+            log(f"skipping {name}: {error}")
     return peers
 
 
@@ -103,22 +123,22 @@ def numbers(context: click.Context, parameter: click.Parameter, value: str) -> t
     try:
         found = tuple(int(word) for word in value.split(",") if word.strip())
     except ValueError:
-        raise click.BadParameter(f"expected whole numbers with commas between them, got {value!r}") from None
+        raise click.BadParameter(f"expected comma-separated integers, got {value!r}") from None
     if any(number < 1 for number in found):
-        raise click.BadParameter("expected numbers from 1 on")
+        raise click.BadParameter("expected positive integers")
     return found
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--quick", is_flag=True, help="One round of short cells: to see that it runs, not for figures.")
+@click.option("--quick", is_flag=True, help="Run one short round as a smoke test.")
 @click.option("--rounds", type=click.IntRange(min=1), metavar="N", help=f"[default: {ROUNDS}; 1 if --quick]")
-@click.option("--only", default="", metavar="LIST", help="Names of stores, with commas between them.")
+@click.option("--only", default="", metavar="LIST", help="Comma-separated stores to measure.")
 @click.option(
     "--in-flight",
     callback=numbers,
     default="",
     metavar="LIST",
-    help="How many operations, with commas between them.  [default: 1,16,64,256]",
+    help="Comma-separated numbers of concurrent operations.  [default: 1,16,64,256]",
 )
 @click.option(
     "--keys",
@@ -126,23 +146,24 @@ def numbers(context: click.Context, parameter: click.Parameter, value: str) -> t
     default=KEYS,
     show_default=True,
     metavar="N",
-    help="So many keys are there, and drawn from.",
+    help="Number of keys. Each operation picks one at random.",
 )
 @click.option("--output", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE.json",
               help="[default: benchmarks/results/<date>.json]")  # fmt: skip
-@click.option("--show", is_flag=True, help="Measure nothing; print the table of the FILEs together.")
+@click.option("--show", is_flag=True, help="Print the combined results of the FILEs instead of measuring.")
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True), metavar="[FILE.json]...")
 def main(
     quick: bool, rounds: int | None, only: str, in_flight: tuple[int, ...], keys: int, output: Path | None, show: bool,
     files: tuple[Path, ...],
 ) -> None:  # fmt: skip
-    """Measure zraft beside other stores on this machine, and print the medians as a table."""
+    """Compare zraft with other stores on this machine, and print the medians as a table."""
     if show != bool(files):
         raise click.UsageError("--show and the FILEs that it shows go together")
     if show:
         documents = [json.loads(file.read_text()) for file in files]
         click.echo(table.render(documents))
         return
+    signal.signal(signal.SIGTERM, exit_on_signal)
     pace = Pace(quick, in_flight)
     peers = chosen(only)
     for peer in peers:
@@ -155,11 +176,11 @@ def main(
     document["peers"] = about
     document["rounds"] = []
     for number in range(rounds or (1 if quick else ROUNDS)):
-        say(f"round {number + 1}")
-        document["rounds"].append(one_round(peers, pace))
+        log(f"round {number + 1}")
+        document["rounds"].append(measure_round(peers, pace))
         path.write_text(json.dumps(document, indent=1))
     click.echo(table.render([document]))
-    say(f"written to {path}")
+    log(f"written to {path}")
 
 
 if __name__ == "__main__":

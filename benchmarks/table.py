@@ -1,4 +1,4 @@
-"""The medians over all rounds as a table in Markdown."""
+"""Formats the medians over all rounds as a Markdown table."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ CellKey = tuple[str, str, int]
 
 
 def is_clean(cell: Mapping[str, Any]) -> bool:
-    """Return whether other programs hardly used the machine during the measurement."""
+    """Return whether the machine was otherwise idle during the measurement."""
     return bool(cell["others_cores"] < QUIET_CORES)
 
 
 def render(documents: Sequence[Mapping[str, Any]]) -> str:
-    """Return the table over all rounds of these documents. Disturbed cells only count if there are no others."""
+    """Return the table for these result files. Noisy measurements are used only if there are no clean ones."""
     rounds = [each for document in documents for each in document["rounds"]]
     cells: dict[CellKey, list[Mapping[str, Any]]] = {}
     for cell in (cell for each in rounds for cell in each["cells"]):

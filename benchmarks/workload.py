@@ -1,4 +1,4 @@
-"""The load that all stores get, and the measurement of one cell of the table."""
+"""The workload shared by all stores, and the measurement of one table cell."""
 
 from __future__ import annotations
 
@@ -9,19 +9,16 @@ import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import machine
 
 from zraft.bench import cpu
 
-if TYPE_CHECKING:
-    from peers import Peer
-
 KEYS = 10_000
 KEY_BYTES = 16
 VALUE_BYTES = 256
-PATIENCE_S = 600.0  # filling a million keys takes some minutes
+TIMEOUT_S = 600.0  # filling a million keys takes some minutes
 
 
 class Cell(NamedTuple):
@@ -34,10 +31,9 @@ class Cell(NamedTuple):
 
 
 class Loaded(NamedTuple):
-    """The result of a load generator. Latencies are in microseconds; `p999_us` is None if it does not report that.
+    """The result of a load generator. Latencies are in microseconds, and `p999_us` is None if not reported.
 
-    `total`: all operations, with those in the warm-up. `client_cpu_s`: of the load generator in all that time; None: it
-    runs in a node.
+    `total` and `client_cpu_s` include the warm-up. `client_cpu_s` is None if the generator runs inside a node.
     """
 
     ops_per_s: float
@@ -50,7 +46,16 @@ class Loaded(NamedTuple):
     client_cpu_s: float | None
 
 
-def measure(peer: Peer, cell: Cell) -> dict[str, Any]:
+class Store(Protocol):
+    """The part of `peers.Peer` that a measurement uses."""
+
+    name: str
+
+    def pids(self) -> list[int]: ...
+    def load(self, cell: Cell) -> Loaded: ...
+
+
+def measure(peer: Store, cell: Cell) -> dict[str, Any]:
     """Run one load, and return the result with the CPU time of nodes, client and other programs."""
     pids = peer.pids()
     nodes, busy, began = machine.cpu_s(pids), cpu.of_machine(), time.monotonic()
@@ -77,11 +82,11 @@ def run_generator(command: Sequence[str | Path], cell: Cell, **environment: str)
         [str(word) for word in command],
         capture_output=True,
         text=True,
-        timeout=cell.warm_up_s + cell.duration_s + PATIENCE_S,
+        timeout=cell.warm_up_s + cell.duration_s + TIMEOUT_S,
         env={**os.environ, **environment},
     )
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     if done.returncode:
-        raise RuntimeError(f"{command[0]} ended with status {done.returncode}: {done.stderr.strip()[-300:]}")
+        raise RuntimeError(f"{command[0]} exited with status {done.returncode}: {done.stderr.strip()[-300:]}")
     used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
     return Loaded(client_cpu_s=used, **json.loads(done.stdout.splitlines()[-1]))

@@ -1,8 +1,7 @@
-"""Creates `.venv` in the root of the checkout when a program from bin/ needs it, and runs the program there.
+"""Creates `.venv` in the checkout on first use, and runs the programs in bin/ from it.
 
-It uses only the standard library, and only syntax that Python 3.6 can read (so no newer annotations), so that an old
-Python prints what is missing. Slow modules are imported only if something must be set up, so that the programs start
-fast later.
+This module uses only the standard library and Python 3.6 syntax, so that an old Python can still print a helpful error.
+Slow imports are deferred until set-up is needed, to keep normal startup fast.
 """
 
 import os
@@ -15,29 +14,11 @@ VENV_PYTHON = os.path.join(VENV, "bin", "python")
 MARKER = os.path.join(VENV, "zraft-set-up-finished")
 LOG = os.path.join(VENV, "zraft-set-up.log")
 LOCK = os.path.join(ROOT, ".venv.lock")
-OLDEST_PYTHON = (3, 10)
+MIN_PYTHON = (3, 10)
 
-# Import what pip needs; then use calls, attributes, dictionaries and tuples. Print the shortest time of several runs.
-SOME_WORK = """
-import ctypes, ensurepip, ssl, sys, time
-assert sys.implementation.name == "cpython"
-class Thing:
-    def __init__(self, number):
-        self.number = number
-    def pair(self, other):
-        return other, self.number
-def work():
-    things = {number: Thing(number) for number in range(1000)}
-    for number in range(10000):
-        key, value = things[number % 1000].pair(number)
-        things[value].number = key % 1000
-times = []
-for _ in range(9):
-    start = time.perf_counter()
-    work()
-    times.append(time.perf_counter() - start)
-print(min(times))
-"""
+EXTRAS = ("plain", "etcd", "test")
+"""The extras from setup.cfg, each of which includes the ones before it. "plain" means no extra."""
+PROGRAM_EXTRAS = {"zraft-etcd": "etcd"}
 
 NO_NETWORK_SIGNS = (
     "NewConnectionError",
@@ -50,24 +31,24 @@ NO_NETWORK_SIGNS = (
 
 
 class SetUpFailed(Exception):
-    """The set-up cannot go on. The text is one line that says what failed, and what to do."""
+    """Set-up failed. The message is one line with the cause and the remedy."""
 
 
 def run(program):
-    """Replace this process by a program of zraft in the virtualenv, with the same arguments. Never returns. Creates the
-    virtualenv first if necessary.
+    """Replace this process with the installed program, creating the virtualenv first if necessary.
 
-    This is not done by `python -m`, which searches for modules in the present folder first."""
-    ensure_venv()
+    This avoids `python -m`, which would search the current directory for modules first.
+    """
+    ensure_venv(PROGRAM_EXTRAS.get(program, "plain"))
     os.execv(VENV_PYTHON, [VENV_PYTHON, os.path.join(VENV, "bin", program)] + sys.argv[1:])
 
 
-def ensure_venv(for_tests=False):
-    """Return when `.venv` is complete. End the process with one line and status 1 if that is impossible."""
-    if _is_finished(for_tests):
+def ensure_venv(extra):
+    """Make sure that `.venv` has zraft and this extra. On failure, exit with a one-line error and status 1."""
+    if _is_finished(extra):
         return
     try:
-        _set_up(for_tests)
+        _set_up(extra)
     except SetUpFailed as failure:
         sys.exit(f"zraft set-up failed: {failure}")
     except OSError as error:
@@ -76,14 +57,14 @@ def ensure_venv(for_tests=False):
         sys.exit("zraft set-up: interrupted; the next command starts over")
 
 
-def _is_finished(for_tests):
-    """Return whether `.venv` was completed in this folder, for the present setup.cfg and pyproject.toml."""
+def _is_finished(extra):
+    """Return whether `.venv` has this extra and matches the checkout's path, setup.cfg and pyproject.toml."""
     try:
         with open(MARKER, encoding="utf-8") as marker:
-            fingerprint, extras = marker.read().split()
+            fingerprint, installed = marker.read().split()
     except (OSError, ValueError):
         return False
-    if for_tests and extras != "test":
+    if installed not in EXTRAS[EXTRAS.index(extra) :]:
         return False
     return fingerprint == _fingerprint() and os.path.exists(VENV_PYTHON)
 
@@ -96,124 +77,89 @@ def _fingerprint():
     return f"{checksum:08x}"
 
 
-def _set_up(for_tests):
+def _set_up(extra):
     _check_python()
     with open(LOCK, "ab") as lock:
         _take_lock(lock)
-        if _is_finished(for_tests):
+        if _is_finished(extra):
             return
         if os.path.exists(MARKER):
             os.remove(MARKER)
-        _say(f"once, in {VENV} (takes up to a minute)")
-        python = None if _is_usable_venv() else _fastest_python()
-        try:
-            if python is not None:
-                _make_venv(python, lock)
-            _install(for_tests, lock)
-        except SetUpFailed as failure:
-            if python in (None, sys.executable) or "network" in str(failure):
-                raise
-            _say(f"{failure}; once more, with {sys.executable}")
-            _make_venv(sys.executable, lock)
-            _install(for_tests, lock)
-        _write_marker(for_tests)
-        _say("finished")
+        _report(f"preparing {VENV} (needed once; takes up to a minute)")
+        if not _is_usable_venv():
+            _make_venv(lock)
+        _install(extra, lock)
+        _write_marker(extra)
+        _report("finished")
 
 
 def _check_python():
-    if sys.version_info >= OLDEST_PYTHON:
+    if sys.version_info >= MIN_PYTHON:
         return
     import shutil
 
-    names = [f"python3.{minor}" for minor in range(OLDEST_PYTHON[1], 30)]
+    names = [f"python3.{minor}" for minor in range(MIN_PYTHON[1], 30)]
     newer = [name for name in names if shutil.which(name)]
     program = os.path.relpath(sys.argv[0])
     hint = f"run {newer[-1]} {program}" if newer else "install one, then run this again"
     raise SetUpFailed(
-        f"zraft needs Python {OLDEST_PYTHON[0]}.{OLDEST_PYTHON[1]} or newer and this is "
+        f"zraft needs Python {MIN_PYTHON[0]}.{MIN_PYTHON[1]} or newer and this is "
         f"{sys.version.split()[0]} ({sys.executable}); {hint}"
     )
 
 
 def _take_lock(lock):
-    """Hold `lock` until this process has ended, and also its pip, which inherits the lock and may run longer."""
+    """Take the set-up lock. pip inherits it, so it stays held even if pip outlives this process."""
     import fcntl
 
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        _say("another command is at it; waiting for it to finish")
+        _report("another command is running the set-up; waiting for it to finish")
         fcntl.flock(lock, fcntl.LOCK_EX)
 
 
 def _is_usable_venv():
-    """Return whether `.venv` has a Python that is new enough, and pip: an interrupted set-up may have left less."""
+    """Return whether `.venv` has pip and a supported Python. An interrupted set-up may leave it incomplete."""
     import subprocess
 
-    check = f"import sys, pip; sys.exit(sys.version_info < {OLDEST_PYTHON!r} or sys.prefix == sys.base_prefix)"
+    check = f"import sys, pip; sys.exit(sys.version_info < {MIN_PYTHON!r} or sys.prefix == sys.base_prefix)"
     try:
         return subprocess.call([VENV_PYTHON, "-c", check], stderr=subprocess.DEVNULL) == 0
     except OSError:
         return False
 
 
-def _make_venv(python, lock):
-    _say(f"making the virtualenv with {python}")
-    status, output = _run([python, "-m", "venv", "--clear", VENV], lock, None)
+def _make_venv(lock):
+    from importlib.util import find_spec
+
+    if find_spec("ensurepip") is None:
+        raise SetUpFailed(
+            f"{sys.executable} cannot create virtualenvs because ensurepip is missing; on Debian or Ubuntu: "
+            f"apt install python{sys.version_info[0]}.{sys.version_info[1]}-venv, then run this again"
+        )
+    _report(f"creating the virtualenv with {sys.executable}")
+    status, output = _run([sys.executable, "-m", "venv", "--clear", VENV], lock, None)
     if status != 0:
         last = output[-1] if output else "no output"
-        raise SetUpFailed(f"python -m venv ended with status {status}: {last}; remove {VENV}, then run this again")
+        raise SetUpFailed(f"python -m venv exited with status {status}: {last}; remove {VENV}, then run this again")
 
 
-def _fastest_python():
-    """Return this Python, or another build of the same version if that is at least a tenth faster. A build without
-    profile-guided optimization, which is what pyenv makes by default, takes a fifth longer than the system's."""
-    import shutil
-
-    name = f"python{sys.version_info[0]}.{sys.version_info[1]}"
-    pythons = [sys.executable]
-    for folder in ["/usr/bin", "/usr/local/bin"] + os.get_exec_path():
-        path = shutil.which(name, path=folder)
-        if path and os.path.realpath(path) not in map(os.path.realpath, pythons):
-            pythons.append(path)
-    pythons = [python for python in pythons if _seconds_of(python) is not None]
-    if not pythons:
-        raise SetUpFailed(
-            f"this Python ({sys.executable}) cannot make virtualenvs, for it lacks ensurepip; on Debian or Ubuntu: "
-            f"apt install {name}-venv, then run this again"
-        )
-    # Compared turn by turn, and by the median: for moments a machine runs at half or twice its speed.
-    turns = [[_seconds_of(python) or 10 for python in pythons] for _ in range(9)]
-    ratios = [sorted(turn[place] / turn[0] for turn in turns)[4] for place in range(len(pythons))]
-    return pythons[ratios.index(min(ratios))] if min(ratios) < 0.9 else pythons[0]
-
-
-def _seconds_of(python):
-    """Return how long this Python takes for work like zraft's; None if it lacks what a virtualenv needs."""
-    import subprocess
-
-    try:
-        output = subprocess.check_output([python, "-I", "-c", SOME_WORK], stderr=subprocess.DEVNULL, timeout=10)
-        return float(output)
-    except (OSError, subprocess.SubprocessError, ValueError):
-        return None
-
-
-def _install(for_tests, lock):
-    _say("installing zraft and what it needs" + (" and what its tests need" if for_tests else ""))
-    what = ROOT + ("[test]" if for_tests else "")
+def _install(extra, lock):
+    suffix = "" if extra == "plain" else f"[{extra}]"
+    _report(f"installing zraft{suffix} and its dependencies")
     options = ["--disable-pip-version-check", "--no-input", "--retries", "2", "--editable"]
-    status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + options + [what], lock, LOG)
+    status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + options + [ROOT + suffix], lock, LOG)
     if status == 0:
         return
     if any(sign in line for line in output for sign in NO_NETWORK_SIGNS):
         raise SetUpFailed(f"pip could not fetch packages; check the network, then run this again (details: {LOG})")
     errors = [line for line in output if line.startswith("ERROR")] or output or ["no output"]
-    raise SetUpFailed(f"pip ended with status {status}: {errors[-1]} (details: {LOG})")
+    raise SetUpFailed(f"pip exited with status {status}: {errors[-1]} (details: {LOG})")
 
 
 def _run(command, lock, log):
-    """Run `command`, and print what pip fetches. Return its status and its lines of output."""
+    """Run `command`, echoing pip's progress. Return its exit status and output lines."""
     import subprocess
 
     lines = []
@@ -227,7 +173,7 @@ def _run(command, lock, log):
     for raw in process.stdout:
         line = raw.decode("utf-8", "replace").rstrip()
         if line.startswith(("Collecting ", "Installing collected", "  Downloading ")):
-            _say(line.strip()[:100])
+            _report(line.strip()[:100])
         if line.strip():
             lines.append(line.strip())
     status = process.wait()
@@ -237,13 +183,13 @@ def _run(command, lock, log):
     return status, lines
 
 
-def _write_marker(for_tests):
-    beside = MARKER + ".new"
-    with open(beside, "w", encoding="utf-8") as file:
-        file.write("{} {}\n".format(_fingerprint(), "test" if for_tests else "plain"))
-    os.replace(beside, MARKER)
+def _write_marker(extra):
+    temporary = MARKER + ".new"
+    with open(temporary, "w", encoding="utf-8") as file:
+        file.write(f"{_fingerprint()} {extra}\n")
+    os.replace(temporary, MARKER)
 
 
-def _say(text):
+def _report(text):
     sys.stderr.write(f"zraft set-up: {text}\n")
     sys.stderr.flush()

@@ -1,4 +1,4 @@
-"""What all tests need."""
+"""Hooks and settings shared by all tests."""
 
 import asyncio
 import inspect
@@ -9,29 +9,29 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 TESTS = Path(__file__).parent
-CLUSTER_FOLDERS = ("cluster", "compatibility", "interop")
+CLUSTER_DIRECTORIES = ("cluster", "compatibility", "interop")
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    # A shell that starts the tests in the background has them ignore Ctrl-C, and what they start inherits that.
+    # A shell starts background jobs with SIGINT ignored, and the tests' child processes would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-# The same examples in every run; and a busy machine is no reason to fail.
+# Use the same examples in every run, and do not fail just because the machine is busy.
 settings.register_profile("zraft", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("zraft")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """Mark the tests that start real clusters, by their folder, before pytest selects by markers."""
+    """Mark cluster tests by directory, before pytest selects by marker."""
     for item in items:
-        if item.path.relative_to(TESTS).parts[0] in CLUSTER_FOLDERS:
+        if item.path.relative_to(TESTS).parts[0] in CLUSTER_DIRECTORIES:
             item.add_marker("cluster")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem):
-    """Run a test that is a coroutine in an event loop of its own."""
+    """Run each async test in its own event loop."""
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None
     arguments = {name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}

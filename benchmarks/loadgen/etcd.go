@@ -1,4 +1,4 @@
-// Loads etcd over gRPC, with one goroutine for each operation in flight: it begins the next one when one is answered.
+// Loads etcd over gRPC, with one goroutine for each operation in flight: each sends its next request after a response.
 // The last line of output is JSON with the fields of `Loaded` in benchmarks/workload.py.
 package main
 
@@ -26,7 +26,7 @@ type options struct {
 	warmUp, duration      time.Duration
 }
 
-// The result of one goroutine. latencies: of operations that ended in the measured time, in microseconds.
+// The result of one goroutine. Latencies are in microseconds and exclude the warm-up.
 type seen struct {
 	latencies     []float64
 	total, errors int

@@ -1,4 +1,4 @@
-"""One node of PySyncObj as a process. Its argument is JSON, and it answers lines of JSON from stdin on stdout."""
+"""Runs one PySyncObj node. It takes its settings as a JSON argument and serves JSON lines on stdin and stdout."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated
 from pysyncobj.journal import FileJournal
 from pysyncobj.transport import TCPTransport
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class Store(SyncObj):
@@ -32,10 +32,10 @@ class Store(SyncObj):
 
 
 def sync_before_acknowledging() -> None:
-    """Patch PySyncObj so that it syncs its journal before it acknowledges entries.
+    """Patch PySyncObj to sync its journal before acknowledging entries.
 
-    By itself it writes the journal, and leaves it to the system when that reaches the disk. With the patch the journal
-    is flushed before the node sends an answer to an append or a vote, and before the leader counts itself.
+    Unpatched, it leaves flushing to the operating system. The patch flushes before a node responds to an append or a
+    vote request, and before the leader counts itself toward a quorum.
     """
     touched: set[FileJournal] = set()
     add, send, tick = FileJournal.add, TCPTransport.send, SyncObj._onTick
@@ -77,14 +77,14 @@ class Loader:
         self.running = in_flight
         for _ in range(in_flight):
             self.begin()
-        self.is_over.wait(warm_up_s + duration_s + PATIENCE_S)
+        self.is_over.wait(warm_up_s + duration_s + TIMEOUT_S)
         found = sorted(self.latencies)
         p50, p99, p999, longest = (
             found[int(share * (len(found) - 1))] if found else 0 for share in (0.5, 0.99, 0.999, 1)
         )
         rate = len(found) / duration_s if duration_s else 0.0
-        figures = {"ops_per_s": rate, "p50_us": p50, "p99_us": p99, "p999_us": p999, "max_us": longest}
-        return {**figures, "errors": self.errors, "total": self.total}
+        metrics = {"ops_per_s": rate, "p50_us": p50, "p99_us": p99, "p999_us": p999, "max_us": longest}
+        return {**metrics, "errors": self.errors, "total": self.total}
 
     def begin(self) -> None:
         began = time.perf_counter()
@@ -115,15 +115,15 @@ class Loader:
             self.store.put(name, self.value, callback=on_done)
 
 
-def answer(store: Store, plan: dict[str, Any], question: dict[str, Any]) -> dict[str, Any]:
-    do = question.pop("do")
+def handle(store: Store, plan: dict[str, Any], request: dict[str, Any]) -> dict[str, Any]:
+    do = request.pop("do")
     if do == "status":
         leader = store._getLeader()
         return {"leader": str(leader), "is_ready": store.isReady(), "leads": str(leader) == plan["address"]}
     if do == "fill":
-        return Loader(store, plan, "put", range(plan["keys"])).run(question["in_flight"], 0.0, 0.0)
-    loader = Loader(store, plan, question.pop("operation"), None)
-    return loader.run(**question)
+        return Loader(store, plan, "put", range(plan["keys"])).run(request["in_flight"], 0.0, 0.0)
+    loader = Loader(store, plan, request.pop("operation"), None)
+    return loader.run(**request)
 
 
 def main() -> None:
@@ -132,7 +132,7 @@ def main() -> None:
         sync_before_acknowledging()
     store = Store(plan["address"], plan["partners"], SyncObjConf(**plan["settings"]))
     for line in sys.stdin:
-        print(json.dumps(answer(store, plan, json.loads(line))), flush=True)
+        print(json.dumps(handle(store, plan, json.loads(line))), flush=True)
     os._exit(0)  # PySyncObj's thread only ends with the process
 
 

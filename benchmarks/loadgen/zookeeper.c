@@ -26,7 +26,7 @@ static struct {
     double from, end; /* of the measured time */
     double *latencies;
     size_t count, total, errors;
-    volatile int running; /* operations under way */
+    volatile int running; /* operations in flight */
 } load;
 
 struct call {

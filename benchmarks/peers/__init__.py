@@ -1,4 +1,4 @@
-"""The stores that are compared. Each is started, loaded and stopped in the same way."""
+"""The common interface for starting, loading and stopping the stores under comparison."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from machine import data_folder
+from machine import data_directory
 from workload import KEYS, Cell, Loaded
 
 HERE = Path(__file__).resolve().parents[1]
@@ -24,38 +24,36 @@ Found = TypeVar("Found")
 
 
 class NotInstalled(Exception):
-    """A program that the store needs is missing. The text says which, and how to install it."""
+    """A required program is missing. The message names it and explains how to install it."""
 
 
 class Peer:
-    """A store with one or more processes on loopback. The constructor raises NotInstalled."""
+    """A store that runs on loopback. The constructor raises NotInstalled if a required program is missing."""
 
     name = ""
     about = ""
-    """What a reader has to know about its figures."""
+    """The setup and its caveats, printed with the results."""
     operations: tuple[str, ...] = ("put", "get")
 
     def __init__(self) -> None:
         self.keys = KEYS
-        self.folder = Path()
+        self.directory = Path()
         self.processes: list[subprocess.Popen[str]] = []
 
     def version(self) -> str:
         raise NotImplementedError
 
     def start(self) -> None:
-        """Start the store without data, and wait until it serves."""
-        self.folder = Path(tempfile.mkdtemp(prefix=f"zraft-benchmarks-{self.name}-", dir=data_folder()))
+        """Start an empty store and wait until it is ready. Call `stop` afterwards, even if this fails."""
+        self.directory = Path(tempfile.mkdtemp(prefix=f"zraft-benchmarks-{self.name}-", dir=data_directory()))
         try:
             self.launch()
         except Exception as error:
-            words = self.last_words()
-            self.stop()
-            raise RuntimeError(f"{type(error).__name__}: {error}; {words}") from error
+            raise RuntimeError(f"{type(error).__name__}: {error}; {self.last_log_line()}") from error
 
-    def last_words(self) -> str:
-        """Return the last line of its first log that is not empty."""
-        for log in sorted(self.folder.glob("*.log")):
+    def last_log_line(self) -> str:
+        """Return the last line of the first non-empty log."""
+        for log in sorted(self.directory.glob("*.log")):
             lines = [line.strip() for line in log.read_text(errors="replace").splitlines() if line.strip()]
             if lines:
                 return f"{log.name} ends with: {lines[-1][:300]}"
@@ -78,14 +76,16 @@ class Peer:
     def pids(self) -> list[int]:
         return [process.pid for process in self.processes]
 
-    def spawn(self, command: Sequence[str | Path], log: str, asks: bool = False) -> subprocess.Popen[str]:
-        """Start a process in a session of its own. What it prints is appended to `log`; `asks`: only its errors, for
-        stdin and stdout are pipes."""
-        with open(self.folder / f"{log}.log", "ab") as file:
+    def spawn(self, command: Sequence[str | Path], log: str, piped: bool = False) -> subprocess.Popen[str]:
+        """Start a process in a new session, with its output appended to `log`.
+
+        If `piped` is true, stdin and stdout are pipes, and only stderr is logged.
+        """
+        with open(self.directory / f"{log}.log", "ab") as file:
             process = subprocess.Popen(
                 [str(word) for word in command],
-                stdin=subprocess.PIPE if asks else subprocess.DEVNULL,
-                stdout=subprocess.PIPE if asks else file,
+                stdin=subprocess.PIPE if piped else subprocess.DEVNULL,
+                stdout=subprocess.PIPE if piped else file,
                 stderr=file,
                 text=True,
                 start_new_session=True,
@@ -94,7 +94,7 @@ class Peer:
         return process
 
     def stop(self) -> None:
-        """End the processes of the store, and delete their data."""
+        """Stop the store's processes and delete their data."""
         for process in self.processes:
             process.send_signal(signal.SIGTERM)
         for process in self.processes:
@@ -104,19 +104,20 @@ class Peer:
                 process.kill()
                 process.wait()
         self.processes = []
-        shutil.rmtree(self.folder, ignore_errors=True)
+        if self.directory != Path():  # `start` may have failed before creating it
+            shutil.rmtree(self.directory, ignore_errors=True)
 
 
 def need(program: str, package: str) -> str:
     """Return the path of a program. Raises NotInstalled."""
     found = shutil.which(program)
     if found is None:
-        raise NotInstalled(f"there is no {program} (Debian: apt-get install {package})")
+        raise NotInstalled(f"{program} was not found (Debian: apt-get install {package})")
     return found
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports on which no program listens now."""
+    """Return currently unused loopback ports."""
     sockets = [socket.socket() for _ in range(count)]
     try:
         for each in sockets:
@@ -128,9 +129,9 @@ def free_ports(count: int) -> list[int]:
 
 
 def eventually(what: str, condition: Callable[[], Found]) -> Found:
-    """Return the first true value of `condition`, which is called repeatedly. Raises TimeoutError."""
-    give_up = time.monotonic() + START_S
-    while time.monotonic() < give_up:
+    """Poll `condition` and return its first true value. Raises TimeoutError after START_S."""
+    deadline = time.monotonic() + START_S
+    while time.monotonic() < deadline:
         try:
             value = condition()
         except (OSError, ValueError, LookupError):
@@ -138,7 +139,7 @@ def eventually(what: str, condition: Callable[[], Found]) -> Found:
         if value:
             return value
         time.sleep(0.05)
-    raise TimeoutError(f"not within {START_S:g} s: {what}")
+    raise TimeoutError(f"timed out after {START_S:g} s waiting until {what}")
 
 
 def build(command: Sequence[str | Path], source: Path, target: Path, **environment: str) -> Path:
@@ -151,12 +152,3 @@ def build(command: Sequence[str | Path], source: Path, target: Path, **environme
         if done.returncode:
             raise NotInstalled(f"{source.name} cannot be built: {done.stderr.strip()[:300]}")
     return target
-
-
-def all_peers() -> dict[str, Callable[[], Peer]]:
-    from peers import etcd, pysyncobj, redis, zookeeper, zraft
-
-    classes: list[type[Peer]] = [
-        zraft.Zraft, etcd.Etcd, zookeeper.ZooKeeper, pysyncobj.Synced, pysyncobj.Unsynced, redis.Redis
-    ]  # fmt: skip
-    return {peer.name: peer for peer in classes}

@@ -8,7 +8,7 @@ import subprocess
 import urllib.request
 from typing import Any
 
-from machine import data_folder
+from machine import data_directory
 from workload import VALUE_BYTES, Cell, Loaded, run_generator
 
 from peers import HERE, Peer, build, eventually, free_ports, need
@@ -26,7 +26,7 @@ class Etcd(Peer):
         super().__init__()
         self._etcd = need("etcd", "etcd-server")
         source = HERE / "loadgen" / "etcd.go"
-        target = data_folder() / "zraft-benchmarks-etcd-load"
+        target = data_directory() / "zraft-benchmarks-etcd-load"
         go = need("go", "golang-go golang-etcd-server-dev")
         # Debian's packages of Go libraries need a GOPATH.
         self._loader = build([go, "build", "-o", target, source], source, target, GO111MODULE="off", GOPATH=GOPATH)
@@ -43,7 +43,7 @@ class Etcd(Peer):
         for name, client, peer in zip(names, self._clients, peers, strict=True):
             options = {
                 "name": name,
-                "data-dir": self.folder / name,
+                "data-dir": self.directory / name,
                 "listen-client-urls": client,
                 "advertise-client-urls": client,
                 "listen-peer-urls": peer,

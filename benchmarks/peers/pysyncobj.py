@@ -1,8 +1,7 @@
 """PySyncObj: three processes. It has no client protocol, so the load is generated in the leader's process.
 
-So no hop of a client is in its latencies, and its CPU includes the load. A get goes through the log. It never syncs its
-journal and sends a batch every 100 ms; `pysyncobj-synced` is patched to sync before it acknowledges, and sends every
-10 ms.
+Its latencies therefore exclude the client round trip, and its CPU time includes the load generator. By default it never
+syncs its journal and sends a batch every 100 ms.
 """
 
 from __future__ import annotations
@@ -21,8 +20,10 @@ NODES = 3
 
 
 class Synced(Peer):
-    """PySyncObj with a journal that is synced before anything is acknowledged, and with appends every 10 ms instead of
-    100. A get goes through the log, because this is the only way to read linearizably."""
+    """PySyncObj patched to sync its journal before acknowledging, with a batch every 10 ms.
+
+    Reads go through the log, which is its only way to make them linearizable.
+    """
 
     name = "pysyncobj-synced"
     about = "3 nodes, batches of 10 ms, patched to sync its journal; the load comes from within the leader"
@@ -49,33 +50,33 @@ class Synced(Peer):
                 "keys": self.keys,
                 "value_bytes": VALUE_BYTES,
                 "settings": {
-                    "journalFile": str(self.folder / f"{number}.journal"),
-                    "fullDumpFile": str(self.folder / f"{number}.dump"),
+                    "journalFile": str(self.directory / f"{number}.journal"),
+                    "fullDumpFile": str(self.directory / f"{number}.dump"),
                     **self.settings,
                 },
             }
             program = HERE / "loadgen" / "pysyncobj_node.py"
-            self.spawn([sys.executable, program, json.dumps(plan)], str(number), asks=True)
+            self.spawn([sys.executable, program, json.dumps(plan)], str(number), piped=True)
         self._leader = eventually("pysyncobj has a leader", self._find_leader)
 
     def _find_leader(self) -> subprocess.Popen[str] | None:
-        reports = [_ask(process, {"do": "status"}) for process in self.processes]
+        reports = [_call(process, {"do": "status"}) for process in self.processes]
         if len({report["leader"] for report in reports}) > 1 or not all(report["is_ready"] for report in reports):
             return None
         leading = [p for p, report in zip(self.processes, reports, strict=True) if report["leads"]]
         return leading[0] if leading else None
 
     def fill(self) -> None:
-        _ask(self._leader, {"do": "fill", "in_flight": 256})
+        _call(self._leader, {"do": "fill", "in_flight": 256})
 
     def load(self, cell: Cell) -> Loaded:
-        return Loaded(client_cpu_s=None, **_ask(self._leader, {"do": "load", **cell._asdict()}))
+        return Loaded(client_cpu_s=None, **_call(self._leader, {"do": "load", **cell._asdict()}))
 
     def stop(self) -> None:
         processes = self.processes
         for process in processes:
             if process.stdin is not None:
-                process.stdin.close()  # this ends the node
+                process.stdin.close()  # the node exits at EOF
         super().stop()
         for process in processes:
             if process.stdout is not None:
@@ -90,12 +91,12 @@ class Unsynced(Synced):
     is_synced = False
 
 
-def _ask(process: subprocess.Popen[str], question: dict[str, Any]) -> dict[str, Any]:
+def _call(process: subprocess.Popen[str], request: dict[str, Any]) -> dict[str, Any]:
     assert process.stdin is not None and process.stdout is not None
-    process.stdin.write(json.dumps(question) + "\n")
+    process.stdin.write(json.dumps(request) + "\n")
     process.stdin.flush()
     line = process.stdout.readline()
     if not line:
-        raise RuntimeError("a node of pysyncobj ended by itself")
-    answer: dict[str, Any] = json.loads(line)
-    return answer
+        raise RuntimeError("a pysyncobj node exited unexpectedly")
+    response: dict[str, Any] = json.loads(line)
+    return response

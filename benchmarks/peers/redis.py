@@ -11,7 +11,7 @@ from workload import VALUE_BYTES, Cell, Loaded
 
 from peers import Peer, eventually, free_ports, need
 
-LEAST_REQUESTS = 1000
+MIN_REQUESTS = 1000
 
 
 class Redis(Peer):
@@ -31,7 +31,7 @@ class Redis(Peer):
     def launch(self) -> None:
         (self._port,) = free_ports(1)
         options = {
-            "port": self._port, "bind": "127.0.0.1", "dir": self.folder, "appendonly": "yes", "appendfsync": "always",
+            "port": self._port, "bind": "127.0.0.1", "dir": self.directory, "appendonly": "yes", "appendfsync": "always",
             "save": "",
         }  # fmt: skip
         self.spawn([self._server, *(str(word) for key, value in options.items() for word in (f"--{key}", value))], "r")
@@ -43,16 +43,16 @@ class Redis(Peer):
             return connection.recv(5) == b"+PONG"
 
     def fill(self) -> None:
-        """Write five times as many random keys as there are: redis-benchmark can only write random ones."""
+        """Populate nearly all keys. redis-benchmark picks keys at random, so this takes five writes per key."""
         self._requests("put", 64, 5 * self.keys)
 
     def load(self, cell: Cell) -> Loaded:
-        """Run a load. The number of requests that fill the time follows from the throughput of a short run."""
+        """Run a load, using a short trial run to estimate how many requests fill the duration."""
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        total = LEAST_REQUESTS
+        total = MIN_REQUESTS
         tried = self._requests(cell.operation, cell.in_flight, total)
         for seconds in (cell.warm_up_s, cell.duration_s):
-            count = max(LEAST_REQUESTS, int(tried["rps"] * seconds))
+            count = max(MIN_REQUESTS, int(tried["rps"] * seconds))
             tried = self._requests(cell.operation, cell.in_flight, count)
             total += count
         after = resource.getrusage(resource.RUSAGE_CHILDREN)

@@ -10,7 +10,7 @@ import re
 import socket
 from pathlib import Path
 
-from machine import data_folder
+from machine import data_directory
 from workload import VALUE_BYTES, Cell, Loaded, run_generator
 
 from peers import HERE, NotInstalled, Peer, build, eventually, free_ports, need
@@ -29,14 +29,14 @@ class ZooKeeper(Peer):
         super().__init__()
         self._java = need("java", "default-jre-headless")
         if not JAR.exists():
-            raise NotInstalled(f"there is no {JAR} (Debian: apt-get install zookeeper)")
+            raise NotInstalled(f"{JAR} was not found (Debian: apt-get install zookeeper)")
         source = HERE / "loadgen" / "zookeeper.c"
-        target = data_folder() / "zraft-benchmarks-zookeeper-load"
+        target = data_directory() / "zraft-benchmarks-zookeeper-load"
         gcc = need("gcc", "gcc libzookeeper-mt-dev")
         self._loader = build([gcc, "-O2", "-o", target, source, "-lzookeeper_mt"], source, target)
 
     def version(self) -> str:
-        versions = [jar.stem for jar in JAR.parent.glob("zookeeper-[0-9]*.jar")]  # beside the one without a version
+        versions = [jar.stem for jar in JAR.parent.glob("zookeeper-[0-9]*.jar")]  # next to the unversioned JAR
         return versions[0] if versions else JAR.name
 
     def launch(self) -> None:
@@ -47,12 +47,12 @@ class ZooKeeper(Peer):
             for number, (peer, election) in enumerate(zip(peers, elections, strict=True), 1)
         )
         for number, port in enumerate(self._ports, 1):
-            folder = self.folder / f"z{number}"
-            folder.mkdir()
-            (folder / "myid").write_text(str(number))
-            config = folder / "zoo.cfg"
+            directory = self.directory / f"z{number}"
+            directory.mkdir()
+            (directory / "myid").write_text(str(number))
+            config = directory / "zoo.cfg"
             config.write_text(
-                f"dataDir={folder}\nclientPort={port}\nclientPortAddress=127.0.0.1\ntickTime=2000\ninitLimit=10\n"
+                f"dataDir={directory}\nclientPort={port}\nclientPortAddress=127.0.0.1\ntickTime=2000\ninitLimit=10\n"
                 f"syncLimit=5\nmaxClientCnxns=0\n4lw.commands.whitelist=srvr\n{members}"
             )
             command = [self._java, "-Xmx1g", "-Dzookeeper.admin.enableServer=false", "-cp", JAR]

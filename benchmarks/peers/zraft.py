@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import ExitStack
 
 from workload import VALUE_BYTES, Cell, Loaded
 
@@ -20,11 +21,16 @@ class Zraft(Peer):
     name = "zraft"
     about = "3 nodes, defaults; one client process in Python with one connection"
 
+    def __init__(self) -> None:
+        super().__init__()
+        self._cleanup = ExitStack()
+
     def version(self) -> str:
         return str(zraft.__version__)
 
     def launch(self) -> None:
-        self._cluster = Cluster(3, self.folder, chaos=False)
+        self._cluster = Cluster(3, self.directory, chaos=False)
+        self._cleanup.callback(self._cluster.close)
         self._cluster.start()
 
     def pids(self) -> list[int]:
@@ -51,5 +57,5 @@ class Zraft(Peer):
             return clients.results()
 
     def stop(self) -> None:
-        self._cluster.close()
+        self._cleanup.close()
         super().stop()

@@ -1,4 +1,4 @@
-"""Also puts this folder on the path, so that tests in the folders below can import the modules in it."""
+"""Fixtures shared by the unit tests."""
 
 import pytest
 import zmq

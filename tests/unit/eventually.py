@@ -1,10 +1,10 @@
-"""For tests with threads and sockets."""
+"""Polling for tests that use real threads and sockets."""
 
 import time
 
 
 def eventually(condition):
-    """Wait until this is so, for ten seconds at most."""
+    """Wait until `condition` returns true, and fail after ten seconds."""
     deadline = time.monotonic() + 10
     while not condition():
         assert time.monotonic() < deadline

@@ -1,4 +1,4 @@
-"""One rule a folder: what each part of zraft may import, and how large a file and a function may grow."""
+"""Architecture rules: what each package may import, and how long a function may be."""
 
 import ast
 from functools import cache
@@ -12,34 +12,34 @@ SOURCES = {path.relative_to(ROOT).as_posix(): path for path in sorted((ROOT / "z
 
 MAX_FUNCTION_LINES = 70
 
-# Randomness is handed in: its type may be named, its global functions may not.
+# Randomness is injected, so the Random type is allowed but the module's global functions are not.
 PURE = tuple(
     """
     __future__ abc array bisect collections contextlib copy dataclasses enum functools hashlib heapq itertools json math
     operator random.Random re reprlib sortedcontainers string struct types typing zlib
-    """.split()  # noqa: SIM905 (as a list it would be a page)
+    """.split()  # noqa: SIM905 (a list would fill a page)
 )
-"""What does no I/O, starts no thread and knows no time."""
+"""Modules that use no I/O, threads or clock."""
 
 
 class Allowed(NamedTuple):
-    """Files below `folders` import nothing but `modules` and what is inside them."""
+    """Files under `directories` may import only `modules` and their submodules."""
 
-    folders: tuple[str, ...]
+    directories: tuple[str, ...]
     modules: tuple[str, ...]
 
 
 class Reserved(NamedTuple):
-    """Nothing but files below `folders` imports `modules`."""
+    """Only files under `directories` may import `modules`."""
 
     modules: tuple[str, ...]
-    folders: tuple[str, ...]
+    directories: tuple[str, ...]
 
 
 class Forbidden(NamedTuple):
-    """Files below `folders` do not import `modules`."""
+    """Files under `directories` must not import `modules`."""
 
-    folders: tuple[str, ...]
+    directories: tuple[str, ...]
     modules: tuple[str, ...]
 
 
@@ -51,7 +51,7 @@ RULES = {
         ("zraft/statemachine/",),
         (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.enums", "zraft.levels"),
     ),
-    "the protocol of clients is pure": Allowed(
+    "the client protocol is pure": Allowed(
         ("zraft/client/protocol/",),
         (
             *PURE,
@@ -65,24 +65,25 @@ RULES = {
             "zraft.errors",
         ),
     ),  # fmt: skip
-    "what raft and statemachine stand on is pure": Allowed(
+    "the dependencies of raft and statemachine are pure": Allowed(
         ("zraft/messages.py", "zraft/errors.py", "zraft/enums.py", "zraft/levels.py"),
         (*PURE, "zraft.errors", "zraft.enums", "zraft.levels"),
     ),
-    "storage knows bytes alone": Forbidden(
+    "storage handles only bytes": Forbidden(
         ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.wire", "zraft.bus")
     ),
     "ZeroMQ stays at the edges": Reserved(("zmq",), ("zraft/net/", "zraft/bus/", "zraft/client/", "zraft/node/")),
-    "two places encode": Reserved(("msgpack",), ("zraft/wire/", "zraft/statemachine/codec.py")),
-    "nobody pickles": Reserved(("pickle", "marshal", "shelve"), ()),
-    "threads have their places": Reserved(
+    "only codecs use msgpack": Reserved(("msgpack",), ("zraft/wire/", "zraft/statemachine/codec.py")),
+    "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),
+    "threading is restricted": Reserved(
         ("threading", "_thread", "concurrent.futures", "multiprocessing"),
         ("zraft/bus/", "zraft/node/process.py", "zraft/client/thread.py", "zraft/recipes/", "zraft/cli/sim.py"),
     ),
-    "the simulator has no world but its own": Forbidden(
+    "the simulator is deterministic": Forbidden(
         ("zraft/sim/",),
         ("zmq", "time", "os.urandom", "secrets", "threading", "socket", "zraft.bus.thread", "zraft.node"),
     ),
+    "only zraft-bench imports bench": Reserved(("zraft.bench",), ("zraft/bench/", "zraft/cli/bench.py")),
 }
 
 
@@ -114,7 +115,7 @@ def parsed(source):
 
 @cache
 def imports(path, source):
-    """Line and full dotted name of everything that `source` imports; `from a import b` is a.b."""
+    """Return the line and dotted name of each import in `source`. `from a import b` gives a.b."""
     package = path.removesuffix(".py").split("/")[:-1]
     found = []
     for node in ast.walk(parsed(source)):
@@ -132,7 +133,7 @@ def is_inside(name, modules):
 
 
 def offends(rule, path, name):
-    below = path.startswith(rule.folders)
+    below = path.startswith(rule.directories)
     listed = is_inside(name, rule.modules)
     if isinstance(rule, Allowed):
         return below and not listed
@@ -164,7 +165,7 @@ def builtin_io(path, source):
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_imports_keep_to_their_folder(name):
+def test_imports_follow_the_rule(name):
     found = [line for path, file in SOURCES.items() for line in offenders(RULES[name], path, file.read_text("utf-8"))]
     assert found == []
 
@@ -174,7 +175,7 @@ def part_of(path):
 
 
 def upward_imports(path, source):
-    """Imports from a higher layer than that of `path`, and those of one actor from another."""
+    """Return the imports from a higher layer than `path`, and the imports of one actor by another."""
     found = []
     for line, name in imports(path, source):
         target = name.split(".")[1:] if name.startswith("zraft.") else []
@@ -183,11 +184,11 @@ def upward_imports(path, source):
         if path.startswith("zraft/actors/") and path != "zraft/actors/assembly.py" and target[:1] == ["actors"]:
             actor = path.split("/")[2].removesuffix(".py")
             if target[1:2] != [actor]:
-                found.append(f"{path}:{line} imports {name}: actors know each other by `zraft.messages` alone")
+                found.append(f"{path}:{line} imports {name}: actors may share only `zraft.messages`")
     return found
 
 
-def test_imports_go_down():
+def test_no_module_imports_from_a_higher_layer():
     inner = {path: file for path, file in SOURCES.items() if path.count("/") > 1 or part_of(path) in LAYER_OF}
     assert {part_of(path) for path in inner} == set(LAYER_OF)
     assert [line for path, file in inner.items() for line in upward_imports(path, file.read_text("utf-8"))] == []
@@ -201,7 +202,7 @@ def test_upward_imports_are_found():
 
 
 def imported_modules(sources):
-    """Return which of these modules each of them imports, for annotations included."""
+    """Return the import graph of these modules, including imports used only for annotations."""
     paths = {path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path for path in sources}
     found = {module: set() for module in paths}
     for module, path in paths.items():
@@ -211,8 +212,8 @@ def imported_modules(sources):
     return found
 
 
-def in_circles(imported):
-    """Return the modules that import themselves through others."""
+def in_cycles(imported):
+    """Return the modules that are part of an import cycle."""
     found = set()
     for module in imported:
         reached = set()
@@ -225,12 +226,67 @@ def in_circles(imported):
     return found
 
 
-def test_no_modules_import_each_other():
+def test_zraft_has_no_import_cycles():
     imported = imported_modules({path: file.read_text("utf-8") for path, file in SOURCES.items()})
-    assert in_circles(imported) == set()
+    assert in_cycles(imported) == set()
 
 
-def test_circles_of_imports_are_found():
+def sources_in(directory):
+    return {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in (ROOT / directory).rglob("*.py")}
+
+
+def test_benchmarks_have_no_import_cycles():
+    sources = {path.removeprefix("benchmarks/"): source for path, source in sources_in("benchmarks").items()}
+    imported = imported_modules(sources)
+    assert "workload" in imported["run"]
+    assert in_cycles(imported) == set()
+
+
+def imported_test_files(path, source):
+    return [f"{path}:{line} imports {name}" for line, name in imports(path, source) if ".test_" in f".{name}"]
+
+
+def sys_path_edits(path, source):
+    """Return the places that assign to `sys.path` or its items, or call its methods."""
+    targets = []
+    for node in ast.walk(parsed(source)):
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+            if node.func.attr == "syspath_prepend":
+                return [f"{path}:{node.lineno} calls syspath_prepend"]
+            targets.append(node.func.value)
+        elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            targets += [node, node.value]
+    attributes = [node for node in targets if isinstance(node, ast.Attribute) and node.attr == "path"]
+    return [f"{path}:{node.lineno} edits sys.path" for node in attributes if ast.unparse(node) == "sys.path"]
+
+
+def test_no_test_imports_a_test_file():
+    assert [line for path, source in sources_in("tests").items() for line in imported_test_files(path, source)] == []
+
+
+@pytest.mark.parametrize("directory", ["tests", "benchmarks", "examples"])
+def test_sys_path_is_not_edited(directory):
+    assert [line for path, source in sources_in(directory).items() for line in sys_path_edits(path, source)] == []
+
+
+@pytest.mark.parametrize(
+    ("check", "source", "is_caught"),
+    [
+        (imported_test_files, "from tests.unit.test_a import helper", True),
+        (imported_test_files, "from . import test_a", True),
+        (imported_test_files, "from zraft.testing import Cluster", False),
+        (sys_path_edits, "sys.path.insert(0, 'a')", True),
+        (sys_path_edits, "sys.path[:0] = ['a']", True),
+        (sys_path_edits, "sys.path += ['a']", True),
+        (sys_path_edits, "monkeypatch.syspath_prepend('a')", True),
+        (sys_path_edits, "':'.join(sys.path)", False),
+    ],
+)
+def test_the_rules_for_tests_detect_violations(check, source, is_caught):
+    assert bool(check("tests/test_b.py", source)) is is_caught
+
+
+def test_import_cycles_are_detected():
     for_annotations = "if TYPE_CHECKING:\n    from zraft.raft.b import B"
     sources = {
         "zraft/raft/__init__.py": "from zraft.raft.a import A",
@@ -239,12 +295,12 @@ def test_circles_of_imports_are_found():
         "zraft/raft/c.py": "import zraft.raft.d",
         "zraft/raft/d.py": "",
     }
-    assert in_circles(imported_modules(sources)) == set()
+    assert in_cycles(imported_modules(sources)) == set()
     sources["zraft/raft/d.py"] = "from .a import A"
-    assert in_circles(imported_modules(sources)) == {"zraft.raft.a", "zraft.raft.b", "zraft.raft.c", "zraft.raft.d"}
+    assert in_cycles(imported_modules(sources)) == {"zraft.raft.a", "zraft.raft.b", "zraft.raft.c", "zraft.raft.d"}
 
 
-def test_the_pure_folders_call_nothing_that_differs_between_runs():
+def test_pure_packages_call_no_nondeterministic_builtins():
     pure = [path for path in SOURCES if path.startswith(("zraft/raft/", "zraft/statemachine/"))]
     assert pure
     assert [line for path in pure for line in builtin_io(path, SOURCES[path].read_text("utf-8"))] == []
@@ -268,23 +324,25 @@ def test_functions_fit_on_a_page():
         ("raft is pure", "zraft/raft/log.py", "from zraft import wire", True),
         ("raft is pure", "zraft/config.py", "import os", False),
         ("statemachine is pure", "zraft/statemachine/machine.py", "import zraft.raft.log", True),
-        ("storage knows bytes alone", "zraft/storage/log/wal.py", "from zraft.raft import log", True),
-        ("storage knows bytes alone", "zraft/storage/log/wal.py", "import os, msgpack", True),
-        ("storage knows bytes alone", "zraft/storage/log/wal.py", "import os", False),
+        ("storage handles only bytes", "zraft/storage/log/wal.py", "from zraft.raft import log", True),
+        ("storage handles only bytes", "zraft/storage/log/wal.py", "import os, msgpack", True),
+        ("storage handles only bytes", "zraft/storage/log/wal.py", "import os", False),
         ("ZeroMQ stays at the edges", "zraft/actors/frontend/actor.py", "import zmq", True),
         ("ZeroMQ stays at the edges", "zraft/cli/main.py", "import zmq.asyncio", True),
         ("ZeroMQ stays at the edges", "zraft/node/process.py", "import zmq", False),
-        ("two places encode", "zraft/actors/applier/actor.py", "from msgpack import packb", True),
-        ("nobody pickles", "zraft/wire/bus.py", "import pickle", True),
-        ("threads have their places", "zraft/client/aio.py", "from threading import Thread", True),
-        ("threads have their places", "zraft/client/thread.py", "from threading import Thread", False),
+        ("only zraft-bench imports bench", "zraft/node/process.py", "from zraft.bench import cpu", True),
+        ("only zraft-bench imports bench", "zraft/cli/node.py", "import zraft.bench.run", True),
+        ("only codecs use msgpack", "zraft/actors/applier/actor.py", "from msgpack import packb", True),
+        ("pickle is not used", "zraft/wire/bus.py", "import pickle", True),
+        ("threading is restricted", "zraft/client/aio.py", "from threading import Thread", True),
+        ("threading is restricted", "zraft/client/thread.py", "from threading import Thread", False),
     ],
 )
-def test_the_rules_catch_what_they_should(name, path, source, is_caught):
+def test_the_import_rules_detect_violations(name, path, source, is_caught):
     assert bool(offenders(RULES[name], path, source)) is is_caught
 
 
-def test_the_limits_catch_what_they_should():
+def test_long_functions_and_builtin_io_are_detected():
     fits, too_long = (f"async def f():\n{'    pass' + chr(10):s}" + "    pass\n" * count for count in (68, 69))
     assert (long_functions("a.py", fits), long_functions("a.py", too_long)) == ([], ["a.py:1 f has 71 lines"])
     assert builtin_io("a.py", "x = open('f')") == ["a.py:1 calls open"]

@@ -1,4 +1,4 @@
-"""bin/test: which tests it has pytest run, and what status it ends with."""
+"""bin/test: test selection and exit status."""
 
 import importlib.machinery
 import importlib.util
@@ -9,85 +9,110 @@ import pytest
 
 BIN = Path(__file__).resolve().parents[3] / "bin"
 NO_TESTS = 5
+SAMPLES = {
+    "unit": set(),
+    "slow": {"slow"},
+    "property": {"hypothesis"},
+    "thorough": {"thorough"},
+    "long": {"long"},
+    "cluster": {"cluster"},
+    "essential": {"cluster", "essential"},
+    "long cluster": {"cluster", "long"},
+}
+"""One sample of each kind of test, with its markers."""
+PARALLEL = {"unit", "slow", "property", "thorough"}
+SERIAL = {"cluster", "essential"}
 
 
 class Runs:
-    """bin/test, with steps that do nothing but end with the given statuses."""
+    """Runs bin/test with fake steps that return the given exit statuses."""
 
     def __init__(self, program):
         self.program = program
         self.pytest = []
+        self.ruff = []
         self.statuses = {}
 
     def run(self, module, options):
         if module == "pytest":
             self.pytest.append(options)
+        elif module == "ruff":
+            self.ruff = options
         return self.statuses[module].pop(0) if module in self.statuses else 0
 
     def __call__(self, *words, **statuses):
         self.pytest, self.statuses = [], statuses
         return self.program.main(list(words))
 
-    def markers(self):
-        """What each run of pytest is told to select."""
-        return [options[-1] for options in self.pytest if options[-2] == "-m"]
+    def selected(self):
+        """Return the names of the sample tests that each pytest run selects."""
+        assert all(options[-2] == "-m" for options in self.pytest)
+        return [{name for name in SAMPLES if matches(options[-1], SAMPLES[name])} for options in self.pytest]
+
+
+def matches(expression, markers):
+    """Evaluate a marker expression, which is valid Python. An unknown marker raises NameError."""
+    return eval(expression, {marker: marker in markers for marker in set().union(*SAMPLES.values())})
+
+
+def load(name, path):
+    loader = importlib.machinery.SourceFileLoader(name, str(path))
+    module = importlib.util.module_from_spec(importlib.util.spec_from_loader(name, loader))
+    loader.exec_module(module)
+    return module
 
 
 @pytest.fixture
 def run(monkeypatch):
-    monkeypatch.syspath_prepend(BIN)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    loader = importlib.machinery.SourceFileLoader("bin_test", str(BIN / "test"))
-    spec = importlib.util.spec_from_loader("bin_test", loader)
-    assert spec is not None
-    program = importlib.util.module_from_spec(spec)
-    loader.exec_module(program)
+    monkeypatch.setitem(sys.modules, "setup_venv", load("setup_venv", BIN / "setup_venv.py"))
+    program = load("bin_test", BIN / "test")
     runs = Runs(program)
     monkeypatch.setattr(program, "run", runs.run)
-    monkeypatch.setattr(program.setup_venv, "ensure_venv", lambda for_tests: None)
+    monkeypatch.setattr(program.setup_venv, "ensure_venv", lambda extra: None)
     return runs
 
 
-def test_real_clusters_come_after_all_others_and_each_test_runs_once(run):
+def test_cluster_tests_run_last_and_serially(run):
     run("--all")
-    assert run.markers() == ["(not long) and (not cluster)", "(not long) and (cluster)"]
+    assert run.selected() == [PARALLEL, SERIAL]
     assert ["-n" in options for options in run.pytest] == [True, False]
 
 
-@pytest.mark.parametrize(
-    ("tier", "markers"),
-    [
-        (["--quick"], ["(not (cluster or slow or hypothesis or long)) and (not cluster)"]),
-        (
-            [],
-            [
-                f"(not (cluster and not essential) and not thorough and not long) and ({which})"
-                for which in ("not cluster", "cluster")
-            ],
-        ),
-        (["--long"], ["(not cluster)", "(cluster)"]),
-        (["--all", "--long"], ["(not cluster)", "(cluster)"]),
-    ],
-)
-def test_tiers(run, tier, markers):
-    run(*tier)
-    assert run.markers() == markers
+def test_each_tier_adds_tests_to_the_previous_one_and_runs_each_once(run):
+    expected = []
+    for tier, added in [
+        (["--quick"], ["unit"]),
+        ([], ["slow", "property", "essential"]),
+        (["--all"], ["thorough", "cluster"]),
+        (["--long"], ["long", "long cluster"]),
+        (["--all", "--long"], []),
+    ]:
+        run(*tier)
+        expected += added
+        assert sorted(name for names in run.selected() for name in names) == sorted(expected), tier
+    assert set(expected) == set(SAMPLES)
+
+
+def test_ruff_checks_every_directory_with_python_code(run):
+    run()
+    assert {path.parent.name for path in BIN.parent.glob("[a-z]*/*.py")} <= set(run.ruff)
 
 
 @pytest.mark.parametrize(
-    ("words", "markers"),
+    ("words", "selected"),
     [
-        (["-k", "config", "-x"], ["(not long) and (not cluster)", "(not long) and (cluster)"]),
-        (["-m", "slow"], ["(not long) and (slow) and (not cluster)", "(not long) and (slow) and (cluster)"]),
-        (["tests/unit/raft", "-x"], ["(not long) and (not cluster)"]),
-        (["tests/cluster/test_crash.py::test_x"], ["(not long) and (cluster)"]),
-        (["--long", "tests/cluster"], ["(cluster)"]),
-        (["tests"], ["(not long) and (not cluster)", "(not long) and (cluster)"]),
+        (["-k", "config", "-x"], [PARALLEL, SERIAL]),
+        (["-m", "slow"], [{"slow"}, set()]),
+        (["tests/unit/raft", "-x"], [PARALLEL]),
+        (["tests/cluster/test_crash.py::test_x"], [SERIAL]),
+        (["--long", "tests/cluster"], [SERIAL | {"long cluster"}]),
+        (["tests"], [PARALLEL, SERIAL]),
     ],
 )
-def test_what_is_chosen_runs_in_whatever_tier_it_is(run, words, markers):
+def test_an_explicit_selection_overrides_the_tier(run, words, selected):
     run(*words)
-    assert run.markers() == markers
+    assert run.selected() == selected
     for options in run.pytest:
         assert {word for word in words if word not in ("--long", "-m", "slow")} <= set(options)
 
