@@ -1,1 +1,1 @@
-"""Measures how fast a cluster is and where the time goes: load, latencies, CPU by thread, stages of a write."""
+"""Cluster benchmarks: load generation, latency, CPU time per thread, and the stages of a write."""

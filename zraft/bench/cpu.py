@@ -13,7 +13,7 @@ ZMQ_PREFIX = "ZMQbg"  # what libzmq calls its own threads
 ZMQ = "ZeroMQ I/O"
 
 Times = dict[str, float]
-"""Thread -> CPU seconds so far. Threads of the same name are added up."""
+"""Cumulative CPU seconds by thread name. Threads with the same name are summed."""
 
 
 def can_measure() -> bool:
@@ -27,22 +27,22 @@ def of_process(pid: int) -> Times:
     with suppress(OSError):
         for task in os.listdir(PROC / f"{pid}/task"):
             with suppress(OSError):  # the thread has ended
-                folder = PROC / f"{pid}/task/{task}"
-                name = MAIN if int(task) == pid else (folder / "comm").read_text().strip()
+                directory = PROC / f"{pid}/task/{task}"
+                name = MAIN if int(task) == pid else (directory / "comm").read_text().strip()
                 name = ZMQ if name.startswith(ZMQ_PREFIX) else name
-                times[name] = times.get(name, 0.0) + _of_task(folder)
+                times[name] = times.get(name, 0.0) + _of_task(directory)
     return times
 
 
-def _of_task(folder: Path) -> float:
+def _of_task(directory: Path) -> float:
     with suppress(OSError):  # a kernel without schedstat
-        return int((folder / "schedstat").read_text().split()[0]) / 1e9
-    fields = (folder / "stat").read_text().rpartition(")")[2].split()
+        return int((directory / "schedstat").read_text().split()[0]) / 1e9
+    fields = (directory / "stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def of_machine() -> float:
-    """Return the CPU seconds that all cores of the machine together have been busy since it started."""
+    """Return the busy CPU seconds of all cores since boot."""
     fields = [int(field) for field in (PROC / "stat").read_text().split("\n", 1)[0].split()[1:9]]
     return (sum(fields) - fields[3] - fields[4]) / os.sysconf("SC_CLK_TCK")
 

@@ -1,12 +1,11 @@
-"""The load of one client: what it requests when, and how long each answer took. There is no I/O here, and no clock.
+"""Schedules one client's requests and records their latencies. I/O and the clock are injected.
 
-*Closed loop*: a fixed number of operations is in flight; the next one begins when one ends. *Open loop* (with a rate):
-each operation is due at a certain time, whatever became of earlier ones, and its latency counts from then, not from
-when it was sent. Otherwise a store that stalls for a second would get fewer requests in that second, and the waiting
-times of the missing ones would be left out ("coordinated omission").
+In a *closed loop*, a fixed number of operations is in flight. In an *open loop*, operations are scheduled at a fixed
+rate, and latency is measured from the scheduled time rather than the send time. This avoids coordinated omission, in
+which a stalled store receives fewer requests and so appears faster than it is.
 
-With *watches*, each watch is sent the writes of all clients. A value contains the time at which its write was due, and
-the latency of a change counts from then until a watch has it.
+Each watch receives the writes of all clients. Values contain their scheduled write time, and watch latency is measured
+from that time until delivery.
 """
 
 from __future__ import annotations
@@ -29,39 +28,39 @@ from zraft.profiling.histogram import Histogram
 
 KEY_PREFIX = b"bench/"
 ANSWER_SECONDS = 5.0
-"""An operation that takes longer has failed."""
+"""The timeout of each operation."""
 FILL_IN_FLIGHT = 256
 
 KINDS = ("put", "get", "watch")
-"""What is timed. watch: a change that a watch received."""
+"""The measured operations. "watch" is the delivery of one change to one watch."""
 
-_DUE = Struct("<d")  # at the beginning of a value that is watched: when its write was due
+_DUE = Struct("<d")  # the scheduled write time, at the start of a watched value
 
 
 class Plan(NamedTuple):
-    """What one client does. Times are monotonic seconds, the same for all processes of a machine."""
+    """The workload of one client. Times are monotonic seconds, which are comparable across processes on one host."""
 
     endpoints: tuple[str, ...]
     put_share: float
-    """The share of puts among the operations; the others are gets."""
+    """The fraction of operations that are puts. The rest are gets."""
     in_flight: int
-    """Closed loop: number of operations at a time. Open loop: not used."""
+    """The number of concurrent operations in a closed loop. Ignored in an open loop."""
     rate: float
-    """Open loop: operations per second. 0: closed loop."""
+    """Operations per second for an open loop, or 0 for a closed loop."""
     keys: int
     """Number of keys. Each operation uses a random one."""
     fill: bool
     """Whether to write all keys first."""
     value_bytes: int
     duration_s: float
-    """The measured time, after the warm-up."""
+    """The length of the measurement, excluding the warm-up."""
     warm_up_s: float
     client: int
-    """The number of this client, from 0 on."""
+    """The zero-based index of this client."""
     clients: int
     seed: int
     watches: int = 0
-    """How many watches of all keys this client has."""
+    """The number of watches that this client opens, each on all keys."""
 
 
 def key_of(number: int) -> bytes:
@@ -70,8 +69,14 @@ def key_of(number: int) -> bytes:
 
 
 class Outcome:
-    """What clients measured. `completed`: operations answered within the measured time. `answered`, `cpu_s`: since the
-    warm-up began. `seconds`: second of the measured time -> latencies by kind."""
+    """The measurements of one or more clients.
+
+    Attributes:
+        completed: Successful operations within the measurement period.
+        answered: All finished operations, including the warm-up.
+        cpu_s: Client CPU time, including the warm-up.
+        seconds: Latencies by operation kind, for each second of the measurement.
+    """
 
     def __init__(self) -> None:
         self.completed = 0
@@ -89,7 +94,7 @@ class Outcome:
             _add_kinds(self.seconds.setdefault(second, _histograms()), kinds)
 
     def as_json(self) -> dict[str, Any]:
-        """Return the figures as JSON data, for `from_json`."""
+        """Serialize the outcome for `from_json`."""
         seconds = {
             second: {kind: histogram.as_json() for kind, histogram in kinds.items()}
             for second, kinds in self.seconds.items()
@@ -98,7 +103,7 @@ class Outcome:
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> Outcome:
-        """Make an outcome from what `as_json` returned."""
+        """Deserialize the result of `as_json`."""
         outcome = cls()
         vars(outcome).update(fields, errors=Counter(fields["errors"]))
         outcome.seconds = {
@@ -109,7 +114,7 @@ class Outcome:
 
     @property
     def latencies(self) -> dict[str, Histogram]:
-        """The latencies of all operations in the measured time, by kind."""
+        """The latencies of the whole measurement period, by operation kind."""
         total = _histograms()
         for kinds in self.seconds.values():
             _add_kinds(total, kinds)
@@ -126,7 +131,7 @@ def _add_kinds(histograms: dict[str, Histogram], others: Mapping[str, Histogram]
 
 
 class Load:
-    """The load of one client. Call `begin`, then `turn` repeatedly until `is_over`. The core reports the answers."""
+    """Generates one client's load. Call `begin`, then call `turn` until `is_over` returns true."""
 
     def __init__(self, plan: Plan, core: ClientCore, clock: Callable[[], float]) -> None:
         self.plan = plan
@@ -154,41 +159,41 @@ class Load:
         if self.plan.watches:
             self._core.submit(requests.get_at_revision(b""), start + ANSWER_SECONDS, self._begin_watching)
 
-    def _begin_watching(self, answer: Any, error: ZraftError | None) -> None:
+    def _begin_watching(self, response: Any, error: ZraftError | None) -> None:
         if error is not None:
             self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
             return
         for _ in range(self.plan.watches):
-            self._watch(WatchPosition(KEY_PREFIX, True, answer[1]))
+            self._watch(WatchPosition(KEY_PREFIX, True, response[1]))
 
     def _watch(self, position: WatchPosition) -> None:
-        def on_news(news: Any, error: ZraftError | None) -> None:
+        def on_changes(changes: Any, error: ZraftError | None) -> None:
             now = self._clock()
             if error is not None:
                 if now < self._end:
                     self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
                 return
-            position.take(news)
+            position.take(changes)
             self._watch(position)
             while (change := position.next()) is not None:
                 if change.value is not None:
                     self._record("watch", _DUE.unpack_from(change.value)[0], now)
 
-        self._core.submit(position.question(), inf, on_news)
+        self._core.submit(position.question(), inf, on_changes)
 
     def turn(self, now: float) -> float:
-        """Send the requests that are due. Return when to call this again at the latest."""
+        """Send the requests that are due, and return the deadline for the next call."""
         plan = self.plan
         if now >= self._end and not plan.rate:
             return now + ANSWER_SECONDS
         if not plan.rate:
             while self._open < plan.in_flight:
-                self._ask(now)
+                self._submit(now)
             return self._end
         due = self._due()
         while due <= now and due < self._end:
             self._next += 1
-            self._ask(due)
+            self._submit(due)
             due = self._due()
         return due if due < self._end else now + ANSWER_SECONDS
 
@@ -197,10 +202,10 @@ class Load:
         return self._start + (self._next + self.plan.client / self.plan.clients) / self.plan.rate
 
     def is_over(self, now: float) -> bool:
-        """Return whether all operations were sent and answered."""
+        """Return whether all operations have been sent and have finished."""
         return now >= self._end and not self._open and (not self.plan.rate or self._due() >= self._end)
 
-    def _ask(self, due: float) -> None:
+    def _submit(self, due: float) -> None:
         plan, random = self.plan, self._rng.random
         key = key_of(int(random() * plan.keys))
         if plan.put_share and (plan.put_share == 1.0 or random() < plan.put_share):
@@ -224,7 +229,7 @@ class Load:
             self.outcome.errors[f"{type(error).__name__}: {error}"] += 1
         elif now < self._end:
             self.outcome.completed += 1
-        # A failed operation counts, too, with the time that it took: without it, the latencies would look too good.
+        # Failed operations are included, or the latencies would look too good.
         latency_us = int((now - due) * 1_000_000)
         second = int(min(now, self._end - 1e-6) - self._measured_from)
         histograms = self.outcome.seconds.get(second)

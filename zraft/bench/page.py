@@ -1,4 +1,4 @@
-"""The result of a run as an HTML page with its latency over time, or as a picture of that page."""
+"""Renders a benchmark result as an HTML page with charts, or as a screenshot of that page."""
 
 from __future__ import annotations
 
@@ -26,24 +26,24 @@ def render(measured: Measured, threads: Mapping[str, str]) -> str:
     # Leave out a last, partial second, which would look slow.
     whole = seconds[: max(1, int(end_s))]
     found = report.kinds(measured)
-    figures = [(f"{measured.ops_per_s:,.0f}/s", "operations")]
+    metrics = [(f"{measured.ops_per_s:,.0f}/s", "operations")]
     for kind, histogram in found.items():
         named = f" of a {kind}" if len(found) > 1 else ""
-        figures += [
+        metrics += [
             (report.shown_us(histogram.quantile_us(share)), f"{name}{named}")
             for name, share in QUANTILES.items()
             if name in ("p50", "p99", "p99.9")
         ]
-        figures.append((report.shown_us(histogram.max_us), f"longest{named}"))
+        metrics.append((report.shown_us(histogram.max_us), f"longest{named}"))
     notes = "".join(f'<p class="note">{escape(text)}</p>' for text in report.remarks(measured))
-    words = "Of operations that ended in each second; logarithmic."
+    caption = "Latency of the operations completed in each second, on a logarithmic scale."
     body = [
         f"<header><h1>zraft-bench</h1><p>{escape(report.about(measured.workload))}</p></header>",
-        tiles(figures),
+        tiles(metrics),
         notes,
-        section("latency", "Latency", words, legend([("p50", "median"), ("p99", "99 %"), ("max", "longest")]),
+        section("latency", "Latency", caption, legend([("p50", "median"), ("p99", "99 %"), ("max", "longest")]),
                 charts.latency(seconds, end_s)),
-        section("throughput", "Throughput", "Operations that ended in each second.", charts.throughput(whole, end_s)),
+        section("throughput", "Throughput", "Operations completed per second.", charts.throughput(whole, end_s)),
         _cpu(report.cpu_table(measured, threads)),
     ]  # fmt: skip
     data = {**report.as_json(measured, threads), "timeline": [], "end_s": end_s}
@@ -59,29 +59,31 @@ def _cpu(table: Sequence[Sequence[str]]) -> str:
         f"<tr><td>{escape(row[0])}</td>" + "".join(f'<td class="number">{cell}</td>' for cell in row[1:]) + "</tr>"
         for row in rows
     )
-    return section("cpu", "CPU", "By thread, each named by its actors.", f"<table><tr>{header}</tr>{lines}</table>")
+    return section("cpu", "CPU", "CPU time per thread, labeled by actor.", f"<table><tr>{header}</tr>{lines}</table>")
 
 
 def write(measured: Measured, threads: Mapping[str, str], path: Path) -> None:
-    """Write the page as .html, or as .png by means of Chromium. Raises ZraftError, OSError."""
+    """Write the report as HTML, or as PNG using Chromium. Raises ZraftError or OSError on failure."""
     html = render(measured, threads)
     if path.suffix != ".png":
         path.write_text(html, encoding="utf-8")
         return
     browser = find_browser()
-    with tempfile.TemporaryDirectory(prefix="zraft-bench-") as folder:
-        source = Path(folder) / "plot.html"
+    with tempfile.TemporaryDirectory(prefix="zraft-bench-") as directory:
+        source = Path(directory) / "plot.html"
         source.write_text(html, encoding="utf-8")
         command = [
             browser, "--headless", "--no-sandbox", "--disable-gpu", "--no-first-run",
-            "--hide-scrollbars", f"--user-data-dir={folder}/user",
+            "--hide-scrollbars", f"--user-data-dir={directory}/user",
             "--host-resolver-rules=MAP * ~NOTFOUND", f"--window-size={PICTURE}", f"--screenshot={path.absolute()}",
             source.as_uri(),
         ]  # fmt: skip
         try:
             subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=BROWSER_SECONDS, check=True)
         except subprocess.SubprocessError as error:
-            raise ZraftError(f"{path}: {browser} did not draw it ({type(error).__name__}): write an .html") from None
+            raise ZraftError(
+                f"{path}: {browser} failed to render it ({type(error).__name__}): use an .html file"
+            ) from None
 
 
 def find_browser() -> str:

@@ -1,4 +1,4 @@
-"""The result of a run as text and as JSON."""
+"""Formats a benchmark result as text or JSON."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zraft.profiling.histogram import QUANTILES, Histogram
 
 
 def shown_us(duration_us: float) -> str:
-    """Return a duration with three digits and its unit."""
+    """Format a duration with three significant digits and a unit."""
     if duration_us < 999.5:
         return f"{duration_us:.0f} us"
     unit, value = ("ms", duration_us / 1e3) if duration_us < 999_500 else ("s", duration_us / 1e6)
@@ -21,7 +21,7 @@ def shown_us(duration_us: float) -> str:
 
 
 def align_right(lines: Sequence[Sequence[str]]) -> list[str]:
-    """Pad cells so that columns are aligned: the first to the left, the others, which are numbers, to the right."""
+    """Format a table with the first column left-aligned and the others right-aligned."""
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return [
         "  ".join(
@@ -63,8 +63,10 @@ def latency_lines(measured: Measured) -> list[str]:
 
 
 def cpu_table(measured: Measured, threads: Mapping[str, str]) -> list[list[str]]:
-    """Return a table of CPU seconds per 1,000 operations: a row for each thread, a column for each node, then the
-    clients. `threads`: name of a thread -> the actors in it."""
+    """Return a table of CPU seconds per 1,000 operations, with a row per thread or client and a column per node.
+
+    `threads` maps each thread name to the names of its actors.
+    """
     thousands = measured.outcome.completed / 1000
     if not thousands or not any(measured.nodes.values()):
         return []

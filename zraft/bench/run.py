@@ -1,4 +1,4 @@
-"""A run: its clients are processes that load the cluster at the same time, while the CPU time of all is measured."""
+"""Runs a benchmark: client processes load the cluster while the CPU time of clients and nodes is measured."""
 
 from __future__ import annotations
 
@@ -16,18 +16,20 @@ from zraft.bench.load import Outcome, Plan
 from zraft.errors import ZraftError
 
 CLIENT_BOUND = 0.9
-"""A client that uses this share of a core may have limited the throughput, rather than the cluster."""
+"""The CPU utilization at which a client, rather than the cluster, may be the bottleneck."""
 DISTURBED = 0.25
-"""If other programs use this many cores, the figures are not reliable."""
+"""The background CPU usage, in cores, at which results become unreliable."""
 LEADER = "*"
-"""Follows the name of the node that led when the run began."""
+"""The suffix that marks the node that was leader at the start of the run."""
 LEAD_SECONDS = 0.2
-"""The time between the message that tells the clients when to begin, and that moment."""
+"""How far in advance the clients receive their start time."""
 END_SECONDS = 5.0
 
 
 class Workload(NamedTuple):
-    """What all clients do together. `name`: put, get, mixed or watch. The other fields are those of `load.Plan`."""
+    """The combined workload of all clients. `name` is put, get, mixed or watch. See `load.Plan` for the other
+    fields.
+    """
 
     name: str
     put_share: float
@@ -41,7 +43,7 @@ class Workload(NamedTuple):
     watches: int = 0
 
     def plans(self, endpoints: Sequence[str], seed: int, fill: bool = True) -> list[Plan]:
-        """Return the plan of each client. `fill`: all keys are written first."""
+        """Split the workload into one plan per client. If `fill` is true, the clients write all keys first."""
         fields = {**self._asdict(), "rate": self.rate / self.clients}
         del fields["name"]
         share, more = divmod(self.in_flight, self.clients)
@@ -54,22 +56,22 @@ class Workload(NamedTuple):
 
 
 class Measured(NamedTuple):
-    """The result of a run. CPU times are in seconds, within the measured time; {} for nodes on other machines."""
+    """The result of a run. CPU times are in seconds, exclude the warm-up, and are empty for remote nodes."""
 
     workload: Workload
     outcome: Outcome
     wall_s: float
-    """The length of the measured time, between the two readings of CPU times."""
+    """The elapsed time between the two CPU samples."""
     nodes: dict[str, cpu.Times]
     clients: list[float]
     others: float
     """CPU seconds of processes that do not belong to the run."""
     seen: tuple[Any, Any]
-    """What `look` returned at the beginning and the end of the measured time."""
+    """The results of the `look` callback at the start and end of the measurement."""
 
     @property
     def ops_per_s(self) -> float:
-        """Operations per second that were answered within the measured time."""
+        """Successful operations per second during the measurement."""
         return self.outcome.completed / self.workload.duration_s
 
     def client_bound(self) -> list[str]:
@@ -84,7 +86,9 @@ class Measured(NamedTuple):
 
 
 class Clients:
-    """The client processes, ready to begin. They end with the `with` block. Raises ZraftError if they reach no node."""
+    """A context manager for the client processes. The constructor raises ZraftError if they cannot reach the
+    cluster.
+    """
 
     def __init__(self, plans: Sequence[Plan]) -> None:
         self._processes = [
@@ -100,14 +104,14 @@ class Clients:
         try:
             self._prepare(plans)
         except BaseException:
-            self._end(at_once=True)
+            self._stop(immediately=True)
             raise
 
     def _prepare(self, plans: Sequence[Plan]) -> None:
         for process, plan in zip(self._processes, plans, strict=True):
-            _tell(process, plan)
+            _send(process, plan)
         for process in self._processes:
-            error = _hear(process)
+            error = _receive(process)
             if error is not None:
                 raise ZraftError(f"the clients cannot begin: {error}")
 
@@ -115,11 +119,11 @@ class Clients:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._end(at_once=kind is not None)
+        self._stop(immediately=kind is not None)
 
-    def _end(self, at_once: bool) -> None:
+    def _stop(self, immediately: bool) -> None:
         for process in self._processes:
-            if at_once:
+            if immediately:
                 process.kill()
             with suppress(subprocess.TimeoutExpired):
                 process.wait(END_SECONDS)
@@ -136,24 +140,24 @@ class Clients:
 
     def begin(self, start: float) -> None:
         for process in self._processes:
-            _tell(process, start)
+            _send(process, start)
 
     def results(self) -> Outcome:
         """Wait until all clients have ended, and return their results."""
         outcome = Outcome()
         for process in self._processes:
-            outcome.add(Outcome.from_json(_hear(process)))
+            outcome.add(Outcome.from_json(_receive(process)))
         return outcome
 
 
-def _tell(process: subprocess.Popen[str], value: object) -> None:
+def _send(process: subprocess.Popen[str], value: object) -> None:
     assert process.stdin is not None
-    with suppress(BrokenPipeError):  # `_hear` reports that the process has ended
+    with suppress(BrokenPipeError):  # `_receive` reports that the process has ended
         process.stdin.write(json.dumps(value) + "\n")
         process.stdin.flush()
 
 
-def _hear(process: subprocess.Popen[str]) -> Any:
+def _receive(process: subprocess.Popen[str]) -> Any:
     assert process.stdout is not None
     line = process.stdout.readline()
     if not line:
@@ -168,7 +172,7 @@ class _Clocks(NamedTuple):
     machine: float
 
 
-def _look(nodes: Mapping[str, int], clients: Sequence[int]) -> _Clocks:
+def _sample(nodes: Mapping[str, int], clients: Sequence[int]) -> _Clocks:
     if not cpu.can_measure():
         return _Clocks(time.monotonic(), {}, [0.0] * len(clients), 0.0)
     return _Clocks(
@@ -186,10 +190,18 @@ def measure(
     say: Callable[[str], None],
     look: Callable[[], Any],
 ) -> Measured:
-    """Run the workload. `nodes`: name -> process id of those on this machine. `say`: is given messages about the
-    progress. `look`: called at the beginning and the end of the measured time.
+    """Run the workload and return its measurements.
 
-    Raises ZraftError if the clients reach no node, or if one of them ends unexpectedly."""
+    Args:
+        workload: The load to generate.
+        endpoints: The client addresses of the cluster.
+        nodes: The process ID of each local node, by name.
+        say: Receives progress messages.
+        look: Called at the start and end of the measurement.
+
+    Raises:
+        ZraftError: The clients cannot reach the cluster, or one of them exits unexpectedly.
+    """
     say(f"{workload.clients} client{'s' * (workload.clients > 1)}; fills {workload.keys:,} keys")
     with Clients(workload.plans(endpoints, seed=1)) as clients:
         start = time.monotonic() + LEAD_SECONDS
@@ -197,9 +209,9 @@ def measure(
         say(f"{workload.name}: {workload.warm_up_s:g} s of warm-up, then {workload.duration_s:g} s")
         begin = start + workload.warm_up_s
         time.sleep(max(0.0, begin - time.monotonic()))
-        before, seen_before = _look(nodes, clients.pids), look()
+        before, seen_before = _sample(nodes, clients.pids), look()
         time.sleep(max(0.0, begin + workload.duration_s - time.monotonic()))
-        after, seen_after = _look(nodes, clients.pids), look()
+        after, seen_after = _sample(nodes, clients.pids), look()
         outcome = clients.results()
     used = {name: cpu.difference(before.nodes[name], after.nodes.get(name, {})) for name in before.nodes}
     by_client = [late - early for early, late in zip(before.clients, after.clients, strict=True)]

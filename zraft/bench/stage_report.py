@@ -1,4 +1,4 @@
-"""A report on where the time of a write goes, from the stages that nodes with `profile` have timed."""
+"""Breaks down write latency by stage, using the timings from nodes with `profile` enabled."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from zraft.profiling.histogram import Histogram
 
 PARALLEL = ("log", "network")
 WHERE = {
-    "frontend": "taken from the client, handed on",
-    "to consensus": "waits for its turn",
-    "consensus": "in the log in memory, handed to disk and peers",
-    "log": "on this node's disk",
-    "network": "there and back, on a majority's disks",
-    "to applier": "committed, waits for its turn",
+    "frontend": "received and forwarded",
+    "to consensus": "queued",
+    "consensus": "appended in memory, sent to disk and peers",
+    "log": "synced to the local disk",
+    "network": "replicated to a quorum",
+    "to applier": "committed and queued",
     "apply": "applied with its batch",
-    "to frontend": "waits for its turn",
-    "reply": "handed to the client",
+    "to frontend": "queued",
+    "reply": "sent to the client",
 }
 CLIENT = "client, TCP"
 BAR = 20
@@ -29,7 +29,7 @@ Profile = Mapping[str, Any]
 
 
 class StageTimes:
-    """Times between two statuses: `stages` of a write, over all nodes that led, and `log_writes` of each node."""
+    """Timings between two status samples: the write `stages` on all leaders, and the `log_writes` of each node."""
 
     def __init__(self, before: Mapping[str, Profile], after: Mapping[str, Profile]) -> None:
         self.stages = {name: Histogram() for name in (*WHERE, "node")}
@@ -55,17 +55,17 @@ def _since(before: Mapping[str, Profile], node: str, profile: Profile, *path: st
 
 
 def lines_of(times: StageTimes, measured: Measured) -> list[str]:
-    """Return a table of the stages in the order of a write, with their share of the time that the client waited."""
+    """Return a table of the write stages in order, with each one's share of the client's latency."""
     if not times.samples:
-        return ["no write was timed: none was answered, or too few for the nodes' `profile`"]
+        return ["no writes were sampled: too few completed for the nodes' `profile` setting"]
     total = measured.outcome.latencies["put"].mean_us()
     node = times.stages["node"]
     rows = [["stage", "mean", "p50", "p99", "share", ""]]
-    for name, words in WHERE.items():
+    for name, description in WHERE.items():
         histogram = times.stages[name]
         share = histogram.mean_us() / total if total else 0.0
         label = f"{name} |" if name in PARALLEL else name
-        rows.append([label, *_cells(histogram), f"{share:.0%}", f"{'#' * round(BAR * share):<{BAR}}  {words}"])
+        rows.append([label, *_cells(histogram), f"{share:.0%}", f"{'#' * round(BAR * share):<{BAR}}  {description}"])
     outside = max(0.0, total - node.mean_us())
     share = outside / total if total else 0.0
     rows.append([CLIENT, shown_us(outside), "", "", f"{share:.0%}", "#" * round(BAR * share)])
@@ -80,7 +80,7 @@ def lines_of(times: StageTimes, measured: Measured) -> list[str]:
     return [
         *lines,
         "",
-        "| at the same time: what comes next waits for both. A node's part of `network` is its write of the log:",
+        "| These stages run in parallel, and the next waits for both. `network` includes a follower's log write:",
         "",
         *align_right(writes),
     ]

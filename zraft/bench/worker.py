@@ -1,10 +1,9 @@
-"""One client of a run, as a process of its own, so that its CPU time can be measured and it shares no lock.
+"""One benchmark client. It is a separate process, so that it has its own GIL and measurable CPU time.
 
-It reads the fields of its `Plan` from stdin, and answers null on stdout when it is ready, or the text of an error. Then
-it reads when to begin, in monotonic seconds, and answers with its `Outcome`. Each of these is a line of JSON.
+It exchanges JSON lines on stdin and stdout. It reads its `Plan` and writes null when ready, or an error message. Then
+it reads the start time in monotonic seconds and finally writes its `Outcome`.
 
-It uses the clients' protocol (`zraft.client.protocol`) without threads or asyncio around it, because the store is to be
-measured, not the client.
+It drives `zraft.client.protocol` directly, without threads or asyncio, to keep client overhead out of the results.
 """
 
 from __future__ import annotations
@@ -34,25 +33,25 @@ class Worker:
         self.load = Load(plan, self.core, time.monotonic)
 
     def turn(self, until: float) -> None:
-        """Send what is waiting, and receive until something arrives or `until` has passed."""
+        """Send queued requests, then wait for a response or for the time `until`."""
         self.polling.send()
         self.polling.wait(until)
 
     def do_all(self, wanted: Iterator[Request], in_flight: int) -> None:
-        """Send these requests before the measurement, and wait for the answers. Raises ZraftError."""
+        """Run these set-up requests to completion. Raises the first ZraftError."""
         failed: list[ZraftError] = []
-        under_way = 0
+        pending = 0
 
         def on_done(value: Any, error: ZraftError | None) -> None:
-            nonlocal under_way
-            under_way -= 1
+            nonlocal pending
+            pending -= 1
             if error is not None:
                 failed.append(error)
 
         request = next(wanted, None)
-        while (under_way or request is not None) and not failed:
-            while request is not None and under_way < in_flight:
-                under_way += 1
+        while (pending or request is not None) and not failed:
+            while request is not None and pending < in_flight:
+                pending += 1
                 self.core.submit(request, time.monotonic() + 2 * ANSWER_SECONDS, on_done)
                 request = next(wanted, None)
             self.turn(time.monotonic() + 1)
@@ -90,19 +89,19 @@ def main() -> None:
     try:
         worker.prepare()
     except ZraftError as error:
-        _say(str(error))
+        _respond(str(error))
         return
     # As in the nodes, so that no full garbage collection disturbs the measurement.
     gc.collect()
     gc.freeze()
     gc.set_threshold(*gc.get_threshold()[:2], 1_000_000_000)
-    _say(None)
-    if line := sys.stdin.readline():  # else the run was given up
-        _say(worker.run(json.loads(line)).as_json())
+    _respond(None)
+    if line := sys.stdin.readline():  # EOF means that the run was aborted
+        _respond(worker.run(json.loads(line)).as_json())
     worker.close()
 
 
-def _say(value: object) -> None:
+def _respond(value: object) -> None:
     print(json.dumps(value), flush=True)
 
 

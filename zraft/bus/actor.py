@@ -1,4 +1,4 @@
-"""What an actor is, and what it is given. No I/O here: the same actors run in `bus.thread` and in the simulator."""
+"""The actor interface. It does no I/O, so the same actors run in `bus.thread` and in the simulator."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from zraft.messages import StatusReply, StatusRequest
 
 
 class ActorKilled(BaseException):
-    """Ends an actor that was asked to die, at its next kill point: before it takes or sends a message, or does I/O.
+    """Raised at a kill point to kill an actor on request. Kill points precede each receive, send and I/O call.
 
-    It is a BaseException, so that no handler's ``except Exception`` survives it.
+    It derives from BaseException so that ``except Exception`` in a handler cannot swallow it.
     """
 
 
 class Context(Protocol):
-    """What one incarnation of an actor may use: its name, its ports, a way to send messages, the time.
+    """The environment of one actor incarnation: its name, its ports, messaging and the clock.
 
-    `neighbours`: the name of every other actor -> the incarnation that this actor takes for the present one.
+    `neighbours` maps the name of every other actor to its latest known incarnation.
     """
 
     name: str
@@ -45,12 +45,11 @@ class Context(Protocol):
 
 
 class Actor:
-    """The base of all actors: calls the method in `handlers` that belongs to the type of a message.
+    """The base class of actors. It dispatches messages by type through `handlers`.
 
-    An incarnation is made by its factory with a Context. `on_start` is called first, then any number of batches:
-    messages (`receive`) and frames from outside the node (`receive_frames`). Each batch ends with `end_batch`, in which
-    the actor sends one message per destination for everything in the batch. An exception ends the incarnation, and the
-    supervisor starts the next one.
+    A factory creates each incarnation from a Context. After `on_start`, the actor handles batches of messages
+    (`receive`) and network frames (`receive_frames`). Each batch ends with `end_batch`, where the actor sends one
+    combined message per destination. An exception ends the incarnation, and the supervisor starts the next one.
     """
 
     name: ClassVar[str]
@@ -61,10 +60,10 @@ class Actor:
         self.handlers: dict[type, Callable[[str, Any], None]] = {StatusRequest: self._on_status_request}
 
     def on_start(self) -> None:
-        """Called once, before the first message. The other actors can be sent messages from here on."""
+        """Called once, before the first message. The actor may send messages from this point on."""
 
     def receive(self, sender: str, message: Any) -> None:
-        """Handle a message from the present incarnation of another actor."""
+        """Handle a message from the current incarnation of another actor."""
         self.handlers[type(message)](sender, message)
 
     def receive_frames(self, port: str, frames: list[Any]) -> None:
@@ -72,13 +71,13 @@ class Actor:
         raise NotImplementedError(f"{self.name} has no port {port}")
 
     def end_batch(self) -> None:
-        """Called when everything that was waiting has been handled: send the messages that follow from it."""
+        """Called after each batch of input, to send the resulting messages."""
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Called when `wakeup_ms` has come. It was reset to None before, so set it again to be called again."""
+        """Called when `wakeup_ms` is reached. The timer fires once: set `wakeup_ms` again to repeat it."""
 
     def on_neighbour_restarted(self, name: str) -> None:
-        """Called when another actor was restarted: messages to it that were not answered are lost."""
+        """Called after another actor restarts. Outstanding requests to that actor are lost."""
 
     def on_stop(self) -> None:
         """Called when the node stops: release files and connections."""
@@ -92,7 +91,7 @@ class Actor:
 
 
 def earliest(*times_ms: int | None) -> int | None:
-    """Return the first of these times; None stands for no time. For `wakeup_ms` of actors with several jobs."""
+    """Return the earliest time that is not None. Actors use it to combine several timers into `wakeup_ms`."""
     first_ms = None
     for time_ms in times_ms:
         if time_ms is not None and (first_ms is None or time_ms < first_ms):
@@ -101,10 +100,11 @@ def earliest(*times_ms: int | None) -> int | None:
 
 
 class ActorSpec(NamedTuple):
-    """How an actor is made, and what it is given.
+    """Describes how to create an actor.
 
-    `factory`: makes an incarnation of the actor from its `Context`. `ports`: name -> a socket that leads out of the
-    node; it outlives the incarnations.
+    Attributes:
+        factory: Creates an incarnation from its `Context`.
+        ports: The actor's network ports by name. They stay open across restarts.
     """
 
     name: str

@@ -1,7 +1,7 @@
-"""Limits how many connections a ROUTER socket has, so that the node can always open files and reach its peers.
+"""Limits the connections of a ROUTER socket, so that the node can always open files and reach its peers.
 
-libzmq accepts connections until no file descriptor is left, and reports each one on a socket that monitors the ROUTER.
-It cannot stop listening without ending these connections, so Linux is told to drop new attempts to connect.
+libzmq accepts connections until it runs out of file descriptors, and cannot stop listening without closing the existing
+ones. So connections are counted through a monitor socket, and a Linux socket filter drops new attempts at the limit.
 """
 
 from __future__ import annotations
@@ -19,25 +19,29 @@ import zmq
 from zmq import zmq_poll
 
 REFUSED_SECONDS = 1.0
-AT_ONCE = 4_000  # connections that may come while a node starts
+STARTUP_BURST = 4_000  # the most connections expected while a node starts
 
 _SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27
-_INSTRUCTION = ctypes.create_string_buffer(struct.pack("=HBBI", 6, 0, 0, 0), 8)  # "return 0": keep nothing of a packet
+_INSTRUCTION = ctypes.create_string_buffer(struct.pack("=HBBI", 6, 0, 0, 0), 8)  # BPF "return 0": drop the packet
 _DROP_ALL = struct.pack("HP", 1, ctypes.addressof(_INSTRUCTION))
 
-_EVENT = struct.Struct("=Hi")  # what happened, and the descriptor of the connection
+_EVENT = struct.Struct("=Hi")  # event type and connection descriptor
 
 log = logging.getLogger(__name__)
 
 
 class Admission:
-    """The connections of `router`: the first `limit` are served, and before those of `serve_last`. Up to `spare` more
-    are in `refused`, by their descriptors, so that they can be told, and end after REFUSED_SECONDS; meanwhile nobody
-    else can connect.
+    """Admission control for `router`. Create it before binding the socket, and call `hold` afterwards.
 
-    Make it before the socket is bound, and call `hold` after that. `on_without_key`: called with the IP address ("" if
-    it is not known) of each client that was refused because it has no key, or one for another cluster. `what`: the key
-    of the configuration that has the address.
+    A few connections beyond the limit stay open, with their descriptors in `refused`, so that they can receive an
+    error. Once these spare slots are full, new attempts are dropped and the rejected connections are closed after
+    REFUSED_SECONDS.
+
+    Args:
+        limit: The number of connections to serve, oldest first. Those passed to `serve_last` have the lowest priority.
+        on_without_key: Called with the IP address ("" if unknown) of each client whose credentials are missing or
+            belong to another cluster.
+        what: The name of the port in the configuration, for log messages.
     """
 
     def __init__(
@@ -45,7 +49,7 @@ class Admission:
         context: zmq.Context[Any],
         router: zmq.Socket[bytes],
         limit: int,
-        on_without_key: Callable[[str], None] | None = None,
+        on_auth_failure: Callable[[str], None] | None = None,
         what: str = "client",
     ) -> None:
         self.refused: set[int] = set()
@@ -55,14 +59,14 @@ class Admission:
         self._spare = min(64, 1 + limit // 8)
         self._listeners: list[int] = []
         self._is_open = True
-        # In the order in which they came, with their addresses if keys are needed.
+        # Descriptors in order of arrival, with the remote address if authentication is enabled.
         self._connections: dict[int, str] = {}
-        self._last: set[int] = set()  # those of `serve_last`
-        self._on_without_key = on_without_key
-        self._has_failed = False  # the last event was a failed handshake; the next tells which connection that ends
+        self._last: set[int] = set()  # descriptors passed to `serve_last`
+        self._on_auth_failure = on_auth_failure
+        self._has_failed = False  # a handshake just failed; the next event identifies its connection
         address = f"inproc://connections of {id(self)}"
         events = zmq.EVENT_LISTENING | zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED
-        if on_without_key is not None:
+        if on_auth_failure is not None:
             events |= zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
         router.monitor(address, int(events))
         self.monitor.setsockopt(zmq.LINGER, 0)
@@ -70,17 +74,20 @@ class Admission:
         self.monitor.connect(address)
         self._waiting = [(self.monitor, int(zmq.POLLIN))]
         self.descriptor = int(self.monitor.getsockopt(zmq.FD))  # readable when `update` has something to do
-        self._count()  # ZeroMQ reports events only to who has looked and found none
+        self._count()  # ZeroMQ signals the descriptor only after a poll has found the socket empty
 
     def hold(self) -> None:
-        """Accept nobody until the first `update`, where so many clients could connect at once that the node could not
-        open files and sockets of its own. A client that tries meanwhile may need a second longer."""
-        if self._limit < AT_ONCE:
+        """If the limit is low, block new connections until the first `update`.
+
+        Otherwise a burst of clients could use up the descriptors that the node needs to start. A client that connects
+        in the meantime may be delayed by a second.
+        """
+        if self._limit < STARTUP_BURST:
             self._count()
             self._open(False)
 
     def update(self) -> None:
-        """Take note of connections that have come or ended."""
+        """Process connect and disconnect events, and enforce the limit."""
         self._count()
         surplus: list[int] = []
         if len(self._connections) > self._limit:
@@ -94,21 +101,20 @@ class Admission:
                 self._limit,
             )
         self.refused = set(surplus)
-        self._end(surplus[self._spare :])  # they connected before Linux dropped the attempts
+        self._disconnect(surplus[self._spare :])  # they connected before Linux dropped the attempts
         if self._is_open and len(surplus) >= self._spare:
             self._open(False)
-            later = threading.Timer(REFUSED_SECONDS, self._end, [surplus[: self._spare]])
+            later = threading.Timer(REFUSED_SECONDS, self._disconnect, [surplus[: self._spare]])
             later.daemon = True
             later.start()
         elif not self._is_open and not surplus:
             self._open(True)
 
     def serve_last(self, descriptor: int) -> str:
-        """Serve this connection only while there is room for all: it leads here by mistake, and whoever is meant to
-        connect shall find a place. Returns its IP address, or ""."""
+        """Give a misdirected connection the lowest priority. Return its IP address, or "" if unknown."""
         self._count()  # it may have come after the last `update`
         if descriptor not in self._connections:
-            return ""  # it is over, or not known: programs with old versions of ZMTP have none
+            return ""  # already closed, or an old ZMTP version for which libzmq reports no descriptor
         self._last.add(descriptor)
         return _address_of(descriptor)
 
@@ -120,17 +126,17 @@ class Admission:
                 continue
             address = self._connections.pop(descriptor, "")
             self._last.discard(descriptor)
-            if self._has_failed and self._on_without_key is not None:
-                self._on_without_key(address)
+            if self._has_failed and self._on_auth_failure is not None:
+                self._on_auth_failure(address)
             self._has_failed = False
             if event == zmq.EVENT_LISTENING:
                 self._listeners.append(descriptor)
             elif event == zmq.EVENT_ACCEPTED:
-                self._connections[descriptor] = _address_of(descriptor) if self._on_without_key else ""
+                self._connections[descriptor] = _address_of(descriptor) if self._on_auth_failure else ""
 
-    def _end(self, descriptors: list[int]) -> None:
+    def _disconnect(self, descriptors: list[int]) -> None:
         for descriptor in descriptors:
-            if descriptor in self.refused:  # else it is served by now, or closed
+            if descriptor in self.refused:  # otherwise it has since been admitted or closed
                 with suppress(OSError), _borrowed(descriptor) as connection:
                     connection.shutdown(socket.SHUT_RDWR)
 
@@ -157,7 +163,7 @@ def _address_of(descriptor: int) -> str:
 
 @contextmanager
 def _borrowed(descriptor: int) -> Iterator[socket.socket]:
-    """A socket of libzmq's, which closes it. Raises `OSError` if it is gone."""
+    """Wrap a descriptor that libzmq owns, without closing it. Raises `OSError` if it is already closed."""
     borrowed = socket.socket(fileno=descriptor)
     try:
         yield borrowed

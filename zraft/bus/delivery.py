@@ -1,11 +1,10 @@
-"""Which messages an actor is given, and when a requested kill takes effect.
+"""Message delivery across actor restarts, and kill points.
 
-Every start of an actor is an *incarnation* with a number of its own. A message carries the number of its sender's
-incarnation, and that of the receiver as the sender knew it. It is delivered only if both are the present ones, because
-nobody may act on a message from, or to, a dead incarnation. All consistency between actors rests on this rule.
+Every start of an actor is a numbered *incarnation*. A message carries the sender's incarnation and the receiver's
+incarnation as the sender knew it. It is delivered only if both are current, so no actor handles a message from or to a
+dead incarnation. Consistency between actors depends on this rule.
 
-The threads of a real node, the simulator and the unit tests run this same code, so the rule that is tested is the rule
-that is shipped.
+Real nodes, the simulator and the unit tests all run this code.
 """
 
 from __future__ import annotations
@@ -18,23 +17,22 @@ from zraft.errors import NodeMustStop, StorageError
 from zraft.messages import ActorDied, ActorRestarted
 
 Envelope = tuple[str, int, int, Any]
-"""Sender, its incarnation, the receiver's incarnation as the sender knew it, message."""
+"""(sender, sender's incarnation, receiver's incarnation as known to the sender, message)"""
 
 MAX_BATCH = 256
-"""How many messages, or frames, an actor handles before it sends the messages that follow from them."""
+"""The maximum number of messages or frames that an actor handles before sending its output."""
 
 MAX_BACKLOG = 4096
 """A sender has no credit while this many of its messages wait in one mailbox."""
 
 FATAL_ERRORS: tuple[type[Exception], ...] = (NodeMustStop, StorageError, OSError)
-"""Errors that another incarnation would meet again, so the node stops."""
+"""Errors that stop the node, because restarting the actor would not fix them."""
 
 
 class Incarnation:
-    """One incarnation of an actor, with what it knows of the incarnations of the others.
+    """The base class of every `Context`: one incarnation of an actor, and its view of the other actors.
 
-    The base of every `Context`. `neighbours`: name -> the incarnation that this actor takes for the present one.
-    `push`: queues an envelope for the actor of that name.
+    `neighbours` maps each actor to its latest known incarnation. `push` queues an envelope for the named actor.
     """
 
     def __init__(
@@ -45,7 +43,7 @@ class Incarnation:
         self.neighbours = neighbours
         self.push = push
         self.dropped = 0  # messages from, or to, older incarnations
-        self.kill_points_left: int | None = None  # kill points left until it is killed; None: no kill was requested
+        self.kill_points_left: int | None = None  # None unless a kill was requested
 
     def kill_point(self) -> None:
         if self.kill_points_left is not None:
@@ -77,10 +75,10 @@ class Incarnation:
             return
         if incarnation > known:
             self._learn_incarnation(actor, sender, incarnation)
-        actor.handlers[kind](sender, message)  # what `Actor.receive` does, without the call
+        actor.handlers[kind](sender, message)  # `Actor.receive`, inlined for speed
 
     def _learn_incarnation(self, actor: Actor, name: str, incarnation: int) -> None:
-        """Note another actor's new incarnation. The first to tell of it may be the supervisor, or that actor itself."""
+        """Record another actor's new incarnation, reported by the supervisor or seen in a message from that actor."""
         known = self.neighbours.get(name, 0)
         if incarnation > known:
             self.neighbours[name] = incarnation

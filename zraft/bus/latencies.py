@@ -1,4 +1,4 @@
-"""How long something takes, as counts in ranges: what Prometheus calls a histogram."""
+"""A latency histogram with fixed buckets, for Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000)
 
 
 class Latencies:
-    """`counts`: one for each of `BOUNDS_MS`, of what took at most so long and longer than the bound before; then one of
-    what took longer than all."""
+    """A non-cumulative histogram. `counts` has one bucket per upper bound in `BOUNDS_MS`, plus an overflow bucket."""
 
     __slots__ = ("counts", "sum_ms")
 

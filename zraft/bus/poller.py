@@ -23,7 +23,7 @@ def is_readable(socket: Any) -> bool:
 
 
 class Poller:
-    """A *source* is a ZeroMQ socket or a file descriptor."""
+    """Polls *sources*, which are ZeroMQ sockets or file descriptors."""
 
     def __init__(self) -> None:
         self._poll = select.poll()

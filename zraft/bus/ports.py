@@ -1,7 +1,7 @@
-"""The ZeroMQ sockets that lead out of a node. A port belongs to one actor, and outlives its incarnations.
+"""A node's ZeroMQ network sockets. Each port belongs to one actor and stays open across its restarts.
 
-Frames are read with `recv`, one part at a time, because the multipart calls take twice as long. A message of more than
-one frame is dropped. Sending never blocks: a frame that cannot be queued is dropped, and Raft or the client repeats it.
+Frames are read one part at a time, because the multipart calls take twice as long. Multipart messages are dropped.
+Sending never blocks: a frame that cannot be queued is dropped, and Raft or the client retries.
 """
 
 from __future__ import annotations
@@ -25,30 +25,32 @@ from zraft.net.options import Security, set_options
 from zraft.wire import MAX_FRAME_BYTES
 from zraft.wire.peers import is_from_node
 
-CLIENT_HWM = 200  # frames that wait to be sent on one connection
+CLIENT_HWM = 200  # send queue limit per connection, in frames
 PEER_HWM = 100
 CLIENT_BACKLOG = 5_000
-"""The most frames of one connection that wait to be read. After that TCP slows the sender down. `zraft.Client` never
-has so many under way (`route.MAX_IN_FLIGHT`), and must not: see RCVHWM in `net.options`."""
-_MORE_FOLLOWS = int(zmq.SNDMORE | zmq.NOBLOCK)  # an int, because calculating with these flags takes two microseconds
+"""The receive queue limit per connection, in frames. Beyond it, TCP applies backpressure.
+
+`zraft.Client` must stay below this limit (`route.MAX_IN_FLIGHT`): see RCVHWM in `net.options`.
+"""
+_MORE_FOLLOWS = int(zmq.SNDMORE | zmq.NOBLOCK)  # an int, because flag arithmetic takes two microseconds
 
 Listen = Callable[..., None]
-"""Given a socket, it has `drain` called when the socket is readable; given a function, too, it has that called."""
+"""Registers a socket with the event loop. When it is readable, the optional callback runs, or else `drain`."""
 
 log = logging.getLogger(__name__)
 
 
 class Port(Protocol):
-    """What a host needs of a port.
+    """The interface between a port and its host's event loop.
 
-    `may_have_frames`: frames may be waiting although no descriptor is readable. The descriptor of a ZeroMQ socket
-    becomes readable once, and a send resets it. It is reliable again when all frames were read and none was sent since.
+    `may_have_frames` is true if frames may be waiting although no descriptor is readable. A ZeroMQ descriptor is
+    edge-triggered and a send can consume the edge, so it is reliable only between a full drain and the next send.
     """
 
     may_have_frames: bool
 
     def watch(self, listen: Listen) -> None:
-        """Call `listen` for each socket to wait on, also for those that are opened later."""
+        """Call `listen` for each socket to poll, including sockets opened later."""
 
     def drain(self, limit: int) -> list[Any]:
         """Return up to `limit` frames that are waiting. Does not block."""
@@ -58,7 +60,7 @@ class Port(Protocol):
 
 
 def _source_of(part: zmq.Frame) -> int:
-    """Return the descriptor of the connection that a frame came from; -1: with old versions of ZMTP none is known."""
+    """Return the descriptor of a frame's connection, or -1 for old ZMTP versions, which provide none."""
     try:
         return int(part.get(zmq.SRCFD))
     except zmq.ZMQError:
@@ -66,12 +68,18 @@ def _source_of(part: zmq.Frame) -> int:
 
 
 class RouterPort:
-    """A bound ROUTER. `drain` returns (routing id, frame); with `security`, `zraft.auth.connection` says what replaces
-    the routing id.
+    """A bound ROUTER socket. `drain` returns (routing ID, frame) pairs, and `endpoints` lists the bound addresses.
 
-    `hwm`: the most frames of one connection that wait to be sent. `backlog`: the most that wait to be read; 0: no
-    limit. `connections`: the most that are served; 0: no limit. `is_ours`: whether a frame is for this port at all; who
-    sends others is served last. `endpoints`: the IP addresses on which it listens. Raises PortInUse.
+    Args:
+        what: The name of the port in the configuration, for messages.
+        hwm: The send queue limit per connection, in frames.
+        backlog: The receive queue limit per connection, or 0 for no limit.
+        connections: The maximum number of connections to serve, or 0 for no limit.
+        security: Enables authentication. Connection IDs (`zraft.auth.connection`) then replace routing IDs.
+        is_ours: Checks that a frame uses this port's protocol. Senders of other frames get the lowest priority.
+
+    Raises:
+        PortInUse: The address cannot be bound.
     """
 
     def __init__(
@@ -85,27 +93,27 @@ class RouterPort:
         security: Security | None = None,
         is_ours: Callable[[bytes], bool] | None = None,
     ) -> None:
-        self._has_keys = security is not None
+        self._requires_auth = security is not None
         self._is_ours = is_ours
         self._refusals = RefusalLog(log)
-        self.surplus_parts = 0  # how many messages were dropped here: of more than one frame, or not for this port
-        self.without_key = 0  # how many attempts to connect were refused because there was no key
-        self.surplus_connections: set[bytes] = set()  # have sent something, and are to be told that there are too many
+        self.surplus_parts = 0  # messages dropped as multipart or misdirected
+        self.without_key = 0  # connection attempts rejected for missing credentials
+        self.surplus_connections: set[bytes] = set()  # senders over the connection limit, which get an error
         self._socket = context.socket(zmq.ROUTER)
         set_options(self._socket, hwm, security)
         self._socket.setsockopt(zmq.RCVHWM, backlog)
         self._socket.setsockopt(zmq.BACKLOG, min(512, connections or 512))
         self._admission: Admission | None = None
         if connections:
-            on_without_key = self._log_refusal if self._has_keys else None
-            self._admission = Admission(context, self._socket, connections, on_without_key, what)
+            on_auth_failure = self._log_refusal if self._requires_auth else None
+            self._admission = Admission(context, self._socket, connections, on_auth_failure, what)
         self.endpoints: list[str] = []
         try:
             bind_address(self._bind, address, what)
         except PortInUse:
             self.close()
             raise
-        if self._admission is not None and is_ours is None:  # peers shall find each other at once
+        if self._admission is not None and is_ours is None:  # peers must connect without delay
             self._admission.hold()
         self.may_have_frames = True
 
@@ -120,7 +128,7 @@ class RouterPort:
         who = "a client" if self._is_ours is None else "a node"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", who, reason)
 
-    def _drop_stranger(self, descriptor: int) -> None:
+    def _drop_misdirected(self, descriptor: int) -> None:
         self.surplus_parts += 1
         address = ""
         if self._admission is not None:
@@ -158,7 +166,7 @@ class RouterPort:
                 while part.more:
                     part = socket.recv(zmq.NOBLOCK, copy=False)
                 continue
-            if self._has_keys:
+            if self._requires_auth:
                 identity = connection_of(identity, part.get("User-Id"))
                 if not identity:
                     self.surplus_parts += 1
@@ -168,7 +176,7 @@ class RouterPort:
                 (self.surplus_connections.add if is_surplus else self.surplus_connections.discard)(identity)
             frame = part.bytes
             if self._is_ours is not None and not self._is_ours(frame):
-                self._drop_stranger(_source_of(part))
+                self._drop_misdirected(_source_of(part))
                 continue
             size += len(frame)
             frames.append((identity, frame))
@@ -177,7 +185,7 @@ class RouterPort:
     def send(self, identity: bytes, frame: bytes) -> None:
         """Send to one connection. The frame is dropped if the connection has ended or its queue is full."""
         self.may_have_frames = True
-        if self._has_keys:
+        if self._requires_auth:
             identity = identity_of(identity)
         try:
             self._socket.send(identity, _MORE_FOLLOWS)
@@ -215,7 +223,7 @@ class PeerPort:
         self._addresses: dict[str, str] = {}  # peer -> where to connect
         self._dealers: dict[tuple[str, bool], Dealer] = {}  # (peer, whether bulky) -> the socket
         self._look_at = 0.0
-        self._troubles: dict[str, str] = {}  # peer -> the problem that was logged last
+        self._link_errors: dict[str, str] = {}  # peer -> last logged connection error
 
     @property
     def surplus_parts(self) -> int:
@@ -227,28 +235,30 @@ class PeerPort:
     def drain(self, limit: int) -> list[bytes]:
         frames = self._router.drain(limit)
         self.may_have_frames = self._router.may_have_frames
-        self._look_after_links()  # also after those on which nothing is sent before an election
+        self._maintain_links()  # includes links that stay idle until an election
         return [frame for _, frame in frames]
 
-    def _look_after_links(self) -> None:
+    def _maintain_links(self) -> None:
         if time.monotonic() >= self._look_at:
             self._look_at = time.monotonic() + LOOK_SECONDS
             self._open_links()
             for (peer, is_bulky), dealer in self._dealers.items():
                 dealer.look_after()
                 if not is_bulky:
-                    self._tell_trouble(peer, dealer)
+                    self._log_link_error(peer, dealer)
 
-    def _tell_trouble(self, peer: str, dealer: Dealer) -> None:
+    def _log_link_error(self, peer: str, dealer: Dealer) -> None:
         trouble = dealer.trouble()
-        if trouble != self._troubles.get(peer, ""):
-            self._troubles[peer] = trouble
+        if trouble != self._link_errors.get(peer, ""):
+            self._link_errors[peer] = trouble
             if trouble:
                 log.warning("no connection to %s: %s %s", peer, dealer.endpoint, trouble)
 
     def set_peers(self, addresses: dict[str, str]) -> None:
-        """Connect to these peers (id -> address) and to no others. Only TCP addresses are used: another node names
-        them, and inproc addresses are the mailboxes of this node's actors."""
+        """Connect to exactly these peers (ID -> address).
+
+        Non-TCP addresses are ignored: they come from other nodes, and an inproc address could reach an actor's mailbox.
+        """
         for link, dealer in list(self._dealers.items()):
             if addresses.get(link[0]) != dealer.endpoint:
                 dealer.close()
@@ -257,7 +267,7 @@ class PeerPort:
         self._open_links()
 
     def _open_links(self) -> None:
-        """Open the links that are missing: some could not be opened while too many files were open."""
+        """Open any missing links. An earlier attempt may have hit the open file limit."""
         for link in product(self._addresses, (False, True)):
             if link not in self._dealers:
                 address = self._addresses[link[0]]
@@ -265,11 +275,11 @@ class PeerPort:
                     self._dealers[link] = Dealer(self._context, address, PEER_HWM, False, self._connecting)
 
     def send(self, peer: str, frame: bytes, bulky: bool = False) -> bool:
-        """Queue a frame. Return False if there is no link or its queue is full; Raft sends again what is lost."""
+        """Queue a frame. Return False if there is no link or its queue is full. Raft retransmits lost messages."""
         dealer = self._dealers.get((peer, bulky))
         if dealer is not None and dealer.send(frame):
             return True
-        self._look_after_links()  # a node to which nobody can connect has no frames to drain
+        self._maintain_links()  # `drain` never runs on a node that its peers cannot reach
         return False
 
     def close(self) -> None:
@@ -282,7 +292,7 @@ class ClusterPort:
     """Connects this node as a client of the cluster: a DEALER to each client endpoint, opened by the first send.
     `drain` returns (endpoint, frame)."""
 
-    may_have_frames = True  # the same sockets are read and sent on
+    may_have_frames = True  # sends on these sockets can consume the read edge
 
     def __init__(self, context: zmq.Context[Any], security: Security | None = None) -> None:
         self._context = context
@@ -296,7 +306,7 @@ class ClusterPort:
             listen(dealer.socket)
 
     def send(self, endpoint: str, frame: bytes) -> bool:
-        """Queue a frame. Return False if the connection is not there yet or its queue is full."""
+        """Queue a frame. Return False if the endpoint is not connected yet or its queue is full."""
         dealer = self._dealers.get(endpoint)
         if dealer is None:
             try:
@@ -309,14 +319,13 @@ class ClusterPort:
         return dealer.send(frame)
 
     def drop(self, endpoint: str) -> None:
-        """End the connection to an endpoint; the next send opens it again. The socket stays, as the host waits on
-        it."""
+        """Disconnect from an endpoint until the next send. The socket stays open, because the host polls it."""
         dealer = self._dealers.get(endpoint)
         if dealer is not None:
             dealer.disconnect()
 
     def drop_all(self) -> None:
-        """Close every connection, so that the next incarnation of the actor gets no answers to earlier requests."""
+        """Close every connection, so that a restarted actor gets no responses to earlier requests."""
         for dealer in self._dealers.values():
             dealer.close()
         self._dealers.clear()

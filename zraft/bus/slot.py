@@ -1,4 +1,4 @@
-"""The lifecycle of one actor in its thread: start, batches of input, death and stop."""
+"""The lifecycle of one actor in its thread: start, batches of input, crash and shutdown."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def monotonic_ms() -> int:
 
 
 class SlotHost(Protocol):
-    """What a slot uses of its `thread.Host`."""
+    """The part of `thread.Host` that a slot uses."""
 
     outbox: Outbox
     poller: Poller
@@ -111,13 +111,13 @@ class Slot:
         self._host.on_death(death)
 
     def stop(self) -> None:
-        """Let the actor release its resources, because the node stops."""
+        """Let the actor release its resources at node shutdown."""
         self._unregister()
         if self.actor is not None:
             self.actor.wakeup_ms = None
             try:
                 self.actor.on_stop()
-            except Exception as error:  # the other actors must be stopped all the same
+            except Exception as error:  # the other actors must still be stopped
                 log.error("%s: while stopping: %s", self.spec.name, error)
 
     def _unregister(self) -> None:

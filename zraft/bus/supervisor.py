@@ -37,15 +37,17 @@ from zraft.messages import (
 from zraft.status import SupervisorStatus
 from zraft.wire import ReplyStatus
 
-MAX_DEATHS = 5  # this many deaths of one actor are tolerated, not counting kills on request,
-DEATHS_WINDOW_MS = 10_000  # within this time; one more stops the node
+MAX_DEATHS = 5  # crashes tolerated per actor within the window, excluding requested kills
+DEATHS_WINDOW_MS = 10_000
 HAND_OVER_MS = 1_000
 STOP_HOSTS_MS = 3_000
 
 STALL_LISTENERS = ("consensus", "frontend", "monitor")
 FAULT_MAILBOXES = {"transport/links": "links", "log_writer/disk": "disk", "snapshot_writer/disk": "disk"}
-"""The mailbox of each faulty device -> its kind of faults. An actor that waits for a slow disk could not read the end
-of that fault from its own mailbox."""
+"""The mailbox of each faulty device, and the kind of fault it accepts.
+
+Devices have separate mailboxes because an actor blocked on a slow disk could not read the message that heals it.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -56,19 +58,24 @@ class InjectedFaults(Protocol):
     peers: Collection[str]
 
     def set(self, faults: Mapping[str, Any]) -> str:
-        """Replace the active faults. Return the reason if they are refused, otherwise ""."""
+        """Replace the active faults. Return an error message if they are rejected, otherwise ""."""
 
     def in_force(self) -> Mapping[str, Any]:
         """Return the active faults, for the node's status."""
 
 
 class Supervisor(Actor):
-    """Owns the incarnations of all actors, and the end of the node.
+    """Manages actor incarnations and node shutdown.
 
-    `start_order`: names of actors. `host_of`: actor -> its host. `start_thread`: runs the host of this name in a new
-    thread. `faults`: None if the node accepts no faults. `stall_ms`: see `Watchdog`.
+    `exit_status` is None while the node runs, then 0 after a clean stop or 1 after a failure. `exit_reason` is the
+    cause.
 
-    `exit_status` is None while the node runs, then 0 (a clean stop) or 1; `exit_reason` says why.
+    Args:
+        start_order: The actor names, in startup order.
+        host_of: The host of each actor.
+        start_thread: Runs the named host in a new thread.
+        faults: The injected faults, or None if fault injection is disabled.
+        stall_ms: The time without progress after which an actor counts as stalled.
     """
 
     name = "supervisor"
@@ -114,14 +121,13 @@ class Supervisor(Actor):
         }
 
     def on_start(self) -> None:
-        """Start the first actor. Each actor that has started is followed by the next."""
+        """Start the first actor. Each of the others starts once its predecessor is up."""
         self.start(self.start_order[0], 1)
         self.wakeup_ms = self.context.now_ms() + PROBE_INTERVAL_MS
 
     def start(self, name: str, incarnation: int) -> None:
-        """Start an incarnation of an actor, and tell it the present incarnations of the others.
-
-        Those that have not started yet will begin with number 1.
+        """Start an incarnation of an actor, passing it the current incarnations of the others (1 if not yet
+        started).
         """
         self.incarnations[name] = incarnation
         neighbours = {other: self.incarnations.get(other, 1) for other in self.start_order if other != name}
@@ -142,7 +148,7 @@ class Supervisor(Actor):
                 log.info("all %d actors are up", len(self.start_order))
 
     def on_died(self, sender: str, message: ActorDied) -> None:
-        """Restart the actor, unless it dies too often, or of an error that its successor would meet again."""
+        """Restart the actor, unless it crashes too often or the error is fatal."""
         name = message.actor
         if self._stopping == "stop hosts" or message.incarnation != self.incarnations[name]:
             return
@@ -161,7 +167,7 @@ class Supervisor(Actor):
                 self.tell(other, ActorRestarted(name, incarnation))
 
     def dies_too_often(self, name: str, reason: str) -> bool:
-        """Count a death of an actor or of a host's thread. Beyond the limit, stop the node and return True."""
+        """Count a crash of an actor or thread. If it exceeds the limit, stop the node and return True."""
         now_ms = self.context.now_ms()
         deaths = self.deaths.setdefault(name, deque())
         deaths.append(now_ms)
@@ -191,7 +197,7 @@ class Supervisor(Actor):
             self.watchdog.log_changes(before)  # last, because a blocked stderr may be the cause of the stall
 
     def tell(self, name: str, message: Any) -> None:
-        """Send a message to the present incarnation of an actor, which the supervisor always knows."""
+        """Send a message to the current incarnation of an actor."""
         self.context.neighbours[name] = self.incarnations[name]
         self.context.send(name, message)
 
@@ -263,12 +269,12 @@ class Supervisor(Actor):
         self.tell("consensus", HandOver())
 
     def on_handed_over(self, sender: str, message: HandedOver) -> None:
-        """Stop the hosts, because this node does not lead any more."""
+        """Stop the hosts now that this node is no longer the leader."""
         if self._stopping == "hand over":
             self.stop_hosts()
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Run the watchdog; or, while stopping, continue without the response that has timed out."""
+        """Run the watchdog or, during shutdown, move on from a step that has timed out."""
         if not self._stopping:
             self.wakeup_ms = now_ms + PROBE_INTERVAL_MS
             self.check_progress()
@@ -279,7 +285,7 @@ class Supervisor(Actor):
             self.finish()
 
     def stop(self, reason: str, status: int) -> None:
-        """Stop the node without handing over leadership, because something in it is broken."""
+        """Stop the node after an internal failure, without transferring leadership."""
         log.error("the node stops: %s", reason)
         self.exit_reason = reason
         self.stop_hosts(status)

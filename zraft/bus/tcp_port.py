@@ -1,7 +1,7 @@
-"""Plain TCP connections for the ports of JSON lines and of HTTP.
+"""Plain TCP connections for the JSON lines and HTTP ports.
 
-zmq.STREAM is not used, because it closes a connection as soon as the other end has finished sending. Programs like
-``printf ... | nc -q1`` finish sending first, and then wait for the answer.
+zmq.STREAM is unsuitable because it does not support half-closed connections. Clients such as ``printf ... | nc -q1``
+shut down their sending side and then wait for the response.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from zraft.net.listening import PortInUse, bind_address
 READ_BYTES = 64 * 1024
 MAX_CONNECTIONS = 256
 MAX_PARTING = 16
-"""How many connections may be open after the answer until the other end closes them, too."""
+"""The maximum number of connections that linger after the response, waiting for the client to close them."""
 MAX_IGNORED_BYTES = 16 * 1024 * 1024
-"""How much one of them may still send."""
+"""The maximum input to discard from a lingering connection before closing it."""
 
 
 class _Connection:
@@ -29,14 +29,13 @@ class _Connection:
         self.outgoing = b""  # what the kernel has not accepted yet
         self.ended = False  # the other end has finished sending
         self.close_when_sent = False
-        self.ignored_bytes = 0  # what came after the answer
+        self.ignored_bytes = 0  # received after the response
 
 
 class TcpPort:
-    """A listening socket and its connections. The host waits on the descriptor of their selector.
+    """A listening socket and its connections. The host polls the descriptor of their selector.
 
-    `drain` returns (connection number, bytes). No bytes: the other end has finished sending, or the connection has
-    ended.
+    `drain` returns (connection number, data) pairs. Empty data means EOF or a closed connection.
     """
 
     may_have_frames = False
@@ -44,15 +43,16 @@ class TcpPort:
     def __init__(
         self, address: str, what: str = "json", newest_first: bool = False, connections: int = MAX_CONNECTIONS
     ) -> None:
-        """Listen at `address` (``tcp://host:port``). `what`: the config key that has it. Raises PortInUse.
+        """Listen on `address` (``tcp://host:port``), or raise PortInUse naming the setting `what`.
 
-        `newest_first`: when there are so many `connections`, the next one ends the oldest. Else it waits in the
-        kernel's queue until one ends, which may be never."""
+        At the limit of `connections`, a new connection evicts the oldest if `newest_first` is true. Otherwise it waits
+        in the kernel's accept queue, possibly forever.
+        """
         self._newest_first = newest_first
-        self._most = connections
+        self._max_connections = connections
         self._selector = selectors.DefaultSelector()
         self._connections: dict[int, _Connection] = {}
-        self._parting: dict[int, _Connection] = {}  # those that were answered, and that the other end has not closed
+        self._lingering: dict[int, _Connection] = {}  # responded to, but not yet closed by the client
         self._last_number = 0
         self._listeners: list[socket.socket] = []
         self._accepts = False
@@ -87,13 +87,13 @@ class TcpPort:
             number = key.data
             if number is None:
                 self._accept(key.fileobj)
-                if len(self._connections) > self._most:
+                if len(self._connections) > self._max_connections:
                     oldest = next(iter(self._connections))
                     self._drop(oldest)
                     frames.append((oldest, b""))
                 continue
-            if number in self._parting:
-                self._ignore(number)
+            if number in self._lingering:
+                self._discard_input(number)
             if number not in self._connections:
                 continue
             connection = self._connections[number]
@@ -118,7 +118,7 @@ class TcpPort:
         return True
 
     def finish(self, number: int) -> None:
-        """Take nothing more from a connection, and close it when everything was sent."""
+        """Stop reading from a connection, and close it once all output has been sent."""
         connection = self._connections.get(number)
         if connection is not None:
             connection.close_when_sent = True
@@ -128,8 +128,8 @@ class TcpPort:
         return number in self._connections
 
     def drop_all(self) -> None:
-        """Close every connection at once, because the actor that knew what they wait for has died."""
-        for number in [*self._connections, *self._parting]:
+        """Close every connection immediately, because their requests were lost when the actor crashed."""
+        for number in [*self._connections, *self._lingering]:
             self._drop(number)
 
     def close(self) -> None:
@@ -153,22 +153,22 @@ class TcpPort:
             peer, _ = listener.accept()
         except OSError as error:
             if error.errno in (errno.EMFILE, errno.ENFILE) and self._connections:
-                self._accept_more(False)  # else the selector reports them again at once; `_drop` undoes this
+                self._accept_more(False)  # avoids a busy loop; `_drop` resumes accepting
             return
         try:
             peer.setblocking(False)
             peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._selector.register(peer, selectors.EVENT_READ, self._last_number + 1)
         except OSError:
-            peer.close()  # it has ended already
+            peer.close()  # the client has already disconnected
             return
         self._last_number += 1
         self._connections[self._last_number] = _Connection(peer)
-        if len(self._connections) >= self._most and not self._newest_first:
+        if len(self._connections) >= self._max_connections and not self._newest_first:
             self._accept_more(False)
 
     def _read(self, number: int, connection: _Connection) -> bytes | None:
-        """Return what can be read, or None if nothing can. A connection that fails in any way is closed."""
+        """Return the available data, or None if reading would block. Close the connection on any error."""
         try:
             data = connection.socket.recv(READ_BYTES)
         except BlockingIOError:
@@ -196,26 +196,28 @@ class TcpPort:
         elif connection.ended:
             self._drop(number)
         else:
-            self._part(number, connection)
+            self._linger(number, connection)
 
-    def _part(self, number: int, connection: _Connection) -> None:
-        """Say that there is no more to come, and close the connection when the other end does. If it was closed while
-        the other end still sends, that would be told an error instead of the answer."""
+    def _linger(self, number: int, connection: _Connection) -> None:
+        """Half-close the connection and wait for the client to close it.
+
+        A full close while the client is still sending would reset the connection and could discard the response.
+        """
         try:
             connection.socket.shutdown(socket.SHUT_WR)
         except OSError:
             self._drop(number)
             return
-        self._parting[number] = self._connections.pop(number)
+        self._lingering[number] = self._connections.pop(number)
         self._accept_more(True)
         connection.close_when_sent = False  # so that `_wait_for` waits for what the other end sends
         self._wait_for(connection, number)
-        if len(self._parting) > MAX_PARTING:
-            self._drop(next(iter(self._parting)))
+        if len(self._lingering) > MAX_PARTING:
+            self._drop(next(iter(self._lingering)))
 
-    def _ignore(self, number: int) -> None:
-        """Read what comes after the answer, until the other end closes the connection."""
-        connection = self._parting[number]
+    def _discard_input(self, number: int) -> None:
+        """Discard input from a lingering connection until the client closes it."""
+        connection = self._lingering[number]
         try:
             count = len(connection.socket.recv(READ_BYTES))
         except BlockingIOError:
@@ -227,8 +229,7 @@ class TcpPort:
             self._drop(number)
 
     def _wait_for(self, connection: _Connection, number: int) -> None:
-        """Register the connection for the events that it needs. A selector cannot wait for none, so it is removed
-        then."""
+        """Update the events that the selector watches. It rejects an empty mask, so unregister in that case."""
         events = 0 if connection.ended or connection.close_when_sent else selectors.EVENT_READ
         events |= selectors.EVENT_WRITE if connection.outgoing else 0
         registered: Any = self._selector.get_map().get(connection.socket)
@@ -240,7 +241,7 @@ class TcpPort:
             self._selector.modify(connection.socket, events, number)
 
     def _drop(self, number: int) -> None:
-        connection = self._connections.pop(number, None) or self._parting.pop(number)
+        connection = self._connections.pop(number, None) or self._lingering.pop(number)
         if connection.socket in self._selector.get_map():
             self._selector.unregister(connection.socket)
         connection.socket.close()

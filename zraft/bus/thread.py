@@ -52,7 +52,7 @@ class Host:
     def run(self) -> None:
         """Run the actors until StopHost. If a bug ends the thread, a new thread may call this again."""
         for slot in self.slots.values():
-            slot.die(RuntimeError(f"thread {self.name} ended"))  # only after such a bug is there an actor to end
+            slot.die(RuntimeError(f"thread {self.name} ended"))  # a no-op unless the previous thread crashed
         self.poller.register(self._control.socket, self._read_control)
         timeout_ms = None
         while not self.stopped:
@@ -111,7 +111,7 @@ class Host:
     # --- to the supervisor
 
     def tell_supervisor(self, message: Any) -> None:
-        """Hosts and the supervisor live as long as the node, so both incarnations are 1."""
+        """Send a message to the supervisor. Hosts and the supervisor never restart, so both incarnations are 1."""
         self.outbox.send("supervisor", (self.name, 1, 1, message))
 
     def report_progress(self) -> None:

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class Watchdog:
-    """`host_of` maps each actor to its host. `stalled` names the actors without progress for `stall_ms`."""
+    """Probes the hosts in `host_of`, and lists in `stalled` the actors that made no progress for `stall_ms`."""
 
     def __init__(self, context: Context, host_of: Mapping[str, str], stall_ms: int) -> None:
         self.stalled: tuple[str, ...] = ()
@@ -70,7 +70,7 @@ class Watchdog:
         self._silent_ms.pop(host, None)
 
     def _sample(self) -> None:
-        """Combine the counters at the end of a round of probes, when they stem from about the same moment."""
+        """Combine the hosts' counters after a round of probes, when they were all read at about the same time."""
         sent: Counter[str] = Counter()
         self._received = Counter()
         for reply in self._replies.values():

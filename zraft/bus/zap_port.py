@@ -1,4 +1,4 @@
-"""The socket on which ZeroMQ asks whether a client or peer with this key may connect (its protocol ZAP, RFC 27)."""
+"""The socket on which libzmq sends authentication requests (ZAP, ZeroMQ RFC 27)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _VERSION = b"1.0"
 
 
 class KeyQuestion(NamedTuple):
-    """May the owner of this public key, at this IP address, connect to the port that `domain` names?"""
+    """A ZAP request to authenticate a public key, connecting from `address` to the port identified by `domain`."""
 
     asker: bytes
     request_id: bytes
@@ -26,9 +26,9 @@ class KeyQuestion(NamedTuple):
 
 
 class ZapPort:
-    """`drain` returns `KeyQuestion`s. Until one is answered, that connection waits.
+    """Receives ZAP requests. Each connection's handshake waits until its request gets a response.
 
-    The socket is a ROUTER, because a REP could not receive again if the actor died between a question and its answer.
+    The socket is a ROUTER, because a REP socket would be stuck if the actor crashed between a request and its response.
     """
 
     def __init__(self, context: zmq.Context[Any]) -> None:
@@ -44,21 +44,21 @@ class ZapPort:
 
     def drain(self, limit: int) -> list[KeyQuestion]:
         self.may_have_frames = True
-        questions = []
+        requests = []
         for _ in range(limit):
             if not self._socket.poll(0):
                 self.may_have_frames = False
                 break
             asker, _, _, request_id, domain, address, _, _, *credentials = self._socket.recv_multipart()
             key = z85.encode(credentials[0]).decode() if credentials and len(credentials[0]) == KEY_BYTES else ""
-            questions.append(KeyQuestion(asker, request_id, domain.decode(), address.decode(), key))
-        return questions
+            requests.append(KeyQuestion(asker, request_id, domain.decode(), address.decode(), key))
+        return requests
 
-    def answer(self, question: KeyQuestion, is_known: bool) -> None:
-        """Let the client in, or tell it that its key is unknown."""
+    def answer(self, request: KeyQuestion, is_known: bool) -> None:
+        """Accept the connection if `is_known` is true, otherwise reject it."""
         self.may_have_frames = True
-        status = (b"200", b"", user_id(question.key, question.address)) if is_known else (b"400", b"", b"")
-        self._socket.send_multipart([question.asker, b"", _VERSION, question.request_id, *status, b""], zmq.NOBLOCK)
+        status = (b"200", b"", user_id(request.key, request.address)) if is_known else (b"400", b"", b"")
+        self._socket.send_multipart([request.asker, b"", _VERSION, request.request_id, *status, b""], zmq.NOBLOCK)
 
     def close(self) -> None:
         self._socket.close()

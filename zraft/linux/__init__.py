@@ -1,1 +1,1 @@
-"""Calls of the Linux kernel that Python does not offer."""
+"""Linux-specific facilities that the standard library does not provide."""

@@ -1,8 +1,8 @@
-"""What Linux knows about the TCP connections of this process.
+"""Detects black-holed TCP connections from the kernel's TCP_INFO statistics.
 
-ZeroMQ does not tell which descriptor a connection has, so all of them are scanned. The clients of a process share that
-work, or its cost would be quadratic in their number. They use no lock, which a fork could leave held: a race only
-repeats a pass.
+ZeroMQ does not expose a connection's descriptor, so all descriptors are scanned. The clients in a process share the
+scan, whose cost would otherwise be quadratic. There is no lock, because a fork could leave it held and a race only
+repeats a scan.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from time import monotonic
 
-SILENT_MS = 2_000  # a slow link on which large messages cross may be silent for more than half of that
+SILENT_MS = 2_000  # a slow link carrying large messages can be silent for over a second
 SMALL_BYTES = 1_000
-"""So much fits into one packet everywhere. Where only larger ones vanish, Linux can find that out, but needs longer."""
+"""A payload that fits in one packet on any path. Loss of larger packets is left to Linux's slower MTU probing."""
 
 MIN_PAUSE_SECONDS = 0.5
 MAX_PAUSE_SECONDS = 10.0
@@ -24,8 +24,7 @@ MAX_PAUSE_SECONDS = 10.0
 Address = tuple[str, int]
 
 _INFO = struct.Struct("=2xB53xI60xQ72xQQ")
-"""Of `struct tcp_info`: how often the oldest packet was sent again, the milliseconds since the last answer, and the
-bytes that were answered, sent, and sent again."""
+"""Fields of `struct tcp_info`: retransmits, ms since the last ACK, and bytes acknowledged, sent and retransmitted."""
 
 
 class Connections:
@@ -39,8 +38,11 @@ class Connections:
         _table.is_outdated = True
 
     def are_swallowed(self) -> bool:
-        """Whether the network drops everything sent on one: this machine slept or has moved, or a firewall has
-        forgotten the connection. Linux adapts its retransmissions to the link's latency, so slow links do not count."""
+        """Return whether the network silently drops all packets on one of the connections.
+
+        This happens after a suspend, a network change or a firewall timeout. Slow links do not trigger it, because
+        Linux adapts retransmissions to the latency.
+        """
         peer = _table.peer(self._address)
         return peer is not None and peer.is_swallowed()
 
@@ -73,15 +75,15 @@ class _Peer:
         self._throttle.run_if_due(self._inspect)
         # Only the candidates are cached: a cached result would also cut the connection that replaced a dead one.
         return any(
-            repeats >= 3 and silent_ms >= SILENT_MS and sent - again - answered < SMALL_BYTES
-            for repeats, silent_ms, answered, sent, again in filter(None, map(self._info, self._retransmitting))
+            retransmits >= 3 and silent_ms >= SILENT_MS and sent - resent - acked < SMALL_BYTES
+            for retransmits, silent_ms, acked, sent, resent in filter(None, map(self._info, self._retransmitting))
         )
 
     def _inspect(self) -> None:
         self._retransmitting = [fd for fd in self._descriptors if (info := self._info(fd)) is not None and info[0]]
 
     def _info(self, descriptor: int) -> tuple[int, ...] | None:
-        """None: the descriptor was closed or reused, or Linux is older than 4.19."""
+        """Return the `_INFO` fields, or None if the descriptor was closed or reused, or Linux is older than 4.19."""
         with suppress(OSError, struct.error), _borrow(descriptor) as connection:
             if connection.getpeername()[:2] == self._address:
                 return _INFO.unpack(connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _INFO.size))
@@ -113,7 +115,7 @@ class _Table:
 
 @contextmanager
 def _borrow(descriptor: int) -> Iterator[_socket.socket]:
-    # With the type, Python leaves the mode of the socket as it is, which may be another library's.
+    # SOCK_NONBLOCK keeps Python from changing the blocking mode of a socket that another library may own.
     connection = _socket.socket(type=_socket.SOCK_STREAM | _socket.SOCK_NONBLOCK, fileno=descriptor)
     try:
         yield connection

@@ -1,4 +1,4 @@
-"""Tells systemd how the service is, as `Type=notify` wants it; see sd_notify(3)."""
+"""Status notifications for systemd services with `Type=notify`. See sd_notify(3)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import suppress
 
 
 def find_notifier() -> Callable[[str], None] | None:
-    """Return a function that sends a text such as ``READY=1`` to the service manager; None if there is none."""
+    """Return a function that sends notifications such as ``READY=1``, or None if not running under systemd."""
     address = os.environ.pop("NOTIFY_SOCKET", "")  # child processes are not the service
     if not address.startswith(("/", "@")):
         return None

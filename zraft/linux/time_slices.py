@@ -1,8 +1,7 @@
-"""Asks Linux for short time slices for threads that do short work, so that they run as soon as they have some.
+"""Requests short scheduler time slices, which reduce a thread's wakeup latency.
 
-libzmq's own thread needs microseconds for a frame, but the frame waits until that thread runs. Usually, running threads
-do not have to make room for one that wakes up. Since Linux 6.12 they do if that one has asked for short time slices;
-older versions ignore it. This brought up to 18 % more writes per second, most of all on busy processors.
+libzmq's I/O thread handles a frame in microseconds, but on a busy CPU it must first wait for other threads. Since Linux
+6.12, a waking thread with a shorter time slice preempts them. Older kernels ignore the request.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ def time_slice_ns() -> int:
 
 
 def set_time_slice(slice_ns: int) -> None:
-    """Set the time slice for this thread, and for threads that it starts. 0: the usual one. Raises `OSError`."""
+    """Set the time slice of this thread and the threads it starts. 0 restores the default. Raises `OSError`."""
     attributes = _read()
     attributes[_SLICE_FIELD] = slice_ns
     _call(0, _ATTRIBUTES.pack(*attributes), 0)
@@ -35,7 +34,7 @@ def set_time_slice(slice_ns: int) -> None:
 
 @contextmanager
 def short_time_slices() -> Iterator[None]:
-    """Give short time slices to the threads that are started within this context. Without support nothing changes."""
+    """Give short time slices to threads started in this context, if the system supports it."""
     before_ns = 0
     with suppress(OSError):
         before_ns = time_slice_ns()
@@ -56,9 +55,9 @@ def _call(which: int, attributes: bytes, *rest: int) -> bytes:
     """Call sched_setattr or sched_getattr for this thread. glibc has these functions only since 2.41."""
     numbers = _CALLS.get(platform.machine())
     if numbers is None or platform.system() != "Linux":
-        raise OSError(f"no time slices on {platform.system()}, {platform.machine()}")
+        raise OSError(f"custom time slices are not supported on {platform.system()}, {platform.machine()}")
     buffer = ctypes.create_string_buffer(attributes, len(attributes))
     if ctypes.CDLL(None, use_errno=True).syscall(numbers[which], 0, buffer, *rest):
         number = ctypes.get_errno()
-        raise OSError(number, "the kernel refuses a time slice")
+        raise OSError(number, "the kernel rejected the time slice request")
     return buffer.raw

@@ -1,1 +1,1 @@
-"""What nodes and clients share of the network: their sockets' options, and connections to an endpoint."""
+"""Networking shared by nodes and clients: socket options, name resolution and connections."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 
 EVERYWHERE = frozenset({"*", "0.0.0.0", "::"})
-"""Hosts that mean all addresses of a machine: good to listen on, but nobody can connect there."""
+"""Wildcard hosts, which are valid for listening but not for connecting."""
 
 
 def split_endpoint(endpoint: str) -> tuple[str, str]:
@@ -19,13 +19,13 @@ def join_endpoint(host: str, port: str) -> str:
 
 
 def is_loopback(endpoint: str) -> bool:
-    """Whether the endpoint alone tells that only this machine reaches it: a host name could mean anything."""
+    """Return whether the host is a loopback IP address. Host names never count, since they can resolve to anything."""
     ip = parse_ip(split_endpoint(endpoint)[0])
     return ip is not None and ip.is_loopback
 
 
 def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """The IP address that `host` is; None: it is a name."""
+    """Parse `host` as an IP address, or return None if it is not one."""
     try:
         return ipaddress.ip_address(host)
     except ValueError:

@@ -1,6 +1,6 @@
-"""ZeroMQ's encryption, CURVE: key pairs, and what each kind of socket has to be told of them.
+"""Key pairs and socket options for CURVE, ZeroMQ's encryption and authentication mechanism.
 
-Keys are texts of 40 characters, as ZeroMQ writes them (Z85).
+Public and secret keys are 40-character Z85 strings.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ KEY_BYTES = 32
 
 @dataclass(frozen=True)
 class KeyPair:
-    """A secret and its public key. Its `repr` does not show the secret."""
+    """A CURVE key pair. Its `repr` omits the secret key."""
 
     public: str
     secret: str = field(repr=False)
@@ -25,7 +25,7 @@ class KeyPair:
 
 @dataclass(frozen=True)
 class ServerSecurity:
-    """For a socket that listens. ZeroMQ asks the authenticator of this process whether a key may connect there."""
+    """CURVE settings for a listening socket. The authenticator actor decides which public keys may connect."""
 
     pair: KeyPair
     domain: str
@@ -34,13 +34,13 @@ class ServerSecurity:
         socket.setsockopt(zmq.CURVE_SERVER, 1)
         socket.setsockopt_string(zmq.CURVE_SECRETKEY, self.pair.secret)
         socket.setsockopt_string(zmq.ZAP_DOMAIN, self.domain)
-        # Without this option, everybody who knows the public key gets in while there is no authenticator.
+        # Without this option, any client that knows the server's public key is accepted while no ZAP handler is bound.
         socket.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)
 
 
 @dataclass(frozen=True)
 class ClientSecurity:
-    """For a socket that connects with the key `pair` to nodes whose public key is `cluster`."""
+    """CURVE settings for a connecting socket: its own key `pair`, and the nodes' public key `cluster`."""
 
     pair: KeyPair
     cluster: str
@@ -57,12 +57,12 @@ def new_pair() -> KeyPair:
 
 
 def pair_of(secret: str) -> KeyPair:
-    """Return the pair that `secret` belongs to."""
+    """Derive the key pair from a secret key."""
     return KeyPair(zmq.curve_public(secret.encode()).decode(), secret)
 
 
 def is_key(text: str) -> bool:
     try:
         return len(z85.decode(text)) == KEY_BYTES
-    except (ValueError, KeyError, struct.error):  # five characters can stand for more than four bytes hold
+    except (ValueError, KeyError, struct.error):  # five Z85 characters can overflow four bytes
         return False

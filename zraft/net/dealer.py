@@ -1,4 +1,4 @@
-"""A connection to one endpoint, which a node or a client sends to."""
+"""An outgoing connection to one endpoint, with name resolution and automatic reconnection."""
 
 from __future__ import annotations
 
@@ -14,19 +14,26 @@ from zraft.net.handshakes import Handshakes
 from zraft.net.lookup import Lookup
 from zraft.net.options import Security, set_options
 
-LOOK_SECONDS = 1.0  # between two looks at a connection
-LOOKUP_SECONDS = 10.0  # between two lookups of its name, while it works
-REOPEN_SECONDS = 60.0  # without a frame taken; libzmq gives up who once answered with another protocol, for instance
-REOPEN_WITH_KEY_SECONDS = 3.0  # the same for clients with a key, to learn whether the nodes have other keys now
+LOOK_SECONDS = 1.0  # between connection checks
+LOOKUP_SECONDS = 10.0  # between DNS lookups while connected
+REOPEN_SECONDS = 60.0  # reconnect after this downtime; libzmq stops retrying after a protocol error
+REOPEN_WITH_KEY_SECONDS = 3.0  # shorter for authenticated clients, to detect rotated credentials
 
 
 class Dealer:
-    """A DEALER socket that takes frames only while it is connected: else what was meant for a dead node piles up, and
-    all of it arrives when the node returns.
+    """A DEALER socket that accepts frames only while connected. Not thread-safe.
 
-    socket: to receive from, and to wait on. hears: whether answers are expected on it. security: with which key it
-    connects; None: without one. All calls come from one thread. Raises `zmq.ZMQError` or `ValueError` if `endpoint` is
-    no address."""
+    Otherwise frames for a failed node would pile up and all arrive when it restarts. Callers poll and read `socket`
+    directly.
+
+    Args:
+        send_queue: The send queue limit, in frames.
+        hears: Whether responses are expected, which is true for clients and false for peer links.
+        security: The credentials to connect with, or None for no authentication.
+
+    Raises:
+        zmq.ZMQError, ValueError: `endpoint` is not a valid address.
+    """
 
     def __init__(
         self,
@@ -43,10 +50,10 @@ class Dealer:
         self._context = context
         self._security = security
         self._handshakes: Handshakes | None = None
-        self._address = ""  # that the socket was told to connect to
-        self._is_connected = False  # at the last look
+        self._address = ""  # the resolved address passed to `connect`
+        self._is_connected = False  # at the last check
         self._is_cut = False  # see `take_cut`
-        self._connections: Connections | None = None  # of a client; a node has others to turn to
+        self._connections: Connections | None = None  # only clients detect black holes
         self._look_at = self._lookup_at = self._worked_at = 0.0
         self.socket: zmq.Socket[bytes] = context.socket(zmq.DEALER)
         try:
@@ -58,7 +65,7 @@ class Dealer:
             raise
 
     def send(self, frame: bytes) -> bool:
-        """Queue a frame; False: there is no connection (yet), or it is full. After `disconnect` it connects again."""
+        """Queue a frame, reconnecting after `disconnect`. Return False if not connected or the queue is full."""
         if time.monotonic() >= self._look_at and self.look_after():
             return False
         try:
@@ -69,8 +76,11 @@ class Dealer:
         return True
 
     def look_after(self) -> bool:
-        """Connect to where the endpoint leads now, and anew where that may help. Does little if called often. Returns
-        whether it did: for a moment the old connection still takes frames, and loses them."""
+        """Reconnect if the address has changed or the connection is stuck. Cheap enough to call often.
+
+        Returns True after reconnecting. Do not send right then: the old connection briefly accepts frames and loses
+        them.
+        """
         address = self.endpoint if self._lookup is None else self._lookup.address
         is_new = address != self._address
         if is_new:
@@ -90,23 +100,22 @@ class Dealer:
         if self._lookup is not None and (not is_connected or now >= self._lookup_at):
             self._lookup_at = now + LOOKUP_SECONDS
             self._lookup.begin(is_connected)
-        # A connection to a dead node of this machine can be given the node's own port, and so lead to itself.
-        leads_to_itself = events & zmq.POLLIN and not self._hears
+        # When a local node is down, the kernel can pick its port as our source port, connecting the socket to itself.
+        is_self_connected = events & zmq.POLLIN and not self._hears
         is_swallowed = is_connected and self._connections is not None and self._connections.are_swallowed()
         self._is_cut = self._is_cut or is_swallowed
-        if leads_to_itself or is_swallowed or self._has_to_reopen(now):
+        if is_self_connected or is_swallowed or self._has_to_reopen(now):
             self._connect(address, self.trouble())
             return True
         return is_new
 
     def take_cut(self) -> bool:
-        """Whether a connection that took frames was given up since the last call: they are lost."""
+        """Return whether a black-holed connection was dropped since the last call, losing its queued frames."""
         is_cut, self._is_cut = self._is_cut, False
         return is_cut
 
     def trouble(self) -> str:
-        """Why there is no connection, to be read after the endpoint, if that is because of its name or of keys; else
-        ""."""
+        """Return the DNS or authentication failure as a phrase to print after the endpoint, or "" if none is known."""
         if self._lookup is not None and self._lookup.failure and not self._lookup.address:
             return f"cannot be looked up: {self._lookup.failure}"
         if self._handshakes is None:
@@ -114,18 +123,18 @@ class Dealer:
         self._handshakes.update()
         trouble = self._handshakes.trouble
         if trouble and self._handshakes.counts and not self._handshakes.is_over:
-            self._connect(self._address, trouble)  # anew, for what happens while nobody watches would be missed
+            self._connect(self._address, trouble)  # reconnect, or events during the monitor change would be missed
         return trouble
 
     def _has_to_reopen(self, now: float) -> bool:
-        """Return whether ZeroMQ may try no more to connect, or a key may not fit any more."""
+        """Return whether to reconnect, because libzmq may have stopped retrying or credentials may have changed."""
         if self.trouble() and self._handshakes is not None and self._handshakes.is_over:
             return True
-        is_client_with_key = self._security is not None and self._hears
-        return now - self._worked_at > (REOPEN_WITH_KEY_SECONDS if is_client_with_key else REOPEN_SECONDS)
+        is_authenticated_client = self._security is not None and self._hears
+        return now - self._worked_at > (REOPEN_WITH_KEY_SECONDS if is_authenticated_client else REOPEN_SECONDS)
 
     def _on_connected(self) -> None:
-        """A client without a key does not watch connections that work: that takes two descriptors for each."""
+        """Reset handshake monitoring. Clients without credentials stop it, which saves two descriptors."""
         before = self._handshakes
         if before is None:
             return
@@ -135,29 +144,29 @@ class Dealer:
             self._watch(False)
 
     def _watch(self, counts: bool | None, trouble: str = "") -> None:
-        """Begin to watch the handshakes anew; None: not at all."""
+        """Restart handshake monitoring with the given `counts` option, or stop it if `counts` is None."""
         if self._handshakes is not None:
             self._handshakes.close()
             self._handshakes = None
         if counts is not None:
-            with suppress(zmq.ZMQError):  # too many open files: connecting works all the same, but says less
+            with suppress(zmq.ZMQError):  # out of descriptors: connect anyway, without diagnostics
                 self._handshakes = Handshakes(self._context, self.socket, self._security is not None, counts, trouble)
 
     def disconnect(self) -> None:
-        """End the connection until a frame is to be sent again. The socket stays, for others wait on it."""
+        """Disconnect until the next send. The socket stays open, because callers poll it."""
         if self._address:
             with suppress(zmq.ZMQError):  # libzmq may have given up the connection
                 self.socket.disconnect(self._address)
             self._address = ""
 
     def _connect(self, address: str, trouble: str = "") -> None:
-        """Connect, or connect anew. `trouble`: why that did not work so far, if it is known."""
+        """Connect or reconnect. `trouble` is the reason for the previous failure, if known."""
         self.disconnect()
         self._worked_at = time.monotonic()
         if address:
             self._watch(not trouble, trouble)
             if trouble and self._security is not None:
-                self._security.apply(self.socket)  # the key may have been replaced
+                self._security.apply(self.socket)  # the credentials may have been rotated
             self.socket.setsockopt(zmq.IPV6, address.startswith("tcp://["))
             self.socket.connect(address)
             self._address = address

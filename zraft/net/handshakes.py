@@ -1,4 +1,4 @@
-"""Why a socket does not get a connection though somebody listens there: the two sides do not agree about keys."""
+"""Diagnoses authentication failures from a socket's handshake events."""
 
 from __future__ import annotations
 
@@ -9,43 +9,42 @@ from typing import Any
 import zmq
 
 _EVENT = struct.Struct("=Hi")
-_BROKEN_OFF = int(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
+_ABORTED = int(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
 _REFUSED = int(zmq.EVENT_HANDSHAKE_FAILED_AUTH)
-_OTHER_KIND = int(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
+_MECHANISM_MISMATCH = int(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
 
 REPEATED = 3
-"""A node that is just starting or stopping breaks off a handshake, too, but not so often."""
+"""The number of aborted handshakes that indicates a real failure, rather than a node starting or stopping."""
 
 _NUMBERS = count()
-"""libzmq frees an address only some time after its socket was closed."""
+"""Makes monitor addresses unique, because libzmq releases an address only some time after its socket closes."""
 
 
 class Handshakes:
-    """Watches the failed handshakes of `socket`. `has_key`: whether the socket presents a key.
+    """Monitors the failed handshakes of `socket`. The constructor raises `zmq.ZMQError` if out of descriptors.
 
-    `counts`: whether to count those that the other side broke off without a reason, as it does if the key is for
-    another cluster. ZeroMQ tries again at once, and each attempt takes memory until `update` is called. So nobody
-    counts for long: a program may send nothing for days.
-
-    `trouble`: what the other side does, to be read after its address; "" while nothing is known. `is_over`: ZeroMQ has
-    given up the connection, and only connects again if it is told to.
-
-    Raises `zmq.ZMQError` if too many files are open.
+    Attributes:
+        counts: Whether to count handshakes aborted without a reason, as happens with another cluster's credentials.
+            Enable this only briefly: libzmq retries immediately, and each event uses memory until `update` is called,
+            which an idle program may not do for days.
+        trouble: The failure as a phrase to print after the address, or "" if none is known.
+        is_over: Whether libzmq has stopped retrying, so that the caller must reconnect.
     """
 
     def __init__(
-        self, context: zmq.Context[Any], socket: zmq.Socket[Any], has_key: bool, counts: bool, trouble: str = ""
+        self, context: zmq.Context[Any], socket: zmq.Socket[Any], has_credentials: bool, counts: bool, trouble: str = ""
     ) -> None:
-        self.counts = counts and has_key
+        self.counts = counts and has_credentials
         self.trouble = trouble
         self.is_over = False
-        self._has_key = has_key
-        self._broken_off = 0
+        self._has_credentials = has_credentials
+        self._aborted = 0
         self._socket = socket
         address = f"inproc://handshakes-{next(_NUMBERS)}"
-        self._monitor: zmq.Socket[bytes] = context.socket(zmq.PAIR)  # first: libzmq's thread waits for who reads events
+        # Created first, because libzmq's I/O thread blocks if monitor events have no reader.
+        self._monitor: zmq.Socket[bytes] = context.socket(zmq.PAIR)
         try:
-            socket.monitor(address, _REFUSED | _OTHER_KIND | (_BROKEN_OFF if self.counts else 0))
+            socket.monitor(address, _REFUSED | _MECHANISM_MISMATCH | (_ABORTED if self.counts else 0))
         except zmq.ZMQError:
             self._monitor.close()
             raise
@@ -56,18 +55,20 @@ class Handshakes:
     def update(self) -> None:
         while self._monitor.poll(0):
             event, _ = _EVENT.unpack(self._monitor.recv_multipart()[0])
-            if event == _BROKEN_OFF:
-                self._broken_off += 1
-                if self._broken_off == REPEATED and not self.trouble:
+            if event == _ABORTED:
+                self._aborted += 1
+                if self._aborted == REPEATED and not self.trouble:
                     self.trouble = "has the keys of another cluster, or cannot check keys now"
                 continue
             self.is_over = True
             if event == _REFUSED:
                 self.trouble = "does not know this key"
             else:
-                self.trouble = "has no keys: connect without one" if self._has_key else "only lets in who has a key"
+                self.trouble = (
+                    "has no keys: connect without one" if self._has_credentials else "only lets in who has a key"
+                )
 
     def close(self) -> None:
-        """Stop to watch. Call it before the socket is closed."""
+        """Stop monitoring. Call this before closing the socket."""
         self._socket.disable_monitor()
         self._monitor.close()

@@ -1,4 +1,4 @@
-"""Where a node listens: which IP addresses an address of its configuration means, and what to do about taken ports."""
+"""Resolves and binds a node's listen addresses, waiting for those that are temporarily unavailable."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from zraft.errors import ZraftError
 from zraft.net.addresses import EVERYWHERE, join_endpoint, split_endpoint
 from zraft.net.lookup import accepts, find_addresses
 
-PATIENCE_SECONDS = 10.0  # with a port that an outgoing connection was given
+PATIENCE_SECONDS = 10.0  # how long to wait for a port that an outgoing connection occupies
 RETRY_SECONDS = 0.1
 LOOK_AGAIN_SECONDS = 1.0  # for an address that this machine does not have yet
 HINT = "if others reach this node there all the same, say under `bind` where it shall listen"
 OWN_MACHINE = "127.0.1.1"
-"""What Debian's /etc/hosts gives as the address of the machine's own name, which has another one everywhere else."""
+"""The address that Debian's /etc/hosts assigns to the local host name. Other hosts resolve that name differently."""
 
 log = logging.getLogger(__name__)
 
@@ -29,16 +29,16 @@ class PortInUse(ZraftError):
 
 
 def bind_address(bind: Callable[[str], None], address: str, what: str) -> None:
-    """Call `bind` with each endpoint to listen on, so that whoever knows this node by `address` reaches it.
+    """Call `bind` for each endpoint that `address` resolves to.
 
-    Raises `PortInUse`, which names the `what` address, if none can be bound, or one is taken.
+    Raises `PortInUse`, naming the setting `what`, if any endpoint is in use or none can be bound.
     """
     failure: Exception | None = None
     bound = False
     try:
         for endpoint in _endpoints(address):
             try:
-                _bind_patiently(bind, endpoint, f"{what} address {address}")
+                _bind_with_retry(bind, endpoint, f"{what} address {address}")
                 bound = True
             except (OSError, zmq.ZMQError) as error:  # the name may also have addresses that are not this machine's
                 failure = error
@@ -49,18 +49,17 @@ def bind_address(bind: Callable[[str], None], address: str, what: str) -> None:
 
 
 def wait_for_addresses(addresses: Iterable[str]) -> None:
-    """Return once each address is one of this machine's. After a power failure, the name server or a network interface
-    can be ready later than the node."""
+    """Block until every address is local. After a reboot, DNS or a network interface may come up after the node."""
     for address in addresses:
-        waits = False
-        while failure := _why_foreign(address):
-            if not waits:
+        has_logged = False
+        while failure := _why_not_local(address):
+            if not has_logged:
                 log.warning("%s is no address of this machine yet (%s): waits until it is; %s", address, failure, HINT)
-                waits = True
+                has_logged = True
             time.sleep(LOOK_AGAIN_SECONDS)
 
 
-def _why_foreign(address: str) -> str:
+def _why_not_local(address: str) -> str:
     if split_endpoint(address)[0] in EVERYWHERE:
         return ""
     failure = ""
@@ -88,10 +87,10 @@ def _endpoints(address: str) -> list[str]:
     return found
 
 
-def _bind_patiently(bind: Callable[[str], None], endpoint: str, what: str) -> None:
-    """A port from the range for outgoing connections can be taken by one, even by one that looks for this very node."""
-    give_up_at = time.monotonic() + PATIENCE_SECONDS
-    waits = False
+def _bind_with_retry(bind: Callable[[str], None], endpoint: str, what: str) -> None:
+    """Bind, retrying while the port is the ephemeral port of an outgoing connection, possibly one to this node."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    has_logged = False
     while True:
         try:
             return bind(endpoint)
@@ -100,11 +99,11 @@ def _bind_patiently(bind: Callable[[str], None], endpoint: str, what: str) -> No
                 raise
         if accepts(endpoint):
             raise PortInUse(f"{what} is in use: is this node running already? Stop it, or change the config")
-        if time.monotonic() > give_up_at:
+        if time.monotonic() > deadline:
             raise PortInUse(
                 f"{what} is in use by an outgoing connection: take a port that is not given to these, below 32768"
             )
-        if not waits:
+        if not has_logged:
             log.warning("%s is in use by an outgoing connection: waits for its end", what)
-            waits = True
+            has_logged = True
         time.sleep(RETRY_SECONDS)

@@ -1,6 +1,6 @@
-"""Looks host names up, as ZeroMQ would do it in its only I/O thread, where all connections wait meanwhile.
+"""Resolves host names in a background thread. libzmq would do so in its I/O thread, blocking all connections.
 
-The functions are those of `_socket`, for gevent and eventlet patch `socket`.
+This module uses `_socket` because gevent and eventlet patch `socket`.
 """
 
 from __future__ import annotations
@@ -12,31 +12,32 @@ from contextlib import suppress
 from zraft.net.addresses import EVERYWHERE, join_endpoint, parse_ip, split_endpoint
 from zraft.net.native_threads import native
 
-TRY_SECONDS = 1.0  # to connect to one of several addresses
-SLOW_SECONDS = 2.0  # a lookup that takes longer is worth a word
+TRY_SECONDS = 1.0  # connect timeout when probing an address
+SLOW_SECONDS = 2.0  # a slower lookup is reported as a failure
 
 
 def find_addresses(endpoint: str) -> list[str]:
-    """The endpoints, with IP addresses, that `endpoint` means, in the order in which to try them. Blocks for as long
-    as the name server does. Raises `OSError`."""
+    """Resolve `endpoint` to IP endpoints in order of preference. Blocks on DNS, and raises `OSError` on failure."""
     host, port = split_endpoint(endpoint)
     if parse_ip(host) is not None:
         return [endpoint]
     try:
         found = _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM)
-    except UnicodeError as error:  # no name at all
+    except UnicodeError as error:  # not a valid host name
         raise OSError(str(error)) from None
     return list(dict.fromkeys(join_endpoint(str(address[0]), port) for *_, address in found))
 
 
 def greets(endpoint: str) -> bool:
-    """Whether ZeroMQ is at this IP address and port, and runs: it begins to speak by itself. For a program that hangs
-    or is paused, the kernel still accepts connections. Blocks for up to twice TRY_SECONDS."""
+    """Return whether the endpoint sends a greeting, as a live ZeroMQ socket does. Blocks for up to 2 * TRY_SECONDS.
+
+    A successful connect is not enough, because the kernel also accepts connections for a hung or paused process.
+    """
     return accepts(endpoint, and_speaks=True)
 
 
 def accepts(endpoint: str, and_speaks: bool = False) -> bool:
-    """Whether somebody accepts connections at this IP address and port. Blocks for up to TRY_SECONDS."""
+    """Return whether the endpoint accepts TCP connections. Blocks for up to TRY_SECONDS."""
     host, port = split_endpoint(endpoint)
     if host in EVERYWHERE:
         host = "127.0.0.1"
@@ -53,11 +54,11 @@ def accepts(endpoint: str, and_speaks: bool = False) -> bool:
 
 
 class Lookup:
-    """The IP address to which an endpoint leads that names its host. Found by a thread that ends when it has it."""
+    """Resolves an endpoint's host name, using a short-lived thread for each lookup."""
 
     def __init__(self, endpoint: str) -> None:
         self.address = ""
-        """With an IP address in place of the name: the last good one while a lookup fails; "": none yet."""
+        """The most recently resolved endpoint, or "" until a lookup succeeds."""
         self._endpoint = endpoint
         self._failure = ""  # of the last lookup
         self._began_at = 0.0
@@ -65,13 +66,13 @@ class Lookup:
 
     @property
     def failure(self) -> str:
-        """Why there is no newer address; "": nothing is wrong."""
+        """The reason why the latest lookup failed or is overdue, or ""."""
         if self._runs and time.monotonic() - self._began_at > SLOW_SECONDS:
             return "no name server answers"
         return self._failure
 
     def begin(self, is_connected: bool) -> None:
-        """Look the name up, unless that is under way. is_connected: `address` is good as long as the name has it."""
+        """Start a lookup unless one is in progress. If `is_connected`, keep `address` while the name resolves to it."""
         if self._runs:
             return
         self._began_at = time.monotonic()
@@ -84,7 +85,7 @@ class Lookup:
     def _run(self, is_connected: bool) -> None:
         try:
             found = find_addresses(self._endpoint)
-            if self.address in found:  # first, for it may be connected, and merely slow
+            if self.address in found:  # prefer the current address, which may just be slow
                 found.sort(key=lambda address: address != self.address)
             if len(found) > 1 and not (is_connected and found[0] == self.address):
                 found = [next(filter(greets, found), found[0])]

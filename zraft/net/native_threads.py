@@ -1,4 +1,4 @@
-"""Threads of the operating system, in programs that gevent or eventlet patched, too."""
+"""Provides real OS threads even in programs monkey-patched by gevent or eventlet."""
 
 from __future__ import annotations
 
@@ -16,5 +16,4 @@ def _load() -> Any:
 
 
 native: Any = _load()
-"""The module `_thread` as Python made it. gevent and eventlet replace its functions by some that switch between the
-greenlets of one thread."""
+"""An unpatched copy of the `_thread` module, whose functions gevent and eventlet replace with greenlet versions."""

@@ -1,1 +1,1 @@
-"""One process that runs a node. `process` starts here."""
+"""The node process. Start reading at `process`."""

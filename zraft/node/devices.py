@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Devices:
-    """Each attribute is handed to one actor. `faults` is the supervisor's."""
+    """A node's I/O devices. Each belongs to one actor, and `faults` belongs to the supervisor."""
 
     def __init__(self, context: zmq.Context[Any], config: Config, peer_port: PeerPort) -> None:
         self.peer_port: Any = peer_port
@@ -35,7 +35,7 @@ class Devices:
             self._enable_faults(context, config.node)
 
     def _enable_faults(self, context: zmq.Context[Any], node: str) -> None:
-        # Imported here, so that other nodes do not even load this code.
+        # Imported lazily, so that nodes without `chaos` never load fault injection code.
         from zraft.faults.disk import FaultyDisk
         from zraft.faults.links import FaultyPeerPort, FaultyTransport
         from zraft.faults.state import Faults, parse_fault

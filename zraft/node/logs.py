@@ -1,4 +1,4 @@
-"""The node's log on stderr: times with their zone, and no line that repeats several times a second."""
+"""Logging to stderr, with time zones in timestamps and rate limiting for repeated messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import ClassVar, TextIO
 
 FREE_LINES = 5
-"""So many lines of a kind are logged at once. Further ones wait, for a time that doubles from FIRST_PAUSE_S on."""
+"""The number of similar lines logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_S."""
 FIRST_PAUSE_S = 10.0
 LONGEST_PAUSE_S = 3600.0
 MOST_KINDS = 1000
@@ -23,12 +23,12 @@ _NUMBER = re.compile(r"\d+")
 class Formatter(logging.Formatter):
     """Writes times like 2026-03-01 14:05:09.250+01:00."""
 
-    def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:  # noqa: N802 (its name)
+    def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:  # noqa: N802 (override)
         return datetime.fromtimestamp(record.created).astimezone().isoformat(" ", "milliseconds")
 
 
 class JsonFormatter(Formatter):
-    """Writes each event as a JSON object on a line of its own. A traceback is the field `error`."""
+    """Formats each record as one line of JSON, with any traceback in the `error` field."""
 
     def __init__(self, node: str) -> None:
         super().__init__()
@@ -47,23 +47,24 @@ class JsonFormatter(Formatter):
         return json.dumps(fields, ensure_ascii=False)
 
 
-class Kind:
-    """The lines that differ in their numbers only."""
+class RepeatState:
+    """The rate limit state for log lines that differ only in their numbers."""
 
     def __init__(self) -> None:
         self.count = 0
-        self.left_out = 0
+        self.suppressed = 0
         self.pause_s = FIRST_PAUSE_S
         self.next_s = 0.0
 
 
 class RepeatFilter(logging.Filter):
-    """Leaves out lines that are repeated often, and counts them in the next line of their kind that is logged. Debug
-    lines are all logged."""
+    """Suppresses frequently repeated lines, and reports their count in the next similar line. Debug lines are
+    exempt.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self._kinds: dict[tuple[str, str], Kind] = {}
+        self._kinds: dict[tuple[str, str], RepeatState] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno <= logging.DEBUG:
@@ -71,26 +72,26 @@ class RepeatFilter(logging.Filter):
         now_s = time.monotonic()
         if len(self._kinds) > MOST_KINDS:
             self._kinds.clear()
-        kind = self._kinds.setdefault((record.name, _NUMBER.sub("", record.getMessage())), Kind())
-        if now_s >= kind.next_s + 2 * kind.pause_s:  # there was a rest: this begins anew
+        kind = self._kinds.setdefault((record.name, _NUMBER.sub("", record.getMessage())), RepeatState())
+        if now_s >= kind.next_s + 2 * kind.pause_s:  # reset after a quiet period
             kind.count, kind.pause_s = 0, FIRST_PAUSE_S
         kind.count += 1
         if kind.count <= FREE_LINES:
             kind.next_s = now_s + kind.pause_s
         elif now_s < kind.next_s:
-            kind.left_out += 1
+            kind.suppressed += 1
             return False
         else:
             kind.pause_s = min(2 * kind.pause_s, LONGEST_PAUSE_S)
             kind.next_s = now_s + kind.pause_s
-        if kind.left_out:
-            record.msg, record.args = f"{record.getMessage()} ({kind.left_out} similar lines left out)", ()
-            kind.left_out = 0
+        if kind.suppressed:
+            record.msg, record.args = f"{record.getMessage()} ({kind.suppressed} similar lines left out)", ()
+            kind.suppressed = 0
         return True
 
 
 class JournalHandler(logging.StreamHandler):
-    """Begins each event with its priority, which systemd's journal removes and keeps: see sd-daemon(3)."""
+    """Prefixes each record with its syslog priority for the systemd journal. See sd-daemon(3)."""
 
     PRIORITIES: ClassVar = {"DEBUG": 7, "INFO": 6, "WARNING": 4, "ERROR": 3, "CRITICAL": 2}
 
@@ -99,7 +100,7 @@ class JournalHandler(logging.StreamHandler):
 
 
 def is_journal(stream: TextIO) -> bool:
-    """Whether what is written there goes to systemd's journal."""
+    """Return whether `stream` is connected to the systemd journal."""
     try:
         file = os.fstat(stream.fileno())
     except OSError:
@@ -108,7 +109,7 @@ def is_journal(stream: TextIO) -> bool:
 
 
 def begin_log(node: str, level: str, as_json: bool = False) -> None:
-    """Log to stderr what is at least this important, as text or `as_json`, with the same fields."""
+    """Configure logging to stderr at `level` and above, as text or JSON."""
     handler = (JournalHandler if is_journal(sys.stderr) else logging.StreamHandler)(sys.stderr)
     text = Formatter(f"%(asctime)s %(levelname)-7s {node} %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter(node) if as_json else text)

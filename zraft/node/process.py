@@ -1,4 +1,4 @@
-"""Puts one node together: sockets, threads, actors, supervisor. Only this module knows all of them."""
+"""Assembles and runs a node: its sockets, threads, actors and supervisor."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from zraft.storage.kill_points import KillPointDisk
 JOIN_SECONDS = 1.0
 SLOW_START_SECONDS = 1.0
 SWITCH_INTERVAL_SECONDS = 0.0001
-"""Every socket call releases the GIL, and while the applier computes, getting it back takes this long."""
+"""The GIL switch interval. Every socket call releases the GIL, and waits this long for it while the applier is busy."""
 
 Store = TypeVar("Store", bound=WriteAheadLog | SnapshotStore)
 
@@ -57,23 +57,22 @@ log = logging.getLogger(__name__)
 
 
 class Progress:
-    """Logs the progress of a slow start, about once a second. `step` tells the watchdog of it."""
+    """Logs the progress of a slow startup about once per second, and reports it to the watchdog through `step`."""
 
     def __init__(self, what: str, step: Callable[[], None]) -> None:
         self._step = step
         self._what = what
-        self._say_at = time.monotonic() + SLOW_START_SECONDS
+        self._next_log_at = time.monotonic() + SLOW_START_SECONDS
 
     def __call__(self, done: int, total: int) -> None:
         self._step()
-        if time.monotonic() >= self._say_at:
-            self._say_at += SLOW_START_SECONDS
+        if time.monotonic() >= self._next_log_at:
+            self._next_log_at += SLOW_START_SECONDS
             log.info("%s: %d of %d", self._what, done, total)
 
 
 class Opener(Generic[Store]):
-    """Opens the log or the snapshots for each incarnation of the actor that owns them, after closing them for the one
-    before. `open_on`: does so on a disk."""
+    """Opens the log or snapshot store for each incarnation of its actor, closing the previous instance first."""
 
     def __init__(self, open_on: Callable[[Disk, Callable[[], None]], Store], disk: Disk) -> None:
         self._open_on = open_on
@@ -81,7 +80,7 @@ class Opener(Generic[Store]):
         self._store: Store | None = None
 
     def __call__(self, step: Callable[[], None]) -> Store:
-        """`step`: called before each operation that changes the disk. Raises StorageError."""
+        """Open the store, which calls `step` before each disk modification. Raises StorageError on failure."""
         if self._store is not None:
             self._store.close()
         self._store = self._open_on(KillPointDisk(self._disk, step), step)
@@ -99,10 +98,10 @@ def open_snapshots(config: Config, disk: Disk, step: Callable[[], None]) -> Snap
 
 
 def classes_of(config: Config) -> Classes:
-    """Return the usual classes of actors; with `profile` in the config, those that record when each write passes."""
+    """Return the actor classes, using the instrumented ones if `profile` is set."""
     if not config.profile:
         return Classes()
-    # Imported here, so that other nodes do not load this code.
+    # Imported lazily, so that nodes without `profile` never load this code.
     from zraft.profiling.actors import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
     from zraft.profiling.stages import Stages, Stopwatch
 
@@ -114,8 +113,8 @@ def classes_of(config: Config) -> Classes:
     )
 
 
-def _read_keys(config: Config) -> NodeKeys | None:
-    """Return the keys of this node; None: it has none. Raises ConfigError."""
+def _load_auth(config: Config) -> NodeKeys | None:
+    """Load the auth directory, or return None if authentication is disabled. Raises ConfigError if it is invalid."""
     if config.auth_dir is None:
         return None
     keys = NodeKeys(config.auth_dir)
@@ -135,7 +134,7 @@ def _name_this_thread(name: str) -> None:
 
 
 def _reachable(address: str) -> str:
-    """Return the address at which others reach what listens here, or "" if that does not follow from `address`."""
+    """Return a listen address as the advertised address, or "" if its host is a wildcard."""
     return "" if split_endpoint(address)[0] in EVERYWHERE else address
 
 
@@ -172,10 +171,10 @@ class Node:
         self.supervisor: Supervisor | None = None
         self.stop_reason = ""
 
-    # --- making the actors
+    # --- creating the actors
 
     def _specs(self) -> dict[str, ActorSpec]:
-        """Bind the ports, and return how each actor is made."""
+        """Bind the ports and return the spec of each actor."""
         config, context = self.config, self.context
         members = {node: Address(at.client, at.peer) for node, at in config.cluster.items()}
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
@@ -183,14 +182,14 @@ class Node:
         if files < OWN_FILES:
             why = f"it may open {files} files, and needs {OWN_FILES}"
             raise ZraftError(f"{why}: raise the limit (ulimit -n, or LimitNOFILE of systemd)")
-        most = share_out(files)
-        keys = _read_keys(config)
+        limits = share_out(files)
+        keys = _load_auth(config)
         zap = None if keys is None else ZapPort(context)
-        protection = SocketKeys() if keys is None else keys.for_sockets()
+        security = SocketKeys() if keys is None else keys.for_sockets()
         clients = RouterPort(
-            context, config.bind_client, "client", CLIENT_HWM, CLIENT_BACKLOG, most.clients, protection.clients
+            context, config.bind_client, "client", CLIENT_HWM, CLIENT_BACKLOG, limits.clients, security.clients
         )
-        peers = PeerPort(context, config.bind_peer, protection.peers, protection.connecting, most.peers)
+        peers = PeerPort(context, config.bind_peer, security.peers, security.connecting, limits.peers)
         self.listens_on = {"clients": clients.endpoints, "peers": peers.endpoints}
         devices = Devices(context, config, peers)
         self.faults = devices.faults
@@ -215,16 +214,16 @@ class Node:
             classes=classes_of(config)._replace(transport=devices.transport),
         )
         if config.json:
-            json = TcpPort(config.json, "json", connections=most.tcp)
+            json = TcpPort(config.json, "json", connections=limits.tcp)
             self.listens_on["JSON lines"] = json.endpoints
             others = [at.client for node, at in members.items() if node != config.node]
             parts = parts._replace(
-                json={"json": json, "cluster": ClusterPort(context, protection.connecting)},
+                json={"json": json, "cluster": ClusterPort(context, security.connecting)},
                 json_endpoints=[endpoint for endpoint in (own.client, *others) if endpoint],
                 json_may_write=config.json_may_write,
             )
         if config.http:
-            http = TcpPort(config.http, "http", newest_first=True, connections=most.tcp)
+            http = TcpPort(config.http, "http", newest_first=True, connections=limits.tcp)
             self.listens_on["HTTP"] = http.endpoints
             parts = parts._replace(http={"http": http})
         return {spec.name: spec for spec in actor_specs(parts)}
@@ -254,8 +253,7 @@ class Node:
     # --- running and stopping
 
     def run(self) -> int:
-        """Run until the node is stopped. Return the exit status: 0 after a request to stop, else 1 (see
-        `stop_reason`)."""
+        """Run until the node stops. Return 0 after a requested stop, or 1 after a failure (see `stop_reason`)."""
         for host in self.hosts:
             self.start_thread(host.name)
         self.main.outbox.send("main", ("main", 1, 1, StartActor("supervisor", 1, {})))
@@ -280,21 +278,21 @@ class Node:
 
 
 def run(config: Config, log_level: str = "info") -> int:
-    """Run a node in the foreground until SIGTERM or SIGINT. Return the exit status.
+    """Run a node in the foreground until SIGTERM or SIGINT, and return the exit status.
 
-    Raises ZraftError, with a message of one line, for what a user can mend: a port or data directory in use, a damaged
-    log.
+    Raises ZraftError with a one-line message for problems that an operator can fix, such as a port or data directory in
+    use, or a corrupt log.
     """
     begin_log(config.node, log_level, config.log == "json")
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     release_large_blocks()
     try:
         settle(config.data_dir)
-        if os.path.exists(config.data_dir / "meta"):  # its addresses were right before: do not give up
+        if os.path.exists(config.data_dir / "meta"):  # the node has run before, so its addresses should return
             wait_for_addresses(filter(None, (config.bind_client, config.bind_peer, config.json, config.http)))
         node = Node(config)
     except ZraftError as error:
-        log.warning("does not start: %s", error)  # the program prints the same, but without the time
+        log.warning("does not start: %s", error)  # the CLI prints this too, but without a timestamp
         raise
     # A full garbage collection visits every entry and key in memory while all threads wait: 150 ms for 100,000 objects
     # on a busy machine, which is longer than a heartbeat. Objects here are freed by reference counting; cycles are rare
