@@ -31,9 +31,13 @@ class Redis(Peer):
     def launch(self) -> None:
         (self._port,) = free_ports(1)
         options = {
-            "port": self._port, "bind": "127.0.0.1", "dir": self.directory, "appendonly": "yes", "appendfsync": "always",
+            "port": self._port,
+            "bind": "127.0.0.1",
+            "dir": self.directory,
+            "appendonly": "yes",
+            "appendfsync": "always",
             "save": "",
-        }  # fmt: skip
+        }
         self.spawn([self._server, *(str(word) for key, value in options.items() for word in (f"--{key}", value))], "r")
         eventually("redis answers", self._answers)
 

@@ -11,7 +11,7 @@ from zraft.wire import KINDS_WITHOUT_EFFECT, ReplyStatus, RequestKind
 
 LOG_EVERY_MS = 1_000
 
-_UNKNOWN_KEY = "this node does not know the key of this client (any more)"
+_UNKNOWN_KEY = "the client's credentials are not in this node's access list"
 
 Request = tuple[int, int, bytes]
 Reply = tuple[int, int, bytes]
@@ -29,7 +29,7 @@ class RefusalLog:
         if now_ms < self._next_log_ms:
             self._suppressed += 1
             return
-        more = f" ({self._suppressed} more were refused since the last such line)" if self._suppressed else ""
+        more = f" ({self._suppressed} more refused since the last message)" if self._suppressed else ""
         self._log.warning("refused %s at %s: %s%s", name, address, reason, more)
         self._next_log_ms = now_ms + LOG_EVERY_MS
         self._suppressed = 0
@@ -65,7 +65,7 @@ class Access:
             elif kind != RequestKind.CLUSTER:
                 refusals.append((request_id, int(ReplyStatus.FORBIDDEN), self._denial(name, role, kind)))
         if refusals:
-            self._log.add(now_ms, address_of(connection), name or "an unknown key", refusals[0][2].decode())
+            self._log.add(now_ms, address_of(connection), name or "an unknown client", refusals[0][2].decode())
         return tuple(allowed), refusals
 
     def withdraw(self, connection: bytes, kind: int) -> tuple[int, bytes] | None:
@@ -80,6 +80,7 @@ class Access:
     def _denial(self, name: str, role: int, kind: int) -> bytes:
         if not role:
             return _UNKNOWN_KEY.encode()
+        # The etcd gateway, including released versions, matches on "this needs the role".
         return (
             f"this needs the role {NEEDED.get(kind, Role.ADMIN).word}; {name} has the role {Role(role).word}".encode()
         )

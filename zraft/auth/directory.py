@@ -53,7 +53,7 @@ def create(directory: Path) -> None:
         existing = [path for path in wanted if path.exists()]
         if existing:
             raise ConfigError(
-                f"{existing[0]} exists already: name another folder, or make all keys anew with `keys renew`"
+                f"{existing[0]} already exists: choose another directory, or replace all credentials with `auth rotate`"
             )
         _write_all(directory, {ADMIN: Role.ADMIN})
 
@@ -66,7 +66,7 @@ def add(directory: Path, name: str, role: Role) -> Path:
         clients = read_clients(directory)
         path = key_path(directory, name)
         if path.exists() or name in (client.name for client in clients.by_key.values()):
-            raise ConfigError(f"{name} has a key already: take another name, or remove it first")
+            raise ConfigError(f"{name} already has credentials: choose another name, or remove it first")
         pair = new_pair()
         write_client_key(path, name, pair, clients.cluster)
         text = read_text(directory / CLIENTS_FILE)
@@ -82,7 +82,7 @@ def remove(directory: Path, name: str) -> None:
         is_listed = name in (client.name for client in read_clients(directory).by_key.values())
         # An interrupted change can leave a credentials file that is not in the access list.
         if not is_listed and not (NAME.fullmatch(name) and path.exists()):
-            raise ConfigError(f"{directory / CLIENTS_FILE}: there is no {redact(name)}")
+            raise ConfigError(f"{directory / CLIENTS_FILE}: no client named {redact(name)}")
         _write_clients(directory, without_client(read_text(directory / CLIENTS_FILE), name))
         path.unlink(missing_ok=True)
 

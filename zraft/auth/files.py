@@ -27,7 +27,7 @@ KEY_SUFFIX = ".key"
 NAME = re.compile(r"(?!cluster\Z)[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 """Valid client names. `cluster` is reserved, because its credentials file would overwrite `cluster.key`."""
 EXPECTED_NAME = (
-    "expected a name of 1 to 64 letters, digits, `_`, `-`, `.`, the first a letter or digit, and not `cluster`"
+    "expected a name of 1 to 64 letters, digits, `_`, `-`, `.`, starting with a letter or digit, other than `cluster`"
 )
 
 _CLUSTER_TEXT = """\
@@ -103,7 +103,7 @@ def _fields(path: Path) -> dict[str, str]:
     fields = {}
     for number, words in _lines(read_text(path)):
         if len(words) != 2 or words[0] in fields:
-            raise ConfigError(f"{path}:{number}: expected a word and its value, each word once")
+            raise ConfigError(f"{path}:{number}: expected a unique field name followed by one value")
         fields[words[0]] = words[1]
     return fields
 
@@ -112,16 +112,16 @@ def read_cluster_key(path: Path) -> KeyPair:
     secret = _fields(path).get("node-secret", "")
     warn_if_open(path)
     if not is_key(secret):
-        raise ConfigError(f"{path}: expected the nodes' secret, as `zraft-cli keys new` writes it")
+        raise ConfigError(f"{path}: expected the cluster's secret key, as written by `zraft-cli auth init`")
     return pair_of(secret)
 
 
 def read_client_key(path: Path) -> ClientSecurity:
     fields = _fields(path)
     if "node-secret" in fields:
-        raise ConfigError(f"{path}: this is the secret of the nodes; a client takes a file of `zraft-cli keys add`")
+        raise ConfigError(f"{path}: this is the cluster's secret key; clients need a file from `zraft-cli auth add`")
     if set(fields) != {"name", "secret", "cluster"} or not (is_key(fields["secret"]) and is_key(fields["cluster"])):
-        raise ConfigError(f"{path}: expected a client's key, as `zraft-cli keys add` writes it")
+        raise ConfigError(f"{path}: expected a credentials file, as written by `zraft-cli auth add`")
     return ClientSecurity(pair_of(fields["secret"]), fields["cluster"])
 
 
@@ -145,13 +145,13 @@ def parse_clients(text: str, path: Path) -> Clients:
         if role not in ROLES:
             raise ConfigError(f"{where}: expected one of the roles {', '.join(ROLES)}")
         if name in names:
-            raise ConfigError(f"{where}: the name {name} is there twice")
+            raise ConfigError(f"{where}: the name {name} is listed twice")
         if key in by_key or key == cluster:
-            raise ConfigError(f"{where}: the key of {name} is there twice")
+            raise ConfigError(f"{where}: the public key of {name} is listed twice")
         names.add(name)
         by_key[key] = Client(name, ROLES[role])
     if not cluster:
-        raise ConfigError(f"{path}: the file is empty; expected what `zraft-cli keys new` writes")
+        raise ConfigError(f"{path}: the file is empty; expected an access list from `zraft-cli auth init`")
     return Clients(cluster, by_key)
 
 
@@ -184,4 +184,4 @@ def write_client_key(path: Path, name: str, pair: KeyPair, cluster: str) -> None
 def warn_if_open(path: Path) -> None:
     """Log a warning if the file is world-readable."""
     if path.stat().st_mode & 0o004:
-        log.warning("%s can be read by every user of this machine: chmod o= %s", path, path)
+        log.warning("%s can be read by every user on this host: run chmod o= %s", path, path)

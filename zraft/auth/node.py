@@ -54,7 +54,7 @@ class NodeKeys:
         directory = self._path.parent
         others = sorted(path.name for path in directory.glob(f"*{KEY_SUFFIX}") if path.name != CLUSTER_FILE)
         if others:
-            log.warning("%s also holds %s: a node needs no client's key", directory, ", ".join(others))
+            log.warning("%s also holds %s: nodes do not need client credentials", directory, ", ".join(others))
 
     def refresh(self) -> bool:
         """Reload the access list and return whether it changed.
@@ -76,12 +76,12 @@ class NodeKeys:
         if trouble != self.trouble:
             self.trouble = trouble
             if trouble:
-                log.warning("%s; the clients that were known before may still connect", trouble)
+                log.warning("%s; keeping the previous access list", trouble)
             else:
-                log.info("%s can be used again", self._path)
+                log.info("the access list %s is valid again", self._path)
         if self.clients == before:
             return False
-        log.info("%s has changed: it names %d clients", self._path, len(self.clients.by_key))
+        log.info("reloaded the access list %s: %d clients", self._path, len(self.clients.by_key))
         return True
 
     def known(self) -> dict[str, Client]:
@@ -103,6 +103,6 @@ class NodeKeys:
         clients = parse_clients(text, self._path)
         if clients.cluster != self._pair.public:
             raise ConfigError(
-                f"{self._path}: belongs to another {CLUSTER_FILE} than this node has: copy both files, and restart it"
+                f"{self._path}: does not match this node's {CLUSTER_FILE}: copy both files and restart the node"
             )
         return clients

@@ -90,5 +90,5 @@ def find_browser() -> str:
     """Return the name of an installed Chromium or Chrome. Raises ZraftError if there is none."""
     found = next(filter(None, map(shutil.which, BROWSERS)), None)
     if found is None:
-        raise ZraftError(f"a .png needs one of {', '.join(BROWSERS)} to draw it, and there is none: write an .html")
+        raise ZraftError(f"a .png needs one of {', '.join(BROWSERS)} but none is installed: use an .html file")
     return found

@@ -58,7 +58,7 @@ def latency_lines(measured: Measured) -> list[str]:
         cells = [shown_us(histogram.quantile_us(share)) for share in QUANTILES.values()]
         rows.append([kind, f"{per_s:,.0f}", *cells, shown_us(histogram.max_us)])
     if not found:
-        return ["nothing was answered in the measured time"]
+        return ["no operations completed during the measurement"]
     return align_right(rows)
 
 
@@ -93,8 +93,8 @@ def remarks(measured: Measured) -> list[str]:
     lines = [f"client-bound: {text}" for text in measured.client_bound()]
     if measured.disturbance() >= DISTURBED:
         lines.append(
-            f"disturbed: other programs used {measured.disturbance():.2f} cores meanwhile; a quiet machine would show "
-            "other figures"
+            f"disturbed: other programs used {measured.disturbance():.2f} cores during the run; the results may be "
+            "unreliable"
         )
     lines += [f"failed: {count:,} x {text}" for text, count in measured.outcome.errors.most_common(5)]
     return lines

@@ -76,7 +76,7 @@ class Measured(NamedTuple):
 
     def client_bound(self) -> list[str]:
         return [
-            f"client {number} used {seconds / self.wall_s:.0%} of a core: it may have set the pace, not the cluster"
+            f"client {number} used {seconds / self.wall_s:.0%} of a core: it may be the bottleneck, not the cluster"
             for number, seconds in enumerate(self.clients, 1)
             if seconds / self.wall_s >= CLIENT_BOUND
         ]
@@ -113,7 +113,7 @@ class Clients:
         for process in self._processes:
             error = _receive(process)
             if error is not None:
-                raise ZraftError(f"the clients cannot begin: {error}")
+                raise ZraftError(f"the clients failed to start: {error}")
 
     def __enter__(self) -> Clients:
         return self
@@ -161,7 +161,7 @@ def _receive(process: subprocess.Popen[str]) -> Any:
     assert process.stdout is not None
     line = process.stdout.readline()
     if not line:
-        raise ZraftError(f"a client ended by itself (status {process.wait()}): its last words are above")
+        raise ZraftError(f"a client exited unexpectedly (status {process.wait()}): see its output above")
     return json.loads(line)
 
 
@@ -202,7 +202,7 @@ def measure(
     Raises:
         ZraftError: The clients cannot reach the cluster, or one of them exits unexpectedly.
     """
-    say(f"{workload.clients} client{'s' * (workload.clients > 1)}; fills {workload.keys:,} keys")
+    say(f"{workload.clients} client{'s' * (workload.clients > 1)}; writing {workload.keys:,} keys")
     with Clients(workload.plans(endpoints, seed=1)) as clients:
         start = time.monotonic() + LEAD_SECONDS
         clients.begin(start)

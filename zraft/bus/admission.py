@@ -95,8 +95,8 @@ class Admission:
             surplus = sorted(self._connections, key=self._last.__contains__)[served:]
         if surplus and not self.refused:
             log.warning(
-                "the %s port has %d connections, as many as the limit of open files allows: others are refused. "
-                "Raise the limit (ulimit -n, or LimitNOFILE of systemd), or close some",
+                "the %s port has %d connections, the maximum for the open file limit: rejecting new connections. "
+                "Raise the limit (ulimit -n, or LimitNOFILE in systemd), or close unused connections",
                 self._what,
                 self._limit,
             )

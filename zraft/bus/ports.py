@@ -124,7 +124,7 @@ class RouterPort:
 
     def _log_refusal(self, address: str) -> None:
         self.without_key += 1
-        reason = "it presents no key, or takes this node for one of another cluster"
+        reason = "its credentials are missing or belong to another cluster"
         who = "a client" if self._is_ours is None else "a node"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", who, reason)
 
@@ -134,7 +134,7 @@ class RouterPort:
         if self._admission is not None:
             address = self._admission.serve_last(descriptor)
             self._admission.update()
-        reason = "it does not speak as nodes do; clients connect to the port under `client` in this node's file"
+        reason = "it does not use the peer protocol; clients must connect to this node's `client` address"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", "a program", reason)
 
     def watch(self, listen: Listen) -> None:

@@ -160,7 +160,7 @@ class Supervisor(Actor):
         if not message.killed and self.dies_too_often(name, message.reason):
             return
         incarnation = message.incarnation + 1
-        log.warning("%s: %s; incarnation %d begins", name, message.reason, incarnation)
+        log.warning("%s: %s; restarting as incarnation %d", name, message.reason, incarnation)
         self.start(name, incarnation)
         for other in self.incarnations:
             if other != name:
@@ -175,12 +175,12 @@ class Supervisor(Actor):
             deaths.popleft()
         if len(deaths) <= MAX_DEATHS:
             return False
-        self.stop(f"{name} died {len(deaths)} times within {DEATHS_WINDOW_MS // 1000} s, at last of: {reason}", 1)
+        self.stop(f"{name} died {len(deaths)} times within {DEATHS_WINDOW_MS // 1000} s; last error: {reason}", 1)
         return True
 
     def on_host_died(self, sender: str, message: HostDied) -> None:
         """Start a new thread for the host. It takes over the sockets, and reports the host's actors as dead."""
-        log.error("%s ended: %s", message.host, message.reason)
+        log.error("%s crashed: %s", message.host, message.reason)
         if not self._stopping and not self.dies_too_often(message.host, message.reason):
             self.watchdog.forget_probe(message.host)  # the old thread may have read it
             self.start_thread(message.host)
@@ -206,7 +206,7 @@ class Supervisor(Actor):
     def on_kill_request(self, sender: str, message: KillRequest) -> None:
         refusal = self.check_actor(message.actor)
         if not refusal:
-            log.warning("chaos: kill %s at boundary %d", message.actor, message.boundary)
+            log.warning("chaos: kill %s at kill point %d", message.actor, message.boundary)
             self.context.send(self.host_of[message.actor], KillActor(message.actor, message.boundary))
         self.respond(sender, message.token, refusal)
 
@@ -221,7 +221,9 @@ class Supervisor(Actor):
 
     def on_set_faults(self, sender: str, message: SetFaults) -> None:
         """Replace the active faults. They are kept here, because the supervisor never dies or waits for a disk."""
-        refusal = self.faults.set(message.faults) if self.faults is not None else "this node can have no faults"
+        refusal = (
+            self.faults.set(message.faults) if self.faults is not None else "fault injection is disabled on this node"
+        )
         if not refusal:
             log.warning("chaos: %s", ", ".join(f"{part} {rules or 'healed'}" for part, rules in message.faults.items()))
             for mailbox, part in FAULT_MAILBOXES.items():
@@ -239,7 +241,7 @@ class Supervisor(Actor):
         """Return an error text if this node has no such actor, otherwise ""."""
         if name in self.host_of:
             return ""
-        return f"no actor {name!r} on this node; there are: {', '.join(self.start_order)}"
+        return f"no actor {name!r} on this node; expected one of: {', '.join(self.start_order)}"
 
     def respond(self, to: str, token: int, refusal: str) -> None:
         status = ReplyStatus.REFUSED if refusal else ReplyStatus.OK
@@ -259,7 +261,7 @@ class Supervisor(Actor):
         if self._stopping:
             self.stop_hosts()
             return
-        log.info("stops: %s", message.reason)
+        log.info("stopping: %s", message.reason)
         self.exit_reason = message.reason
         if not self.up:
             self.stop_hosts()
@@ -281,12 +283,12 @@ class Supervisor(Actor):
         elif self._stopping == "hand over":
             self.stop_hosts()
         elif self._stopping == "stop hosts":
-            log.warning("%s did not end in time", ", ".join(self.hosts_running))
+            log.warning("%s did not stop in time", ", ".join(self.hosts_running))
             self.finish()
 
     def stop(self, reason: str, status: int) -> None:
         """Stop the node after an internal failure, without transferring leadership."""
-        log.error("the node stops: %s", reason)
+        log.error("stopping the node: %s", reason)
         self.exit_reason = reason
         self.stop_hosts(status)
 

@@ -150,7 +150,7 @@ class _Reader:
             return
         for name, value in node.value:
             if needs_quotes(name):
-                self._reject(key, f'expected a text as key, got {name.value}: write "{name.value}" in quotes')
+                self._reject(key, f'expected a string as the name, got {name.value}: write "{name.value}" in quotes')
             if isinstance(name, yaml.ScalarNode):
                 inner = (*key, str(name.value))
                 first = self._lines.get(inner)
@@ -175,9 +175,7 @@ class _Reader:
             self._reject(key, f"expected `key: value` pairs, got {describe_value(value)}")
         for name in value:
             if not isinstance(name, str):
-                self._reject(
-                    key, f"expected a text as key, got {describe_value(name)} (write it in quotes if you mean it)"
-                )
+                self._reject(key, f"expected a string as the name, got {describe_value(name)} (put it in quotes)")
         return value
 
     def _check_names(
@@ -187,10 +185,10 @@ class _Reader:
             if _ALIASES.get((*key, name), name) not in known:
                 near = difflib.get_close_matches(name, known, n=1)
                 hint = f"did you mean `{near[0]}`? " if near else ""
-                self._reject((*key, name), f"unknown key; {hint}expected one of: {', '.join(known)}")
+                self._reject((*key, name), f"unknown setting; {hint}expected one of: {', '.join(known)}")
         for name in required:
             if name not in values:
-                self._reject(key, f"the key `{name}` is missing")
+                self._reject(key, f"the setting `{name}` is missing")
 
     def _text(self, key: _Key, value: object, expected: str) -> str:
         if not isinstance(value, str) or not value:
@@ -209,7 +207,7 @@ class _Reader:
         if isinstance(value, str) and value.isascii() and value.isdecimal():  # in quotes
             value = int(value)
         if isinstance(value, bool) or not isinstance(value, int) or value < minimum:
-            self._reject(key, f"expected a whole number of at least {minimum}, got {describe_value(value)}")
+            self._reject(key, f"expected an integer of at least {minimum}, got {describe_value(value)}")
         return value
 
     def _number(self, name: str, default: int, *, minimum: int) -> int:
@@ -300,24 +298,23 @@ class _Reader:
         for key, address in listeners.items():
             for other, owner in seen:
                 if _collide(address, other):
-                    self._reject(key, f"cannot listen on {address}: {'.'.join(owner)} already does, on {other}")
+                    self._reject(key, f"cannot listen on {address}: {'.'.join(owner)} already listens on {other}")
             seen.append((address, key))
             if not self._has_auth() and not self._flag("insecure") and not is_loopback(address):
                 self._reject(
                     key,
-                    f"{address} is reachable beyond this machine, where everybody could read and write: give the nodes "
-                    "`keys` (docs/SECURITY.md), or use a 127.0.0.1 address, or set `insecure: true` if the network is "
-                    "yours alone",
+                    f"{address} is reachable from other hosts without authentication: set `auth_dir` "
+                    "(docs/SECURITY.md), use a 127.0.0.1 address, or set `insecure: true` on a trusted network",
                 )
 
     def _election_timeout_ms(self, heartbeat_ms: int) -> tuple[int, int]:
         key = ("election_timeout_ms",)
         value = self._values.get(key[0], [150, 300])
         if not isinstance(value, list) or len(value) != 2:
-            self._reject(key, f"expected two whole numbers like [150, 300], got {describe_value(value)}")
+            self._reject(key, f"expected two integers like [150, 300], got {describe_value(value)}")
         minimum, maximum = (self._integer(key, number, minimum=1) for number in value)
         if minimum >= maximum:
-            self._reject(key, f"expected the first number below the second, got {describe_value(value)}")
+            self._reject(key, f"expected the minimum to be less than the maximum, got {describe_value(value)}")
         if minimum < 2 * heartbeat_ms:
             self._reject(key, f"expected at least twice heartbeat_ms (2 * {heartbeat_ms}), got {describe_value(value)}")
         return minimum, maximum
@@ -335,9 +332,9 @@ class _Reader:
             if role not in ("read", "write"):
                 self._reject(key, f"expected read or write, got {redact(role)[:80]}")
             if not self._has_auth() or json is None:
-                self._reject(key, "goes with `keys` and `json`, and one of them is missing")
+                self._reject(key, "requires both `auth_dir` and `json`")
             if not is_loopback(json):
-                beyond = "is reachable beyond this machine, and JSON lines have no keys: use a 127.0.0.1 address"
+                beyond = "is reachable from other hosts, but the JSON lines port is unauthenticated: use 127.0.0.1"
                 self._reject(("json",), f"{json} {beyond}")
         return str(role)
 
@@ -346,11 +343,11 @@ class _Reader:
         if not self._has_auth():
             return
         if self._flag("insecure"):
-            yield "`insecure: true` changes nothing on a node with keys: remove it from the configuration"
+            yield "`insecure: true` has no effect when `auth_dir` is set: remove it from the configuration"
         if json is not None and "json_role" not in self._values:
             yield (
-                f"does not listen for JSON lines at {json}, which have no keys: say `json_role: read` or `json_role: "
-                "write` in the configuration if every user of this machine may do that"
+                f"the JSON lines port {json} is disabled because it is unauthenticated: set `json_role: read` or "
+                "`json_role: write` to grant that role to every local user"
             )
 
     def _threads(self) -> tuple[tuple[str, ...], ...]:
@@ -364,7 +361,7 @@ class _Reader:
             if actor not in ACTORS:
                 self._reject(key, f"unknown actor {describe_value(actor)}; expected: {', '.join(ACTORS)}")
             if actor in seen:
-                self._reject(key, f"the actor {actor} is named twice")
+                self._reject(key, f"the actor {actor} is listed twice")
             seen.add(actor)
         missing = [actor for actor in ACTORS if actor not in seen and actor not in NEWER_ACTORS]
         if missing:

@@ -32,7 +32,7 @@ NEWER_ACTORS = ("monitor", "authenticator")
 """Actors that `threads` may omit, because older configuration files predate them. Omitted actors share a thread."""
 
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
-EXPECTED_NODE_ID = "a node id (1 to 64 letters, digits, `_`, `-`, `.`, the first a letter or digit)"
+EXPECTED_NODE_ID = "a node id (1 to 64 letters, digits, `_`, `-`, `.`, starting with a letter or digit)"
 _ADDRESS = re.compile(
     r"tcp://(?P<host>\*|[A-Za-z0-9](?:[A-Za-z0-9_.-]*[A-Za-z0-9])?\.?|\[[^]]*:[^]]*\]):(?P<port>[0-9]{1,5})", re.ASCII
 )
@@ -120,7 +120,7 @@ def parse_address(text: str, listens: bool = False) -> str:
         raise ValueError(f"expected {EXPECTED_ADDRESS}, got {describe_value(text)}")
     host = str(ip or host)
     if host in EVERYWHERE and not listens:
-        raise ValueError(f"`{host}` is no address that others can reach; write it under `bind` in the node's file")
+        raise ValueError(f"`{host}` is a wildcard and cannot be advertised; put it under `bind` in the node's file")
     return join_endpoint(host, str(int(port)))
 
 

@@ -62,11 +62,11 @@ def hint_for(text: str) -> str:
     """Return the likely cause of a YAML syntax error as a suffix for the message, or ""."""
     for number, line in enumerate(text.splitlines(), 1):
         if line.startswith("```"):
-            return f"; line {number} is a mark of the page that this was copied from: remove it"
+            return f"; line {number} is a Markdown code fence: remove it"
         if "\u00a0" in line:
-            return f"; line {number} has a no-break space: type an ordinary one in its place"
+            return f"; line {number} has a non-breaking space: use a regular space"
         if re.match(" *\t", line):
-            return f"; line {number} is indented by a tab: type spaces in its place"
+            return f"; line {number} is indented with a tab: use spaces"
     return ""
 
 
@@ -89,8 +89,8 @@ def expand_path(text: str, directory: Path) -> tuple[Path, str]:
         return literal, ""
     path = Path(os.path.abspath(directory / expanded))
     if _has_data(literal):
-        where = f"its data is in {literal}, which is used"
-        return literal, f"data_dir: {text}: {where}" + ("" if unknown else f": end the node and move that to {path}")
+        where = f"using the existing data in {literal}"
+        return literal, f"data_dir: {text}: {where}" + ("" if unknown else f": stop the node and move it to {path}")
     if unknown:
         what = "there is no such user" if expanded.startswith("~") else "this variable is not set"
         raise ValueError(f"{redact(text)}: {what}; write ./{redact(text)} for a directory with this literal name")

@@ -117,7 +117,7 @@ class Dealer:
     def trouble(self) -> str:
         """Return the DNS or authentication failure as a phrase to print after the endpoint, or "" if none is known."""
         if self._lookup is not None and self._lookup.failure and not self._lookup.address:
-            return f"cannot be looked up: {self._lookup.failure}"
+            return f"cannot be resolved: {self._lookup.failure}"
         if self._handshakes is None:
             return ""
         self._handshakes.update()

@@ -58,14 +58,16 @@ class Handshakes:
             if event == _ABORTED:
                 self._aborted += 1
                 if self._aborted == REPEATED and not self.trouble:
-                    self.trouble = "has the keys of another cluster, or cannot check keys now"
+                    self.trouble = "uses another cluster's credentials, or cannot authenticate clients right now"
                 continue
             self.is_over = True
             if event == _REFUSED:
-                self.trouble = "does not know this key"
+                self.trouble = "rejected these credentials"
             else:
                 self.trouble = (
-                    "has no keys: connect without one" if self._has_credentials else "only lets in who has a key"
+                    "has authentication disabled: connect without credentials"
+                    if self._has_credentials
+                    else "requires authentication"
                 )
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ from zraft.net.lookup import accepts, find_addresses
 PATIENCE_SECONDS = 10.0  # how long to wait for a port that an outgoing connection occupies
 RETRY_SECONDS = 0.1
 LOOK_AGAIN_SECONDS = 1.0  # for an address that this machine does not have yet
-HINT = "if others reach this node there all the same, say under `bind` where it shall listen"
+HINT = "if this address is forwarded to the node, set a local listen address under `bind`"
 OWN_MACHINE = "127.0.1.1"
 """The address that Debian's /etc/hosts assigns to the local host name. Other hosts resolve that name differently."""
 
@@ -54,7 +54,7 @@ def wait_for_addresses(addresses: Iterable[str]) -> None:
         has_logged = False
         while failure := _why_not_local(address):
             if not has_logged:
-                log.warning("%s is no address of this machine yet (%s): waits until it is; %s", address, failure, HINT)
+                log.warning("%s is not a local address yet (%s): waiting for it; %s", address, failure, HINT)
                 has_logged = True
             time.sleep(LOOK_AGAIN_SECONDS)
 
@@ -82,7 +82,7 @@ def _endpoints(address: str) -> list[str]:
         return [address]
     found = find_addresses(address)
     if host != OWN_MACHINE and found == [join_endpoint(OWN_MACHINE, port)]:
-        log.info("%s is %s on this machine alone: listens on all its addresses (`bind` can say which)", host, found[0])
+        log.info("%s resolves to %s only locally: listening on all interfaces (override with `bind`)", host, found[0])
         return [join_endpoint("*", port)]
     return found
 
@@ -101,9 +101,9 @@ def _bind_with_retry(bind: Callable[[str], None], endpoint: str, what: str) -> N
             raise PortInUse(f"{what} is in use: is this node running already? Stop it, or change the config")
         if time.monotonic() > deadline:
             raise PortInUse(
-                f"{what} is in use by an outgoing connection: take a port that is not given to these, below 32768"
+                f"{what} is in use by an outgoing connection: choose a port below the ephemeral range (under 32768)"
             )
         if not has_logged:
-            log.warning("%s is in use by an outgoing connection: waits for its end", what)
+            log.warning("%s is in use by an outgoing connection: waiting for it to close", what)
             has_logged = True
         time.sleep(RETRY_SECONDS)

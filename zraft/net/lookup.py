@@ -68,7 +68,7 @@ class Lookup:
     def failure(self) -> str:
         """The reason why the latest lookup failed or is overdue, or ""."""
         if self._runs and time.monotonic() - self._began_at > SLOW_SECONDS:
-            return "no name server answers"
+            return "the DNS lookup timed out"
         return self._failure
 
     def begin(self, is_connected: bool) -> None:

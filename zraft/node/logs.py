@@ -85,7 +85,7 @@ class RepeatFilter(logging.Filter):
             kind.pause_s = min(2 * kind.pause_s, LONGEST_PAUSE_S)
             kind.next_s = now_s + kind.pause_s
         if kind.suppressed:
-            record.msg, record.args = f"{record.getMessage()} ({kind.suppressed} similar lines left out)", ()
+            record.msg, record.args = f"{record.getMessage()} ({kind.suppressed} similar lines suppressed)", ()
             kind.suppressed = 0
         return True
 

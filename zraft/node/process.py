@@ -89,12 +89,12 @@ class Opener(Generic[Store]):
 
 def open_log(config: Config, disk: Disk, step: Callable[[], None]) -> WriteAheadLog:
     new_store_id = SystemRandom().randrange(1, 1 << 63)
-    progress = Progress("reads the log, segment", step)
+    progress = Progress("reading log segments", step)
     return WriteAheadLog.open(disk, str(config.data_dir), config.node, new_store_id=new_store_id, on_progress=progress)
 
 
 def open_snapshots(config: Config, disk: Disk, step: Callable[[], None]) -> SnapshotStore:
-    return SnapshotStore.open(disk, str(config.data_dir), Progress("reads a snapshot, byte", step))
+    return SnapshotStore.open(disk, str(config.data_dir), Progress("reading snapshot bytes", step))
 
 
 def classes_of(config: Config) -> Classes:
@@ -180,8 +180,8 @@ class Node:
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
         files = raise_limit()
         if files < OWN_FILES:
-            why = f"it may open {files} files, and needs {OWN_FILES}"
-            raise ZraftError(f"{why}: raise the limit (ulimit -n, or LimitNOFILE of systemd)")
+            why = f"the open file limit is {files}, but a node needs {OWN_FILES}"
+            raise ZraftError(f"{why}: raise the limit (ulimit -n, or LimitNOFILE in systemd)")
         limits = share_out(files)
         keys = _load_auth(config)
         zap = None if keys is None else ZapPort(context)
@@ -292,7 +292,7 @@ def run(config: Config, log_level: str = "info") -> int:
             wait_for_addresses(filter(None, (config.bind_client, config.bind_peer, config.json, config.http)))
         node = Node(config)
     except ZraftError as error:
-        log.warning("does not start: %s", error)  # the CLI prints this too, but without a timestamp
+        log.warning("failed to start: %s", error)  # the CLI prints this too, but without a timestamp
         raise
     # A full garbage collection visits every entry and key in memory while all threads wait: 150 ms for 100,000 objects
     # on a busy machine, which is longer than a heartbeat. Objects here are freed by reference counting; cycles are rare

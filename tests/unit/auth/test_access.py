@@ -1,4 +1,4 @@
-"""Roles: every kind of request has one, and each client may ask what its role allows and nothing else."""
+"""Authorization: every request kind requires a role, and clients are limited to their role."""
 
 import logging
 
@@ -29,7 +29,7 @@ def access():
 
 
 def test_every_kind_of_request_has_a_role():
-    """Whoever adds a kind decides here who may ask for it."""
+    """A new request kind must be assigned a role here."""
     kinds = {role: {kind.name for kind, needed in NEEDED.items() if needed == role} for role in Role}
     assert kinds == {
         Role.READ: {"READ", "READ_IN_TERM", "READ_HERE", "TERM", "WATCH", "PING", "ENDPOINTS", "STATUS", "CLUSTER"},
@@ -38,7 +38,7 @@ def test_every_kind_of_request_has_a_role():
     }
 
 
-def test_a_connection_tells_who_it_is():
+def test_a_connection_id_has_identity_public_key_and_address():
     name = connection(Role.WRITE, "fe80::1")
     assert (identity_of(name), key_of(name), address_of(name)) == (IDENTITY, key(Role.WRITE).encode(), "fe80::1")
 
@@ -50,7 +50,7 @@ def test_a_client_cannot_choose_its_identity(identity):
 
 @pytest.mark.parametrize("kind", RequestKind)
 @pytest.mark.parametrize("role", Role)
-def test_each_role_at_each_kind(access, role, kind):
+def test_each_role_is_authorized_for_exactly_its_request_kinds(access, role, kind):
     allowed, refusals = access.sort(connection(role), [(7, int(kind), b"body")], 0)
     if role >= NEEDED[kind]:
         assert (allowed, refusals) == (((7, kind, b"body"),), [])
@@ -61,26 +61,26 @@ def test_each_role_at_each_kind(access, role, kind):
         assert text.decode() == f"this needs the role {NEEDED[kind].word}; my {role.word} has the role {role.word}"
 
 
-def test_a_kind_of_a_later_version_needs_the_role_admin(access):
+def test_an_unknown_request_kind_requires_admin(access):
     assert access.sort(connection(Role.WRITE), [(1, 99, b"")], 0)[0] == ()
     assert access.sort(connection(Role.ADMIN), [(1, 99, b"")], 0)[0] == ((1, 99, b""),)
 
 
-def test_before_the_clients_are_known_nobody_gets_anything():
+def test_requests_get_busy_until_the_access_list_is_loaded():
     requests = [(0, RequestKind.CLUSTER, b""), (1, RequestKind.READ, b"")]
     allowed, refusals = Access(LOG).sort(connection(Role.ADMIN), requests, 0)
     assert (allowed, refusals) == ((), [(1, ReplyStatus.BUSY, b"")])
 
 
-def test_a_removed_key_is_refused_even_if_the_name_is_there_again(access):
+def test_revoked_credentials_are_denied_even_if_the_name_is_reused(access):
     access.set_clients({key(Role.READ): ("my write", int(Role.WRITE))})
     allowed, refusals = access.sort(connection(Role.WRITE), [(1, RequestKind.READ, b""), (2, RequestKind.PING, b"")], 0)
     assert allowed == ()
     assert [refusal[:2] for refusal in refusals] == [(1, ReplyStatus.FORBIDDEN), (2, ReplyStatus.FORBIDDEN)]
-    assert b"does not know the key" in refusals[0][2]
+    assert b"not in this node's access list" in refusals[0][2]
 
 
-def test_what_waits_is_withdrawn_with_the_key(access):
+def test_revocation_cancels_pending_requests(access):
     who = connection(Role.WRITE)
     assert access.withdraw(who, RequestKind.WATCH) is None
     access.set_clients({})
@@ -93,4 +93,4 @@ def test_refusals_are_logged_once_a_second(access, caplog):
         access.sort(connection(Role.READ), [(1, RequestKind.WRITE, b"")], now_ms)
     first, second = caplog.messages
     assert first == "refused my read at 10.1.2.3: this needs the role write; my read has the role read"
-    assert second == f"{first} (2 more were refused since the last such line)"
+    assert second == f"{first} (2 more refused since the last message)"

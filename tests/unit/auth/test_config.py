@@ -1,4 +1,4 @@
-"""`keys` and `json_role` in a node's configuration, and what they change of the other keys."""
+"""The `auth_dir` and `json_role` settings, and their effect on other settings."""
 
 import pytest
 import yaml
@@ -10,25 +10,25 @@ FAR = "tcp://10.0.0.1"
 MEMBERS = {"n1": {"client": f"{FAR}:7101", "peer": f"{FAR}:7201"}}
 
 
-def load(folder, **settings):
-    path = folder / "n1.yaml"
+def load(directory, **settings):
+    path = directory / "n1.yaml"
     path.write_text(yaml.safe_dump({"node": "n1", "data_dir": "data", "cluster": MEMBERS, **settings}))
     return load_config(path)
 
 
-def test_with_keys_a_node_listens_beyond_its_machine(tmp_path):
+def test_auth_dir_allows_non_loopback_addresses(tmp_path):
     config = load(tmp_path, auth_dir="keys")
     assert config.auth_dir == tmp_path / "keys"
     assert config.warnings == load(tmp_path, auth_dir="keys", insecure="false").warnings == ()
 
 
 def test_existing_configs_stay_valid(tmp_path):
-    """Those have `insecure: true`, and a port for JSON lines."""
+    """Files that predate authentication have `insecure: true` and a JSON lines port."""
     config = load(tmp_path, auth_dir="keys", insecure=True, json=f"{FAR}:7301")
     assert config.json is None
     insecure, json = config.warnings
-    assert "`insecure: true` changes nothing" in insecure
-    assert "does not listen for JSON lines at tcp://10.0.0.1:7301" in json
+    assert "`insecure: true` has no effect" in insecure
+    assert "the JSON lines port tcp://10.0.0.1:7301 is disabled" in json
 
 
 @pytest.mark.parametrize(("role", "may_write"), [("read", False), ("write", True)])
@@ -41,14 +41,17 @@ def test_json_lines_need_a_role(tmp_path, role, may_write):
     ("settings", "error"),
     [
         ({"auth_dir": "keys", "json": "tcp://127.0.0.1:1", "json_role": "admin"}, "json_role: expected read or write"),
-        ({"auth_dir": "keys", "json_role": "read"}, "json_role: goes with `keys` and `json`"),
-        ({"insecure": True, "json": "tcp://127.0.0.1:1", "json_role": "read"}, "json_role: goes with `keys`"),
-        ({"auth_dir": "keys", "json": f"{FAR}:1", "json_role": "read"}, "json: tcp://10.0.0.1:1 is reachable beyond"),
+        ({"auth_dir": "keys", "json_role": "read"}, "json_role: requires both `auth_dir` and `json`"),
+        ({"insecure": True, "json": "tcp://127.0.0.1:1", "json_role": "read"}, "json_role: requires both `auth_dir`"),
+        (
+            {"auth_dir": "keys", "json": f"{FAR}:1", "json_role": "read"},
+            "json: tcp://10.0.0.1:1 is reachable from other hosts",
+        ),
         ({"keys": 7}, "keys: expected the path of a directory"),
         ({"keys": "~nobody-of-this-name/keys"}, "keys: ~nobody-of-this-name/keys: there is no such user"),
     ],
 )
-def test_what_does_not_fit_is_refused(tmp_path, settings, error):
+def test_invalid_auth_settings_are_rejected(tmp_path, settings, error):
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, **settings)
     assert error in str(caught.value)

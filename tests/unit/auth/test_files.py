@@ -1,4 +1,4 @@
-"""The files of keys: what is written can be read again, what is wrong is told with its line, and no secret is shown."""
+"""Auth files: round trips, errors with line numbers, and protection of secrets."""
 
 import codecs
 import logging
@@ -6,7 +6,7 @@ import stat
 
 import pytest
 
-from zraft.auth import directory as keys
+from zraft.auth import directory
 from zraft.auth.files import parse_clients, read_client_key, read_cluster_key, read_text
 from zraft.auth.roles import Role
 from zraft.errors import ConfigError
@@ -14,97 +14,97 @@ from zraft.net.curve import is_key, new_pair, pair_of
 
 
 @pytest.fixture
-def folder(tmp_path):
-    keys.create(tmp_path / "keys")
+def auth_dir(tmp_path):
+    directory.create(tmp_path / "keys")
     return tmp_path / "keys"
 
 
-def names(folder):
-    return {client.name: client.role for client in keys.read_clients(folder).by_key.values()}
+def names(auth_dir):
+    return {client.name: client.role for client in directory.read_clients(auth_dir).by_key.values()}
 
 
-def test_new_keys_are_secret_and_fit_together(folder):
-    pair = read_cluster_key(folder / "cluster.key")
-    admin = read_client_key(folder / "admin.key")
-    clients = keys.read_clients(folder)
+def test_new_credentials_are_private_and_consistent(auth_dir):
+    pair = read_cluster_key(auth_dir / "cluster.key")
+    admin = read_client_key(auth_dir / "admin.key")
+    clients = directory.read_clients(auth_dir)
     assert clients.cluster == admin.cluster == pair.public
     assert clients.by_key == {admin.pair.public: ("admin", Role.ADMIN)}
-    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in folder.iterdir()}
+    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in auth_dir.iterdir()}
     assert modes == {"cluster.key": 0o600, "admin.key": 0o600, "clients": 0o644}
 
 
 @pytest.mark.parametrize("name", ["cluster.key", "clients", "admin.key"])
-def test_new_keys_never_replace_others(folder, name):
-    for path in folder.iterdir():
+def test_create_never_overwrites_existing_files(auth_dir, name):
+    for path in auth_dir.iterdir():
         if path.name != name:
             path.unlink()
-    before = (folder / name).read_text()
-    with pytest.raises(ConfigError, match=f"{name} exists already"):
-        keys.create(folder)
-    assert {path.name: path.read_text() for path in folder.iterdir()} == {name: before}
+    before = (auth_dir / name).read_text()
+    with pytest.raises(ConfigError, match=f"{name} already exists"):
+        directory.create(auth_dir)
+    assert {path.name: path.read_text() for path in auth_dir.iterdir()} == {name: before}
 
 
-def test_clients_are_added_and_removed(folder):
-    path = keys.add(folder, "web", Role.WRITE)
+def test_clients_are_added_and_removed(auth_dir):
+    path = directory.add(auth_dir, "web", Role.WRITE)
     key = read_client_key(path)
     assert "\nname web\n" in path.read_text()
-    assert keys.read_clients(folder).by_key[key.pair.public] == ("web", Role.WRITE)
-    with pytest.raises(ConfigError, match="web has a key already"):
-        keys.add(folder, "web", Role.READ)
-    keys.remove(folder, "web")
-    assert names(folder) == {"admin": Role.ADMIN}
+    assert directory.read_clients(auth_dir).by_key[key.pair.public] == ("web", Role.WRITE)
+    with pytest.raises(ConfigError, match="web already has credentials"):
+        directory.add(auth_dir, "web", Role.READ)
+    directory.remove(auth_dir, "web")
+    assert names(auth_dir) == {"admin": Role.ADMIN}
     assert not path.exists()
-    with pytest.raises(ConfigError, match="there is no web"):
-        keys.remove(folder, "web")
-    again = read_client_key(keys.add(folder, "web", Role.READ))
+    with pytest.raises(ConfigError, match="no client named web"):
+        directory.remove(auth_dir, "web")
+    again = read_client_key(directory.add(auth_dir, "web", Role.READ))
     assert again.pair.public != key.pair.public
 
 
-def test_what_an_interrupted_change_has_left_can_be_removed(folder):
-    before = read_text(folder / "clients")
-    keys.add(folder, "web", Role.READ)
-    (folder / "clients").write_text(before)
+def test_a_file_left_by_an_interrupted_change_can_be_removed(auth_dir):
+    before = read_text(auth_dir / "clients")
+    directory.add(auth_dir, "web", Role.READ)
+    (auth_dir / "clients").write_text(before)
     with pytest.raises(ConfigError, match="remove it first"):
-        keys.add(folder, "web", Role.READ)
-    keys.remove(folder, "web")
-    keys.add(folder, "web", Role.WRITE)
-    assert names(folder) == {"admin": Role.ADMIN, "web": Role.WRITE}
-    with pytest.raises(ConfigError, match="there is no cluster"):
-        keys.remove(folder, "cluster")
-    assert (folder / "cluster.key").exists()
+        directory.add(auth_dir, "web", Role.READ)
+    directory.remove(auth_dir, "web")
+    directory.add(auth_dir, "web", Role.WRITE)
+    assert names(auth_dir) == {"admin": Role.ADMIN, "web": Role.WRITE}
+    with pytest.raises(ConfigError, match="no client named cluster"):
+        directory.remove(auth_dir, "cluster")
+    assert (auth_dir / "cluster.key").exists()
 
 
-def test_comments_of_people_stay(folder):
-    """Also where an editor wrote Latin-1, or a mark at the beginning."""
-    path = folder / "clients"
+def test_comments_in_the_access_list_are_preserved(auth_dir):
+    """This includes files with Latin-1 text or a byte order mark."""
+    path = auth_dir / "clients"
     mine = "# the shop, ask Zoë\n".encode("latin-1") + b"shop read " + new_pair().public.encode()
     before = path.read_bytes() + mine
     path.write_bytes(codecs.BOM_UTF8 + before)
-    keys.add(folder, "web", Role.WRITE)
+    directory.add(auth_dir, "web", Role.WRITE)
     assert path.read_bytes().startswith(before + b"\nweb write ")
-    keys.remove(folder, "web")
+    directory.remove(auth_dir, "web")
     assert path.read_bytes() == before + b"\n"
 
 
 @pytest.mark.parametrize("name", ["cluster", "", "a b", "../x", "-x", "x" * 65, "é"])
-def test_a_name_is_a_plain_word(folder, name):
+def test_invalid_client_names_are_rejected(auth_dir, name):
     with pytest.raises(ConfigError, match="expected a name"):
-        keys.add(folder, name, Role.READ)
-    assert names(folder) == {"admin": Role.ADMIN}
+        directory.add(auth_dir, name, Role.READ)
+    assert names(auth_dir) == {"admin": Role.ADMIN}
 
 
-def test_renewed_keys_keep_names_and_roles_and_nothing_else(folder):
-    keys.add(folder, "web", Role.READ)
-    before = {path.name: path.read_text() for path in folder.iterdir()}
-    assert keys.renew(folder) == ["admin", "web"]
-    assert names(folder) == {"admin": Role.ADMIN, "web": Role.READ}
-    cluster = read_cluster_key(folder / "cluster.key").public
-    assert read_client_key(folder / "web.key").cluster == cluster == keys.read_clients(folder).cluster
-    assert all(path.read_text() != before[path.name] for path in folder.iterdir())
+def test_rotation_preserves_only_names_and_roles(auth_dir):
+    directory.add(auth_dir, "web", Role.READ)
+    before = {path.name: path.read_text() for path in auth_dir.iterdir()}
+    assert directory.renew(auth_dir) == ["admin", "web"]
+    assert names(auth_dir) == {"admin": Role.ADMIN, "web": Role.READ}
+    cluster = read_cluster_key(auth_dir / "cluster.key").public
+    assert read_client_key(auth_dir / "web.key").cluster == cluster == directory.read_clients(auth_dir).cluster
+    assert all(path.read_text() != before[path.name] for path in auth_dir.iterdir())
 
 
-def test_a_file_that_every_user_can_read_is_told(folder, caplog):
-    path = folder / "cluster.key"
+def test_a_world_readable_secret_logs_a_warning(auth_dir, caplog):
+    path = auth_dir / "cluster.key"
     read_cluster_key(path)
     assert not caplog.records
     path.chmod(0o644)
@@ -113,23 +113,23 @@ def test_a_file_that_every_user_can_read_is_told(folder, caplog):
     assert "can be read by every user" in caplog.text
 
 
-def test_a_write_that_fails_leaves_no_secret_behind(folder):
-    (folder / "admin.key").unlink()
-    (folder / "admin.key").mkdir()
-    before = {path.name for path in folder.iterdir()}
+def test_a_write_that_fails_leaves_no_secret_behind(auth_dir):
+    (auth_dir / "admin.key").unlink()
+    (auth_dir / "admin.key").mkdir()
+    before = {path.name for path in auth_dir.iterdir()}
     with pytest.raises(ConfigError, match=r"admin\.key: cannot write this file: Is a directory"):
-        keys.renew(folder)
-    assert {path.name for path in folder.iterdir()} == before
+        directory.renew(auth_dir)
+    assert {path.name for path in auth_dir.iterdir()} == before
 
 
-def test_a_client_by_hand_cannot_take_the_place_of_the_nodes_secret(folder):
+def test_a_client_named_cluster_cannot_overwrite_the_cluster_key(auth_dir):
     """Its file would be `cluster.key`, which `remove` deletes and `renew` replaces."""
-    path, secret = folder / "clients", (folder / "cluster.key").read_text()
+    path, secret = auth_dir / "clients", (auth_dir / "cluster.key").read_text()
     path.write_text(f"{path.read_text()}cluster read {new_pair().public}\n")
-    for change in (lambda: keys.remove(folder, "cluster"), lambda: keys.renew(folder)):
+    for change in (lambda: directory.remove(auth_dir, "cluster"), lambda: directory.renew(auth_dir)):
         with pytest.raises(ConfigError, match="clients:5: expected a name"):
             change()
-        assert (folder / "cluster.key").read_text() == secret
+        assert (auth_dir / "cluster.key").read_text() == secret
 
 
 A, B, C = new_pair().public, new_pair().public, new_pair().public
@@ -145,13 +145,13 @@ A, B, C = new_pair().public, new_pair().public, new_pair().public
         ("cluster {A}\nweb {B}\n", "clients:2: expected a name, a role and a public key"),
         ("cluster {A}\nweb read {short}\n", "clients:2: expected a name, a role and a public key"),
         ("cluster {A}\n\nweb owner {B}\n", "clients:3: expected one of the roles read, write, admin"),
-        ("cluster {A}\nweb read {B}\nweb write {C}\n", "clients:3: the name web is there twice"),
-        ("cluster {A}\nweb read {B}\nshop write {B}\n", "clients:3: the key of shop is there twice"),
-        ("cluster {A}\nweb admin {A}\n", "clients:2: the key of web is there twice"),
+        ("cluster {A}\nweb read {B}\nweb write {C}\n", "clients:3: the name web is listed twice"),
+        ("cluster {A}\nweb read {B}\nshop write {B}\n", "clients:3: the public key of shop is listed twice"),
+        ("cluster {A}\nweb admin {A}\n", "clients:2: the public key of web is listed twice"),
         ("cluster {A}\ncluster read {B}\n", "clients:2: expected a name of 1 to 64 letters"),
     ],
 )
-def test_a_broken_list_is_refused_with_the_line(tmp_path, text, error):
+def test_an_invalid_access_list_is_rejected_with_the_line_number(tmp_path, text, error):
     with pytest.raises(ConfigError) as caught:
         parse_clients(text.format(A=A, B=B, C=C, short=B[:-1]), tmp_path / "clients")
     assert error in str(caught.value)
@@ -165,9 +165,9 @@ def test_the_fingerprint_follows_the_contents_and_not_their_order(tmp_path):
     assert len({fingerprint(f"x read {B}"), fingerprint(f"x write {B}"), fingerprint(f"x read {C}")}) == 3
 
 
-def test_no_error_shows_a_secret(folder):
-    secret = read_cluster_key(folder / "cluster.key").secret
-    path = folder / "broken.key"
+def test_no_error_shows_a_secret(auth_dir):
+    secret = read_cluster_key(auth_dir / "cluster.key").secret
+    path = auth_dir / "broken.key"
     errors = []
     for text in (f"secret {secret}x\n", f"node-secret {secret}x\n", f"node-secret {secret} {secret}\n", secret):
         path.write_text(text)
@@ -183,18 +183,18 @@ def test_no_error_shows_a_secret(folder):
     assert secret not in repr(pair_of(secret))
 
 
-def test_the_secret_of_the_nodes_is_no_key_of_a_client(folder):
-    with pytest.raises(ConfigError, match="this is the secret of the nodes"):
-        read_client_key(folder / "cluster.key")
+def test_the_cluster_key_is_rejected_as_client_credentials(auth_dir):
+    with pytest.raises(ConfigError, match="this is the cluster's secret key"):
+        read_client_key(auth_dir / "cluster.key")
 
 
-def test_a_missing_file_is_told_in_one_line(tmp_path):
+def test_a_missing_file_gives_a_one_line_error(tmp_path):
     with pytest.raises(ConfigError, match=r"clients: cannot read this file: No such file or directory$"):
         read_text(tmp_path / "clients")
 
 
-def test_keys_are_40_characters_that_stand_for_32_bytes():
+def test_keys_are_32_bytes_in_z85():
     assert is_key(A)
     assert not is_key(A[:-1])
-    assert not is_key("#" * 40)  # more than four bytes hold
+    assert not is_key("#" * 40)  # overflows four bytes
     assert not [text for text in ("", A + A, " " * 40, f"{A[:-1]}~", f"{A[:-1]}é", f"{A[:-1]}\n") if is_key(text)]

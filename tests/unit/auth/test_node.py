@@ -1,8 +1,8 @@
-"""A node follows its file `clients`, and keeps the last good one."""
+"""A node reloads its access list, and keeps the last valid one."""
 
 import pytest
 
-from zraft.auth import directory as keys
+from zraft.auth import directory
 from zraft.auth.files import read_client_key
 from zraft.auth.node import NodeKeys
 from zraft.auth.roles import Role
@@ -10,18 +10,18 @@ from zraft.errors import ConfigError
 
 
 @pytest.fixture
-def folder(tmp_path):
-    keys.create(tmp_path)
+def auth_dir(tmp_path):
+    directory.create(tmp_path)
     return tmp_path
 
 
-def public(folder, name):
-    return read_client_key(folder / f"{name}.key").pair.public
+def public(auth_dir, name):
+    return read_client_key(auth_dir / f"{name}.key").pair.public
 
 
-def test_each_port_has_its_own_keys(folder):
-    node = NodeKeys(folder)
-    admin, cluster = public(folder, "admin"), node.for_sockets().connecting.cluster
+def test_clients_cannot_connect_to_the_peer_port(auth_dir):
+    node = NodeKeys(auth_dir)
+    admin, cluster = public(auth_dir, "admin"), node.for_sockets().connecting.cluster
     assert node.may_connect(admin, "clients")
     assert node.may_connect(cluster, "clients")
     assert node.may_connect(cluster, "peers")
@@ -30,18 +30,18 @@ def test_each_port_has_its_own_keys(folder):
     assert not node.may_connect("", "clients")
 
 
-def test_a_node_follows_its_file(folder):
-    node = NodeKeys(folder)
+def test_a_changed_access_list_is_reloaded(auth_dir):
+    node = NodeKeys(auth_dir)
     assert not node.refresh()
-    keys.add(folder, "web", Role.READ)
+    directory.add(auth_dir, "web", Role.READ)
     assert [node.refresh(), node.refresh(), node.refresh()] == [False, True, False]
-    assert node.known()[public(folder, "web")] == ("web", Role.READ)
+    assert node.known()[public(auth_dir, "web")] == ("web", Role.READ)
 
 
-def test_a_file_that_is_being_written_does_not_count(folder):
-    keys.add(folder, "web", Role.READ)
-    node = NodeKeys(folder)
-    path = folder / "clients"
+def test_a_partly_written_access_list_is_ignored(auth_dir):
+    directory.add(auth_dir, "web", Role.READ)
+    node = NodeKeys(auth_dir)
+    path = auth_dir / "clients"
     whole = path.read_text()
     path.write_text(whole[: whole.index("web")])
     assert not node.refresh()
@@ -51,9 +51,9 @@ def test_a_file_that_is_being_written_does_not_count(folder):
 
 
 @pytest.mark.parametrize("contents", ["", "cluster nonsense\n", None])
-def test_the_last_good_file_stays_in_force(folder, contents):
-    node = NodeKeys(folder)
-    before, path = node.clients, folder / "clients"
+def test_the_last_valid_access_list_stays_active(auth_dir, contents):
+    node = NodeKeys(auth_dir)
+    before, path = node.clients, auth_dir / "clients"
     good = path.read_text()
     path.unlink() if contents is None else path.write_text(contents)
     assert [node.refresh(), node.refresh()] == [False, False]
@@ -65,31 +65,31 @@ def test_the_last_good_file_stays_in_force(folder, contents):
     assert node.trouble == ""
 
 
-def test_renewed_keys_count_from_the_next_start(folder):
-    node = NodeKeys(folder)
+def test_rotated_credentials_take_effect_after_a_restart(auth_dir):
+    node = NodeKeys(auth_dir)
     before = node.clients
-    keys.renew(folder)
+    directory.renew(auth_dir)
     assert [node.refresh(), node.refresh()] == [False, False]
     assert node.clients == before
-    assert "belongs to another cluster.key" in node.trouble
-    assert NodeKeys(folder).clients != before
+    assert "does not match this node's cluster.key" in node.trouble
+    assert NodeKeys(auth_dir).clients != before
 
 
-def test_a_node_does_not_start_with_files_that_do_not_fit(folder, tmp_path):
+def test_a_node_does_not_start_with_mismatched_files(auth_dir, tmp_path):
     other = tmp_path / "other"
-    keys.create(other)
-    (folder / "clients").write_text((other / "clients").read_text())
-    with pytest.raises(ConfigError, match=r"belongs to another cluster\.key"):
-        NodeKeys(folder)
-    (folder / "clients").unlink()
+    directory.create(other)
+    (auth_dir / "clients").write_text((other / "clients").read_text())
+    with pytest.raises(ConfigError, match=r"does not match this node's cluster\.key"):
+        NodeKeys(auth_dir)
+    (auth_dir / "clients").unlink()
     with pytest.raises(ConfigError, match="clients: cannot read"):
-        NodeKeys(folder)
+        NodeKeys(auth_dir)
 
 
-def test_other_secrets_in_the_folder_are_told(folder, caplog):
-    NodeKeys(folder).warn_of_others()
-    assert "also holds admin.key: a node needs no client's key" in caplog.text
-    (folder / "admin.key").unlink()
+def test_client_credentials_in_the_auth_dir_log_a_warning(auth_dir, caplog):
+    NodeKeys(auth_dir).warn_of_others()
+    assert "also holds admin.key: nodes do not need client credentials" in caplog.text
+    (auth_dir / "admin.key").unlink()
     caplog.clear()
-    NodeKeys(folder).warn_of_others()
+    NodeKeys(auth_dir).warn_of_others()
     assert not caplog.records

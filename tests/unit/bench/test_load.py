@@ -1,4 +1,4 @@
-"""The load of one client, with a store that answers or stalls as the test says."""
+"""Load generation against a fake store with scripted delays."""
 
 import json
 
@@ -11,7 +11,7 @@ START = 100.0
 
 
 class FakeStore:
-    """Answers each operation at the time that `served_at` returns for it. Has a clock of its own."""
+    """Completes each operation at the virtual time that `served_at` returns."""
 
     def __init__(self, served_at):
         self.now = START
@@ -40,8 +40,8 @@ class FakeStore:
         return load.outcome
 
 
-def stands_still(now):
-    """Answer in 1 ms, but nothing from second 2 to 2.5 of the run, which is 1 to 1.5 of the measured time."""
+def stalls(now):
+    """Respond in 1 ms, except for a stall from 2 s to 2.5 s (1 s to 1.5 s after the warm-up)."""
     return START + 2.5 if START + 2.0 <= now < START + 2.5 else now + 0.001
 
 
@@ -49,7 +49,7 @@ def ten_ms(now):
     return now + 0.0099
 
 
-def test_a_closed_loop_keeps_so_many_in_flight():
+def test_a_closed_loop_keeps_a_fixed_number_in_flight():
     store = FakeStore(ten_ms)
     load = store.run(PLAN)
     assert store.most_open == PLAN.in_flight
@@ -61,8 +61,8 @@ def test_a_closed_loop_keeps_so_many_in_flight():
     assert not load.latencies["get"].count
 
 
-def test_an_open_loop_begins_on_time_whatever_the_store_does():
-    store = FakeStore(stands_still)
+def test_an_open_loop_keeps_its_schedule_during_a_stall():
+    store = FakeStore(stalls)
     load = store.run(PLAN._replace(rate=1000.0))
     assert len(store.requests) == 3000
     assert load.latencies["put"].count == 2000, "the warm-up is not counted"
@@ -72,8 +72,8 @@ def test_an_open_loop_begins_on_time_whatever_the_store_does():
     assert load.latencies["put"].quantile_us(0.7) < 5_000
 
 
-def test_a_client_that_is_late_counts_from_when_it_was_due():
-    """Otherwise the delay of a client that is late itself would be left out ("coordinated omission")."""
+def test_latency_is_measured_from_the_scheduled_time():
+    """Otherwise the client's own delay would be hidden (coordinated omission)."""
     store = FakeStore(lambda now: now)
     load = Load(PLAN._replace(rate=1000.0, warm_up_s=0.0), store, lambda: store.now)
     load.begin(START)
@@ -93,7 +93,7 @@ def test_clients_take_turns():
     assert stores[0].requests[0].arguments != stores[1].requests[0].arguments, "each draws keys of its own"
 
 
-def test_what_failed_counts_with_its_time():
+def test_failed_operations_count_toward_latency():
     outcome = Outcome()
     sent = json.dumps(FakeStore(ten_ms).run(PLAN, OutcomeUnknown("set: no answer")).as_json())
     outcome.add(Outcome.from_json(json.loads(sent)))

@@ -1,4 +1,4 @@
-"""A host in a thread, with sockets of the test for the mailboxes `supervisor` and `test`."""
+"""A test harness that runs a host in a thread and owns the mailboxes `supervisor` and `test`."""
 
 import threading
 
@@ -47,7 +47,7 @@ class HostBench:
         return unpack_bus(self.pulls["supervisor"].recv())[3]
 
     def heard(self):
-        """Return the next message to the test, which acts as another actor, with its sender and the incarnations."""
+        """Return the next envelope addressed to the test, which acts as another actor."""
         assert self.pulls["test"].poll(WAIT_MS), "the test is sent nothing"
         envelope = unpack_bus(self.pulls["test"].recv())
         return self.heard() if type(envelope[3]) is Credit else envelope
@@ -61,6 +61,6 @@ class HostBench:
 
 
 def take_frames(port, limit=100):
-    """Let the port note its connections, and return up to so many frames."""
+    """Process the port's connection events, and return up to `limit` frames."""
     port.watch(lambda socket, look=lambda: None: look())
     return port.drain(limit)

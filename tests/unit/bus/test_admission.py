@@ -1,4 +1,4 @@
-"""More connections than a port may have: who came first is served, and the others are told, or find nobody."""
+"""Connection limits: the oldest connections are served, and the rest get an error or cannot connect."""
 
 import struct
 import time
@@ -12,7 +12,7 @@ from zraft.bus.ports import RouterPort
 
 
 class Clients:
-    """Clients of a port that serves four, and answers each frame by whether its sender is served."""
+    """Clients of a port with a limit of four. Each response says whether the client is within the limit."""
 
     def __init__(self, context):
         self.context = context
@@ -31,7 +31,7 @@ class Clients:
             self.port.send(connection, b"busy" if connection in self.port.surplus_connections else b"served")
 
     def ask(self, client, seconds=10.0):
-        """b"": no answer."""
+        """Return the response, or b"" if there is none."""
         client.send(b"?")
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
@@ -41,7 +41,7 @@ class Clients:
         return b""
 
 
-def test_a_single_client_too_many_is_told_and_logged(context, caplog):
+def test_one_client_over_the_limit_is_rejected_and_logged(context, caplog):
     clients = Clients(context)
     clients.port.close()
     clients.port = RouterPort(context, "tcp://127.0.0.1:0", "client", 10, connections=16)
@@ -52,8 +52,8 @@ def test_a_single_client_too_many_is_told_and_logged(context, caplog):
     assert "the client port has 16 connections, as many as the limit of open files allows" in caplog.text
 
 
-def test_who_comes_too_late_is_told_and_served_once_others_have_gone(context, monkeypatch):
-    monkeypatch.setattr(admission, "REFUSED_SECONDS", 5.0)  # on a busy machine the steps below take their time
+def test_a_rejected_client_is_served_after_others_disconnect(context, monkeypatch):
+    monkeypatch.setattr(admission, "REFUSED_SECONDS", 5.0)  # the steps below can be slow on a busy machine
     clients = Clients(context)
     first = [clients.connect() for _ in range(4)]
     assert [clients.ask(client) for client in first] == [b"served"] * 4
@@ -70,7 +70,7 @@ def test_who_comes_too_late_is_told_and_served_once_others_have_gone(context, mo
     clients.port.close()
 
 
-def test_nobody_connects_before_the_node_is_up(context):
+def test_connections_are_blocked_until_the_node_is_up(context):
     port = RouterPort(context, "tcp://127.0.0.1:0", "client", 10, connections=4)
     client = context.socket(zmq.DEALER)
     client.immediate = 1
@@ -81,10 +81,10 @@ def test_nobody_connects_before_the_node_is_up(context):
     port.close()
 
 
-def test_many_at_once_leave_no_more_than_some(context):
+def test_a_burst_of_connections_is_trimmed(context):
     clients = Clients(context)
     crowd = [clients.connect() for _ in range(40)]
-    time.sleep(0.3)  # they are accepted before the port is looked at
+    time.sleep(0.3)  # lets libzmq accept them before the port is polled
     for client in crowd:
         client.send(b"?", zmq.NOBLOCK)
     deadline = time.monotonic() + 1
@@ -95,7 +95,7 @@ def test_many_at_once_leave_no_more_than_some(context):
     clients.port.close()
 
 
-def test_who_has_no_key_is_told_of_although_the_two_events_are_read_apart(context, monkeypatch):
+def test_an_auth_failure_is_reported_when_its_events_are_read_separately(context, monkeypatch):
     told = []
     router = context.socket(zmq.ROUTER)
     door = admission.Admission(context, router, 4, told.append)

@@ -6,7 +6,7 @@ from tests.unit.eventually import eventually
 from zraft.bus.ports import ClusterPort
 
 
-def test_a_dropped_link_is_gone_until_it_is_sent_to_again(context):
+def test_a_dropped_link_reconnects_on_the_next_send(context):
     router = context.socket(zmq.ROUTER)
     router.linger = 0
     endpoint = f"tcp://127.0.0.1:{router.bind_to_random_port('tcp://127.0.0.1')}"

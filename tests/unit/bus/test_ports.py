@@ -1,4 +1,4 @@
-"""The sockets towards the world: which addresses get a link, and when a port must be looked at again."""
+"""Network ports: which addresses get a link, and when a port must be polled again."""
 
 import time
 
@@ -7,8 +7,8 @@ import zmq
 from zraft.bus.ports import PeerPort, RouterPort
 
 
-def test_no_link_leads_to_a_mailbox_or_to_what_is_no_address(context):
-    """Addresses come from outside: who asks who is there says where to answer."""
+def test_inproc_and_invalid_peer_addresses_are_ignored(context):
+    """Peer addresses are untrusted, because a discovery request names its own return address."""
     mailbox = context.socket(zmq.PULL)
     mailbox.bind("inproc://n1/consensus")
     port = PeerPort(context, "tcp://127.0.0.1:*")
@@ -18,7 +18,7 @@ def test_no_link_leads_to_a_mailbox_or_to_what_is_no_address(context):
     port.close()
 
 
-def test_a_port_is_unseen_unless_all_was_taken_and_nothing_sent_since(context):
+def test_may_have_frames_is_false_only_between_a_full_drain_and_a_send(context):
     port = RouterPort(context, "inproc://clients", "client", 100)
     client = context.socket(zmq.DEALER)
     client.connect("inproc://clients")
@@ -33,7 +33,7 @@ def test_a_port_is_unseen_unless_all_was_taken_and_nothing_sent_since(context):
     port.close()
 
 
-def test_what_may_be_large_leaves_the_way_free_for_heartbeats(context):
+def test_bulk_traffic_does_not_block_heartbeats(context):
     peer = context.socket(zmq.ROUTER)  # it reads nothing
     peer.setsockopt(zmq.RCVHWM, 1)
     port = PeerPort(context, "tcp://127.0.0.1:*")

@@ -1,4 +1,4 @@
-"""The supervisor's policy: the order of starts, restarts, limits, and the end of the node."""
+"""The supervisor: startup order, restarts, crash limits and shutdown."""
 
 import pytest
 
@@ -91,13 +91,13 @@ def test_actors_start_one_after_the_other():
     assert scene.supervisor.up
 
 
-def test_that_the_supervisor_itself_was_started_starts_nobody():
+def test_the_start_of_the_supervisor_itself_starts_no_actor():
     scene = Scene()
     scene.context.taken()
     assert scene.say("main", ActorStarted("supervisor", 1)) == []
 
 
-def test_one_that_dies_while_it_starts_is_followed_by_the_next_in_its_second_life():
+def test_startup_continues_after_a_crashed_actor_restarts():
     scene = Scene()
     scene.context.taken()
     assert scene.dies("disk") == [("thread 1", StartActor("disk", 2, {"consensus": 1, "frontend": 1, "supervisor": 1}))]
@@ -115,7 +115,7 @@ def test_the_node_is_up_though_the_last_actor_died_while_it_started():
     assert scene.supervisor.up
 
 
-def test_no_actor_s_first_life_begins_twice():
+def test_no_first_incarnation_is_started_twice():
     scene = Scene()
     scene.started("disk")
     scene.dies("disk")
@@ -130,7 +130,7 @@ def test_no_actor_s_first_life_begins_twice():
 # ---- restarts ------------------------------------------------------------------------------------------------------
 
 
-def test_a_death_begins_the_next_life_and_tells_everybody_else(scene):
+def test_a_crash_restarts_the_actor_and_notifies_the_others(scene):
     sent = scene.dies("consensus")
     assert sent == [
         ("thread 2", StartActor("consensus", 2, {"disk": 1, "frontend": 1, "supervisor": 1})),
@@ -144,13 +144,13 @@ def test_a_death_begins_the_next_life_and_tells_everybody_else(scene):
     assert scene.context.neighbours["consensus"] == 2, "it is addressed by its present life"
 
 
-def test_news_of_an_older_life_s_death_mean_nothing(scene):
+def test_a_crash_report_from_an_old_incarnation_is_ignored(scene):
     scene.dies("consensus")
     assert scene.say("thread 2", ActorDied("consensus", 1, "again", False, True)) == []
     assert scene.supervisor.exit_status is None
 
 
-def test_too_many_deaths_within_the_window_stop_the_node(scene):
+def test_too_many_crashes_within_the_window_stop_the_node(scene):
     for _ in range(MAX_DEATHS):
         scene.clock.now_ms += DEATHS_WINDOW_MS // MAX_DEATHS - 1
         assert scene.dies("frontend")[0][0] == "thread 2"
@@ -162,7 +162,7 @@ def test_too_many_deaths_within_the_window_stop_the_node(scene):
     assert "a reason" in scene.supervisor.exit_reason
 
 
-def test_deaths_over_a_longer_time_do_not(scene):
+def test_crashes_outside_the_window_do_not_stop_the_node(scene):
     for _ in range(3 * MAX_DEATHS):
         scene.clock.now_ms += DEATHS_WINDOW_MS // MAX_DEATHS + 1
         assert isinstance(scene.dies("frontend")[0][1], StartActor)
@@ -181,7 +181,7 @@ def test_kills_on_request_do_not_count(scene):
 
 
 @pytest.mark.parametrize("hands_over", [False, True])
-def test_a_fatal_death_stops_the_node_at_once(scene, hands_over):
+def test_a_fatal_error_stops_the_node_immediately(scene, hands_over):
     if hands_over:
         scene.say("main", StopRequest("SIGTERM"))
     assert scene.dies("disk", fatal=True) == [("thread 1", StopHost()), ("thread 2", StopHost())]
@@ -194,12 +194,12 @@ def test_a_fatal_death_stops_the_node_at_once(scene, hands_over):
 # ---- threads -------------------------------------------------------------------------------------------------------
 
 
-def test_a_thread_that_ended_is_replaced(scene):
+def test_a_crashed_thread_is_replaced(scene):
     assert scene.say("thread 2", HostDied("thread 2", "a bug")) == []
     assert scene.threads == ["thread 2"]
 
 
-def test_a_thread_that_ends_too_often_stops_the_node(scene):
+def test_a_thread_that_crashes_too_often_stops_the_node(scene):
     for _ in range(MAX_DEATHS):
         scene.say("thread 2", HostDied("thread 2", "a bug"))
     sent = scene.say("thread 2", HostDied("thread 2", "a bug"))
@@ -208,7 +208,7 @@ def test_a_thread_that_ends_too_often_stops_the_node(scene):
     assert scene.supervisor.exit_reason.startswith("thread 2 died 6 times")
 
 
-def test_a_thread_that_ends_while_the_node_stops_is_left_alone(scene):
+def test_a_thread_that_crashes_during_shutdown_is_not_replaced(scene):
     scene.dies("disk", fatal=True)
     scene.say("thread 2", HostDied("thread 2", "a bug"))
     assert scene.threads == []
@@ -225,19 +225,19 @@ def test_a_kill_goes_to_the_actor_s_host(scene, boundary):
     ]
 
 
-def test_a_kill_of_nobody_is_refused_with_the_names_that_there_are(scene):
+def test_killing_an_unknown_actor_fails_and_lists_the_valid_names(scene):
     [(to, replies)] = scene.say("frontend", KillRequest(9, "nobody", 0))
     assert to == "frontend"
     assert isinstance(replies, Replies)
     [(token, status, text)] = replies.replies
     assert (token, status) == (9, ReplyStatus.REFUSED)
-    assert text == b"no actor 'nobody' on this node; there are: disk, consensus, frontend"
+    assert text == b"no actor 'nobody' on this node; expected one of: disk, consensus, frontend"
 
 
-# ---- the end -------------------------------------------------------------------------------------------------------
+# ---- shutdown ------------------------------------------------------------------------------------------------------
 
 
-def test_a_clean_end_hands_leadership_over_first(scene):
+def test_a_clean_shutdown_transfers_leadership_first(scene):
     assert scene.say("main", StopRequest("SIGTERM")) == [("consensus", HandOver())]
     assert scene.say("consensus", HandedOver()) == [("thread 1", StopHost()), ("thread 2", StopHost())]
     assert scene.say("thread 1", HostStopped("thread 1")) == []
@@ -246,7 +246,7 @@ def test_a_clean_end_hands_leadership_over_first(scene):
     assert (scene.supervisor.exit_status, scene.supervisor.exit_reason) == (0, "SIGTERM")
 
 
-def test_a_hand_over_that_takes_too_long_is_not_waited_for(scene):
+def test_shutdown_continues_when_the_leadership_transfer_times_out(scene):
     began_ms = scene.clock.now_ms
     scene.say("main", StopRequest("SIGTERM"))
     assert scene.wake() == [("thread 1", StopHost()), ("thread 2", StopHost())]
@@ -254,20 +254,20 @@ def test_a_hand_over_that_takes_too_long_is_not_waited_for(scene):
     assert scene.say("consensus", HandedOver()) == [], "too late"
 
 
-def test_asked_twice_it_stops_at_once(scene):
+def test_a_second_stop_request_stops_the_node_immediately(scene):
     scene.say("main", StopRequest("SIGINT"))
     assert scene.say("main", StopRequest("SIGINT")) == [("thread 1", StopHost()), ("thread 2", StopHost())]
     assert scene.say("main", StopRequest("SIGINT")) == []
 
 
-def test_before_all_are_up_there_is_nothing_to_hand_over():
+def test_shutdown_during_startup_skips_the_leadership_transfer():
     scene = Scene()
     scene.context.taken()
     assert scene.say("main", StopRequest("SIGTERM")) == [("thread 1", StopHost()), ("thread 2", StopHost())]
     assert scene.started("disk") == [], "nobody is started any more"
 
 
-def test_a_host_that_does_not_end_is_not_waited_for_forever(scene):
+def test_shutdown_times_out_on_a_host_that_does_not_stop(scene):
     scene.dies("disk", fatal=True)
     scene.say("thread 1", HostStopped("thread 1"))
     began_ms = scene.clock.now_ms
@@ -276,7 +276,7 @@ def test_a_host_that_does_not_end_is_not_waited_for_forever(scene):
     assert scene.supervisor.exit_status == 1
 
 
-def test_an_actor_that_dies_during_the_hand_over_is_not_started_again(scene):
+def test_an_actor_that_crashes_during_shutdown_is_not_restarted(scene):
     scene.say("main", StopRequest("SIGTERM"))
     assert scene.dies("frontend") == []
 
@@ -300,7 +300,7 @@ class InjectedFaults:
         return self.faults
 
 
-def test_faults_are_put_in_force_and_shown(caplog):
+def test_faults_are_activated_and_reported(caplog):
     scene = Scene(InjectedFaults()).bring_up()
     sent = scene.say("frontend", SetFaults(7, {"disk": {"full": True}}))
     assert [to for to, _ in sent[:2]] == ["log_writer/disk", "snapshot_writer/disk"]
@@ -310,18 +310,18 @@ def test_faults_are_put_in_force_and_shown(caplog):
     assert reply.fields["faults"] == {"disk": {"full": True}}
 
 
-def test_faults_that_cannot_be_are_refused():
+def test_invalid_faults_are_rejected():
     request = SetFaults(7, {"nobody": {}})
     sent = Scene(InjectedFaults()).bring_up().say("frontend", request)
     assert sent == [("frontend", Replies(((7, ReplyStatus.REFUSED, b"there is no such thing"),)))]
     sent = Scene().bring_up().say("frontend", request)
-    assert sent == [("frontend", Replies(((7, ReplyStatus.REFUSED, b"this node can have no faults"),)))]
+    assert sent == [("frontend", Replies(((7, ReplyStatus.REFUSED, b"fault injection is disabled on this node"),)))]
 
 
 # ---- status --------------------------------------------------------------------------------------------------------
 
 
-def test_status_tells_lives_and_queues():
+def test_status_reports_incarnations_and_queues():
     scene = Scene()
     scene.started("disk")
     scene.dies("disk")

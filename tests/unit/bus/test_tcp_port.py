@@ -1,4 +1,4 @@
-"""The port of the JSON lines, on real connections: bytes in and out, half-closed ends, slow readers, resets."""
+"""TcpPort on real connections: data transfer, half-closes, slow readers and resets."""
 
 import selectors
 import socket
@@ -36,7 +36,7 @@ class Bench:
         return client
 
     def drain_until(self, done):
-        """Drain as a host does, whenever the descriptor tells, until the frames are what is waited for."""
+        """Drain the port whenever it is readable, as a host does, until the expected frames arrive."""
         frames = []
         end = time.monotonic() + WAIT_SECONDS
         with selectors.DefaultSelector() as selector:
@@ -79,7 +79,7 @@ def test_bytes_in_and_out(bench):
     assert (first.recv(9), second.recv(9)) == (b"1", b"2")
 
 
-def test_who_has_finished_sending_is_still_answered(bench):
+def test_a_half_closed_connection_still_gets_its_response(bench):
     client = bench.connect()
     client.sendall(b"question")
     client.shutdown(socket.SHUT_WR)
@@ -108,7 +108,7 @@ def test_a_slow_reader_is_sent_nothing_more_until_it_reads(bench):
     assert not bench.port.is_open(1)
 
 
-def test_a_reset_connection_is_an_end_and_harms_no_other(bench):
+def test_a_reset_closes_only_that_connection(bench):
     first, second = bench.connect(), bench.connect()
     first.sendall(b"x")
     second.sendall(b"y")
@@ -125,7 +125,7 @@ def test_a_reset_connection_is_an_end_and_harms_no_other(bench):
 
 
 @pytest.mark.parametrize("error", [OSError(113, "no route to host"), ConnectionResetError(), TimeoutError()])
-def test_whatever_fails_is_one_connection_and_not_the_node(bench, error):
+def test_a_socket_error_closes_the_connection_without_stopping_the_node(bench, error):
     """An OSError that came out of a port would be fatal (`bus.delivery.FATAL_ERRORS`)."""
     client = bench.connect()
     client.sendall(b"x")
@@ -147,7 +147,7 @@ def test_whatever_fails_is_one_connection_and_not_the_node(bench, error):
     assert not bench.port.is_open(1)
 
 
-def test_nothing_there_after_all_is_no_end(bench, monkeypatch):
+def test_a_spurious_wakeup_is_not_eof(bench, monkeypatch):
     client = bench.connect()
     client.sendall(b"x")
     bench.bytes_of(1)
@@ -172,7 +172,7 @@ def test_more_connections_than_the_limit_wait_their_turn(bench, monkeypatch):
     assert [data for _, data in bench.drain_until(lambda frames: frames)] == [b"2"]
 
 
-def test_the_newest_connection_can_end_the_oldest():
+def test_the_newest_connection_can_evict_the_oldest():
     bench = Bench(newest_first=True, connections=2)
     clients = [bench.connect() for _ in range(3)]
     clients[2].sendall(b"x")
@@ -182,7 +182,7 @@ def test_the_newest_connection_can_end_the_oldest():
     bench.close()
 
 
-def test_an_answer_arrives_although_the_other_end_sends_on(bench):
+def test_a_response_arrives_while_the_client_is_still_sending(bench):
     client = bench.connect()
     client.sendall(b"question")
     bench.bytes_of(8)
@@ -196,7 +196,7 @@ def test_an_answer_arrives_although_the_other_end_sends_on(bench):
     bench.drain_until(lambda _: not bench.port._parting)
 
 
-def test_connections_that_stay_after_the_answer_are_few_and_may_not_send_for_ever(bench, monkeypatch):
+def test_lingering_connections_are_limited_in_number_and_input(bench, monkeypatch):
     monkeypatch.setattr(tcp_port, "MAX_PARTING", 2)
     monkeypatch.setattr(tcp_port, "MAX_IGNORED_BYTES", 1000)
     for number in (1, 2, 3):
@@ -208,7 +208,7 @@ def test_connections_that_stay_after_the_answer_are_few_and_may_not_send_for_eve
     bench.drain_until(lambda _: list(bench.port._parting) == [3])
 
 
-def test_a_new_life_ends_the_connections_of_the_old_one(bench):
+def test_an_actor_restart_closes_its_connections(bench):
     client = bench.connect()
     client.sendall(b"x")
     bench.bytes_of(1)
@@ -219,6 +219,6 @@ def test_a_new_life_ends_the_connections_of_the_old_one(bench):
     assert bench.drain_until(lambda frames: frames) == [(2, b"y")], "no number means two connections"
 
 
-def test_an_address_in_use_is_refused_in_words(bench):
+def test_an_address_in_use_raises_a_clear_error(bench):
     with pytest.raises(PortInUse, match="json address tcp://127.0.0.1:[0-9]+ is in use: "):
         TcpPort(f"tcp://127.0.0.1:{bench.address[1]}")

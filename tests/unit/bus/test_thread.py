@@ -41,8 +41,7 @@ from zraft.wire.bus import pack_bus
 
 
 class Echo(Actor):
-    """Answers each batch with what it contained: a Propose of (token, b"") for each Appended. Some numbers make it do
-    something else."""
+    """Echoes each batch as a Propose with (token, b"") per Appended. Special numbers trigger other behavior."""
 
     name = "echo"
     RAISE, STOP_NODE, KILL_THREAD, WAKE_ME, WORK, HAND_OVER, LONG_WORK = range(1001, 1008)
@@ -118,7 +117,7 @@ class PipePort:
 
 
 class Answering(Actor):
-    """Answers each frame of a client after a while."""
+    """Responds to each client frame after a delay."""
 
     name = "answering"
 
@@ -186,7 +185,7 @@ def test_what_is_handed_over_keeps_nobody_waiting(bench):
         worked += len(bench.answer())
 
 
-def test_a_host_that_is_told_twice_stops_once(bench):
+def test_a_repeated_stop_is_ignored(bench):
     bench.start()
     bench.control(KillActor("echo", 0))
     bench.control(StopHost())
@@ -214,8 +213,8 @@ def test_frames_of_a_port_are_batches_too(bench):
     assert bench.answer() == [MAX_BATCH]
 
 
-def test_a_frame_that_comes_while_an_answer_leaves_is_not_overlooked(bench):
-    """For ZeroMQ the send counts as a look at the socket, so the descriptor does not become readable again."""
+def test_a_frame_that_arrives_during_a_send_is_not_missed(bench):
+    """The send consumes the edge, so the descriptor does not become readable again."""
     port = RouterPort(bench.zmq, "inproc://clients", "client", 100)
     host = Host(bench.zmq, "node", "thread", [ActorSpec("answering", Answering, {"clients": port})])
     thread = threading.Thread(target=host.run)
@@ -236,7 +235,7 @@ def test_a_frame_that_comes_while_an_answer_leaves_is_not_overlooked(bench):
     host.close()
 
 
-def test_a_wakeup_comes_once_and_not_before_its_time(bench):
+def test_a_wakeup_fires_once_and_never_early(bench):
     bench.start()
     bench.say(Echo.WAKE_ME)
     assert bench.answer() == [Echo.WAKE_ME]
@@ -244,7 +243,7 @@ def test_a_wakeup_comes_once_and_not_before_its_time(bench):
     assert not bench.pulls["test"].poll(50)
 
 
-def test_a_handler_that_raises_ends_its_actor_alone(bench):
+def test_an_exception_in_a_handler_crashes_only_its_actor(bench):
     bench.start()
     bench.start("other")
     bench.say(Echo.RAISE)
@@ -253,13 +252,13 @@ def test_a_handler_that_raises_ends_its_actor_alone(bench):
     assert bench.heard()[0] == "other"
 
 
-def test_an_error_that_no_life_survives_is_fatal(bench):
+def test_an_error_that_a_restart_cannot_fix_is_fatal(bench):
     bench.start()
     bench.say(Echo.STOP_NODE)
     assert bench.told() == ActorDied("echo", 1, "the disk is gone", killed=False, fatal=True)
 
 
-def test_a_factory_that_raises_is_a_death(bench):
+def test_an_exception_in_the_factory_counts_as_a_crash(bench):
     def fail(context):
         raise ValueError("no")
 
@@ -286,7 +285,7 @@ def test_a_kill_in_the_middle_of_a_batch(bench):
     bench.start("other", incarnation=2)  # its Recover is the next message, so the second send never happened
 
 
-def test_a_kill_with_a_boundary_is_one_from_there(bench):
+def test_kill_points_are_counted_from_the_kill_request(bench):
     bench.start("other")
     context = bench.host.slots["other"].context
     assert context is not None
@@ -301,7 +300,7 @@ def test_a_kill_at_a_port(bench):
     bench.start()
     bench.say(1)
     assert bench.answer() == [1]
-    # Not by a message to the host, which reads its sockets in no certain order: each look at a port is a kill point.
+    # Set directly: the host reads its sockets in no fixed order, and each poll of a port is a kill point.
     bench.host.slots["echo"].context.kill(0)
     bench.port.send(b"5")
     assert bench.told() == ActorDied("echo", 1, "killed on request", killed=True, fatal=False)
@@ -309,7 +308,7 @@ def test_a_kill_at_a_port(bench):
     assert bench.answer() == [5], "frames in the port's sockets are there for the next life"
 
 
-def test_a_message_to_an_older_life_is_dropped(bench):
+def test_a_message_to_an_old_incarnation_is_dropped(bench):
     bench.start()
     bench.control(KillActor("echo", 0))
     bench.told()
@@ -320,14 +319,14 @@ def test_a_message_to_an_older_life_is_dropped(bench):
     assert bench.answer() == [3]
 
 
-def test_a_message_from_an_older_life_is_dropped(bench):
+def test_a_message_from_an_old_incarnation_is_dropped(bench):
     bench.start(test_lives=3)
     bench.say(1, mine=2)
     bench.say(2, mine=3)
     assert bench.answer() == [2]
 
 
-def test_a_neighbour_s_new_life_is_noticed_once_from_whoever_tells_first(bench):
+def test_a_neighbor_restart_is_reported_once(bench):
     bench.start()
     bench.say(1, mine=2)  # the first message of the new incarnation
     bench.pushes["echo"].send(pack_bus("supervisor", 1, 1, ActorRestarted("test", 2)))
@@ -341,19 +340,19 @@ def test_a_neighbour_s_new_life_is_noticed_once_from_whoever_tells_first(bench):
     assert heard == [-1, 1, 3]
 
 
-def test_the_supervisor_s_news_of_a_neighbour(bench):
+def test_the_supervisor_can_announce_a_neighbor_restart(bench):
     bench.start()
     bench.pushes["echo"].send(pack_bus("supervisor", 1, 1, ActorRestarted("test", 2)))
     assert bench.answer() == [-1]
 
 
-def test_somebody_unknown_is_no_restarted_neighbour(bench):
+def test_an_unknown_sender_is_not_a_restarted_neighbor(bench):
     bench.start()
     bench.pushes["echo"].send(pack_bus("stranger", 4, 1, Appended(1)))
     assert bench.answer() == [1]
 
 
-def test_a_thread_that_ends_is_replaced_on_the_same_mailboxes(bench):
+def test_a_crashed_thread_is_replaced_on_the_same_mailboxes(bench):
     bench.start()
     bench.start("other")
     bench.say(Echo.KILL_THREAD)

@@ -1,4 +1,4 @@
-"""The configuration file: what is accepted, with which defaults, and how each mistake is told."""
+"""The configuration file: accepted values, defaults and error messages."""
 
 from pathlib import Path
 
@@ -24,7 +24,7 @@ def load(directory, fields):
     return load_config(path)
 
 
-def refusal(directory, fields):
+def error_for(directory, fields):
     with pytest.raises(ConfigError) as caught:
         load(directory, fields)
     message = str(caught.value)
@@ -33,7 +33,7 @@ def refusal(directory, fields):
     return message.removeprefix(str(directory / "node.yaml"))
 
 
-def test_the_least_file_gets_the_defaults(tmp_path):
+def test_a_minimal_file_gets_the_defaults(tmp_path):
     config = load(tmp_path, base())
     assert config == Config(
         node="n1",
@@ -59,7 +59,7 @@ def test_the_least_file_gets_the_defaults(tmp_path):
     )
 
 
-def test_every_key_is_taken_from_the_file(tmp_path):
+def test_every_setting_is_read_from_the_file(tmp_path):
     threads = [["frontend"], ["log_writer"], [actor for actor in ACTORS if actor not in ("frontend", "log_writer")]]
     config = load(
         tmp_path,
@@ -93,7 +93,7 @@ def test_every_key_is_taken_from_the_file(tmp_path):
     assert config.cluster["n1"].client == "tcp://127.0.0.1:7101"
 
 
-def test_data_dir_is_seen_from_the_file_not_from_the_current_folder(tmp_path, monkeypatch):
+def test_data_dir_is_relative_to_the_configuration_file(tmp_path, monkeypatch):
     (tmp_path / "configs").mkdir()
     (tmp_path / "configs" / "n1.yaml").write_text(yaml.safe_dump(base(data_dir="../var/n1")))
     monkeypatch.chdir(tmp_path)
@@ -102,7 +102,7 @@ def test_data_dir_is_seen_from_the_file_not_from_the_current_folder(tmp_path, mo
 
 
 def test_a_host_name_may_end_with_a_dot(tmp_path):
-    """So it is complete, and no search list is tried."""
+    """The dot makes the name fully qualified, so no search domain is tried."""
     address = "tcp://n1.example.org.:7101"
     fields = base(cluster={"n1": {"client": address, "peer": "tcp://127.0.0.1:7201"}}, insecure=True)
     assert load(tmp_path, fields).cluster["n1"].client == address
@@ -119,8 +119,8 @@ def test_bind_may_name_one_address_only(tmp_path):
 
 def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
     fields = base(node="n9", join=True, bind={"client": "tcp://127.0.0.1:7109"})
-    assert refusal(tmp_path, fields) == ":14: bind: the key `peer` is missing"
-    assert "bind: the key `client` is missing" in refusal(tmp_path, base(node="n9", join=True))
+    assert error_for(tmp_path, fields) == ":14: bind: the setting `peer` is missing"
+    assert "bind: the setting `client` is missing" in error_for(tmp_path, base(node="n9", join=True))
     fields["bind"]["peer"] = "tcp://127.0.0.1:7209"
     assert load(tmp_path, fields).bind_peer == "tcp://127.0.0.1:7209"
 
@@ -128,7 +128,10 @@ def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
-        ({"nodde": "n1"}, "nodde: unknown key; did you mean `node`? expected one of: node, data_dir, cluster, join"),
+        (
+            {"nodde": "n1"},
+            "nodde: unknown setting; did you mean `node`? expected one of: node, data_dir, cluster, join",
+        ),
         ({"node": 1}, "node: expected a node id"),
         ({"node": "a/b"}, "node: expected a node id"),
         ({"node": "n4"}, "node: 'n4' is not in `cluster` (n1, n2, n3): add it there, or set `join: true`"),
@@ -137,60 +140,63 @@ def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
         ({"join": "maybe"}, "join: expected true or false, got 'maybe'"),
         ({"insecure": 1}, "insecure: expected true or false, got 1"),
         ({"chaos": None}, "chaos: expected true or false, got nothing"),
-        ({"profile": True}, "profile: expected a whole number of at least 0, got True"),
-        ({"heartbeat_ms": 0}, "heartbeat_ms: expected a whole number of at least 1, got 0"),
-        ({"heartbeat_ms": True}, "heartbeat_ms: expected a whole number of at least 1, got True"),
-        ({"heartbeat_ms": 2.5}, "heartbeat_ms: expected a whole number of at least 1, got 2.5"),
+        ({"profile": True}, "profile: expected an integer of at least 0, got True"),
+        ({"heartbeat_ms": 0}, "heartbeat_ms: expected an integer of at least 1, got 0"),
+        ({"heartbeat_ms": True}, "heartbeat_ms: expected an integer of at least 1, got True"),
+        ({"heartbeat_ms": 2.5}, "heartbeat_ms: expected an integer of at least 1, got 2.5"),
         ({"heartbeat_ms": 76}, "election_timeout_ms: expected at least twice heartbeat_ms (2 * 76), got [150, 300]"),
-        ({"election_timeout_ms": 150}, "election_timeout_ms: expected two whole numbers like [150, 300], got 150"),
-        ({"election_timeout_ms": [150]}, "election_timeout_ms: expected two whole numbers like [150, 300], got [150]"),
-        ({"election_timeout_ms": [300, 300]}, "election_timeout_ms: expected the first number below the second"),
-        ({"election_timeout_ms": [150, "x"]}, "election_timeout_ms: expected a whole number of at least 1, got 'x'"),
+        ({"election_timeout_ms": 150}, "election_timeout_ms: expected two integers like [150, 300], got 150"),
+        ({"election_timeout_ms": [150]}, "election_timeout_ms: expected two integers like [150, 300], got [150]"),
+        ({"election_timeout_ms": [300, 300]}, "election_timeout_ms: expected the minimum to be less than the maximum"),
+        ({"election_timeout_ms": [150, "x"]}, "election_timeout_ms: expected an integer of at least 1, got 'x'"),
         ({"snapshot": 5}, "snapshot: expected `key: value` pairs, got 5"),
-        ({"snapshot": {"every": 5}}, "snapshot.every: unknown key; expected one of: entries, bytes, keep"),
-        ({"history_bytes": 1}, "history_bytes: expected a whole number of at least 4194304, got 1"),
-        ({"snapshot": {"entries": 0}}, "snapshot.entries: expected a whole number of at least 1, got 0"),
-        ({"snapshot": {"bytes": 0}}, "snapshot.bytes: expected a whole number of at least 1, got 0"),
-        ({"snapshot": {"keep": -1}}, "snapshot.keep: expected a whole number of at least 0, got -1"),
+        ({"snapshot": {"every": 5}}, "snapshot.every: unknown setting; expected one of: entries, bytes, keep"),
+        ({"history_bytes": 1}, "history_bytes: expected an integer of at least 4194304, got 1"),
+        ({"snapshot": {"entries": 0}}, "snapshot.entries: expected an integer of at least 1, got 0"),
+        ({"snapshot": {"bytes": 0}}, "snapshot.bytes: expected an integer of at least 1, got 0"),
+        ({"snapshot": {"keep": -1}}, "snapshot.keep: expected an integer of at least 0, got -1"),
         ({"json": 7301}, "json: expected an address like tcp://127.0.0.1:7101"),
         ({"json": None}, "json: expected an address like tcp://127.0.0.1:7101"),
         ({"json": "tcp://127.0.0.1:7101"}, "json: tcp://127.0.0.1:7101 is already the address of cluster.n1.client"),
         ({"json": "tcp://127.0.0.1:7202"}, "json: tcp://127.0.0.1:7202 is already the address of cluster.n2.peer"),
-        ({"bind": {"json": "tcp://127.0.0.1:1"}}, "bind.json: unknown key; expected one of: client, peer"),
+        ({"bind": {"json": "tcp://127.0.0.1:1"}}, "bind.json: unknown setting; expected one of: client, peer"),
         ({"bind": {"client": "tcp://127.0.0.1:7201"}}, "cannot listen on tcp://127.0.0.1:7201"),
         ({"cluster": {}}, "cluster: expected at least one node"),
         ({"cluster": ["n1"]}, "cluster: expected `key: value` pairs, got ['n1']"),
-        ({"cluster": {1: THREE["n1"]}}, "cluster: expected a text as key, got 1"),
+        ({"cluster": {1: THREE["n1"]}}, "cluster: expected a string as the name, got 1"),
         ({"cluster": {"n 1": THREE["n1"]}}, "cluster.n 1: expected a node id"),
         ({"cluster": {"n1": "tcp://127.0.0.1:7101"}}, "cluster.n1: expected `key: value` pairs"),
-        ({"cluster": {"n1": {"client": "tcp://127.0.0.1:7101"}}}, "cluster.n1: the key `peer` is missing"),
-        ({"cluster": {"n1": {**THREE["n1"], "ip": "x"}}}, "cluster.n1.ip: unknown key; expected one of: client, peer"),
+        ({"cluster": {"n1": {"client": "tcp://127.0.0.1:7101"}}}, "cluster.n1: the setting `peer` is missing"),
+        (
+            {"cluster": {"n1": {**THREE["n1"], "ip": "x"}}},
+            "cluster.n1.ip: unknown setting; expected one of: client, peer",
+        ),
         (
             {"cluster": {**THREE, "n2": {"client": "tcp://localhost:7101", "peer": "tcp://127.0.0.1:7202"}}},
             "cluster.n2.client: tcp://127.0.0.1:7101 is already the address of cluster.n1.client",
         ),
         (
             {"cluster": {"n1": {"client": "tcp://*:7101", "peer": "tcp://127.0.0.1:7201"}}},
-            "cluster.n1.client: `*` is no address that others can reach; write it under `bind`",
+            "cluster.n1.client: `*` is a wildcard and cannot be advertised; put it under `bind`",
         ),
         (
             {"cluster": {"n1": {"client": "tcp://127.0.0.1:7101", "peer": "tcp://0.0.0.0:7201"}}},
-            "cluster.n1.peer: `0.0.0.0` is no address that others can reach; write it under `bind`",
+            "cluster.n1.peer: `0.0.0.0` is a wildcard and cannot be advertised; put it under `bind`",
         ),
         (
             {"cluster": {"n1": {"client": "tcp://[0::0]:7101", "peer": "tcp://127.0.0.1:7201"}}},
-            "cluster.n1.client: `::` is no address that others can reach; write it under `bind`",
+            "cluster.n1.client: `::` is a wildcard and cannot be advertised; put it under `bind`",
         ),
         ({"threads": "frontend"}, "threads: expected a list of lists of actors"),
         ({"threads": [[]]}, "threads: expected a list of lists of actors"),
-        ({"threads": [["frontend", "frontend"]]}, "threads: the actor frontend is named twice"),
+        ({"threads": [["frontend", "frontend"]]}, "threads: the actor frontend is listed twice"),
         ({"threads": [["frontent"]]}, "threads: unknown actor 'frontent'; expected: frontend, transport"),
         ({"threads": [[{"a": 1}]]}, "threads: unknown actor {'a': 1}"),
         ({"threads": [["log_writer"]]}, "threads: every actor needs a thread; missing: frontend, transport"),
     ],
 )
-def test_each_mistake_is_told_with_its_key(tmp_path, changes, expected):
-    assert expected in refusal(tmp_path, base(**changes))
+def test_each_error_names_its_setting(tmp_path, changes, expected):
+    assert expected in error_for(tmp_path, base(**changes))
 
 
 @pytest.mark.parametrize(
@@ -213,19 +219,19 @@ def test_each_mistake_is_told_with_its_key(tmp_path, changes, expected):
 )
 def test_an_address_is_tcp_host_and_port(tmp_path, address):
     fields = base(cluster={"n1": {"client": address, "peer": "tcp://127.0.0.1:7201"}})
-    assert "cluster.n1.client: expected an address like tcp://127.0.0.1:7101" in refusal(tmp_path, fields)
+    assert "cluster.n1.client: expected an address like tcp://127.0.0.1:7101" in error_for(tmp_path, fields)
 
 
 @pytest.mark.parametrize("missing", ["node", "data_dir", "cluster"])
-def test_what_must_be_there(tmp_path, missing):
+def test_a_missing_required_setting_is_reported(tmp_path, missing):
     fields = base()
     del fields[missing]
-    assert refusal(tmp_path, fields) == f": the key `{missing}` is missing"
+    assert error_for(tmp_path, fields) == f": the setting `{missing}` is missing"
 
 
-def test_the_line_of_a_mistake_is_told(tmp_path):
+def test_an_error_has_its_line_number(tmp_path):
     text = "node: n1\ndata_dir: x\n\ncluster:\n  n1:\n    client: tcp://127.0.0.1:7101\n    peer: nowhere\n"
-    assert refusal(tmp_path, text).startswith(":7: cluster.n1.peer: expected an address")
+    assert error_for(tmp_path, text).startswith(":7: cluster.n1.peer: expected an address")
 
 
 @pytest.mark.parametrize(
@@ -241,8 +247,8 @@ def test_the_line_of_a_mistake_is_told(tmp_path):
         {"cluster": {"n1": {"client": "tcp://10.0.0.1:1", "peer": "tcp://127.0.0.1:2"}}},
     ],
 )
-def test_listening_beyond_loopback_must_be_allowed_in_words(tmp_path, change):
-    assert "set `insecure: true`" in refusal(tmp_path, base(**change))
+def test_non_loopback_addresses_without_auth_require_insecure(tmp_path, change):
+    assert "set `insecure: true`" in error_for(tmp_path, base(**change))
     load(tmp_path, base(**change, insecure=True))
 
 
@@ -251,17 +257,17 @@ def test_all_of_loopback_is_loopback(tmp_path):
     assert (config.bind_client, config.bind_peer) == ("tcp://127.0.0.1:7101", "tcp://127.9.9.9:7201")
 
 
-def test_ipv6_addresses_stand_in_brackets(tmp_path):
+def test_ipv6_addresses_require_brackets(tmp_path):
     config = load(tmp_path, base(bind={"client": "tcp://[::1]:7101", "peer": "tcp://[0:0::1]:7201"}))
     assert (config.bind_client, config.bind_peer) == ("tcp://[::1]:7101", "tcp://[::1]:7201")
     load(tmp_path, base(bind={"client": "tcp://[::]:7101"}, insecure=True))
     for host in ("::1", "[::1", "[1]", "[::g]", "[n1:]", "[127.0.0.1]"):
-        assert "expected an address like" in refusal(tmp_path, base(json=f"tcp://{host}:7301"))
+        assert "expected an address like" in error_for(tmp_path, base(json=f"tcp://{host}:7301"))
 
 
 def test_one_port_on_all_interfaces_collides_with_the_same_port_on_one(tmp_path):
     fields = base(json="tcp://127.0.0.1:7999", insecure=True, bind={"client": "tcp://*:7999"})
-    assert "json: cannot listen on tcp://127.0.0.1:7999: bind.client already does, on tcp://*:7999" in refusal(
+    assert "json: cannot listen on tcp://127.0.0.1:7999: bind.client already listens on tcp://*:7999" in error_for(
         tmp_path, fields
     )
 
@@ -281,12 +287,12 @@ def test_one_port_on_all_interfaces_collides_with_the_same_port_on_one(tmp_path)
         ("node: \x01\n", ": not valid YAML: "),
         ("{[a]: b}", ":1: not valid YAML: found unhashable key"),
         ("[" * 5000, ": not valid YAML: "),
-        ("node: &a [*a]\n", ": the key `data_dir` is missing"),
+        ("node: &a [*a]\n", ": the setting `data_dir` is missing"),
         ("? *x\n: y\n", ":1: not valid YAML: found undefined alias"),
     ],
 )
-def test_what_is_no_configuration_at_all(tmp_path, text, expected):
-    assert refusal(tmp_path, text).startswith(expected)
+def test_malformed_documents_are_rejected(tmp_path, text, expected):
+    assert error_for(tmp_path, text).startswith(expected)
 
 
 def test_a_file_that_cannot_be_read(tmp_path):
@@ -302,28 +308,28 @@ def test_a_file_that_cannot_be_read(tmp_path):
 @pytest.mark.parametrize(
     ("typed", "read"), [("050", 50), ("0050", 50), ("08", 8), ("1_000", 1000), ("0x20", 32), ("+7", 7), ("'50'", 50)]
 )
-def test_numbers_mean_what_they_show(tmp_path, typed, read):
+def test_integers_are_decimal_or_hexadecimal(tmp_path, typed, read):
     text = yaml.safe_dump(base())
     assert load(tmp_path, f"{text}\nsnapshot: {{keep: {typed}}}\n").snapshot_keep == read
 
 
 @pytest.mark.parametrize("typed", ["1:30", "0b11", "0o17", "10.5", "'5 0'"])
-def test_what_is_no_whole_number(tmp_path, typed):
+def test_non_integers_are_rejected(tmp_path, typed):
     text = f"{yaml.safe_dump(base())}\nsnapshot: {{keep: {typed}}}\n"
-    assert "snapshot.keep: expected a whole number of at least 0, got " in refusal(tmp_path, text)
+    assert "snapshot.keep: expected an integer of at least 0, got " in error_for(tmp_path, text)
 
 
 @pytest.mark.parametrize(("typed", "read"), [("1", "1"), ("no", "False"), ("2.5", "2.5"), ("007", "7")])
-def test_names_that_yaml_does_not_read_as_text(tmp_path, typed, read):
+def test_names_that_yaml_parses_as_other_types_require_quotes(tmp_path, typed, read):
     text = f"data_dir: x\ncluster: {{n1: {{client: 'tcp://a:1', peer: 'tcp://a:2'}}}}\nnode: {typed}\n"
-    assert refusal(tmp_path, text).endswith(f', got {typed}, which YAML reads as {read}: write "{typed}" in quotes')
+    assert error_for(tmp_path, text).endswith(f', got {typed}, which YAML reads as {read}: write "{typed}" in quotes')
     text = f"data_dir: x\nnode: n1\ncluster:\n  {typed}: {{client: 'tcp://a:1', peer: 'tcp://a:2'}}\n"
-    expected = f':3: cluster: expected a text as key, got {typed}: write "{typed}" in quotes'
-    assert refusal(tmp_path, text) == expected
+    expected = f':3: cluster: expected a string as the name, got {typed}: write "{typed}" in quotes'
+    assert error_for(tmp_path, text) == expected
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_files_as_editors_and_shells_write_them(tmp_path, encoding):
+def test_unicode_encodings_and_crlf_are_accepted(tmp_path, encoding):
     text = "# Größe\n" + yaml.safe_dump(base()) if "-sig" in encoding else yaml.safe_dump(base())
     (tmp_path / "node.yaml").write_bytes(text.replace("\n", "\r\n").encode(encoding))
     assert load_config(tmp_path / "node.yaml").node == "n1"
@@ -332,13 +338,13 @@ def test_files_as_editors_and_shells_write_them(tmp_path, encoding):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("```yaml\nnode: n1\n```\n", "; line 1 is a mark of the page that this was copied from: remove it"),
-        ("node: n1\ndata_dir:\u00a0x\njoin: true\n", "; line 2 has a no-break space: type an ordinary one"),
-        ("cluster:\n\tn1: {}\n", "; line 2 is indented by a tab: type spaces in its place"),
+        ("```yaml\nnode: n1\n```\n", "; line 1 is a Markdown code fence: remove it"),
+        ("node: n1\ndata_dir:\u00a0x\njoin: true\n", "; line 2 has a non-breaking space: use a regular space"),
+        ("cluster:\n\tn1: {}\n", "; line 2 is indented with a tab: use spaces"),
     ],
 )
-def test_what_is_often_wrong_with_yaml(tmp_path, text, words):
-    assert words in refusal(tmp_path, text)
+def test_common_yaml_errors_get_a_hint(tmp_path, text, words):
+    assert words in error_for(tmp_path, text)
 
 
 def test_addresses_without_the_scheme(tmp_path):
@@ -349,24 +355,24 @@ def test_addresses_without_the_scheme(tmp_path):
     assert config.json == "tcp://127.0.0.1:1"
 
 
-def test_the_home_folder_and_variables_in_data_dir(tmp_path, monkeypatch):
+def test_data_dir_expands_home_and_variables(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.delenv("NOWHERE", raising=False)
     for typed in ("~/n1", "$HOME/n1", "${HOME}/n1"):
         config = load(tmp_path, base(data_dir=typed))
         assert (config.data_dir, config.warnings) == (tmp_path / "home" / "n1", ())
-    assert "~nobody-here/n1: there is no such user" in refusal(tmp_path, base(data_dir="~nobody-here/n1"))
-    assert "data_dir: $NOWHERE/n1: this variable is not set" in refusal(tmp_path, base(data_dir="$NOWHERE/n1"))
+    assert "~nobody-here/n1: there is no such user" in error_for(tmp_path, base(data_dir="~nobody-here/n1"))
+    assert "data_dir: $NOWHERE/n1: this variable is not set" in error_for(tmp_path, base(data_dir="$NOWHERE/n1"))
 
 
 @pytest.mark.parametrize("typed", ["~/n1", "$NOWHERE/n1"])
-def test_data_in_a_folder_that_is_called_so_is_used(tmp_path, monkeypatch, typed):
+def test_existing_data_in_an_unexpanded_path_is_used(tmp_path, monkeypatch, typed):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     (tmp_path / typed).mkdir(parents=True)
     (tmp_path / typed / "meta").touch()
     config = load(tmp_path, base(data_dir=typed))
     assert config.data_dir == tmp_path / typed
-    assert f"its data is in {tmp_path / typed}, which is used" in config.warnings[0]
+    assert f"using the existing data in {tmp_path / typed}" in config.warnings[0]
 
 
 def test_a_config_cannot_be_changed(tmp_path):
@@ -389,7 +395,7 @@ _FIELDS = (
 
 @settings(max_examples=200)
 @given(key=st.sampled_from(_FIELDS.split()), value=_VALUES)
-def test_any_value_is_taken_or_refused_in_one_line(tmp_path_factory, key, value):
+def test_any_value_is_accepted_or_gets_a_one_line_error(tmp_path_factory, key, value):
     path = tmp_path_factory.getbasetemp() / "any.yaml"
     path.write_text(yaml.safe_dump(base(**{key: value}), allow_unicode=True), encoding="utf-8")
     try:
@@ -425,7 +431,7 @@ def test_the_shipped_files(number):
     assert (config.election_timeout_ms, config.heartbeat_ms) == ((150, 300), 50)
 
 
-def test_a_list_of_threads_from_before_an_actor_was_added_stays_valid(tmp_path):
+def test_threads_may_omit_newer_actors(tmp_path):
     threads = [[actor for actor in ACTORS if actor not in NEWER_ACTORS]]
     config = load(tmp_path, base(threads=threads, http="127.0.0.1:7401"))
     assert config.threads == (tuple(name for name in threads[0] if name != "log_writer"), ("log_writer",), NEWER_ACTORS)

@@ -1,4 +1,4 @@
-"""What Linux tells of a TCP connection whose packets vanish, and of one that is merely slow."""
+"""Distinguishing black-holed TCP connections from slow ones."""
 
 import os
 import socket
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tell
 
 @pytest.fixture
 def ends(monkeypatch):
-    """Both ends of a connection, and who looks after it."""
+    """Both ends of a connection, and its monitor."""
     monkeypatch.setattr(module, "_table", module._Table())
     with socket.create_server(("127.0.0.1", 0)) as server:
         client = socket.create_connection(server.getsockname())
@@ -35,7 +35,7 @@ def stays(connections):
         assert not connections.are_swallowed()
 
 
-def test_a_connection_whose_packets_vanish_is_known_after_two_seconds(ends):
+def test_a_black_hole_is_detected_after_two_seconds(ends):
     client, other, connections = ends
     client.sendall(b"arrives")
     assert not connections.are_swallowed()
@@ -50,8 +50,8 @@ def test_a_connection_whose_packets_vanish_is_known_after_two_seconds(ends):
     assert not connections.are_swallowed(), "the descriptor may be another file's now"
 
 
-def test_sockets_of_other_libraries_go_on_blocking(ends):
-    """Python would change them where the program has set a timeout for all sockets."""
+def test_sockets_of_other_libraries_stay_blocking(ends):
+    """Python would make them non-blocking if the program has set a default socket timeout."""
     client, other, connections = ends
     socket.setdefaulttimeout(5)
     try:
@@ -61,15 +61,15 @@ def test_sockets_of_other_libraries_go_on_blocking(ends):
     assert os.get_blocking(client.fileno()) and os.get_blocking(other.fileno())
 
 
-def test_much_that_is_on_its_way_has_more_time(ends):
-    """It may be that only large packets vanish."""
+def test_a_large_unacknowledged_transfer_gets_more_time(ends):
+    """The network may be dropping only large packets."""
     client, other, connections = ends
     other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
     client.sendall(bytes(20_000))
     stays(connections)
 
 
-def test_a_connection_that_nobody_reads_is_slow_and_no_more(ends):
+def test_a_slow_reader_is_not_a_black_hole(ends):
     client, _, connections = ends
     client.setblocking(False)
     with pytest.raises(BlockingIOError):

@@ -30,7 +30,7 @@ def has_time_slices():
         pytest.skip("no time slices here")
 
 
-def test_libzmq_s_thread_has_short_ones_and_this_one_has_not():
+def test_only_the_libzmq_thread_gets_short_time_slices():
     before = time_slice_ns()
     assert before > SLICE_NS
     context = zmq.Context()
@@ -41,7 +41,7 @@ def test_libzmq_s_thread_has_short_ones_and_this_one_has_not():
     context.term()
 
 
-def test_what_was_set_before_is_set_again():
+def test_the_previous_time_slice_is_restored():
     seen = []
 
     def run():
@@ -56,7 +56,7 @@ def test_what_was_set_before_is_set_again():
     assert seen == [SLICE_NS, 3_000_000]
 
 
-def test_where_there_are_none_all_is_as_usual(monkeypatch):
+def test_unsupported_systems_are_unaffected(monkeypatch):
     before = time_slice_ns()
     monkeypatch.setattr(time_slices, "_CALLS", {})
     with pytest.raises(OSError, match="no time slices"):

@@ -1,6 +1,6 @@
-"""Connections to endpoints that name their host, and to places that are not what they should be.
+"""Name resolution and reconnection of outgoing connections.
 
-Names are looked up by a function of the test's own. All addresses are this machine's: 127.0.0.1, 127.0.0.2 and so on.
+A fake resolver maps host names to loopback addresses: 127.0.0.1, 127.0.0.2 and so on.
 """
 
 import _socket
@@ -20,7 +20,7 @@ from zraft.net.dealer import Dealer
 from zraft.net.native_threads import native
 
 NAMES = {}
-silence = threading.Event()  # of the name server: set where it answers
+silence = threading.Event()  # the fake resolver responds only while this is set
 look_up_number = _socket.getaddrinfo
 
 
@@ -50,8 +50,8 @@ def listen(context, host, port=0):
     return router, int(router.last_endpoint.rsplit(b":", 1)[1])
 
 
-def test_a_name_leads_to_the_address_where_somebody_listens(context):
-    """As `localhost` does, which on most machines is ::1 first."""
+def test_a_name_resolves_to_the_address_with_a_listener(context):
+    """For example, `localhost` usually resolves to ::1 first."""
     router, port = listen(context, "127.0.0.1")
     NAMES["n1.test"] = ["::1", "127.0.0.2", "127.0.0.1"]
     dealer = Dealer(context, f"tcp://n1.test:{port}", 10)
@@ -59,8 +59,8 @@ def test_a_name_leads_to_the_address_where_somebody_listens(context):
     assert router.recv_multipart()[1] == b"hello"
 
 
-def test_a_name_leads_past_a_program_that_hangs(context, monkeypatch):
-    """The kernel accepts connections for it, as many as its queue takes."""
+def test_the_address_of_a_hung_process_is_skipped(context, monkeypatch):
+    """The kernel still accepts its connections until the backlog is full."""
     monkeypatch.setattr(module, "LOOK_SECONDS", 0.5)
     router, port = listen(context, "127.0.0.1")
     with socket.create_server(("127.0.0.2", port)):
@@ -70,7 +70,7 @@ def test_a_name_leads_past_a_program_that_hangs(context, monkeypatch):
         assert router.recv_multipart()[1] == b"hello"
 
 
-def test_a_name_server_that_does_not_answer_delays_nobody(context):
+def test_a_hung_lookup_does_not_block_other_connections(context):
     router, port = listen(context, "127.0.0.1")
     NAMES["n1.test"] = ["127.0.0.1"]
     silence.clear()
@@ -98,13 +98,13 @@ def test_the_last_good_address_serves_while_lookups_fail(context):
     assert router.recv_multipart()[1] == b"2"
 
 
-def test_a_name_that_nobody_knows_is_told(context, monkeypatch):
+def test_an_unresolvable_name_is_reported(context, monkeypatch):
     NAMES["n1.test"] = []
     dealer = Dealer(context, "tcp://n1.test:7101", 10)
-    eventually(lambda: dealer.trouble() == "cannot be looked up: no name server")
+    eventually(lambda: dealer.trouble() == "cannot be resolved: no name server")
     silence.clear()
     monkeypatch.setattr(lookup, "SLOW_SECONDS", 0.0)
-    eventually(lambda: dealer.look_after() or dealer.trouble() == "cannot be looked up: no name server answers")
+    eventually(lambda: dealer.look_after() or dealer.trouble() == "cannot be resolved: the DNS lookup timed out")
     silence.set()
     router, port = listen(context, "127.0.0.1")
     NAMES["n2.test"] = ["127.0.0.1"]
@@ -116,7 +116,7 @@ def test_a_name_that_nobody_knows_is_told(context, monkeypatch):
     assert dealer.trouble() == "", "it has an address"
 
 
-def test_who_moved_is_found_again(context):
+def test_a_changed_address_is_followed(context):
     router, port = listen(context, "127.0.0.1")
     NAMES["n1.test"] = ["127.0.0.1"]
     dealer = Dealer(context, f"tcp://n1.test:{port}", 10)
@@ -141,8 +141,8 @@ def test_an_ip_address_needs_no_thread(context, monkeypatch):
     assert len(started) == 1
 
 
-def test_a_connection_that_leads_to_itself_is_ended(context):
-    """What is sent there comes back, on a socket that hears nothing from anybody else."""
+def test_a_self_connection_is_closed(context):
+    """It shows as input on a socket that expects none."""
     router, port = listen(context, "127.0.0.1")
     dealer = Dealer(context, f"tcp://127.0.0.1:{port}", 10, hears=False)
     eventually(lambda: dealer.send(b"1"))
@@ -151,8 +151,8 @@ def test_a_connection_that_leads_to_itself_is_ended(context):
     eventually(lambda: dealer.send(b"2") and router.recv_multipart()[0] != connection)
 
 
-def test_a_connection_that_the_network_has_forgotten_is_made_anew(context, monkeypatch):
-    """As after the sleep of a laptop."""
+def test_a_black_holed_connection_is_reopened(context, monkeypatch):
+    """This happens when a laptop resumes from sleep."""
     router, port = listen(context, "127.0.0.1")
     dealer = Dealer(context, f"tcp://127.0.0.1:{port}", 10)
     eventually(lambda: dealer.send(b"1"))
@@ -162,8 +162,8 @@ def test_a_connection_that_the_network_has_forgotten_is_made_anew(context, monke
     eventually(lambda: dealer.send(b"2") and router.recv_multipart()[0] != connection)
 
 
-def test_who_once_answered_with_another_protocol_is_tried_again(context, monkeypatch):
-    """libzmq itself does not."""
+def test_an_endpoint_is_retried_after_a_protocol_error(context, monkeypatch):
+    """libzmq does not retry in this case."""
     monkeypatch.setattr(module, "REOPEN_SECONDS", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as stranger:
         port = stranger.getsockname()[1]

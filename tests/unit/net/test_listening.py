@@ -1,4 +1,4 @@
-"""On which IP addresses a node listens, and what it says and does where it cannot."""
+"""Resolving and binding listen addresses, including unavailable ones."""
 
 import _socket
 import socket
@@ -41,7 +41,7 @@ def bound(address):
         ("*", ["*"]),
         ("[::]", ["[::]"]),
         ("both.test", ["127.0.0.1", "[::1]"]),
-        ("debian.test", ["*"]),  # its own name, which means another address to everybody else
+        ("debian.test", ["*"]),  # the local host name, which other hosts resolve differently
         ("127.0.1.1", ["127.0.1.1"]),
     ],
 )
@@ -49,13 +49,13 @@ def test_where_a_node_listens(host, hosts):
     assert bound(f"tcp://{host}:7101") == [f"tcp://{host}:7101" for host in hosts]
 
 
-def test_a_name_that_has_foreign_addresses_too():
+def test_non_local_addresses_of_a_name_are_skipped():
     port = TcpPort("tcp://away.test:0")
     assert [endpoint.rpartition(":")[0] for endpoint in port.endpoints] == ["tcp://127.0.0.1"]
     port.close()
 
 
-def test_addresses_that_are_none_of_this_machine():
+def test_a_non_local_address_is_rejected():
     with pytest.raises(PortInUse, match=r"cannot listen on json address tcp://192.0.2.1:7101: .*assign.*`bind`"):
         TcpPort("tcp://192.0.2.1:7101")
     with pytest.raises(PortInUse, match=r"cannot listen on json address tcp://unknown.test:7101: .*not known"):
@@ -63,7 +63,7 @@ def test_addresses_that_are_none_of_this_machine():
 
 
 def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, monkeypatch, caplog):
-    """After a power failure the name server, and the one that gives addresses, start as well."""
+    """After a power failure, the DNS and DHCP servers are restarting too."""
     monkeypatch.setattr(listening, "LOOK_AGAIN_SECONDS", 0.01)
     wait_for_addresses(["tcp://*:7101", "tcp://[::]:7101", "tcp://both.test:7101", "tcp://127.0.0.1:7101"])
     assert caplog.text == ""
@@ -78,11 +78,11 @@ def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, m
     assert not waiting.is_alive()
     assert caplog.messages == [
         "tcp://late.test:7101 is no address of this machine yet (Name or service not known): waits until it is; "
-        "if others reach this node there all the same, say under `bind` where it shall listen"
+        "if this address is forwarded to the node, set a local listen address under `bind`"
     ]
 
 
-def test_a_port_that_an_outgoing_connection_has_is_waited_for(monkeypatch):
+def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
         connection = socket.create_connection(server.getsockname())
         address = f"tcp://127.0.0.1:{connection.getsockname()[1]}"
@@ -90,7 +90,7 @@ def test_a_port_that_an_outgoing_connection_has_is_waited_for(monkeypatch):
         with pytest.raises(PortInUse, match=f"json address {address} is in use by an outgoing connection: take a port"):
             TcpPort(address)
         monkeypatch.setattr(listening, "PATIENCE_SECONDS", 20)
-        # With what it is reset the port is free at once.
+        # A reset frees the port immediately.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         threading.Timer(0.3, connection.close).start()
         port = TcpPort(address)
@@ -98,7 +98,7 @@ def test_a_port_that_an_outgoing_connection_has_is_waited_for(monkeypatch):
         port.close()
 
 
-def test_a_port_on_which_somebody_listens_is_refused_at_once():
+def test_bind_fails_immediately_if_the_port_has_a_listener():
     with socket.create_server(("127.0.0.1", 0)) as server:
         begun = time.monotonic()
         with pytest.raises(PortInUse, match="is in use: is this node running already?"):

@@ -1,4 +1,4 @@
-"""What connections of nodes and clients bear, with a peer that speaks ZMTP by hand: what ZeroMQ would not say."""
+"""Socket options, tested against a handwritten ZMTP peer that does things libzmq would not."""
 
 import socket
 import struct
@@ -15,7 +15,7 @@ from zraft.net.options import set_options
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(52, b"\0")  # of version 3.0, which has no heartbeats
 PING = b"\x04\x07\x04PING\0\0"
-MANY_FRAMES = (b"\0\x05hello" * 9 + PING) * 300  # more than a socket takes that has a limit
+MANY_FRAMES = (b"\0\x05hello" * 9 + PING) * 300  # more than the default high-water mark
 READ_LATE = "import sys; from tests.unit.net.test_options import read_late; read_late(sys.argv[1])"
 
 
@@ -26,7 +26,7 @@ def ready(kind):
 
 @contextmanager
 def connected(kind):
-    """A socket of ZeroMQ's as nodes ("ROUTER") or clients ("DEALER") have it, and the other end of its connection."""
+    """Yield a node's ("ROUTER") or client's ("DEALER") socket, and the raw socket connected to it."""
     context = zmq.Context()
     try:
         ours, other = connect_by_hand(context, kind)
@@ -56,7 +56,7 @@ def connect_by_hand(context, kind):
 
 
 def read_late(kind):
-    """Look at a socket's frames only when their sender is gone without a word."""
+    """Read a socket's frames only after the sender has reset the connection."""
     with connected(kind) as (ours, other):
         other.sendall(MANY_FRAMES)
         time.sleep(0.2)
@@ -68,15 +68,15 @@ def read_late(kind):
 
 
 @pytest.mark.parametrize("kind", ["ROUTER", "DEALER"])
-def test_a_connection_that_breaks_before_its_frames_were_read_ends_no_process(kind):
-    """A paused process finds that when it goes on. libzmq can abort of it, so this happens in a process of its own."""
+def test_a_reset_with_unread_frames_does_not_abort_the_process(kind):
+    """A paused process sees this when it resumes. The test uses a subprocess because libzmq could abort."""
     run = subprocess.run([sys.executable, "-c", READ_LATE, kind], capture_output=True, text=True, timeout=30)
     assert (run.returncode, run.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("kind", ["ROUTER", "DEALER"])
-def test_who_is_silent_is_sent_nothing(kind):
-    """A PING would be no word at all to versions of ZMTP before 3.1, and not be answered behind a large frame."""
+def test_an_idle_connection_gets_no_heartbeats(kind):
+    """PING is invalid before ZMTP 3.1, and its response could be delayed by a large frame."""
     with connected(kind) as (_, other):
         other.settimeout(1.2)
         with pytest.raises(TimeoutError):

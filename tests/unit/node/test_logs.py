@@ -1,4 +1,4 @@
-"""The node's log: which lines are left out, and how times are written."""
+"""Log rate limiting and formatting."""
 
 import json
 import logging
@@ -22,7 +22,7 @@ def record(text, level=logging.INFO):
     return logging.LogRecord("zraft.x", level, "", 0, "%s", (text,), None)
 
 
-def test_what_repeats_is_left_out_and_counted(clock):
+def test_repeated_lines_are_suppressed_and_counted(clock):
     keep = logs.RepeatFilter().filter
     kept = []
     for number in range(4 * 3600):  # four a second for an hour
@@ -32,11 +32,11 @@ def test_what_repeats_is_left_out_and_counted(clock):
         clock[0] += 0.25
     assert len(kept) < logs.FREE_LINES + 10
     assert kept[0] == "asks for pre-votes for term 0"
-    assert re.fullmatch(r"asks for pre-votes for term \d+ \(\d+ similar lines left out\)", kept[-1])
+    assert re.fullmatch(r"asks for pre-votes for term \d+ \(\d+ similar lines suppressed\)", kept[-1])
     assert keep(record("another line")) and keep(record("asks for pre-votes for term 1", logging.DEBUG))
 
 
-def test_after_a_rest_lines_are_free_again(clock):
+def test_the_rate_limit_resets_after_a_quiet_period(clock):
     keep = logs.RepeatFilter().filter
     assert [keep(record("n1 leads")) for _ in range(logs.FREE_LINES + 1)] == [True] * logs.FREE_LINES + [False]
     clock[0] += 10 * logs.FIRST_PAUSE_S
@@ -60,7 +60,7 @@ def test_json_has_each_event_on_a_line_with_the_same_fields():
     assert fields == {"level": "warning", "node": "n1", "source": "zraft.x", "message": "n2 leads"}
 
 
-def test_the_journal_is_told_the_priority_of_each_line(tmp_path, monkeypatch):
+def test_journal_lines_have_a_priority_prefix(tmp_path, monkeypatch):
     with open(tmp_path / "journal", "w+") as stream, open(tmp_path / "file", "w") as other:
         file = os.fstat(stream.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{file.st_dev}:{file.st_ino}")

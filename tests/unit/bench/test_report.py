@@ -1,4 +1,4 @@
-"""The report of a run: figures with units, CPU time by thread, and warnings."""
+"""Benchmark reports: units, CPU time per thread, and warnings."""
 
 import json
 import os
@@ -32,11 +32,11 @@ def measured(clients=(0.5, 0.5), others=0.0):
     ("duration_us", "shown"),
     [(0, "0 us"), (999, "999 us"), (1_000, "1.00 ms"), (12_340, "12.3 ms"), (999_400, "999 ms"), (1_500_000, "1.50 s")],
 )
-def test_durations(duration_us, shown):
+def test_durations_have_three_digits_and_a_unit(duration_us, shown):
     assert report.shown_us(duration_us) == shown
 
 
-def test_lines():
+def test_the_text_report_has_latency_and_cpu_tables():
     lines = report.lines_of(measured(), THREADS)
     assert lines[0] == (
         "mixed, 50% gets: 64 in flight, 2 clients; 1,000 keys of 16 bytes, values of 256 bytes; 2 s after 1 s of "
@@ -51,12 +51,12 @@ def test_lines():
     assert not any("client-bound" in line or "disturbed" in line for line in lines)
 
 
-def test_what_makes_figures_worth_less():
+def test_unreliable_results_are_flagged():
     run = measured(clients=(0.5, 1.9), others=1.0)
     run.outcome.errors = Counter({"OutcomeUnknown: set": 3})
     assert report.remarks(run) == [
-        "client-bound: client 2 used 95% of a core: it may have set the pace, not the cluster",
-        "disturbed: other programs used 0.50 cores meanwhile; a quiet machine would show other figures",
+        "client-bound: client 2 used 95% of a core: it may be the bottleneck, not the cluster",
+        "disturbed: other programs used 0.50 cores during the run; the results may be unreliable",
         "failed: 3 x OutcomeUnknown: set",
     ]
     figures = json.loads(json.dumps(report.as_json(run, THREADS)))
@@ -66,10 +66,10 @@ def test_what_makes_figures_worth_less():
     assert [second["ok"] for second in figures["seconds"]] == [500, 500]
 
 
-def test_nothing_answered():
+def test_a_run_without_completed_operations_is_reported():
     run = measured()
     run = run._replace(outcome=Outcome())
-    assert "nothing was answered in the measured time" in report.lines_of(run, THREADS)
+    assert "no operations completed during the measurement" in report.lines_of(run, THREADS)
     assert page.render(run, THREADS)
 
 
@@ -81,9 +81,9 @@ def test_a_page_needs_no_other_file(tmp_path):
     assert html.count("polyline") == 3 and "<td>log_writer</td>" in html
 
 
-def test_a_picture_without_a_browser_is_refused_in_words(monkeypatch, tmp_path):
+def test_png_output_requires_a_browser(monkeypatch, tmp_path):
     monkeypatch.setattr(page, "BROWSERS", ("no-such-browser",))
-    with pytest.raises(ZraftError, match=r"a \.png needs one of no-such-browser .* write an \.html"):
+    with pytest.raises(ZraftError, match=r"a \.png needs one of no-such-browser .* use an \.html"):
         page.write(measured(), THREADS, tmp_path / "plot.png")
 
 

@@ -1,4 +1,4 @@
-"""Connections with and without keys: who gets in, what the others are told, and that they try again."""
+"""CURVE authentication on real sockets: accepted clients, failure messages and retries."""
 
 import time
 
@@ -19,7 +19,7 @@ KNOWN = ClientSecurity(CLIENT, NODES.public)
 
 
 class Server:
-    """A listening socket, and somebody who answers which keys may connect."""
+    """A listening socket with a ZAP handler."""
 
     def __init__(self, security, port=0):
         self.context = zmq.Context()
@@ -32,7 +32,7 @@ class Server:
         self.questions = []
 
     def serve(self):
-        """Answer the questions of ZeroMQ. Returns the frames that have come."""
+        """Handle pending ZAP requests, and return the received frames."""
         for question in self.zap.drain(10) if self.answers else []:
             self.questions.append(question)
             self.zap.answer(question, question.key in self.known)
@@ -60,7 +60,7 @@ def make(monkeypatch):
 
 
 def exchange(server, dealer, seconds=5.0):
-    """Send until something arrives. Returns it, or what the dealer says is the matter."""
+    """Send until a frame arrives and return it, or return the dealer's connection error."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         dealer.send(b"hello")
@@ -72,7 +72,7 @@ def exchange(server, dealer, seconds=5.0):
     return None
 
 
-def test_who_has_a_known_key_gets_in_and_each_frame_says_who_it_is(make):
+def test_a_listed_client_is_accepted_and_identified_in_each_frame(make):
     server = make(Server, LISTENING)
     connection, frame = exchange(server, make(Dealer, server.endpoint, 10, True, KNOWN))
     assert frame == b"hello"
@@ -92,28 +92,28 @@ def test_a_reply_finds_the_connection(make):
 @pytest.mark.parametrize(
     ("listening", "key", "trouble"),
     [
-        (LISTENING, None, "only lets in who has a key"),
-        (LISTENING, ClientSecurity(new_pair(), NODES.public), "does not know this key"),
+        (LISTENING, None, "requires authentication"),
+        (LISTENING, ClientSecurity(new_pair(), NODES.public), "rejected these credentials"),
         (LISTENING, ClientSecurity(CLIENT, new_pair().public), "has the keys of another cluster, or cannot check keys"),
-        (None, KNOWN, "has no keys: connect without one"),
+        (None, KNOWN, "has authentication disabled: connect without credentials"),
     ],
 )
-def test_nobody_else_gets_in_and_each_is_told_why(make, listening, key, trouble):
+def test_other_clients_are_rejected_with_a_reason(make, listening, key, trouble):
     server = make(Server, listening)
     dealer = make(Dealer, server.endpoint, 10, True, key)
     eventually(lambda: exchange(server, dealer).startswith(trouble))
 
 
-def test_a_node_that_no_other_lets_in_says_why_although_nobody_sends_to_it(make, monkeypatch, caplog):
+def test_a_rejected_node_logs_the_reason_without_incoming_traffic(make, monkeypatch, caplog):
     monkeypatch.setattr(ports, "LOOK_SECONDS", 0.1)
     server = make(Server, LISTENING)
     port = make(PeerPort, "tcp://127.0.0.1:*")
     port.set_peers({"n2": server.endpoint})
     eventually(lambda: port.send("n2", b"vote") or "no connection to n2" in caplog.text)
-    assert f"no connection to n2: {server.endpoint} only lets in who has a key" in caplog.text
+    assert f"no connection to n2: {server.endpoint} requires authentication" in caplog.text
 
 
-def test_while_nobody_answers_nobody_gets_in(make):
+def test_no_client_is_accepted_while_the_zap_handler_is_silent(make):
     server = make(Server, LISTENING)
     server.answers = False
     dealer = make(Dealer, server.endpoint, 10, True, KNOWN)
@@ -122,7 +122,7 @@ def test_while_nobody_answers_nobody_gets_in(make):
     assert exchange(server, dealer)[1] == b"hello"
 
 
-def test_without_anybody_to_ask_nobody_gets_in(make):
+def test_no_client_is_accepted_without_a_zap_handler(make):
     server = make(Server, LISTENING)
     server.zap.close()
     server.answers = False
@@ -130,18 +130,18 @@ def test_without_anybody_to_ask_nobody_gets_in(make):
     assert not isinstance(exchange(server, dealer, 0.5), tuple)
 
 
-def test_who_was_refused_gets_in_when_the_key_is_known(make):
+def test_a_rejected_client_is_accepted_once_it_is_listed(make):
     server = make(Server, LISTENING)
     server.known.clear()
     dealer = make(Dealer, server.endpoint, 10, True, KNOWN)
-    assert exchange(server, dealer) == "does not know this key"
+    assert exchange(server, dealer) == "rejected these credentials"
     server.known.add(CLIENT.public)
     eventually(lambda: isinstance(exchange(server, dealer), tuple))
 
 
 @pytest.mark.parametrize("key", [None, KNOWN])
-def test_a_node_follows_another_that_changes_over(make, key):
-    """To keys, or back: the links between nodes stay, and only one of the two is restarted first."""
+def test_a_link_recovers_when_the_peer_enables_or_disables_auth(make, key):
+    """In a rolling restart, one of the two nodes switches first."""
     first = make(Server, LISTENING if key is None else None)
     dealer = make(Dealer, first.endpoint, 10, False, key)
     assert isinstance(exchange(first, dealer), str)
@@ -151,8 +151,8 @@ def test_a_node_follows_another_that_changes_over(make, key):
     eventually(lambda: isinstance(exchange(second, dealer), tuple))
 
 
-def test_a_client_that_names_its_own_connection_is_not_heard(make):
-    """Another one could take that name later, and would get the answers."""
+def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
+    """Another client could reuse the identity and receive the responses."""
     server = make(Server, LISTENING)
     dealer = make(Dealer, server.endpoint, 10, True, KNOWN)
     dealer.socket.setsockopt(zmq.ROUTING_ID, b"mine!")
@@ -161,8 +161,8 @@ def test_a_client_that_names_its_own_connection_is_not_heard(make):
     assert server.router.surplus_parts > 0
 
 
-def test_a_client_is_told_that_the_nodes_have_other_keys_now(make, monkeypatch):
-    """While it sends nothing, nobody counts how often that is found out."""
+def test_a_client_reports_rotated_cluster_credentials(make, monkeypatch):
+    """Failed handshakes are not counted while the client is idle."""
     monkeypatch.setattr(module, "REOPEN_WITH_KEY_SECONDS", 0.3)
     first = make(Server, LISTENING)
     dealer = make(Dealer, first.endpoint, 10, True, KNOWN)
@@ -173,7 +173,7 @@ def test_a_client_is_told_that_the_nodes_have_other_keys_now(make, monkeypatch):
     port = int(first.endpoint.rsplit(":", 1)[1])
     first.close()
     second = make(Server, ServerSecurity(new_pair(), "clients"), port)
-    assert exchange(second, dealer) == "has the keys of another cluster, or cannot check keys now"
+    assert exchange(second, dealer) == "uses another cluster's credentials, or cannot authenticate clients right now"
     time.sleep(0.2)
     assert not dealer._handshakes.counts
-    assert dealer.trouble() == "has the keys of another cluster, or cannot check keys now"
+    assert dealer.trouble() == "uses another cluster's credentials, or cannot authenticate clients right now"

@@ -1,4 +1,4 @@
-"""Whoever connects to the port for peers by mistake, and what a node does that can open no more files."""
+"""Misdirected connections to the peer port, and nodes that run out of file descriptors."""
 
 import json
 import socket
@@ -29,7 +29,7 @@ def connect(context, port):
 
 
 def receive(port, clients, seconds=20.0):
-    """The next frames, while the clients ask again and again."""
+    """Return the next frames, while the clients keep retrying."""
     frames = []
     deadline = time.monotonic() + seconds
     while not frames and time.monotonic() < deadline:
@@ -41,8 +41,8 @@ def receive(port, clients, seconds=20.0):
     return frames
 
 
-def test_a_program_with_an_old_version_of_zeromq_is_refused_too(context):
-    """Of its messages libzmq does not know the connection."""
+def test_a_misdirected_client_with_an_old_zmtp_version_is_rejected(context):
+    """libzmq reports no connection descriptor for its messages."""
     port = PeerPort(context, "tcp://127.0.0.1:*", connections=4)
     with socket.create_connection(("127.0.0.1", int(port.endpoints[0].rpartition(":")[2]))) as program:
         program.sendall(b"\xff" + bytes(8) + b"\x7f\x01\x05" + b"\0\0" + b"\0\x05hello")  # ZMTP 2.0
@@ -50,7 +50,7 @@ def test_a_program_with_an_old_version_of_zeromq_is_refused_too(context):
     port.close()
 
 
-def test_who_connects_and_sends_before_the_port_has_noted_it_is_known_by_its_address(context, caplog):
+def test_the_address_is_logged_for_a_frame_read_before_its_connect_event(context, caplog):
     port = PeerPort(context, "tcp://127.0.0.1:*", connections=4)
     program = connect(context, port)
     program.send(pack_requests([(1, 6, b"")]))
@@ -59,17 +59,17 @@ def test_who_connects_and_sends_before_the_port_has_noted_it_is_known_by_its_add
     port.close()
 
 
-def test_a_peer_is_served_though_clients_took_all_places_before(context, caplog):
+def test_a_peer_is_served_when_misdirected_clients_fill_the_port(context, caplog):
     port = PeerPort(context, "tcp://127.0.0.1:*", connections=4)
     clients = [connect(context, port) for _ in range(12)]
     assert receive(port, clients, 0.5) == []
     assert "refused a program at 127.0.0.1: it does not speak as nodes do; clients connect" in caplog.text
     peer = connect(context, port)
-    while not peer.poll(0, zmq.POLLOUT):  # the port may accept nobody until it is drained
+    while not peer.poll(0, zmq.POLLOUT):  # the port may block connections until it is drained
         assert receive(port, clients, 0.05) == []
     peer.send(PEER_FRAME)
     assert receive(port, clients) == [PEER_FRAME]
-    for _ in range(10):  # it stays, while the others come and go
+    for _ in range(10):  # the peer stays connected while clients come and go
         peer.send(PEER_FRAME)
         assert receive(port, clients) == [PEER_FRAME]
         receive(port, clients, 0.2)
@@ -81,7 +81,7 @@ import os, resource, time, zmq
 from zraft.bus.ports import ClusterPort, PeerPort
 from zraft.net import dealer
 
-dealer.REOPEN_SECONDS = 0.0  # a link without a connection is opened anew at each look
+dealer.REOPEN_SECONDS = 0.0  # reopen disconnected links at every check
 dealer.LOOK_SECONDS = 0.0
 context = zmq.Context()
 listener = context.socket(zmq.ROUTER)
@@ -111,8 +111,8 @@ os._exit(0)
 """
 
 
-def test_links_wait_for_files_to_be_closed():
-    """An error of ZeroMQ that left a port would end the node."""
+def test_links_open_once_descriptors_are_available():
+    """A ZMQError that escaped from a port would stop the node."""
     run = subprocess.run([sys.executable, "-c", FULL], capture_output=True, text=True, timeout=60)
     assert run.returncode == 0, run.stderr
 
@@ -120,17 +120,17 @@ def test_links_wait_for_files_to_be_closed():
 @pytest.mark.parametrize("limit", [256, 1024, 4096, 1 << 20])
 def test_all_ports_together_leave_files_for_the_node_itself(limit):
     clients, peers, tcp = share_out(limit)
-    refused = min(64, 1 + clients // 8) + min(64, 1 + peers // 8)  # are connected until they are told so
+    refused = min(64, 1 + clients // 8) + min(64, 1 + peers // 8)  # connected until they get the error
     assert clients + peers + refused + 2 * tcp + OWN_FILES <= limit
     assert peers >= 2 * 8, "each other member of a cluster of nine has two connections"
 
 
-def test_a_node_that_may_open_too_few_files_says_so(tmp_path):
+def test_a_low_open_file_limit_is_reported_at_startup(tmp_path):
     address = {"client": "tcp://127.0.0.1:7101", "peer": "tcp://127.0.0.1:7201"}
     (tmp_path / "n1.yaml").write_text(json.dumps({"node": "n1", "data_dir": "data", "cluster": {"n1": address}}))
     command = ["sh", "-c", 'ulimit -n 64; exec "$@"', "sh", sys.executable, "-m", "zraft.cli.node", "n1.yaml"]
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert run.returncode == 1
     assert run.stderr.splitlines()[-1] == (
-        "zraft-node: it may open 64 files, and needs 144: raise the limit (ulimit -n, or LimitNOFILE of systemd)"
+        "zraft-node: it may open 64 files, and needs 144: raise the limit (ulimit -n, or LimitNOFILE in systemd)"
     )
