@@ -142,7 +142,7 @@ def test_only_known_credentials_are_accepted(cluster, clients):
     assert after["access_refused"] - before["access_refused"] >= 3  # the rest fail earlier in the handshake
     assert after["peer_dropped_in"] == before["peer_dropped_in"]
     # Its address is not known if the connection is closed before the node has looked at it.
-    pattern = re.compile("refused a client at (127.0.0.1|an unknown address): it presents no key")
+    pattern = re.compile("refused a client at (127.0.0.1|an unknown address): its credentials are missing")
     eventually("the log tells who had no key", lambda: pattern.search(leader.log()))
 
 
@@ -167,7 +167,7 @@ def test_revoked_credentials_are_rejected_on_open_connections_and_watches(cluste
         assert time.monotonic() - began < RELOAD_SECONDS
         client.set("watched", "after")
     status, body = ask(idle, RequestKind.PING)
-    assert (status, body) == (ReplyStatus.FORBIDDEN, b"this node does not know the key of this client (any more)")
+    assert (status, body) == (ReplyStatus.FORBIDDEN, b"the client's credentials are not in this node's access list")
     assert watching.poll(300) == 0
     assert ask(clients.connect(leader.endpoint, credentials), RequestKind.PING, seconds=NO_RESPONSE_SECONDS) is None
 

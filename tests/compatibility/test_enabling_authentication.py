@@ -63,9 +63,9 @@ def test_authentication_is_enabled_and_credentials_are_rotated(releases: dict[st
                 client.set(key, value)
         keys.create(cluster.folder / "keys")
         first = measure_downtime(cluster, lambda: restart_with_auth(cluster, at_once))
-        assert "`insecure: true` changes nothing" in cluster.nodes["n1"].log()
+        assert "`insecure: true` has no effect" in cluster.nodes["n1"].log()
         with (
-            pytest.raises(ZraftError, match="only lets in who has a key"),
+            pytest.raises(ZraftError, match="requires authentication"),
             Client(cluster.endpoints, 1.0, "") as client,
         ):
             client.get("k1")

@@ -31,5 +31,6 @@ def redact(value: object) -> str:
 
 
 def _looks_random(word: str) -> bool:
-    # Long paths and addresses are valid Z85 too, but rarely have both symbols and scattered capital letters.
-    return not set(word).isdisjoint(_SYMBOLS) and len(re.findall("[A-Z]+", word)) >= 3
+    # Long paths and addresses are valid Z85 too, but have far fewer symbols and scattered capital letters.
+    symbols = set(word) & set(_SYMBOLS)
+    return bool(symbols) and len(symbols) + len(re.findall("[A-Z]+", word)) >= 6

@@ -17,7 +17,7 @@ from zraft.config import load_config
 from zraft.errors import ConfigError
 from zraft.net.curve import pair_of
 
-SECRET = "*kQ7wZp3Lm//Xv9$Rt2bN8c!Hy5dF0gJ4s:Ue6aW"  # has characters that YAML, paths and variables treat specially
+SECRET = "*kQ7wZp3Lm//Xv$R9t2bN8c!Hy5dF0gJ4s:Ue6aW"  # has characters that YAML, paths and variables treat specially
 CONFIG = {"node": "n1", "data_dir": "data", "cluster": {"n1": {"client": "127.0.0.1:1", "peer": "127.0.0.1:2"}}}
 
 

@@ -49,7 +49,7 @@ def test_one_client_over_the_limit_is_rejected_and_logged(context, caplog):
     first = [clients.connect() for _ in range(16)]
     assert [clients.ask(client) for client in first] == [b"served"] * 16
     assert clients.ask(clients.connect()) == b"busy"
-    assert "the client port has 16 connections, as many as the limit of open files allows" in caplog.text
+    assert "the client port has 16 connections, the maximum for the open file limit" in caplog.text
 
 
 def test_a_rejected_client_is_served_after_others_disconnect(context, monkeypatch):

@@ -63,7 +63,7 @@ def test_a_peer_is_served_when_misdirected_clients_fill_the_port(context, caplog
     port = PeerPort(context, "tcp://127.0.0.1:*", connections=4)
     clients = [connect(context, port) for _ in range(12)]
     assert receive(port, clients, 0.5) == []
-    assert "refused a program at 127.0.0.1: it does not speak as nodes do; clients connect" in caplog.text
+    assert "refused a program at 127.0.0.1: it does not use the peer protocol; clients must connect" in caplog.text
     peer = connect(context, port)
     while not peer.poll(0, zmq.POLLOUT):  # the port may block connections until it is drained
         assert receive(port, clients, 0.05) == []
@@ -132,5 +132,6 @@ def test_a_low_open_file_limit_is_reported_at_startup(tmp_path):
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert run.returncode == 1
     assert run.stderr.splitlines()[-1] == (
-        "zraft-node: it may open 64 files, and needs 144: raise the limit (ulimit -n, or LimitNOFILE in systemd)"
+        "zraft-node: the open file limit is 64, but a node needs 144: "
+        "raise the limit (ulimit -n, or LimitNOFILE in systemd)"
     )

@@ -162,7 +162,7 @@ def test_a_spurious_wakeup_is_not_eof(bench, monkeypatch):
 
 
 def test_more_connections_than_the_limit_wait_their_turn(bench, monkeypatch):
-    monkeypatch.setattr(bench.port, "_most", 2)
+    monkeypatch.setattr(bench.port, "_max_connections", 2)
     for number in range(3):
         bench.connect().sendall(b"%d" % number)
     frames = bench.drain_until(lambda frames: len(frames) == 2)
@@ -193,7 +193,7 @@ def test_a_response_arrives_while_the_client_is_still_sending(bench):
         assert bench.port.drain(256) == [], "nobody is told of it"
     assert receive_all(client) == b"answer"
     client.close()
-    bench.drain_until(lambda _: not bench.port._parting)
+    bench.drain_until(lambda _: not bench.port._lingering)
 
 
 def test_lingering_connections_are_limited_in_number_and_input(bench, monkeypatch):
@@ -203,9 +203,9 @@ def test_lingering_connections_are_limited_in_number_and_input(bench, monkeypatc
         bench.connect().sendall(b"question")
         bench.bytes_of(8, number)
         bench.port.finish(number)
-    assert list(bench.port._parting) == [2, 3]
+    assert list(bench.port._lingering) == [2, 3]
     bench.clients[1].sendall(bytes(2000))
-    bench.drain_until(lambda _: list(bench.port._parting) == [3])
+    bench.drain_until(lambda _: list(bench.port._lingering) == [3])
 
 
 def test_an_actor_restart_closes_its_connections(bench):

@@ -172,7 +172,7 @@ def test_start_and_stop(bench):
     assert bench.told() == HostStopped("h")
 
 
-def test_what_is_handed_over_keeps_nobody_waiting(bench):
+def test_a_backlog_does_not_starve_other_actors_in_the_thread(bench):
     bench.start_together("echo", "other")
     bench.say(Echo.HAND_OVER)
     assert bench.answer() == [Echo.HAND_OVER]

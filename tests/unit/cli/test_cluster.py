@@ -105,7 +105,7 @@ def test_bad_configs_start_nothing(configs, tmp_path):
     (configs / "n2.yaml").write_text("node: 5\n")
     result = run("--configs", str(configs))
     assert result.exit_code == 2
-    assert result.stderr.startswith(f"zraft-cluster: {configs / 'n2.yaml'}: the key `data_dir` is missing")
+    assert result.stderr.startswith(f"zraft-cluster: {configs / 'n2.yaml'}: the setting `data_dir` is missing")
     result = run("--configs", str(tmp_path / "none"))
     assert (result.exit_code, result.stderr.count("\n")) == (2, 1)
     result = run("--configs", str(configs / "n1.yaml"), "--configs", str(configs / "n1.yaml"))

@@ -44,7 +44,7 @@ def test_a_fatal_error_takes_one_line(tmp_path, started):
 
 def test_a_bad_file_is_one_line_and_starts_nothing(tmp_path, started):
     (tmp_path / "n1.yaml").write_text(FILE + "nod: n1\n")
-    for name, words in (("n1.yaml", ":4: nod: unknown key"), ("none.yaml", ": cannot read")):
+    for name, words in (("n1.yaml", ":4: nod: unknown setting"), ("none.yaml", ": cannot read")):
         result = run(str(tmp_path / name))
         assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (2, "", 1)
         assert result.stderr.startswith(f"zraft-node: {tmp_path / name}{words}")

@@ -77,10 +77,10 @@ def test_why_nobody_could_connect_is_told_at_the_deadline():
         script.now += 0.02
         script.core.tick(script.now)
         for outgoing in script.core.frames_to_send(script.now):
-            script.core.on_send_failed(outgoing, script.now, "does not know this key")
+            script.core.on_send_failed(outgoing, script.now, "rejected these credentials")
     assert type(outcome.error) is type(pinned.error) is Unavailable
-    assert str(outcome.error) in [f"get: no answer in time; {each} does not know this key" for each in (A, B, C)]
-    assert str(pinned.error) == f"get: {B} does not know this key"
+    assert str(outcome.error) in [f"get: no answer in time; {each} rejected these credentials" for each in (A, B, C)]
+    assert str(pinned.error) == f"get: {B} rejected these credentials"
 
 
 def test_the_key_is_given_or_named_by_the_environment(path, monkeypatch):
@@ -105,7 +105,7 @@ def test_a_client_takes_its_key_along_to_another_process(path, kind, monkeypatch
 def test_a_file_that_is_no_key_is_refused_at_once(path, kind):
     with pytest.raises(ConfigError, match="cannot read this file"):
         kind(key=path.parent / "nobody.key")
-    with pytest.raises(ConfigError, match="this is the secret of the nodes"):
+    with pytest.raises(ConfigError, match="this is the cluster's secret key"):
         kind(key=path.parent / "cluster.key")
 
 

@@ -59,7 +59,7 @@ def test_the_previous_time_slice_is_restored():
 def test_unsupported_systems_are_unaffected(monkeypatch):
     before = time_slice_ns()
     monkeypatch.setattr(time_slices, "_CALLS", {})
-    with pytest.raises(OSError, match="no time slices"):
+    with pytest.raises(OSError, match="time slices are not supported"):
         time_slice_ns()
     with short_time_slices():
         pass

@@ -94,7 +94,11 @@ def test_a_reply_finds_the_connection(make):
     [
         (LISTENING, None, "requires authentication"),
         (LISTENING, ClientSecurity(new_pair(), NODES.public), "rejected these credentials"),
-        (LISTENING, ClientSecurity(CLIENT, new_pair().public), "has the keys of another cluster, or cannot check keys"),
+        (
+            LISTENING,
+            ClientSecurity(CLIENT, new_pair().public),
+            "uses another cluster's credentials, or cannot authenticate",
+        ),
         (None, KNOWN, "has authentication disabled: connect without credentials"),
     ],
 )

@@ -77,7 +77,7 @@ def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, m
     waiting.join(10)
     assert not waiting.is_alive()
     assert caplog.messages == [
-        "tcp://late.test:7101 is no address of this machine yet (Name or service not known): waits until it is; "
+        "tcp://late.test:7101 is not a local address yet (Name or service not known): waiting for it; "
         "if this address is forwarded to the node, set a local listen address under `bind`"
     ]
 
@@ -87,7 +87,9 @@ def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
         connection = socket.create_connection(server.getsockname())
         address = f"tcp://127.0.0.1:{connection.getsockname()[1]}"
         monkeypatch.setattr(listening, "PATIENCE_SECONDS", 0.2)
-        with pytest.raises(PortInUse, match=f"json address {address} is in use by an outgoing connection: take a port"):
+        with pytest.raises(
+            PortInUse, match=f"json address {address} is in use by an outgoing connection: choose a port"
+        ):
             TcpPort(address)
         monkeypatch.setattr(listening, "PATIENCE_SECONDS", 20)
         # A reset frees the port immediately.

@@ -34,7 +34,7 @@ def test_credentials_can_be_created_listed_rotated_and_removed(tmp_path):
     assert run("auth", "remove", directory, "web").exit_code == 0
     assert run("auth", "list", directory).stdout.splitlines()[1:][0].startswith("admin\tadmin\t")
     refused = run("auth", "remove", directory, "web")
-    assert (refused.exit_code, refused.stderr) == (2, f"zraft-cli: {directory / 'clients'}: there is no web\n")
+    assert (refused.exit_code, refused.stderr) == (2, f"zraft-cli: {directory / 'clients'}: no client named web\n")
 
 
 def test_no_command_prints_a_secret(tmp_path):

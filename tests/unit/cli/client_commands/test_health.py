@@ -121,7 +121,7 @@ def test_different_access_lists_are_reported(three):
     assert (result.exit_code, result.stdout) == (1, words)
 
 
-@pytest.mark.parametrize("why", ["requires authentication", "cannot be looked up: Name or service not known"])
+@pytest.mark.parametrize("why", ["requires authentication", "cannot be resolved: Name or service not known"])
 def test_the_connection_error_is_shown_if_no_node_responds(three, why):
     three.reports[:] = [silent(1), silent(2)]
     for report_ in three.reports:

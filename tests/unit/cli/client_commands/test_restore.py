@@ -191,7 +191,7 @@ def test_inspect_reads_a_pipe(backup):
         (("--cluster", "n1"), "expected a value like n1="),
         (("--cluster", "n1=tcp://a:1"), "expected a value like n1="),
         (("--cluster", "n1=tcp://a:1,a:b"), "expected an address like"),
-        (("--cluster", "n1=tcp://*:1,tcp://a:2"), "`*` is no address that others can reach"),
+        (("--cluster", "n1=tcp://*:1,tcp://a:2"), "`*` is a wildcard and cannot be advertised"),
         (("--cluster", "n 1=tcp://a:1,tcp://a:2"), "expected a node id"),
     ],
 )
