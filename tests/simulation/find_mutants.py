@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import yaml
 
-from zraft.sim.mutants import MUTANTS
+from zraft.sim.mutants import MUTANTS, OPTIONAL
 from zraft.sim.options import Options, draw_options, nodes_of
 from zraft.sim.runner import Plan, run
 
@@ -46,7 +46,11 @@ def recorded_seeds() -> dict[str, Found]:
 
 def try_seed(name: str, recorded: Found) -> str:
     """Run a mutant with this seed, and return the violated invariant or ""."""
-    return run(Plan(recorded.seed, faults_ms=recorded.seconds * 1000, mutant=name), time.monotonic).invariant
+    result = run(Plan(recorded.seed, faults_ms=recorded.seconds * 1000, mutant=name), time.monotonic)
+    # A mutant that no longer fits the code that it patches crashes its actor, which would pass for a detection.
+    if any(error in result.what for error in ("AttributeError", "NameError", "TypeError")):
+        raise RuntimeError(f"the mutant {name} is out of date: {result.what}")
+    return result.invariant
 
 
 @cache
@@ -74,7 +78,8 @@ def likely_seeds(name: str, recorded: Found) -> Iterator[int]:
 
     wanted, useful = kind(recorded.seed), Counter(other.seed for other in recorded_seeds().values())
     costs = {seed: cost(options_of(seed, recorded.seconds)) for seed in range(SEEDS)}
-    seeds = [seed for seed in costs if all(getattr(options_of(seed, recorded.seconds), n) for n in MUTANTS[name].needs)]
+    needs = [need for need in MUTANTS[name].needs if need in OPTIONAL]
+    seeds = [seed for seed in costs if all(getattr(options_of(seed, recorded.seconds), n) for n in needs)]
     alike = sorted((seed for seed in seeds if kind(seed) == wanted), key=lambda seed: costs[seed])
     others = [seed for seed in seeds if kind(seed) != wanted and (costs[seed] < MAX_COST or useful[seed])]
     others.sort(key=lambda seed: (-useful[seed], seed))

@@ -26,7 +26,7 @@ fence-of-anybody: {seed: 1159, seconds: 10, invariant: no write with an older to
 first-election-by-majority: {seed: 2126, seconds: 10, invariant: no unexpected node exit}
 former-life-acks: {seed: 2994, seconds: 10, invariant: a leader counts what is durable}
 ignores-the-level: {seed: 20, seconds: 10, invariant: applied once}
-index-outlives-state: {seed: 8, seconds: 10, invariant: no unexpected actor crash}
+index-outlives-state: {seed: 119, seconds: 10, invariant: no unexpected actor crash}
 item-goes-with-its-worker: {seed: 1159, seconds: 10, invariant: no queue item is lost}
 join-running-round: {seed: 0, seconds: 10, invariant: a read sees what was committed}
 joiner-votes: {seed: 23, seconds: 10, invariant: a wiped node does not participate}

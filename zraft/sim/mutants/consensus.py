@@ -285,25 +285,25 @@ def _expiry_by_use(patch: Any) -> None:
 @mutant("index-outlives-state", "state-and-index-move-together")
 def _index_outlives_state(patch: Any) -> None:
     """Keeps the applied index when an applier restart loses the state."""
-    reached: dict[str, int] = {}
+    reached: dict[object, int] = {}
     original = Applier.end_batch
 
     def on_recover(self: Applier, sender: str, message: Any) -> None:
         self.reads.forget()
-        reached_index = max(self.machine.last_applied, reached.get(_process_of(self), 0))
+        reached_index = max(self.machine.last_applied, reached.get(_slot_of(self), 0))
         self.context.send(sender, Applied(reached_index, self.machine.log_time_ms, True))
 
     def end_batch(self: Applier) -> None:
         original(self)
-        reached[_process_of(self)] = self.machine.last_applied
+        reached[_slot_of(self)] = self.machine.last_applied
 
     patch(Applier, "on_recover", on_recover)
     patch(Applier, "end_batch", end_batch)
 
 
-def _process_of(actor: Any) -> str:
-    seed: str = actor.context._process.seed
-    return seed
+def _slot_of(actor: Any) -> object:
+    """Return the actor's slot, which outlives the actor but not its process."""
+    return actor.context._slot
 
 
 @mutant("skips-a-command", "state-and-index-move-together")
