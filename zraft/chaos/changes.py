@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from zraft.chaos.verdict import CheckResult, Final, Holds
-from zraft.checker.accounts import why_wrong
+from zraft.checker.accounts import balance_error
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
 from zraft.errors import ZraftError
@@ -76,7 +76,7 @@ def _first_violation(changes: Sequence[Change], accounts: Sequence[str]) -> str:
     names = {account.encode() for account in accounts}
     revision = 0
     for change in changes:
-        if change.revision > revision and (why := why_wrong(balances.values())):
+        if change.revision > revision and (why := balance_error(balances.values())):
             return f"after revision {revision} {why}"
         if change.revision < revision:
             return f"revision {change.revision} was delivered after {revision}"
@@ -89,4 +89,4 @@ def _first_violation(changes: Sequence[Change], accounts: Sequence[str]) -> str:
             balances[change.key] = change.value
         else:
             balances.pop(change.key, None)
-    return why_wrong(balances.values())
+    return balance_error(balances.values())

@@ -7,7 +7,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from zraft.chaos.schedule import MIN_KILLS
-from zraft.checker.accounts import why_wrong
+from zraft.checker.accounts import balance_error
 from zraft.checker.history import Operation
 from zraft.checker.linearizability import Report, Verdict
 
@@ -109,7 +109,7 @@ def sum_holds(operations: Iterable[Operation], accounts: str) -> CheckResult:
             moved += operation.result is True
             continue
         reads += 1
-        if why := why_wrong(str(operation.result or "").split()):
+        if why := balance_error(str(operation.result or "").split()):
             return CheckResult("transfers", Holds.NO, f"{why}  {operation}")
     if not reads:
         return CheckResult(

@@ -25,7 +25,7 @@ def draw_balances(rng: Random, count: int, before: str | None) -> str:
     return " ".join(map(str, balances))
 
 
-def why_wrong(balances: Iterable[str | bytes]) -> str:
+def balance_error(balances: Iterable[str | bytes]) -> str:
     """Return an error message if the balances do not add up to TOTAL, and "" otherwise."""
     amounts = [int(balance) for balance in balances]
     if not amounts or sum(amounts) == TOTAL:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from zraft import txn
-from zraft.checker.accounts import why_wrong
+from zraft.checker.accounts import balance_error
 from zraft.client.requests import Request, query
 from zraft.client.txn import read, transaction
 from zraft.sim.violation import Violation
@@ -68,6 +68,6 @@ def _puts(before: str | None, after: str) -> list[txn.Operation]:
 def _balances(entries: Iterable[Any]) -> str | None:
     """Return the values of all accounts, and check their sum."""
     balances = [entry[1].decode() for entry in entries]
-    if why := why_wrong(balances):
+    if why := balance_error(balances):
         raise Violation("the sum of all accounts stays the same", why)
     return " ".join(balances) or None

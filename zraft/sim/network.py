@@ -35,7 +35,7 @@ class Network:
         self.loss = options.loss
         self.duplication = options.duplication
         self.long_delay = options.long_delay
-        self._bulk_bytes_per_second = options.bulky_bytes_a_second
+        self._bulk_bytes_per_second = options.bulk_bytes_per_second
         self._keeps_order = options.large_bytes > 0  # fragments share one connection, so they arrive in order
         self._free_us: dict[tuple[str, str], int] = {}  # pair -> when the link has carried all the bulky frames so far
         self._queued: list[list[tuple[str, bytes]]] = []  # frames on throttled links; each is emptied on arrival

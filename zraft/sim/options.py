@@ -132,7 +132,7 @@ class Options(NamedTuple):
     # the network between nodes
     delay_us: tuple[int, int] = (50, 1_000)
     long_delay: float = 0.0  # probability that a frame takes up to 100 times as long
-    bulky_bytes_a_second: int = 0  # bandwidth for entries and snapshots during the faults; 0 is unlimited
+    bulk_bytes_per_second: int = 0  # bandwidth for entries and snapshots during the faults; 0 is unlimited
     large_bytes: int = 0  # larger peer messages are fragmented; 0 keeps the production threshold
     loss: float = 0.0
     duplication: float = 0.0
@@ -195,7 +195,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         lease_holders=rng_for("leases").choice([0, 0, 0, 2]),
         programs=rng_for("programs").choice([0, 0, 0, 0, 3]),
         former_ms=rng_for("former").choice([0, 0, 0, 0, 500]),
-        bulky_bytes_a_second=bandwidth.choice([2_000, 10_000, 50_000]) if bandwidth.random() < 0.15 else 0,
+        bulk_bytes_per_second=bandwidth.choice([2_000, 10_000, 50_000]) if bandwidth.random() < 0.15 else 0,
         large_bytes=rng_for("parts").choice([0, 0, 0, 0, 0, 0, 0, 0, 50, 200]),
     )
     if faults == LATE:

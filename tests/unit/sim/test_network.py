@@ -68,7 +68,7 @@ def test_a_link_lags_in_one_direction():
 
 
 def test_bandwidth_limit_applies_only_to_bulk_frames():
-    link = Arrivals(bulky_bytes_a_second=1_000)
+    link = Arrivals(bulk_bytes_per_second=1_000)
     bulky = [packed(b"x" * 500), packed(b"y" * 500)]
     for frame in bulky:
         link.network.send_peer("n1", "n2", frame, bulky=True)
@@ -79,7 +79,7 @@ def test_bandwidth_limit_applies_only_to_bulk_frames():
 
 
 def test_throttled_frames_arrive_exactly_once_after_healing():
-    link = Arrivals(bulky_bytes_a_second=100)
+    link = Arrivals(bulk_bytes_per_second=100)
     bulky = [packed(b"x" * 500), packed(b"y" * 500)]
     for frame in bulky:
         link.network.send_peer("n1", "n2", frame, bulky=True)
