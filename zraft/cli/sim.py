@@ -30,9 +30,17 @@ EFFECTS = (
 
 
 @click.command(cls=Command, context_settings=SETTINGS)
-@click.option("--seed", type=int, help="Run one seed, and show the events that lead to any invariant violation.")
+@click.option(
+    "--seed", type=int, metavar="N", help="Run one seed, and show the events that lead to any invariant violation."
+)
 @click.option("--seeds", metavar="A:B", help="Run the seeds A to B-1 on all CPUs.")
-@click.option("--nodes", type=click.IntRange(1, 9), default=None, help="Number of nodes. Default: chosen by the seed.")
+@click.option(
+    "--nodes",
+    type=click.IntRange(1, 9),
+    default=None,
+    metavar="N",
+    help="Number of nodes. Default: chosen by the seed.",
+)
 @click.option(
     "--seconds", type=Number(0), default=60.0, show_default=True, help="Virtual seconds of faults, before recovery."
 )
@@ -54,7 +62,11 @@ EFFECTS = (
     help="naive: replication without Raft loses a write. histories: repeated bootstraps, restores and forced clusters.",
 )
 @click.option(
-    "--lines", default=SHOWN_LINES, show_default=True, help="Transcript lines shown on a violation; 0 for all."
+    "--lines",
+    default=SHOWN_LINES,
+    show_default=True,
+    metavar="N",
+    help="Transcript lines shown on a violation; 0 for all.",
 )
 @click.option("--transcript", is_flag=True, help="Show the transcript even without a violation.")
 @version_option(PROGRAM)

@@ -46,7 +46,12 @@ def init_command(session: Session, directory: Path) -> None:
 @auth_group.command("add")
 @DIRECTORY
 @click.argument("name")
-@click.option("--role", type=click.Choice(ROLES), required=True, help="Each role includes the previous ones.")
+@click.option(
+    "--role",
+    type=click.Choice(ROLES),
+    required=True,
+    help="Access level; write includes read, and admin includes write.",
+)
 @click.pass_obj
 def add_command(session: Session, directory: Path, name: str, role: str) -> None:
     """Create credentials for the client NAME. Prints the path of the new file.

@@ -260,7 +260,7 @@ NO_RESPONSE = "is not responding"
 def describe_error(report: Mapping[str, Any]) -> str:
     """Describe the `error` in a node's status, as a phrase that follows the node's name."""
     _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
-    return NO_RESPONSE if why in ("", "cannot be reached", "does not answer") else why
+    return NO_RESPONSE if why in ("", "cannot be reached", "does not respond") else why
 
 
 def require_response(status: Sequence[Mapping[str, Any]]) -> None:
