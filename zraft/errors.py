@@ -45,10 +45,10 @@ class Compacted(ZraftError):
     """
 
     def __init__(self, since: int, cluster: str = "") -> None:
-        what = f"changes up to revision {since} are forgotten"
+        what = f"changes up to revision {since} have been compacted"
         if cluster:
-            what = f"the cluster that was watched is gone, and cluster {cluster} is in its place"
-        super().__init__(f"{what}: read the keys anew, and watch from there")
+            what = f"the watched cluster was replaced by cluster {cluster}"
+        super().__init__(f"{what}: read the keys again and watch from that revision")
         self.since = since
         self.cluster = cluster
 
@@ -64,7 +64,7 @@ class RevisionCompacted(Compacted):
     """
 
     def __init__(self, since: int) -> None:
-        ZraftError.__init__(self, f"revisions before {since} are forgotten: ask for revision {since} or a later one")
+        ZraftError.__init__(self, f"revisions before {since} have been compacted: use revision {since} or later")
         self.since = since
         self.cluster = ""
 
@@ -80,7 +80,7 @@ class FutureRevision(Compacted, InvalidRequest):
     """
 
     def __init__(self, since: int) -> None:
-        ZraftError.__init__(self, f"there is no such revision yet: the newest is {since}")
+        ZraftError.__init__(self, f"the revision is in the future: the current revision is {since}")
         self.since = since
         self.cluster = ""
 

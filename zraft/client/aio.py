@@ -279,7 +279,7 @@ class AsyncClient:
             if runner.loop is loop:
                 return runner
             which = "a closed" if runner.loop.is_closed() else "another"
-            raise InvalidRequest(f"this AsyncClient belongs to {which} event loop: make one in each loop")
+            raise InvalidRequest(f"this AsyncClient belongs to {which} event loop: create one client per loop")
         if self._finalizer is not None:
             self._finalizer.detach()
         self._runner = EventLoopRunner(ClientCore(self._endpoints, random.Random()), loop, Sockets(self._credentials))
@@ -423,8 +423,8 @@ class AsyncWatch:
                 response.set_result(instead.result())
 
         loop = asyncio.get_running_loop()
-        question = self._position.question(at_once=True)
-        self._running(loop).begin(question, loop.time() + PROGRESS_SECONDS).add_done_callback(on_done)
+        request = self._position.question(at_once=True)
+        self._running(loop).begin(request, loop.time() + PROGRESS_SECONDS).add_done_callback(on_done)
 
     async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
         loop, position = asyncio.get_running_loop(), self._position
@@ -443,7 +443,7 @@ class AsyncWatch:
             self._response = None
             batch, error = response.result()
             if isinstance(error, Unsupported):
-                position.take_refusal(error)
+                position.fall_back(error)
             elif error is not None:
                 try:
                     raise error
@@ -462,9 +462,9 @@ class AsyncWatch:
             response.set_result((None, Closed("this watch is closed")))
 
     def _request_changes(self) -> asyncio.Future[Response]:
-        question, loop = self._position.question(), asyncio.get_running_loop()
+        request, loop = self._position.question(), asyncio.get_running_loop()
         try:
-            return self._running(loop).begin(question)
+            return self._running(loop).begin(request)
         except ZraftError as error:
             response: asyncio.Future[Response] = loop.create_future()
             response.set_result((None, error))

@@ -140,7 +140,7 @@ async def until_committed(
                     raise
             except Unavailable as error:
                 if is_retry:
-                    reason = f"transact: others changed the same keys each time, until: {error}; nothing was written"
+                    reason = f"transact: gave up after conflicts with other writers ({error}); nothing was written"
                     raise type(error)(reason) from error
                 raise
             is_retry = True

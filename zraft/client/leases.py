@@ -222,7 +222,7 @@ class HeldLease:
 
     def _check_process(self) -> None:
         if self._pid != os.getpid():
-            raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the process that this one was forked from")
+            raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the parent process")
 
     def __repr__(self) -> str:
         return f"<lease {self.id}, {'lost' if self.lost else 'held'}>"
@@ -235,7 +235,7 @@ LeaseId = int | HeldLease | LeaseState
 def lease_id(lease: LeaseId) -> int:
     found = getattr(lease, "id", lease)
     if not isinstance(found, int):
-        raise TypeError(f"a lease is an int or a lease object, not {type(lease).__name__}")
+        raise TypeError(f"a lease must be an int or a lease object, not {type(lease).__name__}")
     return found
 
 

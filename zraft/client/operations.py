@@ -159,7 +159,7 @@ class Operations:
             The values in the order of `keys`, with None for each key that does not exist.
         """
         if isinstance(keys, str | bytes):
-            raise TypeError("get_many: expected a list of keys, not one")
+            raise TypeError("get_many: expected a list of keys, not a single key")
         values: list[bytes | None] = yield [requests.get_value(key) for key in keys]
         return values
 
@@ -580,7 +580,7 @@ class Operations:
             InvalidRequest: A new node cannot join, or another change is in progress.
         """
         if isinstance(voters, str):
-            raise TypeError("set_members: expected a list of node ids, not one")
+            raise TypeError("set_members: expected a list of node ids, not a single id")
         nodes = nodes or {}
         request = requests.set_members(voters, nodes)
         return (yield from _change_members(request, {node: given["client"] for node, given in nodes.items()}))

@@ -92,7 +92,7 @@ def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = 
     """Return the error for an abandoned request. `closed` means that the caller closed the client."""
     has_effect = request.kind not in KINDS_WITHOUT_EFFECT
     if has_effect and may_be_applied:
-        return OutcomeUnknown(f"{request.name}: {reason}; it may have been applied, now or later")
+        return OutcomeUnknown(f"{request.name}: {reason}; it may have been applied, or may still be")
     text = f"{request.name}: {reason}" + "; it was surely not applied" * has_effect
     return Closed(text) if closed else Unavailable(text)
 
@@ -104,11 +104,11 @@ def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
     if code == ResultCode.FUTURE:
         return FutureRevision(value)
     if code == ResultCode.KEY_UNKNOWN:
-        return KeyNotFound(f"{request.name}: key {value!r} is absent, so its value or lease cannot stay as it is")
+        return KeyNotFound(f"{request.name}: key {value!r} does not exist, so its value or lease cannot be kept")
     if code == ResultCode.LEASE_UNKNOWN:
         return LeaseNotFound(f"{request.name}: lease {value} has expired, was revoked or never existed")
     if code == ResultCode.LEASE_EXISTS:
-        return LeaseExists(f"{request.name}: lease {value} exists already: choose another id, or none")
+        return LeaseExists(f"{request.name}: lease {value} already exists: choose another id, or omit it")
     return None
 
 
@@ -144,7 +144,7 @@ def _checked(what: str, data: Data, limit_bytes: int) -> bytes:
         except UnicodeEncodeError as error:
             raise InvalidRequest(f"{what}: not encodable as UTF-8 ({error.reason}); pass bytes instead") from None
     elif not isinstance(data, bytes):
-        raise TypeError(f"a {what} is bytes or str, not {type(data).__name__}")
+        raise TypeError(f"a {what} must be bytes or str, not {type(data).__name__}")
     if len(data) > limit_bytes:
         raise InvalidRequest(f"{what} has {len(data)} bytes; the limit is {limit_bytes}")
     return data
@@ -251,7 +251,7 @@ def status() -> Request:
 def _to_status(result: tuple[Any, ...]) -> dict[str, Any]:
     report = json.loads(result[1])
     if not isinstance(report, dict):
-        raise ValueError("a status that is no JSON object")
+        raise ValueError("the status is not a JSON object")
     return report
 
 
@@ -314,8 +314,8 @@ def check_new_member(node: str, client: str, report: Mapping[str, Any] | None) -
     """
     if report is None:
         raise InvalidRequest(
-            f"members: no node answers at {client}: start {node} there first (its configuration says `join: true`), "
-            "or mend the address; nothing was changed"
+            f"members: no node answers at {client}: start {node} there first (with `join: true` in its configuration), "
+            "or correct the address; nothing was changed"
         )
     if report.get("node") != node:
         raise InvalidRequest(f"members: the node at {client} is {report.get('node')}, not {node}; nothing was changed")
@@ -331,8 +331,8 @@ def _addresses(node: str, given: Mapping[str, str]) -> dict[str, str]:
         address = given.get(use, "")
         if not is_endpoint(address) or split_endpoint(address)[0] in EVERYWHERE:
             raise InvalidRequest(
-                f"{node}: expected tcp://host:port as its {use} address, where others reach it, got {given.get(use)!r} "
-                "(where it listens may differ: `bind` in the node's file)"
+                f"{node}: expected tcp://host:port as its advertised {use} address, got {given.get(use)!r} "
+                "(to listen on a different address, set `bind` in the node's configuration)"
             )
     return {"peer": given["peer"], "client": given["client"]}
 

@@ -114,5 +114,5 @@ def members_of(reports: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the members in the most authoritative report. Raises `Unavailable` if no report has any."""
     best = who_knows_best(reports)
     if best is None:
-        raise Unavailable("members: no node that answers knows the members")
+        raise Unavailable("members: no responding node knows the membership")
     return [dict(member) for member in best["members"]]

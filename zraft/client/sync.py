@@ -23,7 +23,7 @@ from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.requests import Change, Data, Request
 from zraft.client.survey import STATUS_SECONDS
-from zraft.client.thread import FOREVER_SECONDS, Answer, ClientThread, run_apart
+from zraft.client.thread import FOREVER_SECONDS, ClientThread, PendingResponse, run_apart
 from zraft.client.txn import Keys
 from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import THREADS, finish
@@ -369,7 +369,7 @@ class Watch:
         self._position = position
         self._serving = serving
         self._closed = False
-        self._response: Answer | None = self._request_changes()
+        self._response: PendingResponse | None = self._request_changes()
 
     @property
     def revision(self) -> int:
@@ -426,9 +426,9 @@ class Watch:
         """Make `next_batch` return soon even without changes, also if it is waiting in another thread."""
         # In this order: if the position advances in between, `response` has arrived and nothing is requested.
         response = self._response
-        question = self._position.question(at_once=True)
+        request = self._position.question(at_once=True)
         if response is not None:
-            response.race(question, time.monotonic() + LIVENESS_CHECK_SECONDS)
+            response.race(request, time.monotonic() + LIVENESS_CHECK_SECONDS)
 
     def _next(self, take: Callable[[], T | None], timeout: Duration) -> T | None:
         position = self._position
@@ -446,7 +446,7 @@ class Watch:
                 try:
                     position.take(response.take())
                 except Unsupported as error:
-                    position.take_refusal(error)
+                    position.fall_back(error)
                 self._response = self._request_changes()  # prefetch while the caller handles these changes
             elif left <= 0:
                 return None
@@ -458,12 +458,12 @@ class Watch:
         if self._response is not None:
             self._response.give_up()
 
-    def _request_changes(self) -> Answer:
-        question = self._position.question()
+    def _request_changes(self) -> PendingResponse:
+        request = self._position.question()
         try:
-            return self._serving().begin(question)
+            return self._serving().begin(request)
         except ZraftError as error:
-            response = Answer()
+            response = PendingResponse()
             response(None, error)
             return response
 

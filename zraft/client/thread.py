@@ -57,10 +57,10 @@ def _is_patched() -> bool:
     return _thread.start_new_thread.__module__ != "_thread" or select.select.__module__ != "select"
 
 
-class Answer:
+class PendingResponse:
     """A future for the response to one request. The client's thread completes it, and one caller waits for it."""
 
-    __slots__ = ("_arrived", "_call", "_error", "_thread", "_value", "is_there")
+    __slots__ = ("_arrived", "_call", "_error", "_thread", "_value", "is_done")
 
     def __init__(self, thread: ClientThread | None = None) -> None:
         self._thread = thread
@@ -69,32 +69,32 @@ class Answer:
         self._call: Call | None = None
         self._value: Any = None
         self._error: ZraftError | None = None
-        self.is_there = False
+        self.is_done = False
 
     def __call__(self, value: Any, error: ZraftError | None) -> None:
         self._value = value
         self._error = error
-        self.is_there = True
+        self.is_done = True
         self._arrived.release()
 
     def wait(self, seconds: float) -> bool:
-        if self.is_there:
+        if self.is_done:
             return True
         if not 0.0 <= seconds <= FOREVER_SECONDS:
             seconds = 0.0 if seconds < 0.0 else FOREVER_SECONDS
         if _is_patched():
             with suppress(AssertionError):  # raised in the greenlet of the event loop, which cannot sleep
                 return self._wait_among_greenlets(seconds)
-        return self._arrived.acquire(True, seconds) or self.is_there
+        return self._arrived.acquire(True, seconds) or self.is_done
 
     def _wait_among_greenlets(self, seconds: float) -> bool:
         # Lets the other greenlets run. A greenlet cannot be woken by another thread, so this one polls.
         started = time.monotonic()
         waited = 0.0
-        while not self.is_there and waited < seconds:
+        while not self.is_done and waited < seconds:
             time.sleep(min(max(waited / 8, 0.0002), 0.05, seconds - waited))
             waited = time.monotonic() - started
-        return self.is_there
+        return self.is_done
 
     def take(self) -> Any:
         self._call = None
@@ -109,7 +109,7 @@ class Answer:
         """Return whether the response can never arrive because its thread no longer serves this caller, as after a
         fork.
         """
-        return not self.is_there and self._thread is not None and self._thread.serving() is not self._thread
+        return not self.is_done and self._thread is not None and self._thread.serving() is not self._thread
 
     def give_up(self) -> None:
         """Cancel the request, and wake the caller that waits for the response."""
@@ -120,11 +120,11 @@ class Answer:
         """Send an equivalent request, and use its response if that arrives first."""
 
         def on_done(core: ClientCore, value: Any, error: ZraftError | None) -> None:
-            if error is None and not self.is_there and self._call is not None:
+            if error is None and not self.is_done and self._call is not None:
                 core.cancel(self._call)
                 self(value, None)
 
-        if self._thread is not None and not self.is_there and not self.is_lost():
+        if self._thread is not None and not self.is_done and not self.is_lost():
             self._thread.act(lambda core: core.submit(request, deadline, partial(on_done, core)))
 
     def submit(self, request: Request, deadline: float, endpoint: str | None, core: ClientCore) -> None:
@@ -133,11 +133,11 @@ class Answer:
 
     def withdraw(self, core: ClientCore) -> None:
         """Cancel the request in the core if it is still pending. Only the client's thread calls this."""
-        if not self.is_there:
+        if not self.is_done:
             if self._call is not None:
                 core.cancel(self._call)
                 self._call = None
-            self(None, Closed("the request was cancelled"))
+            self(None, Closed("the request was canceled"))
 
 
 class Wakeup:
@@ -252,17 +252,17 @@ class ClientThread:
         return self._pid != os.getpid() or self._state == _ENDED
 
     def ask(self, request: Request, deadline: float, endpoint: str | None = None) -> Any:
-        response = Answer()
+        response = PendingResponse()
         try:
             self.act(partial(response.submit, request, deadline, endpoint))
             return _result(response, request, deadline)
         finally:
-            if not response.is_there:
+            if not response.is_done:
                 self._actions.append(response.withdraw)
 
     def ask_all(self, all_requests: Sequence[Request], deadline: float) -> list[Any]:
         """Send several requests together and return their responses. Raises the first error."""
-        responses = [(Answer(), request) for request in all_requests]
+        responses = [(PendingResponse(), request) for request in all_requests]
 
         def submit(core: ClientCore) -> None:
             for response, request in responses:
@@ -272,16 +272,16 @@ class ClientThread:
             self.act(submit)
             return [_result(response, request, deadline) for response, request in responses]
         finally:
-            self._actions.extend([response.withdraw for response, _ in responses if not response.is_there])
+            self._actions.extend([response.withdraw for response, _ in responses if not response.is_done])
 
-    def begin(self, request: Request) -> Answer:
-        response = Answer(self)
+    def begin(self, request: Request) -> PendingResponse:
+        response = PendingResponse(self)
         self.act(partial(response.submit, request, inf, None))
         return response
 
     def survey(self, deadline: float, all_members: bool) -> list[dict[str, Any]]:
         """Ask the nodes for their status. See `StatusSurvey`."""
-        response = Answer()
+        response = PendingResponse()
         self.act(lambda core: StatusSurvey(core, deadline, all_members, lambda reports: response(reports, None)))
         reports: list[dict[str, Any]] = _result(response, requests.status(), deadline)
         return reports
@@ -378,10 +378,10 @@ class ClientThread:
             action(self._core)
 
 
-def _result(response: Answer, request: Request, deadline: float) -> Any:
+def _result(response: PendingResponse, request: Request, deadline: float) -> Any:
     if response.wait(deadline - time.monotonic()) or response.wait(GRACE_SECONDS):
         return response.take()
-    raise failure(request, "no answer in time, not even from the client's own thread", True)
+    raise failure(request, "timed out; the client's background thread is not responding", True)
 
 
 def _nothing(*_: object) -> None:

@@ -32,9 +32,7 @@ class Comparison:
         self.condition = condition
 
     def __bool__(self) -> bool:
-        raise TypeError(
-            "a comparison is for the nodes to decide: put several into a list, without `and`, `or` and `in`"
-        )
+        raise TypeError("a comparison has no truth value: combine comparisons in a list, not with `and`, `or` or `in`")
 
     def __repr__(self) -> str:
         field, operator, operand = self.condition
@@ -78,13 +76,13 @@ class Attribute(Generic[T]):
     def _compare(self, operator: int, operand: T) -> Comparison:
         converted = self._convert(operand)
         if isinstance(converted, int) and not MIN_SIGNED <= converted <= MAX_INTEGER:  # no frame can carry it
-            raise InvalidRequest(f"numbers are compared with an int from {MIN_SIGNED} to {MAX_INTEGER}")
+            raise InvalidRequest(f"a numeric attribute must be compared with an int from {MIN_SIGNED} to {MAX_INTEGER}")
         return Comparison(self._keys, operations.Condition(self.field, int(operator), converted))
 
 
 def _integer(number: int) -> int:
     if type(number) is not int:
-        raise TypeError(f"revisions, versions and counts are compared with an int, not {type(number).__name__}")
+        raise TypeError(f"revisions, versions and counts must be compared with an int, not {type(number).__name__}")
     return number
 
 
@@ -349,7 +347,7 @@ def read(
     if limit not in (None, inf) and not isinstance(limit, int):
         raise InvalidRequest(f"range: `limit` must be an int or None, not {type(limit).__name__}")
     if isinstance(limit, int) and limit > MAX_INTEGER:
-        raise InvalidRequest(f"range: `limit` is at most {MAX_INTEGER}")
+        raise InvalidRequest(f"range: `limit` must be at most {MAX_INTEGER}")
     comparisons = list(where)
     if any(getattr(comparison, "keys", None) is not entry for comparison in comparisons):
         raise InvalidRequest("range: `where` takes comparisons of `zraft.txn.entry`, such as `entry.version > 1`")

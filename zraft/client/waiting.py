@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
-from zraft.client.thread import Answer
+from zraft.client.thread import PendingResponse
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ class _ThreadSignal:
     """Unlike `threading.Event`, it is safe in signal handlers and between greenlets and native threads."""
 
     def __init__(self) -> None:
-        self._answer = Answer()
+        self._answer = PendingResponse()
 
     def set(self) -> None:
         with suppress(RuntimeError):  # already set

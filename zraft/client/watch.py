@@ -36,8 +36,8 @@ class WatchPosition:
     def question(self, at_once: bool = False) -> Request:
         """Build the next request. With `at_once`, the node responds immediately even if nothing has changed."""
         details = None if self._uses_basic_query else self._details
-        question = watch(self._asked_from, self._keys.start, self._keys.end, self._origin, details)
-        return question._replace(kind=READ) if at_once else question
+        request = watch(self._asked_from, self._keys.start, self._keys.end, self._origin, details)
+        return request._replace(kind=READ) if at_once else request
 
     def take(self, batch: ChangeBatch) -> None:
         changes = deque((*self._changes, *batch.changes))
@@ -47,7 +47,7 @@ class WatchPosition:
             self.revision = batch.revision
             self._uses_basic_query = False  # the nodes may have been upgraded
 
-    def take_refusal(self, error: Unsupported) -> None:
+    def fall_back(self, error: Unsupported) -> None:
         """Fall back to the basic query for an older node. Raise `error` if that query cannot serve this watch."""
         if self._uses_basic_query or self._details != Details():
             raise error

@@ -1,4 +1,4 @@
-"""Takes batches apart, for doubles of nodes that are scripted by the single command."""
+"""Splits batches, for fake nodes that handle one command at a time."""
 
 from zraft.client.protocol.outbox import split_request_id
 from zraft.statemachine.codec import Op, decode_command, pack_command
@@ -6,7 +6,7 @@ from zraft.wire import RequestKind
 
 
 def single_id(request_id):
-    """What stands in a frame for a call alone."""
+    """Return the wire id of an unbatched call."""
     wire_id = request_id << 10
     assert split_request_id(wire_id) == (request_id, 1)
     return wire_id
@@ -18,7 +18,7 @@ def count_commands(items):
 
 
 def singles(items):
-    """The requests as if each write had been sent alone: a client takes the answers to them, too."""
+    """Yield the requests as if each write had been sent alone. The client accepts individual responses too."""
     for wire_id, kind, body in items:
         first_id, count = split_request_id(wire_id)
         if kind != RequestKind.WRITE or count == 1:

@@ -1,4 +1,4 @@
-"""A node as clients see it: a ROUTER in a thread that keeps a dict. Scripted to misbehave."""
+"""A fake node for client tests: a ROUTER thread in front of a real state machine, with scriptable faults."""
 
 import json
 import threading
@@ -13,7 +13,7 @@ from zraft.wire import ReplyStatus, RequestKind, Statement, cluster_text, pack_r
 
 
 class Store:
-    """What the nodes of one cluster share: the real state machine, at this feature level."""
+    """The state machine that the fake nodes of one cluster share, at the given feature level."""
 
     def __init__(self, level=2, cluster_id=7):
         self.level = level
@@ -46,9 +46,15 @@ class Store:
 
 
 class FakeNode:
-    """Serves one `Store` on a port of its own. `intercept(item)` may answer an item first: (status, body), or drop it
-    by returning `FakeNode.DROP`; None: serve it. `members`: the endpoints that it tells; `asked`: how often it was
-    asked for these, which is no item, nor is what has to do with its cluster. `frames`: those with items."""
+    """Serves a `Store` on its own port.
+
+    Attributes:
+        intercept: Called with each request. It returns (status, body) to override the response, `DROP` to drop the
+            request, or None to serve it.
+        members: The endpoints returned for discovery requests, which are counted in `asked`.
+        items: The requests received, except those for discovery and cluster checks.
+        frames: The number of frames that contained such items.
+    """
 
     DROP = (-1, b"")
 
@@ -132,7 +138,7 @@ class FakeNode:
         if kind == RequestKind.COMMAND:
             return request_id, ReplyStatus.OK, self.store.write(body)
         if kind in (RequestKind.READ, RequestKind.READ_HERE, RequestKind.WATCH):
-            time.sleep(0.002 * (kind == RequestKind.WATCH))  # an answer without changes may come at any time
+            time.sleep(0.002 * (kind == RequestKind.WATCH))  # a node may send an empty batch at any time
             return request_id, ReplyStatus.OK, self.store.read(body)
         if kind == RequestKind.STATUS:
             report = {"node": self.name, "role": "leader", "term": 1}

@@ -1,4 +1,4 @@
-"""Drives a `ClientCore` by hand: the clock stands where a test puts it, each copy is answered as the test says."""
+"""Drives a `ClientCore` with a virtual clock and scripted responses."""
 
 import json
 import random
@@ -16,8 +16,8 @@ A, B, C = (f"tcp://127.0.0.1:{port}" for port in (7101, 7102, 7103))
 NOT_LEADER, BUSY, UNKNOWN = ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.UNKNOWN
 
 
-class Copy(NamedTuple):
-    """A request as a node received it. `cluster`: the one that its frame is for; 0: whichever the node belongs to."""
+class SentAttempt(NamedTuple):
+    """One attempt as a node received it. `cluster` is the id in its frame, or 0 if the frame has none."""
 
     endpoint: str
     id: int
@@ -35,7 +35,7 @@ class Copy(NamedTuple):
 
 
 class Outcome:
-    """What became of one submitted request."""
+    """Records the result of one submitted request."""
 
     def __init__(self):
         self.times = 0
@@ -54,13 +54,16 @@ def ok(*values):
 
 
 class Script:
-    """A core with endpoints A, B and C, and what it sent. `down`: endpoints that ZeroMQ has no connection to.
+    """A core with the endpoints A, B and C, and a record of what it has sent.
 
-    `members`: what each endpoint answers at once when it is asked for the members' endpoints; one that is not there
-    knows of none; `members_answer`: what all answer instead; `held`, where it is a list: questions (endpoint, request
-    id) that are not answered at once. `asked`: those that were asked so.
-    `cluster_at`: the cluster of each endpoint, as it says at once when it is asked; 0: it cannot say, None: it does not
-    answer. `spare`: endpoints whose connection was closed as soon as all had said that, which are not in `dropped`.
+    Attributes:
+        down: The endpoints to which sends fail.
+        members: Each endpoint's response to discovery requests, empty by default.
+        members_answer: A (status, body) pair that overrides `members` for all endpoints.
+        held: If this is a list, it collects discovery requests as (endpoint, id), and no response is sent.
+        asked: The endpoints that received discovery requests.
+        cluster_at: The cluster id that each endpoint reports. 0 means unknown, and None means no response.
+        spare: The endpoints closed right after a cluster check. They are not listed in `dropped`.
     """
 
     def __init__(self, *endpoints):
@@ -91,29 +94,29 @@ class Script:
         return self.submit(requests.get_value(b"k"), timeout)
 
     def sent(self, after=0.0):
-        """Let time pass, as often as the core asks for; return the copies that went out. Pings are only counted."""
+        """Advance the clock, running the core's timers, and return the attempts sent. Pings are only counted."""
         end = self.now + after
-        copies = self._turn()
+        attempts = self._turn()
         while (wakeup := self.core.next_wakeup(self.now)) is not None and wakeup <= end:
-            assert wakeup > self.now, "a core that asks to be woken for what it does not do then spins"
+            assert wakeup > self.now, "a wakeup that is already due would make the runner spin"
             self.now = wakeup
-            copies += self._turn()
+            attempts += self._turn()
         self.now = max(self.now, end)
-        return copies
+        return attempts
 
-    def next_copy(self, within=0.5):
-        """The one copy that is sent next; time passes until then and no further."""
+    def next_attempt(self, within=0.5):
+        """Advance the clock until exactly one attempt is sent, and return it."""
         end = self.now + within
-        while not (copies := self.sent()):
+        while not (attempts := self.sent()):
             assert self.now < end, "nothing was sent"
             self.now += 0.001
-        (copy,) = copies
-        return copy
+        (attempt,) = attempts
+        return attempt
 
     def _turn(self):
         self.core.tick(self.now)
         self.dropped += self.core.dropped_endpoints()
-        copies = []
+        attempts = []
         for outgoing in self.core.frames_to_send(self.now):
             items = unpack_requests(outgoing.frame)
             if outgoing.endpoint in self.down:
@@ -134,8 +137,8 @@ class Script:
                 if kind == RequestKind.PING:
                     self.pings += 1
                 else:
-                    copies.append(Copy(outgoing.endpoint, request_id, kind, body, cluster))
-        return copies
+                    attempts.append(SentAttempt(outgoing.endpoint, request_id, kind, body, cluster))
+        return attempts
 
     def _answer_cluster(self, endpoint, request_id):
         cluster = self.cluster_at.get(endpoint, CLUSTER)
@@ -157,44 +160,43 @@ class Script:
         frame = pack_replies(self.life.setdefault(endpoint, 9), [(request_id, int(answer[0]), answer[1])])
         self.core.on_frame(endpoint, frame, self.now)
 
-    def reply(self, copy, status=ReplyStatus.OK, body=b""):
-        self.reply_all([(copy, status, body)])
+    def reply(self, attempt, status=ReplyStatus.OK, body=b""):
+        self.reply_all([(attempt, status, body)])
 
     def reply_all(self, answers):
-        """All in one frame; the copies are of one endpoint."""
+        """Deliver several responses from one endpoint in a single frame."""
         endpoint = answers[0][0].endpoint
-        items = [(copy.id, int(status), body) for copy, status, body in answers]
+        items = [(attempt.id, int(status), body) for attempt, status, body in answers]
         self.core.on_frame(endpoint, pack_replies(self.life.setdefault(endpoint, 9), items), self.now)
 
     def sign_of_life(self, endpoint):
-        """The answer to something that was sent after all copies that the node has."""
+        """Deliver a response whose request id is higher than that of every pending attempt."""
         later = self.core._outbox.new_request_id()
         self.core.on_frame(endpoint, pack_replies(self.life[endpoint], [(later << 10, 0, b"")]), self.now)
 
     def elect(self, endpoint):
-        """The leader so far is silent. When it is passed over, and small questions go around, the node at `endpoint`
-        answers that it leads now; returns what is sent then."""
+        """Keep the old leader silent until `endpoint` is probed and responds as leader. Return what is sent next."""
         for _ in range(40):
-            questions = self.sent(after=0.05)
-            for copy in questions:
-                assert (copy.kind, len(copy.body)) == (RequestKind.READ, 4), "nothing else is sent twice"
-                if copy.endpoint == endpoint:
-                    self.reply(copy, body=ok(None, 1))
+            probes = self.sent(after=0.05)
+            for attempt in probes:
+                assert (attempt.kind, len(attempt.body)) == (RequestKind.READ, 4), "nothing else is sent twice"
+                if attempt.endpoint == endpoint:
+                    self.reply(attempt, body=ok(None, 1))
                     return self.sent()
-                self.reply(copy, NOT_LEADER)
+                self.reply(attempt, NOT_LEADER)
         raise AssertionError(f"{endpoint} was not asked")
 
-    def open_session(self, copies):
-        """Answer the opening of a session, which must be all that was sent; return what is sent then."""
-        (opening,) = copies
+    def open_session(self, attempts):
+        """Respond to the request for a session, which must be the only one, and return what is sent next."""
+        (opening,) = attempts
         assert opening.command == (0, 0, 0, Op.OPEN_SESSION, ())
         self.reply(opening, body=ok(next(self.sessions)))
         return self.sent()
 
     def with_session(self):
-        """A core that has its session already, and knows A as the leader."""
+        """Open a session with A as the leader, and return this script."""
         outcome = self.set()
-        (copy,) = self.open_session(self.sent())
-        self.reply(copy, body=ok(1))
+        (attempt,) = self.open_session(self.sent())
+        self.reply(attempt, body=ok(1))
         assert outcome.value == 1
         return self

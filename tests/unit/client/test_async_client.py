@@ -36,7 +36,7 @@ async def test_every_method(node):
         assert await client.inject_fault(node.endpoint, {"op": "x"}) is None
 
 
-async def test_tasks_share_frames_and_no_thread_is_made(store, node):
+async def test_tasks_share_frames_and_no_thread_is_started(store, node):
     threads = threading.active_count()
     async with zraft.AsyncClient([node.endpoint]) as client:
         revisions = await asyncio.gather(*(client.set(f"{n}", "v") for n in range(2000)))
@@ -47,7 +47,7 @@ async def test_tasks_share_frames_and_no_thread_is_made(store, node):
     assert store.machine.session_count == 0
 
 
-async def test_each_answer_reaches_its_task_under_alternating_loads(node):
+async def test_each_response_reaches_its_task_under_varying_load(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
 
         async def work(number):
@@ -60,15 +60,15 @@ async def test_each_answer_reaches_its_task_under_alternating_loads(node):
         await asyncio.gather(*(work(number) for number in range(20)))
 
 
-async def test_answers_are_taken_when_they_come_and_not_when_the_timer_looks(node):
+async def test_responses_are_processed_on_arrival_without_waiting_for_a_timer(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         start = time.monotonic()
         for _ in range(100):
             await client.get("k")
-        assert time.monotonic() - start < 5.0  # the timer alone looks ten times a second
+        assert time.monotonic() - start < 5.0  # the timer alone fires only ten times a second
 
 
-async def test_a_cancelled_call_harms_no_other(node):
+async def test_canceling_a_call_does_not_affect_other_calls(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         await client.set("k", "v")
         held = node.intercept
@@ -109,7 +109,7 @@ async def test_deadlines(node):
         assert time.monotonic() - start < 0.9 and report["error"]
 
 
-async def test_closing_fails_what_waits_and_takes_no_more(node):
+async def test_close_fails_pending_and_later_calls(node):
     client = zraft.AsyncClient([node.endpoint], timeout=30.0)
     await client.set("k", "v")
     node.intercept = lambda item: FakeNode.DROP
@@ -126,12 +126,12 @@ async def test_closing_fails_what_waits_and_takes_no_more(node):
         await client.get("k")
 
 
-async def test_one_that_was_never_used_closes():
+async def test_an_unused_client_can_be_closed():
     async with zraft.AsyncClient():
         pass
 
 
-def test_one_that_is_dropped_unclosed_hangs_nothing(node):
+def test_an_unclosed_client_is_garbage_collected_without_hanging(node):
     async def use(endpoint, clients):
         clients.append(zraft.AsyncClient([endpoint]))
         await clients[0].set("k", "v")
@@ -169,8 +169,8 @@ async def _watch_until_closed(client):
     ],
     ids=["a call", "several at once", "a watch"],
 )
-async def test_an_error_lets_go_of_what_its_caller_had(node, ask):
-    """An item of a queue that nobody refers to goes to others. The garbage collector may come much later."""
+async def test_an_error_does_not_keep_local_variables_of_the_caller_alive(node, ask):
+    """An unreferenced queue item is released to other consumers, which must not wait for cycle collection."""
     held = []
 
     async def fail(client):
@@ -184,7 +184,7 @@ async def test_an_error_lets_go_of_what_its_caller_had(node, ask):
         async with zraft.AsyncClient([node.endpoint]) as client:
             with suppress(zraft.ZraftError):
                 await fail(client)
-            await asyncio.sleep(0)  # the event loop has the answer until its next turn
+            await asyncio.sleep(0)  # the event loop holds the response until its next iteration
             assert held[0]() is None
     finally:
         gc.enable()

@@ -1,4 +1,4 @@
-"""Leases: how the core keeps them alive, by the clock of the test; and what both clients offer."""
+"""Lease renewal in virtual time, and the lease methods of both clients."""
 
 import asyncio
 import threading
@@ -29,11 +29,11 @@ class Scene:
         self.lost_at.append(self.script.now - self.begin)
 
     def next_renewal(self):
-        """The next one, and when it is sent."""
-        copy = self.script.next_copy(within=20.0)
-        assert copy.kind == RequestKind.COMMAND
-        assert copy.command[3:] == (Op.RENEW, ((7,),))
-        return copy, round(self.script.now - self.begin, 1)
+        """Return the next renewal and the time at which it is sent."""
+        attempt = self.script.next_attempt(within=20.0)
+        assert attempt.kind == RequestKind.COMMAND
+        assert attempt.command[3:] == (Op.RENEW, ((7,),))
+        return attempt, round(self.script.now - self.begin, 1)
 
     def wait(self, seconds):
         return self.script.sent(after=seconds)
@@ -44,11 +44,11 @@ def scene():
     return Scene()
 
 
-def test_a_lease_is_renewed_three_times_within_its_time(scene):
+def test_a_lease_is_renewed_three_times_per_ttl(scene):
     for expected in (3.3, 6.7, 10.0, 13.3):
-        copy, at = scene.next_renewal()
+        attempt, at = scene.next_renewal()
         assert at == expected
-        scene.script.reply(copy, body=ok([10_000], 5))
+        scene.script.reply(attempt, body=ok([10_000], 5))
     assert scene.lost_at == []
 
 
@@ -63,36 +63,36 @@ def test_leases_are_renewed_in_the_order_in_which_they_were_granted():
 
 
 def test_leases_are_renewed_several_at_a_time():
-    """For each renewal the client looks at all its leases."""
+    """Every tick scans all leases, so ticks must be rare."""
     asked = []
     leases = KeptLeases(lambda request, deadline, on_done: asked.append(on_done) or SimpleNamespace(done=False))
     for number in range(1, 301):
         leases.add(KeptLease(number, 10.0, 10.0 + number / 100, lambda: None))
-    now, looks = 0.0, 0
+    now, ticks = 0.0, 0
     while now < 20.0:
         leases.tick(now)
-        looks += 1
+        ticks += 1
         while asked:
             asked.pop()((10.0, 1), None)
         now = max(now, leases.due_at)
-    assert looks < 100
+    assert ticks < 100
 
 
-def test_the_holder_counts_from_when_it_sent_the_last_renewal_that_was_answered(scene):
-    copy, _ = scene.next_renewal()
+def test_validity_counts_from_the_send_time_of_the_last_acknowledged_renewal(scene):
+    attempt, _ = scene.next_renewal()
     scene.wait(0.09)
-    scene.script.reply(copy, body=ok([10_000], 5))
+    scene.script.reply(attempt, body=ok([10_000], 5))
     assert scene.lease.valid_until == pytest.approx(scene.begin + 13.33, abs=0.01)
     scene.script.down = {A, *scene.script.core.endpoints}
     scene.wait(20.0)
     assert scene.lost_at == [pytest.approx(13.33, abs=0.02)]
-    assert scene.wait(20.0) == []  # it is over
+    assert scene.wait(20.0) == []  # renewals have stopped
 
 
-def test_the_time_counts_in_which_the_computer_slept(scene):
-    copy, _ = scene.next_renewal()
+def test_system_suspend_counts_against_the_ttl(scene):
+    attempt, _ = scene.next_renewal()
     scene.slept += 4.0  # before the answer
-    scene.script.reply(copy, body=ok([10_000], 5))
+    scene.script.reply(attempt, body=ok([10_000], 5))
     assert scene.lease.valid_until == pytest.approx(scene.begin + 3.33 + 10.0 - 4.0, abs=0.01)
     scene.slept += 6.0
     assert scene.lease.valid_until <= scene.script.now
@@ -101,47 +101,49 @@ def test_the_time_counts_in_which_the_computer_slept(scene):
 
 
 def test_a_lease_that_the_cluster_does_not_know_is_lost_at_once(scene):
-    copy, at = scene.next_renewal()
-    scene.script.reply(copy, body=ok([0], 5))
+    attempt, at = scene.next_renewal()
+    scene.script.reply(attempt, body=ok([0], 5))
     scene.wait(0.0)
     assert scene.lost_at == [pytest.approx(at, abs=0.1)]
 
 
-def test_a_renewal_that_failed_is_followed_by_another(scene):
-    copy, _ = scene.next_renewal()
-    scene.script.reply(copy, ReplyStatus.REFUSED, b"no")
-    copy, at = scene.next_renewal()
+def test_a_failed_renewal_is_retried(scene):
+    attempt, _ = scene.next_renewal()
+    scene.script.reply(attempt, ReplyStatus.REFUSED, b"no")
+    attempt, at = scene.next_renewal()
     assert at == 4.3
-    scene.script.reply(copy, body=ok([10_000], 5))
+    scene.script.reply(attempt, body=ok([10_000], 5))
     assert scene.next_renewal()[1] == 7.7
     assert scene.lost_at == []
 
 
-def test_a_lease_that_nobody_wants_is_left_to_end(scene):
-    copy, _ = scene.next_renewal()
+def test_an_unwanted_lease_is_left_to_expire(scene):
+    attempt, _ = scene.next_renewal()
     scene.lease.unwanted = True
-    scene.script.reply(copy, body=ok([10_000], 5))
+    scene.script.reply(attempt, body=ok([10_000], 5))
     assert scene.wait(20.0) == []
     assert scene.lost_at == []
 
 
-def test_a_lease_of_another_cluster_is_not_renewed_in_the_next_one(scene):
-    """There the same id may be somebody else's."""
-    copy, _ = scene.next_renewal()
+def test_a_lease_is_not_renewed_in_a_replacement_cluster(scene):
+    """In the new cluster, the same id may belong to another client."""
+    attempt, _ = scene.next_renewal()
     scene.script.cluster_at = dict.fromkeys(scene.script.core.endpoints, CLUSTER + 1)
-    scene.script.reply(copy, ReplyStatus.OTHER_CLUSTER, b"")
-    copies = scene.wait(9.0)
+    scene.script.reply(attempt, ReplyStatus.OTHER_CLUSTER, b"")
+    attempts = scene.wait(9.0)
     assert len(scene.lost_at) == 1
-    assert [copy for copy in copies if copy.cluster == CLUSTER + 1 and copy.kind == RequestKind.COMMAND] == []
+    assert [
+        attempt for attempt in attempts if attempt.cluster == CLUSTER + 1 and attempt.kind == RequestKind.COMMAND
+    ] == []
 
 
-def test_a_client_that_is_closed_renews_nothing_and_calls_nobody(scene):
+def test_closing_the_client_stops_renewals_without_calling_on_lost(scene):
     scene.script.core.close(scene.script.now + 0.2, lambda: None)
-    assert [copy.kind for copy in scene.wait(20.0)] == [RequestKind.WRITE]  # the end of the session
+    assert [attempt.kind for attempt in scene.wait(20.0)] == [RequestKind.WRITE]  # the end of the session
     assert scene.lost_at == []
 
 
-def test_keys_go_with_their_lease(client):
+def test_revoking_a_lease_deletes_its_keys(client):
     with client.lease(ttl=10) as lease:
         client.set("web/1", "here", lease=lease)
         client.set("web/2", "here", lease=lease.id)
@@ -155,7 +157,7 @@ def test_keys_go_with_their_lease(client):
         lease.revoke()
 
 
-def test_a_key_with_a_time_to_live(client, store):
+def test_a_key_expires_after_its_ttl(client, store):
     client.set("a", "1", ttl=2.5)
     store.time_ms += 2_499
     client.set("b", "1")
@@ -169,10 +171,10 @@ def test_a_key_with_a_time_to_live(client, store):
         client.set("a", "1", ttl=0.5)
 
 
-def test_leases_one_by_one(client, store):
+def test_leases_can_be_granted_renewed_listed_and_revoked(client, store):
     assert client.grant_lease(5, 77)[:4] == (77, 5.0, 5.0, 1)
     chosen = client.grant_lease(60)
-    with pytest.raises(zraft.LeaseExists, match="lease 77 exists already"):
+    with pytest.raises(zraft.LeaseExists, match="lease 77 already exists"):
         client.grant_lease(5, 77)
     store.time_ms += 2_000
     assert client.show_lease(77) == (77, 5.0, 3.0, 1, [])
@@ -185,14 +187,14 @@ def test_leases_one_by_one(client, store):
             gone(77)
 
 
-def test_more_leases_than_a_page(client, monkeypatch):
+def test_listing_leases_reads_all_pages(client, monkeypatch):
     monkeypatch.setattr("zraft.client.leases.PAGE_LEASES", 2)
     for number in (3, -1, 1, -2, 2):
         client.grant_lease(5, number)
     assert [lease.id for lease in client.leases()] == [-2, -1, 1, 2, 3]
 
 
-def test_who_loses_a_lease_is_called_and_may_use_the_client(store, client):
+def test_on_lost_is_called_and_may_use_the_client(store, client):
     called = threading.Event()
 
     def on_lost():
@@ -206,7 +208,7 @@ def test_who_loses_a_lease_is_called_and_may_use_the_client(store, client):
     assert client.get("lost") == b"yes"
 
 
-async def test_the_same_for_asyncio(store, node):
+async def test_async_leases_are_revoked_on_exit_and_report_loss(store, node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         async with await client.lease(10) as lease:
             await client.set("web/1", "here", lease=lease)
@@ -220,21 +222,20 @@ async def test_the_same_for_asyncio(store, node):
         assert (await client.txn([], [get("web/1")])).results == [None]
 
 
-def test_a_command_that_the_nodes_refuse_has_no_effect():
-    """What the codes of feature level 2 raise."""
+def test_the_lease_unknown_code_raises_lease_not_found():
     script = Script().with_session()
     outcome = script.submit(zraft.client.leases.revoke(7))
-    (copy,) = script.sent()
-    script.reply(copy, body=encode_result(ResultCode.LEASE_UNKNOWN, 7))
+    (attempt,) = script.sent()
+    script.reply(attempt, body=encode_result(ResultCode.LEASE_UNKNOWN, 7))
     assert type(outcome.error) is zraft.LeaseNotFound
 
 
 @pytest.mark.parametrize("ttl", [0.5, -1, float("nan"), float("inf")])
-def test_a_time_that_no_lease_can_have(client, ttl):
+def test_an_out_of_range_ttl_is_rejected(client, ttl):
     with pytest.raises(zraft.InvalidRequest, match=f"from 1 to 9000000000 seconds, not {ttl}"):
         client.grant_lease(ttl)
 
 
-def test_a_lease_id_of_the_wrong_type(client):
-    with pytest.raises(TypeError, match="a lease is an int or a lease object, not str"):
+def test_a_lease_id_of_the_wrong_type_is_rejected(client):
+    with pytest.raises(TypeError, match="a lease must be an int or a lease object, not str"):
         client.revoke_lease("7")

@@ -1,5 +1,4 @@
-"""Changes of the members by both clients: what is sent where, who is asked first, what is refused before anything is
-sent; and both runners follow the members and close what they need no more."""
+"""Membership changes and member discovery, with both clients."""
 
 import asyncio
 import json
@@ -34,7 +33,7 @@ def call_async(endpoints, call, timeout):
 
 @pytest.fixture(params=[call_sync, call_async], ids=["Client", "AsyncClient"])
 def ask(request):
-    """`ask(endpoints, call, timeout)`: what a new client of either kind returns."""
+    """A function `ask(endpoints, call, timeout)` that runs `call` on a new client of each kind."""
     return partial(request.param, timeout=5.0)
 
 
@@ -48,7 +47,7 @@ def changes(node):
     return [json.loads(body) for _, kind, body in node.items if kind == RequestKind.MEMBERS]
 
 
-def test_what_each_change_sends(ask):
+def test_each_membership_change_sends_the_expected_request(ask):
     with leader_that_answers(ReplyStatus.OK, b'{"index": 17}') as leader, FakeNode(name="n4") as new:
         at = {"peer": PEER, "client": new.endpoint}
         calls = [
@@ -68,23 +67,23 @@ def test_what_each_change_sends(ask):
             {"op": "set", "voters": ["n1", "n4"], "nodes": {"n4": at}},
             {"op": "set", "voters": ["n1", "n2"], "nodes": {}},
         ]
-        assert {kind for _, kind, _ in new.items} == {RequestKind.STATUS}, "it is no member yet"
+        assert {kind for _, kind, _ in new.items} == {RequestKind.STATUS}, "it is not a member yet"
 
 
-def test_the_leader_refuses_in_words(ask):
+def test_a_rejected_change_reports_the_reason_from_the_leader(ask):
     refused = pytest.raises(zraft.InvalidRequest, match="^members remove: n2 is no member$")
     with leader_that_answers(ReplyStatus.REFUSED, b"n2 is no member") as leader, refused:
         ask([leader.endpoint], lambda client: client.remove_member("n2"))
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"index": null}', b"\xff"])
-def test_an_answer_that_is_none_is_no_success(ask, body):
-    unknown = pytest.raises(zraft.OutcomeUnknown, match="not understood")
+def test_a_malformed_response_is_an_unknown_outcome(ask, body):
+    unknown = pytest.raises(zraft.OutcomeUnknown, match="malformed response")
     with leader_that_answers(ReplyStatus.OK, body) as leader, unknown:
         ask([leader.endpoint], lambda client: client.remove_member("n2"))
 
 
-def test_another_node_at_the_new_address_is_refused_and_nothing_is_sent(ask):
+def test_adding_a_member_fails_if_another_node_has_its_address(ask):
     with leader_that_answers(ReplyStatus.OK, b'{"index": 1}') as leader, FakeNode(name="n2") as other:
         at = {"peer": PEER, "client": other.endpoint}
         for call in (
@@ -96,7 +95,7 @@ def test_another_node_at_the_new_address_is_refused_and_nothing_is_sent(ask):
         assert changes(leader) == []
 
 
-def test_where_nobody_answers_at_the_new_address_it_is_refused_soon(ask, monkeypatch):
+def test_adding_an_unreachable_member_fails_fast(ask, monkeypatch):
     monkeypatch.setattr("zraft.client.requests.NEW_MEMBER_SECONDS", 0.2)
     with leader_that_answers(ReplyStatus.OK, b'{"index": 1}') as leader:
         with FakeNode() as gone:
@@ -111,7 +110,7 @@ def test_where_nobody_answers_at_the_new_address_it_is_refused_soon(ask, monkeyp
 @pytest.mark.parametrize(
     "address", ["127.0.0.1:7104", "", "tcp://*:7104", "tcp://0.0.0.0:7104", "tcp://127.0.0.1:99999"]
 )
-def test_what_is_no_address_is_refused_before_anybody_is_asked(ask, address):
+def test_an_invalid_member_address_is_rejected_locally(ask, address):
     good = "tcp://127.0.0.1:7104"
     for peer, client_address, use in ((address, good, "peer"), (good, address, "client")):
         at = {"peer": peer, "client": client_address}
@@ -119,42 +118,44 @@ def test_what_is_no_address_is_refused_before_anybody_is_asked(ask, address):
             lambda client, at=at: client.add_member("n4", at["peer"], at["client"]),
             lambda client, at=at: client.set_members(["n4"], {"n4": at}),
         ):
-            with pytest.raises(zraft.InvalidRequest, match=f"n4: expected tcp://host:port as its {use} address"):
+            with pytest.raises(
+                zraft.InvalidRequest, match=f"n4: expected tcp://host:port as its advertised {use} address"
+            ):
                 ask(["tcp://127.0.0.1:1"], call)
 
 
-# ---- who the members are -----------------------------------------------------------------------------------------
+# ---- listing the members -----------------------------------------------------------------------------------------
 
 
 def report(node, role, term, members, commit_index=5):
-    """A status; members: endpoints of n1, n2.."""
+    """Build a status report. `members` lists the endpoints of n1, n2 and so on."""
     listed = [{"id": f"n{number}", "client": client} for number, client in enumerate(members, 1)]
     return {"node": node, "role": role, "term": term, "members": listed, "commit_index": commit_index}
 
 
-def says(node, status):
+def set_status(node, status):
     answer = (int(ReplyStatus.OK), json.dumps(status).encode())
     node.intercept = lambda item: answer if item[1] == RequestKind.STATUS else None
 
 
-def test_the_leader_is_asked_who_the_members_are_even_if_only_others_are_known(ask):
+def test_members_come_from_the_leader_even_if_its_endpoint_is_not_configured(ask):
     with FakeNode() as follower, FakeNode() as leader, FakeNode() as gone:
         endpoints = [follower.endpoint, leader.endpoint]
-        says(follower, report("n1", "follower", 3, endpoints))
-        says(leader, report("n2", "leader", 3, [*endpoints, "tcp://127.0.0.1:1"]))
+        set_status(follower, report("n1", "follower", 3, endpoints))
+        set_status(leader, report("n2", "leader", 3, [*endpoints, "tcp://127.0.0.1:1"]))
         members = ask([follower.endpoint], lambda client: client.members(timeout=0.2))
         assert [member["id"] for member in members] == ["n1", "n2", "n3"]
-        # Asked without their members, only the given endpoints are.
+        # Without `all_members`, only the configured endpoints are queried.
         assert len(ask([follower.endpoint], lambda client: client.status())) == 1
         everyone = ask([follower.endpoint], lambda client: client.status(all_members=True, timeout=0.2))
         assert [one["endpoint"] for one in everyone] == [*endpoints, "tcp://127.0.0.1:1"]
         assert everyone[2]["error"] and everyone[2]["node"] is None
-        says(gone, report("n9", "joining", 0, []))
-        with pytest.raises(zraft.Unavailable, match="no node that answers knows the members"):
+        set_status(gone, report("n9", "joining", 0, []))
+        with pytest.raises(zraft.Unavailable, match="no responding node knows the membership"):
             ask([gone.endpoint], lambda client: client.members())
 
 
-def test_one_that_was_learnt_is_not_asked_for_its_status_unasked():
+def test_status_includes_discovered_members_only_on_request():
     with FakeNode() as known, FakeNode(name="n2") as other:
         known.members = [known.endpoint, other.endpoint]
         with zraft.Client([known.endpoint]) as client:
@@ -164,14 +165,14 @@ def test_one_that_was_learnt_is_not_asked_for_its_status_unasked():
             assert len(client.status(all_members=True)) == 2
 
 
-def test_a_member_that_answered_under_another_name_is_not_missing(ask, node):
-    """Behind a proxy, the address that the nodes know may lead nowhere from here."""
-    says(node, report("n1", "leader", 3, ["tcp://127.0.0.1:1"]))
+def test_a_member_that_responds_at_another_endpoint_is_not_reported_missing(ask, node):
+    """Behind a proxy, the advertised address may be unreachable for the client."""
+    set_status(node, report("n1", "leader", 3, ["tcp://127.0.0.1:1"]))
     reports = ask([node.endpoint], lambda client: client.status(all_members=True, timeout=0.3))
     assert [one["endpoint"] for one in reports] == [node.endpoint]
 
 
-def test_who_knows_best():
+def test_the_newest_leader_or_most_up_to_date_node_is_authoritative():
     here = ["tcp://a:1"]
     old_leader, leader = report("n1", "leader", 3, here), report("n2", "leader", 4, here)
     follower, behind = report("n3", "follower", 4, here), report("n4", "follower", 4, here, commit_index=2)
@@ -184,7 +185,7 @@ def test_who_knows_best():
 # ---- following the members ---------------------------------------------------------------------------------------
 
 
-def test_a_thread_s_client_follows_the_members_and_closes_what_it_needs_no_more(monkeypatch):
+def test_the_blocking_client_follows_membership_and_closes_unused_sockets(monkeypatch):
     made = []
 
     class Watched(Sockets):
@@ -206,7 +207,7 @@ def test_a_thread_s_client_follows_the_members_and_closes_what_it_needs_no_more(
             assert client.get("k") == b"2"
 
 
-async def test_a_loop_s_client_follows_the_members():
+async def test_the_async_client_follows_membership_and_closes_unused_sockets():
     store = Store()
     with FakeNode(store) as first, FakeNode(store) as second:
         first.members = [first.endpoint, second.endpoint]

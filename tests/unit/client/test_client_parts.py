@@ -1,4 +1,4 @@
-"""The small parts: endpoints, numbering, pairs, and what importing zraft costs."""
+"""Endpoints, sequence numbers, `KeyValue` and lazy imports."""
 
 import copy
 import random
@@ -35,7 +35,7 @@ def test_endpoints_come_from_the_argument_then_the_environment_then_the_default(
 @pytest.mark.parametrize(
     "wrong", ["localhost", "tcp://host", "tcp://host:0", "tcp://host:65536", "tcp://*:7101", "tcp://a b:1", "ipc://x"]
 )
-def test_a_wrong_endpoint_is_named_with_where_it_came_from(wrong, monkeypatch):
+def test_the_error_for_an_invalid_endpoint_names_its_source(wrong, monkeypatch):
     with pytest.raises(ConfigError, match="endpoints: .*expected tcp://host:port"):
         resolve_endpoints([wrong])
     monkeypatch.setenv("ZRAFT_ENDPOINTS", wrong)
@@ -44,22 +44,22 @@ def test_a_wrong_endpoint_is_named_with_where_it_came_from(wrong, monkeypatch):
 
 
 @pytest.mark.parametrize("host", ["a+b", "-a", "_a", "\u00e9", "a\x00", "\ud800"], ids=ascii)
-def test_what_zeromq_would_not_connect_to_is_no_endpoint(host):
-    """The core opens what nodes tell of: it must not be what makes its host's socket raise."""
+def test_hosts_that_zeromq_rejects_are_invalid(host):
+    """The core connects to endpoints that nodes report, which must never make a socket raise."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket, pytest.raises((zmq.ZMQError, UnicodeError)):
         socket.connect(f"tcp://{host}:7101")
     assert not is_endpoint(f"tcp://{host}:7101")
 
 
 @pytest.mark.parametrize("host", ["a", "a-b_c.d", "1.2.3.4", "[::1]", "[fe80::1%eth0]", "1.2.3.4;n1"])
-def test_what_zeromq_connects_to_is_an_endpoint(host):
+def test_hosts_that_zeromq_accepts_are_valid(host):
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.setsockopt(zmq.LINGER, 0)
         socket.connect(f"tcp://{host}:7101")
     assert is_endpoint(f"tcp://{host}:7101")
 
 
-def test_no_endpoint_is_refused():
+def test_an_empty_endpoint_list_is_rejected():
     with pytest.raises(ConfigError, match="no endpoint given"):
         resolve_endpoints([])
 
@@ -104,14 +104,14 @@ def test_importing_a_pure_part_loads_no_zeromq():
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-def test_a_client_without_a_key_loads_no_code_for_keys():
+def test_a_client_without_credentials_imports_no_authentication_code():
     code = "import sys, zraft; zraft.Client('tcp://127.0.0.1:1', key='').close(); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()
     assert "zraft.client.sync" in loaded
     assert not {"zraft.auth.files", "zraft.net.curve", "hashlib"} & set(loaded)
 
 
-def test_the_package_offers_what_it_lists():
+def test_every_exported_name_resolves():
     import zraft
 
     assert {name for name in zraft.__all__ if getattr(zraft, name) is not None} == set(zraft.__all__) <= set(dir(zraft))
@@ -120,6 +120,6 @@ def test_the_package_offers_what_it_lists():
 
 
 @pytest.mark.parametrize("package", [zraft.client, zraft.client.protocol])
-def test_the_guide_to_a_package_names_every_file(package):
+def test_the_package_docstring_names_every_module(package):
     files = {path.stem for path in Path(package.__file__).parent.glob("*.py")} - {"__init__"}
     assert set(re.findall(r"`([a-z_]+)`", package.__doc__)) >= files

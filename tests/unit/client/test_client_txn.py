@@ -1,4 +1,4 @@
-"""Transactions, from what users write to what they get. The first change has revision 2, from feature level 2 on."""
+"""Transactions, end to end. From feature level 2 on, the first write has revision 2."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ from zraft.txn import between, delete, entry, get, key, prefix, put
 from zraft.wire import ReplyStatus, RequestKind
 
 
-def test_either_all_of_one_list_or_all_of_the_other(client):
+def test_exactly_one_branch_is_executed(client):
     def buy(who):
         return client.txn(
             [key("stock/42").value == "1", key("order/7").version == 0],
@@ -27,7 +27,7 @@ def test_either_all_of_one_list_or_all_of_the_other(client):
     assert client.range("") == [(b"order/7", b"alice")]
 
 
-def test_what_each_operation_answers(client):
+def test_each_operation_returns_its_result(client):
     for name in "abc":
         client.set(name, name * 2)
     succeeded, results, revision = client.txn(
@@ -49,7 +49,7 @@ def test_what_each_operation_answers(client):
     assert nothing is None
     assert deleted == [(b"b", b"bb"), (b"c", b"cc")]
     assert none == 0
-    assert nested == (True, [b"new", None], 5)  # comparisons see the keys before, operations those that are there now
+    assert nested == (True, [b"new", None], 5)  # comparisons see the old state, operations the current one
     assert (page, page.total, page.more, page.revision) == ([(b"d", b"")], 2, True, 5)
     assert (everything, everything.total, everything.more) == ([(b"a", b"new")], 1, False)
 
@@ -70,7 +70,7 @@ def test_comparisons(client):
     assert [client.txn([one]).succeeded for one in false] == [False] * len(false)
 
 
-def test_filters_of_a_range(client):
+def test_where_filters_a_range(client):
     for name in "aabbbc":
         client.set(name, "v")
     (found,) = client.txn([], [txn.range("", where=[entry.version > 1, entry.mod_revision < 6], limit=9)]).results
@@ -91,27 +91,27 @@ def test_filters_of_a_range(client):
         (["a"], [], "txn: expected a list of comparisons, such as key\\('a'\\).version == 0, not str"),
     ],
 )
-def test_what_is_no_part_of_a_transaction(compare, then, error):
+def test_arguments_of_the_wrong_type_are_rejected(compare, then, error):
     with pytest.raises(TypeError, match=error):
         txn.txn(compare, then)
 
 
-def test_comparisons_cannot_be_joined_by_python():
-    """`a and b` would be b alone."""
-    with pytest.raises(TypeError, match="put several into a list"):
+def test_a_comparison_has_no_truth_value():
+    """Otherwise `a and b` would silently drop `a`."""
+    with pytest.raises(TypeError, match="combine comparisons in a list"):
         [key("a").version == 0 and key("b").version == 0]
     with pytest.raises(TypeError, match="compared with an int, not str"):
         key("a").version == "0"  # noqa: B015
     assert repr(key("a").version == 0) == "Keys(b'a', b'a\\x00').version == 0"
 
 
-def test_a_number_that_no_frame_can_carry_is_refused_at_once():
-    """Later it would end the client's thread."""
+def test_an_unencodable_number_is_rejected_immediately():
+    """Otherwise it would crash the client's thread during encoding."""
     for attribute in (key("a").version, key("a").lease, txn.entry.mod_revision):
         for number in (2**64, -(2**63) - 1):
             with pytest.raises(zraft.InvalidRequest, match="compared with an int from -9223372036854775808 to 1844674"):
                 attribute > number  # noqa: B015
-    with pytest.raises(zraft.InvalidRequest, match="`limit` is at most"):
+    with pytest.raises(zraft.InvalidRequest, match="`limit` must be at most"):
         txn.range("a", limit=10**30)
 
 
@@ -124,14 +124,14 @@ def test_a_number_that_no_frame_can_carry_is_refused_at_once():
         ([txn.range("", order=entry.value)], "cannot be sorted by field 1"),
     ],
 )
-def test_what_no_node_would_take_is_not_sent(operations, why, node, client):
+def test_an_invalid_transaction_is_not_sent(operations, why, node, client):
     with pytest.raises(zraft.InvalidRequest, match=f"txn: .*{why}"):
         client.txn([], then=operations)
     assert node.items == []
 
 
-def test_a_value_that_cannot_stay(client):
-    with pytest.raises(zraft.KeyNotFound, match="key b'a' is absent"):
+def test_a_missing_key_or_lease_aborts_the_transaction(client):
+    with pytest.raises(zraft.KeyNotFound, match="key b'a' does not exist"):
         client.txn([], [put("b", "1"), put("a", None)])
     with pytest.raises(zraft.LeaseNotFound, match="lease 7 has expired, was revoked or never existed"):
         client.txn([], [put("b", "1", lease=7)])
@@ -139,7 +139,7 @@ def test_a_value_that_cannot_stay(client):
 
 
 @pytest.mark.parametrize("store", [Store(level=1)])
-def test_a_node_that_is_too_old_is_named(node, client):
+def test_unsupported_names_the_outdated_node(node, client):
     client.set("a", "1")
     with pytest.raises(zraft.Unsupported, match=f"txn: {node.endpoint} runs an older version.*: upgrade it"):
         client.txn([], [put("a", "2")])
@@ -151,7 +151,7 @@ def test_a_node_that_is_too_old_is_named(node, client):
     assert client.get("a") == b"1"
 
 
-async def test_the_same_for_asyncio_many_at_once(store, node):
+async def test_concurrent_async_transactions_are_batched(store, node):
     async with zraft.AsyncClient([node.endpoint]) as client:
 
         async def add(number):
@@ -162,7 +162,7 @@ async def test_the_same_for_asyncio_many_at_once(store, node):
         revisions = await asyncio.gather(*(add(number) for number in range(300)))
         assert len(set(revisions)) == 300
         assert store.machine.revision == 601
-        # Those that wait together go as one entry of the log.
+        # Concurrent transactions share a log entry.
         assert sum(item[1] == RequestKind.COMMAND for item in node.items) < 20
 
 
@@ -170,20 +170,20 @@ def put_something():
     return transaction(txn.txn(then=[put("a", "1")]))
 
 
-def test_old_nodes_are_not_sent_new_commands_among_others(script):
-    """They would refuse them all."""
+def test_new_commands_are_not_batched_with_basic_writes(script):
+    """An older node would reject the whole batch."""
     script.set()
     script.submit(put_something())
     script.submit(put_something())
     script.set()
-    kinds = [(copy.kind, copy.command[3]) for copy in script.sent()]
+    kinds = [(attempt.kind, attempt.command[3]) for attempt in script.sent()]
     assert kinds == [(RequestKind.WRITE, Op.SET), (RequestKind.COMMAND, Op.BATCH), (RequestKind.WRITE, Op.SET)]
 
 
-def test_a_refusal_says_nothing_of_an_earlier_copy(script):
-    """Another leader refuses what the last one may have appended, and may still commit."""
+def test_a_rejection_does_not_settle_an_earlier_attempt(script):
+    """The previous leader may have appended the first attempt, which can still be committed."""
     outcome = script.submit(put_something())
-    script.reply(script.next_copy(), ReplyStatus.UNKNOWN)
-    script.reply(script.next_copy(), ReplyStatus.REFUSED, b"n3 runs an older version")
+    script.reply(script.next_attempt(), ReplyStatus.UNKNOWN)
+    script.reply(script.next_attempt(), ReplyStatus.REFUSED, b"n3 runs an older version")
     assert type(outcome.error) is zraft.OutcomeUnknown
     assert "n3 runs an older version" in str(outcome.error)

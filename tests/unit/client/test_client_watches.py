@@ -1,4 +1,4 @@
-"""What watches tell, and how: from the real state machine, which answers at once where a node would wait."""
+"""Watches against a real state machine, which responds immediately instead of long-polling."""
 
 import asyncio
 import pickle
@@ -35,7 +35,7 @@ def test_a_change_is_a_tuple_of_five_with_more_attributes(client):
     assert pickle.loads(pickle.dumps(changed)).previous == (b"a", b"1")
 
 
-def test_only_what_is_asked_for(client):
+def test_watch_options_filter_the_changes(client):
     watches = {
         "puts": client.watch("", prefix=True, deletes=False),
         "deletes": client.watch("", prefix=True, puts=False),
@@ -55,7 +55,7 @@ def test_only_what_is_asked_for(client):
     }
 
 
-def test_the_changes_of_a_revision_are_handed_out_together(client):
+def test_the_changes_of_a_revision_are_delivered_together(client):
     client.set("a", "")
     watch = client.watch("", prefix=True)
     client.txn([], [put("b", ""), delete("a"), put("c", "")])
@@ -80,24 +80,24 @@ def test_the_revision_moves_with_the_last_change_of_a_transaction():
     assert revisions == [5, 5, 7, 12]
 
 
-def test_a_watch_of_nothing_tells_how_far_it_is(node, client):
+def test_an_idle_watch_reports_progress(node, client):
     watch = client.watch("a")
     client.set("b", "")
     while (batch := watch.next_batch(10.0)) != ChangeBatch([], 2):
         assert batch == ChangeBatch([], 1)
 
 
-def test_a_revision_that_does_not_come(client):
-    """As it is with a cluster that was restored from a backup. Released clients raise `Compacted` there."""
+def test_watching_from_a_future_revision_raises(client):
+    """This happens after a restore from a backup. Released clients raise `Compacted` in that case."""
     watch = client.watch("a", since=99)
-    with pytest.raises(zraft.Compacted, match="no such revision yet: the newest is 1") as caught:
+    with pytest.raises(zraft.Compacted, match="in the future: the current revision is 1") as caught:
         watch.next(10.0)
     assert type(caught.value) is zraft.FutureRevision
     assert caught.value.since == 1
 
 
 @pytest.mark.parametrize("store", [Store(level=1)])
-def test_older_nodes_are_asked_in_their_words(node, client):
+def test_a_watch_falls_back_to_the_basic_query_on_older_nodes(node, client):
     watch = client.watch("a")
     client.set("a", "1")
     assert take(watch, 1) == [(b"a", b"1", 1, 1, 1)]
@@ -106,7 +106,7 @@ def test_older_nodes_are_asked_in_their_words(node, client):
         watch.next(10.0)
 
 
-async def test_the_same_for_asyncio(node):
+async def test_an_async_watch_delivers_changes_and_progress(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         watch = await client.watch("a", previous=True)
         await client.set("a", "1")

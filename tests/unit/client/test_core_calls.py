@@ -1,4 +1,4 @@
-"""Sessions, numbering, coalescing, windows: the core with a cluster that does as it should."""
+"""Sessions, sequence numbers, batching and flow control against a healthy cluster."""
 
 import pytest
 
@@ -13,13 +13,13 @@ from zraft.txn import prefix
 from zraft.wire import ReplyStatus, RequestKind
 
 
-def test_the_first_write_opens_a_session_and_then_goes_out_in_it():
+def test_the_first_write_opens_a_session():
     script = Script()
     outcome = script.set(b"v1")
-    (copy,) = script.open_session(script.sent())
-    assert copy.endpoint == A
-    assert copy.command == (1000, 1, 0, Op.SET, (b"k", b"v1"))
-    script.reply(copy, body=ok(7))
+    (attempt,) = script.open_session(script.sent())
+    assert attempt.endpoint == A
+    assert attempt.command == (1000, 1, 0, Op.SET, (b"k", b"v1"))
+    script.reply(attempt, body=ok(7))
     assert (outcome.value, outcome.error, outcome.times) == (7, None, 1)
 
 
@@ -27,17 +27,17 @@ def test_writes_that_wait_for_one_session_open_only_one_and_keep_their_order():
     script = Script()
     for value in (b"1", b"2", b"3"):
         script.set(value)
-    copies = script.open_session(script.sent())
-    assert [(copy.number, copy.command[4][1]) for copy in copies] == [(1, b"1"), (2, b"2"), (3, b"3")]
+    attempts = script.open_session(script.sent())
+    assert [(attempt.number, attempt.command[4][1]) for attempt in attempts] == [(1, b"1"), (2, b"2"), (3, b"3")]
     assert script.frames == 2
 
 
 def test_a_read_needs_no_session():
     script = Script()
     outcome = script.get()
-    (copy,) = script.sent()
-    assert copy.kind == RequestKind.READ
-    script.reply(copy, body=ok((b"k", b"v", 3, 4, 2), 9))
+    (attempt,) = script.sent()
+    assert attempt.kind == RequestKind.READ
+    script.reply(attempt, body=ok((b"k", b"v", 3, 4, 2), 9))
     assert outcome.value == b"v"
     at_revision = script.submit(requests.get_at_revision(b"k"))
     absent = script.get()
@@ -48,27 +48,29 @@ def test_a_read_needs_no_session():
     assert absent.times == 1 and absent.value is None
 
 
-def test_delete_and_cas_answer_whether(script):
+def test_delete_and_cas_return_whether_they_succeeded(script):
     outcomes = [
         script.submit(requests.delete_key("k")),
         script.submit(requests.compare_and_set("k", None, "n")),
         script.submit(requests.compare_and_set("k", "o", "n")),
     ]
-    copies = script.sent()
-    assert [copy.command[3:] for copy in copies] == [
+    attempts = script.sent()
+    assert [attempt.command[3:] for attempt in attempts] == [
         (Op.DELETE, (b"k",)),
         (Op.CAS, (b"k", None, b"n")),
         (Op.CAS, (b"k", b"o", b"n")),
     ]
-    script.reply_all([(copy, 0, ok(answer, 5)) for copy, answer in zip(copies, (True, False, True), strict=True)])
+    script.reply_all(
+        [(attempt, 0, ok(answer, 5)) for attempt, answer in zip(attempts, (True, False, True), strict=True)]
+    )
     assert [outcome.value for outcome in outcomes] == [True, False, True]
 
 
-def test_low_water_is_below_the_lowest_number_without_an_answer(script):
+def test_the_low_water_mark_stays_below_the_lowest_pending_number(script):
     for _ in range(4):
         script.set()
     two, three, four, five = script.sent()
-    assert [copy.number for copy in (two, three, four, five)] == [2, 3, 4, 5]
+    assert [attempt.number for attempt in (two, three, four, five)] == [2, 3, 4, 5]
     script.reply(four, body=ok(4))
     script.reply(three, body=ok(3))
     script.set()
@@ -77,13 +79,13 @@ def test_low_water_is_below_the_lowest_number_without_an_answer(script):
     script.reply(two, body=ok(2))
     script.set()
     (seven,) = script.sent()
-    assert seven.command[:3] == (1000, 7, 4)  # 5 is
+    assert seven.command[:3] == (1000, 7, 4)  # 5 is unanswered
     script.reply_all([(five, 0, ok(5)), (six, 0, ok(6)), (seven, 0, ok(7))])
     script.set()
     assert script.sent()[0].command[:3] == (1000, 8, 7)
 
 
-def test_a_number_given_up_holds_the_low_water_mark_down_no_longer(script):
+def test_an_abandoned_write_releases_the_low_water_mark(script):
     late = script.set(timeout=0.05)
     (two,) = script.sent()
     script.sent(after=0.1)
@@ -94,7 +96,7 @@ def test_a_number_given_up_holds_the_low_water_mark_down_no_longer(script):
     assert late.times == 1
 
 
-def test_what_is_queued_together_travels_in_one_frame(script):
+def test_queued_requests_share_a_frame(script):
     frames = script.frames
     for _ in range(20):
         script.set()
@@ -111,20 +113,20 @@ def test_frames_are_bounded_in_number_and_size(script):
     assert script.frames == frames + 5
     for _ in range(5):
         script.set(b"x" * MAX_VALUE_BYTES)
-    copies = script.sent()
-    assert [copy.number for copy in copies] == [2, 3, 4, 5, 6]
+    attempts = script.sent()
+    assert [attempt.number for attempt in attempts] == [2, 3, 4, 5, 6]
     assert script.frames == frames + 7
-    assert 3 * MAX_VALUE_BYTES < MAX_FRAME_BODY_BYTES < 4 * len(copies[0].body)
+    assert 3 * MAX_VALUE_BYTES < MAX_FRAME_BODY_BYTES < 4 * len(attempts[0].body)
 
 
 def test_numbers_stay_within_the_window_above_the_low_water_mark(script):
     for _ in range(MAX_UNANSWERED + 10):
         script.set()
-    copies = script.sent()
-    assert len(copies) == MAX_UNANSWERED
-    script.reply_all([(copy, 0, ok(1)) for copy in copies[1:]])
-    assert script.sent() == []  # one answer is missing: nodes keep all answers above it
-    script.reply(copies[0], body=ok(1))
+    attempts = script.sent()
+    assert len(attempts) == MAX_UNANSWERED
+    script.reply_all([(attempt, 0, ok(1)) for attempt in attempts[1:]])
+    assert script.sent() == []  # one response is missing, and nodes must cache all results above it
+    script.reply(attempts[0], body=ok(1))
     (first, *rest) = script.sent()
     assert len(rest) == 9
     assert first.number - first.command[2] == 1
@@ -134,28 +136,28 @@ def test_an_unproven_leader_gets_few_requests_until_it_answers_one():
     script = Script()
     for _ in range(MAX_PROBES + 50):
         script.get()
-    copies = script.sent()
-    assert len(copies) == MAX_PROBES
-    script.reply(copies[0], body=ok(None, 1))
+    attempts = script.sent()
+    assert len(attempts) == MAX_PROBES
+    script.reply(attempts[0], body=ok(None, 1))
     assert len(script.sent()) == 50
 
 
-def test_a_cancelled_call_is_not_answered_and_others_are(script):
+def test_a_canceled_call_gets_no_result_while_others_do(script):
     before, cancelled, after = script.set(), script.set(), script.set()
     assert cancelled.call is not None
-    copies = script.sent()
+    attempts = script.sent()
     script.core.cancel(cancelled.call)
     script.core.cancel(cancelled.call)
-    script.reply_all([(copy, 0, ok(copy.number)) for copy in copies])
+    script.reply_all([(attempt, 0, ok(attempt.number)) for attempt in attempts])
     assert (before.value, cancelled.times, after.value) == (2, 0, 4)
     unsent = script.set()
     assert unsent.call is not None
     script.core.cancel(unsent.call)
     script.set()
-    assert [copy.command[:3] for copy in script.sent()] == [(1000, 5, 4)]
+    assert [attempt.command[:3] for attempt in script.sent()] == [(1000, 5, 4)]
 
 
-def test_what_is_too_large_is_refused_before_it_is_sent():
+def test_oversized_keys_and_values_are_rejected_locally():
     for build in (
         lambda: requests.set_key(b"k" * (MAX_KEY_BYTES + 1), b""),
         lambda: requests.set_key(b"k", b"v" * (MAX_VALUE_BYTES + 1)),
@@ -166,14 +168,14 @@ def test_what_is_too_large_is_refused_before_it_is_sent():
     ):
         with pytest.raises(InvalidRequest):
             build()
-    with pytest.raises(TypeError, match="a key is bytes or str, not int"):
+    with pytest.raises(TypeError, match="a key must be bytes or str, not int"):
         requests.get_value(7)
 
 
-def test_an_invalid_request_is_final(script):
+def test_an_invalid_request_is_not_retried(script):
     by_node, by_machine, refused = script.set(), script.set(), script.submit(requests.transfer_leadership("n9"))
-    copies = {copy.body: copy for copy in script.sent()}
-    two, three, transfer = sorted(copies.values(), key=lambda copy: (copy.kind, copy.id))
+    attempts = {attempt.body: attempt for attempt in script.sent()}
+    two, three, transfer = sorted(attempts.values(), key=lambda attempt: (attempt.kind, attempt.id))
     script.reply(two, ReplyStatus.INVALID, b"too large")
     script.reply(three, body=encode_result(ResultCode.BAD_COMMAND, "no such op"))
     script.reply(transfer, ReplyStatus.REFUSED, b"n9 is no member")
@@ -183,9 +185,9 @@ def test_an_invalid_request_is_final(script):
     assert script.sent(after=10.0) == []
 
 
-def test_closing_fails_what_waits_ends_the_session_and_takes_no_more(script):
+def test_close_fails_pending_and_later_calls_and_closes_the_session(script):
     sent = script.set()
-    (copy,) = script.sent()
+    (attempt,) = script.sent()
     unsent, read = script.set(), script.get()
     closed = []
     script.core.close(script.now + 0.2, lambda: closed.append(True))

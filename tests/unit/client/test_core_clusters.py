@@ -1,4 +1,4 @@
-"""A client outlives its cluster: what it kept of that is not taken for another one's, and two at once are an error."""
+"""A client never carries state into a replacement cluster, and rejects endpoints of two different clusters."""
 
 from math import inf
 from types import SimpleNamespace
@@ -18,38 +18,38 @@ from zraft.wire import ReplyStatus, RequestKind, cluster_text
 
 D = "tcp://127.0.0.1:7104"
 NEXT = 8
-"""The cluster that takes the place of `CLUSTER`."""
+"""The id of the cluster that replaces `CLUSTER`."""
 
 
 class Clusters(Script):
-    """Nodes that refuse what is for another cluster."""
+    """A script whose nodes reject requests meant for another cluster."""
 
-    def found_anew(self, *endpoints):
-        """Another cluster is at these endpoints from now on."""
+    def replace_cluster(self, *endpoints):
+        """Bootstrap a new cluster at these endpoints."""
         for endpoint in endpoints or (A, B, C):
             self.cluster_at[endpoint] = NEXT
             self.life[endpoint] = self.life.setdefault(endpoint, 9) + 10
 
-    def is_refused(self, copy):
-        there = self.cluster_at.get(copy.endpoint, CLUSTER)
-        if copy.cluster == there:
+    def is_refused(self, attempt):
+        there = self.cluster_at.get(attempt.endpoint, CLUSTER)
+        if attempt.cluster == there:
             return False
-        self.reply(copy, ReplyStatus.OTHER_CLUSTER, cluster_text(there or 0).encode())
+        self.reply(attempt, ReplyStatus.OTHER_CLUSTER, cluster_text(there or 0).encode())
         return True
 
-    def next_taken(self, within=0.5):
-        """The next copy that is for the cluster of the node that it was sent to."""
-        while self.is_refused(copy := self.next_copy(within)):
+    def next_accepted(self, within=0.5):
+        """Return the next attempt whose cluster id matches that of the receiving node."""
+        while self.is_refused(attempt := self.next_attempt(within)):
             pass
-        return copy
+        return attempt
 
     def notice(self):
-        """Go on until a read was answered, whichever cluster that is in."""
+        """Complete a read, which makes the client notice a replaced cluster."""
         read = self.get()
         while read.times == 0:
-            for copy in self.sent(after=0.01):
-                if not self.is_refused(copy) and copy.kind == RequestKind.READ:
-                    self.reply(copy, body=ok(None, 9))
+            for attempt in self.sent(after=0.01):
+                if not self.is_refused(attempt) and attempt.kind == RequestKind.READ:
+                    self.reply(attempt, body=ok(None, 9))
 
     def begin_watching(self, since):
         position = WatchPosition(b"k", False, since)
@@ -57,7 +57,7 @@ class Clusters(Script):
 
     def read_revision(self, revision):
         outcome = self.submit(requests.get_at_revision(b""))
-        self.reply(self.next_taken(), body=ok(None, revision))
+        self.reply(self.next_accepted(), body=ok(None, revision))
         assert outcome.value == (None, revision)
 
 
@@ -74,107 +74,107 @@ def test_every_frame_for_the_leader_names_the_cluster():
     script.set()
     script.get()
     script.submit(requests.watch(0, b"k", None), inf)
-    copies = script.sent()
-    assert {copy.kind for copy in copies} == {RequestKind.WRITE, RequestKind.READ, RequestKind.WATCH}
-    assert {copy.cluster for copy in copies} == {CLUSTER}
+    attempts = script.sent()
+    assert {attempt.kind for attempt in attempts} == {RequestKind.WRITE, RequestKind.READ, RequestKind.WATCH}
+    assert {attempt.cluster for attempt in attempts} == {CLUSTER}
 
 
-def test_status_is_asked_of_a_node_whatever_its_cluster():
+def test_a_status_request_carries_no_cluster_id():
     script = Script().with_session()
     script.submit(requests.status(), endpoint=B)
-    assert script.next_copy().cluster == 0
+    assert script.next_attempt().cluster == 0
 
 
-def test_who_does_not_answer_is_waited_for_no_longer_than_it_takes_to_find_that_nobody_is_there():
+def test_a_silent_endpoint_delays_the_cluster_check_only_briefly():
     for silent in ({A}, {B}, {A, C}):
         script = Script()
         script.cluster_at = dict.fromkeys(silent)
         script.get()
         began = script.now
-        assert script.next_copy().cluster == CLUSTER
+        assert script.next_attempt().cluster == CLUSTER
         assert script.now - began <= REFUSED_GRACE_SECONDS + 0.001
 
 
-def test_a_cluster_that_is_being_founded_is_waited_for():
+def test_calls_wait_for_a_cluster_to_bootstrap():
     script = Script()
     script.cluster_at = dict.fromkeys((A, B, C), 0)
     outcome = script.get()
     assert script.sent(after=1.0) == []
     script.cluster_at = {}
-    script.reply(script.next_copy(), body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.reply(script.next_attempt(), body=ok((b"k", b"v", 1, 1, 1), 1))
     assert outcome.value == b"v"
 
 
 @pytest.mark.parametrize("last", [0, None])
-def test_a_call_that_ends_before_a_cluster_is_founded_says_why(last):
-    """One member may be silent, so that its answer is still waited for."""
+def test_a_timeout_during_bootstrap_gives_the_reason(last):
+    """This also holds while the cluster check is still waiting for a silent member."""
     script = Script()
     script.cluster_at = {A: 0, B: 0, C: last}
     outcome = script.get(timeout=0.9)
     script.sent(after=0.91)
-    assert "knows no leader" in str(outcome.error)
+    assert "has no leader" in str(outcome.error)
 
 
 # ---- another cluster in its place ----------------------------------------------------------------------------------
 
 
-def test_a_session_is_not_taken_into_another_cluster(script):
-    script.found_anew()
+def test_a_session_is_not_reused_in_another_cluster(script):
+    script.replace_cluster()
     outcome = script.set(b"new")
-    opening = script.next_taken()
+    opening = script.next_accepted()
     assert (opening.cluster, opening.command[3]) == (NEXT, Op.OPEN_SESSION)
-    script.reply(opening, body=ok(1000))  # ids begin anew, too
-    copy = script.next_copy()
-    assert (copy.cluster, copy.command) == (NEXT, (1000, 1, 0, Op.SET, (b"k", b"new")))
-    script.reply(copy, body=ok(1))
+    script.reply(opening, body=ok(1000))  # session ids start over too
+    attempt = script.next_attempt()
+    assert (attempt.cluster, attempt.command) == (NEXT, (1000, 1, 0, Op.SET, (b"k", b"new")))
+    script.reply(attempt, body=ok(1))
     assert outcome.value == 1
 
 
-def test_a_write_that_may_have_been_applied_is_not_made_again_in_another_cluster(script):
-    """The other one may have begun with a state that has it."""
+def test_a_write_in_doubt_is_not_retried_in_another_cluster(script):
+    """The new cluster may have been restored from a backup that includes the write."""
     sent = script.set(b"sent")
     (lost,) = script.sent()
-    script.found_anew()
+    script.replace_cluster()
     unsent, read = script.set(b"unsent"), script.get()
     script.down = {A, B, C}
     script.sent(after=0.5)
     script.down = set()
     kinds = []
     while sent.error is None:
-        for copy in script.sent(after=0.01):
-            if not script.is_refused(copy):
-                kinds.append(copy.kind)
-                script.reply(copy, body=ok(1000) if copy.kind == RequestKind.WRITE else ok(None, 0))
+        for attempt in script.sent(after=0.01):
+            if not script.is_refused(attempt):
+                kinds.append(attempt.kind)
+                script.reply(attempt, body=ok(1000) if attempt.kind == RequestKind.WRITE else ok(None, 0))
     assert isinstance(sent.error, OutcomeUnknown) and cluster_text(NEXT) in str(sent.error)
     if unsent.times == 0:
-        copy = script.next_taken()
-        assert copy.command == (1000, 1, 0, Op.SET, (b"k", b"unsent"))
-        script.reply(copy, body=ok(1))
+        attempt = script.next_accepted()
+        assert attempt.command == (1000, 1, 0, Op.SET, (b"k", b"unsent"))
+        script.reply(attempt, body=ok(1))
     assert (unsent.value, read.times, read.error) == (1, 1, None)
     script.reply(lost, body=ok(9))
     assert sent.times == 1
 
 
 @pytest.mark.parametrize("refusal", [NOT_LEADER, ReplyStatus.BUSY])
-def test_a_write_that_surely_was_not_applied_is_made_in_the_other_one(script, refusal):
+def test_a_rejected_write_is_retried_in_another_cluster(script, refusal):
     outcome = script.set(b"v")
-    script.reply(script.next_copy(), refusal)
-    script.found_anew()
-    script.reply(script.next_taken(), body=ok(1000))
-    copy = script.next_copy()
-    assert copy.command == (1000, 1, 0, Op.SET, (b"k", b"v"))
-    script.reply(copy, body=ok(1))
+    script.reply(script.next_attempt(), refusal)
+    script.replace_cluster()
+    script.reply(script.next_accepted(), body=ok(1000))
+    attempt = script.next_attempt()
+    assert attempt.command == (1000, 1, 0, Op.SET, (b"k", b"v"))
+    script.reply(attempt, body=ok(1))
     assert outcome.value == 1
 
 
 def switch_with_a_write_in_flight(script):
-    """A rejects a write, which is retried at B. B tells its cluster, but has not responded to the retry yet."""
+    """A rejects a write, which is retried at B. B reports its cluster, but has not responded to the retry yet."""
     script.sent(after=0.1)
-    script.found_anew()
+    script.replace_cluster()
     script.cluster_at[C] = None  # the client waits a moment for C, and retries meanwhile
     outcome = script.set(b"v")
-    assert script.is_refused(script.next_copy())
-    in_flight = script.next_copy()
+    assert script.is_refused(script.next_attempt())
+    in_flight = script.next_attempt()
     assert (in_flight.endpoint, in_flight.cluster) == (B, CLUSTER)
     assert script.sent(after=0.09) == []
     return outcome, in_flight
@@ -185,9 +185,9 @@ def test_a_write_is_retried_if_its_rejection_arrives_after_the_switch(script, ca
     assert outcome.error is None
     assert f"was replaced by cluster {cluster_text(NEXT)}" in caplog.text
     assert script.is_refused(in_flight)
-    (copy,) = script.open_session(script.sent())
-    assert (copy.cluster, copy.command) == (NEXT, (1001, 1, 0, Op.SET, (b"k", b"v")))
-    script.reply(copy, body=ok(1))
+    (attempt,) = script.open_session(script.sent())
+    assert (attempt.cluster, attempt.command) == (NEXT, (1001, 1, 0, Op.SET, (b"k", b"v")))
+    script.reply(attempt, body=ok(1))
     assert outcome.value == 1
 
 
@@ -203,42 +203,42 @@ def test_the_fence_of_a_pending_write_does_not_hold_in_another_cluster():
     script = Clusters()
     for expected in (5, MAX_SIGNED):
         script.submit(request)
-        script.reply(script.next_taken(), body=ok(1000))
-        copy = script.next_copy()
-        assert [comparison[-1] for comparison in copy.command[4][0]] == [expected]
-        script.reply(copy, body=ok(1, False, []))
-        script.found_anew()
+        script.reply(script.next_accepted(), body=ok(1000))
+        attempt = script.next_attempt()
+        assert [comparison[-1] for comparison in attempt.command[4][0]] == [expected]
+        script.reply(attempt, body=ok(1, False, []))
+        script.replace_cluster()
 
 
 def test_other_comparisons_of_a_pending_transaction_are_unchanged_in_another_cluster(script):
-    script.found_anew()
+    script.replace_cluster()
     script.submit(txn.transaction(txn.txn([txn.key("k").create_revision == 5], [txn.put("k", "v")])))
-    script.reply(script.next_taken(), body=ok(1001))
-    copy = script.next_copy()
-    assert (copy.cluster, [comparison[-1] for comparison in copy.command[4][0]]) == (NEXT, [5])
+    script.reply(script.next_accepted(), body=ok(1001))
+    attempt = script.next_attempt()
+    assert (attempt.cluster, [comparison[-1] for comparison in attempt.command[4][0]]) == (NEXT, [5])
 
 
-def test_a_change_of_members_is_not_made_in_another_cluster_if_it_may_have_been_made(script):
+def test_a_membership_change_in_doubt_is_not_retried_in_another_cluster(script):
     outcome = script.submit(requests.remove_member("n2"))
     script.sent()
-    script.found_anew()
+    script.replace_cluster()
     script.notice()
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
-def test_closing_does_not_end_somebody_elses_session(script):
-    script.found_anew()
+def test_close_does_not_end_a_session_in_another_cluster(script):
+    script.replace_cluster()
     closed = []
     script.core.close(script.now + 0.2, lambda: closed.append(True))
     end = script.now + 0.3
     while script.now < end:
-        for copy in script.sent(after=0.01):
-            assert script.is_refused(copy)
+        for attempt in script.sent(after=0.01):
+            assert script.is_refused(attempt)
     assert closed == [True]
 
 
-def test_a_node_of_an_older_version_is_found_to_belong_to_another_cluster_when_it_is_asked():
-    """It passes over what a frame says of its cluster."""
+def test_the_periodic_check_detects_a_replaced_cluster_of_older_nodes():
+    """Older nodes ignore the cluster id in a frame."""
     script = Script(A).with_session()
     script.cluster_at[A] = NEXT
     script.sent(after=2 * ASK_ONE_EVERY_SECONDS)
@@ -250,25 +250,25 @@ def test_a_node_of_an_older_version_is_found_to_belong_to_another_cluster_when_i
 # ---- watches -------------------------------------------------------------------------------------------------------
 
 
-def test_a_watch_does_not_go_on_in_another_cluster_unaware(script):
+def test_a_watch_fails_when_its_cluster_is_replaced(script):
     script.read_revision(5)
     _, pending = script.begin_watching(5)
     answered, outcome = script.begin_watching(0)
     _, second = script.sent()
     script.reply(second, body=ok([(b"k", b"v", 5, 5, 1)], 5))
     answered.take(outcome.value)
-    script.found_anew()
+    script.replace_cluster()
     script.notice()
     assert isinstance(pending.error, Compacted) and cluster_text(NEXT) in str(pending.error)
     late = script.submit(answered.question(), inf)
     assert isinstance(late.error, Compacted), "it was idle while the clusters changed"
 
 
-def test_a_revision_of_an_earlier_cluster_is_not_taken_for_one_of_this():
+def test_a_watch_cannot_start_from_a_revision_of_the_previous_cluster():
     for is_noticed_before in (False, True):
         script = Clusters().with_session()
         script.read_revision(5)
-        script.found_anew()
+        script.replace_cluster()
         if is_noticed_before:
             script.notice()
         _, outcome = script.begin_watching(5)
@@ -276,18 +276,18 @@ def test_a_revision_of_an_earlier_cluster_is_not_taken_for_one_of_this():
         assert isinstance(outcome.error, Compacted)
 
 
-def test_after_that_a_watch_begins_in_the_new_one():
+def test_a_new_watch_starts_in_the_replacement_cluster():
     for since in (0, 3):
         script = Clusters().with_session()
         script.read_revision(5)
-        script.found_anew()
+        script.replace_cluster()
         script.notice()
         if since:
             script.read_revision(since)
         _, outcome = script.begin_watching(since)
-        copy = script.next_copy()
-        assert (copy.kind, copy.cluster) == (RequestKind.WATCH, NEXT)
-        script.reply(copy, body=ok([], 9))
+        attempt = script.next_attempt()
+        assert (attempt.kind, attempt.cluster) == (RequestKind.WATCH, NEXT)
+        script.reply(attempt, body=ok([], 9))
         assert outcome.value.revision == 9
 
 
@@ -306,57 +306,57 @@ def test_endpoints_of_two_clusters_are_an_error_that_names_both():
         assert f"{C} belongs to cluster {cluster_text(NEXT)}" in str(outcome.error)
     again = script.get()
     script.sent(after=0.2)
-    assert isinstance(again.error, Unavailable), "whoever comes later need not wait as long"
+    assert isinstance(again.error, Unavailable), "later calls fail without the full wait"
     del script.cluster_at[C]
     healed = script.get()
-    script.reply(script.next_copy(), body=ok(None, 1))
+    script.reply(script.next_attempt(), body=ok(None, 1))
     assert healed.error is None and healed.times == 1
 
 
 def test_clusters_that_overlap_for_a_moment_fail_no_call():
     script = Clusters()
-    script.found_anew(A)
+    script.replace_cluster(A)
     outcome = script.get()
     script.sent(after=DISPUTE_SECONDS / 2)
-    script.found_anew()
-    script.reply(script.next_taken(), body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.replace_cluster()
+    script.reply(script.next_accepted(), body=ok((b"k", b"v", 1, 1, 1), 1))
     assert outcome.value == b"v"
 
 
-def test_a_second_cluster_is_noticed_also_where_the_first_one_serves():
-    """The members that were learnt do not hide it."""
+def test_a_second_cluster_is_detected_while_the_first_still_serves():
+    """The configured endpoints are checked even if they are no longer members."""
     script = Clusters()
     script.members = {A: [A, B]}
     script.with_session()
-    script.found_anew(C)
+    script.replace_cluster(C)
     script.sent(after=4 * ASK_ONE_EVERY_SECONDS)
     outcome = script.set()
     script.sent(after=DISPUTE_SECONDS + 0.2)
     assert isinstance(outcome.error, Unavailable) and C in str(outcome.error) and A in str(outcome.error)
 
 
-def test_the_leader_that_serves_is_not_left_for_a_cluster_at_the_endpoint_that_was_given():
+def test_the_client_does_not_leave_a_working_leader_for_another_cluster():
     script = Clusters(A)
     script.members = {A: [A, D], D: [A, D]}
     script.with_session()
     script.get()
-    script.reply(script.next_copy(), NOT_LEADER, D.encode())
-    script.reply(script.next_copy(), body=ok(None, 1))
-    script.found_anew(A)
+    script.reply(script.next_attempt(), NOT_LEADER, D.encode())
+    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.replace_cluster(A)
     script.sent(after=2 * ASK_ONE_EVERY_SECONDS)
     outcome = script.get()
     script.sent(after=DISPUTE_SECONDS + 0.2)
     assert isinstance(outcome.error, Unavailable) and A in str(outcome.error) and D in str(outcome.error)
 
 
-def test_a_former_member_that_belongs_to_another_cluster_now_is_passed_over():
+def test_a_former_member_that_joined_another_cluster_is_skipped():
     script = Clusters()
     script.members = {A: [A, B, C, D]}
     script.with_session()
-    script.found_anew(D)
+    script.replace_cluster(D)
     outcome = script.get()
-    script.reply(script.next_copy(), NOT_LEADER, D.encode())
-    copy = script.next_taken()
-    assert copy.endpoint != D and copy.cluster == CLUSTER
-    script.reply(copy, body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.reply(script.next_attempt(), NOT_LEADER, D.encode())
+    attempt = script.next_accepted()
+    assert attempt.endpoint != D and attempt.cluster == CLUSTER
+    script.reply(attempt, body=ok((b"k", b"v", 1, 1, 1), 1))
     assert outcome.value == b"v"

@@ -1,7 +1,7 @@
-"""Once the cluster is calm, every call is answered soon, whatever it was before: random worlds, the clock is by hand.
+"""After random faults in virtual time, every call completes soon once the cluster has stabilized.
 
-Calm is: one member leads, a majority works and names the leader. All else may be as bad as before: nodes that were
-removed or wiped run on and name whom they like, are busy for ever or silent, addresses lead nowhere.
+A stable cluster has a leader and a working quorum that redirects to it. Other nodes may still misbehave: they can send
+stale redirects, stay busy or silent, or be unreachable.
 """
 
 import heapq
@@ -31,14 +31,14 @@ POOL = [f"tcp://127.0.0.1:{port}" for port in range(7101, 7110)]
 MAX_SECONDS = 10.0
 
 NOT_LEADER, BUSY, UNKNOWN = ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.UNKNOWN
-MUTE = None  # it answers what it can without a leader, and no more
-MOODS = (NOT_LEADER, NOT_LEADER, NOT_LEADER, BUSY, UNKNOWN, MUTE)
+MUTE = None  # the node ignores all requests that need a leader
+REJECTIONS = (NOT_LEADER, NOT_LEADER, NOT_LEADER, BUSY, UNKNOWN, MUTE)
 
 Items = tuple[tuple[int, int, bytes], ...]
 
 
 class Frame(NamedTuple):
-    """On its way, over a connection that may be gone when it arrives."""
+    """A frame in transit. It is lost if its connection is replaced before it arrives."""
 
     at: float
     order: int
@@ -49,7 +49,7 @@ class Frame(NamedTuple):
 
 
 class Node:
-    """What is at one address. `mood`: what it answers to requests that need a leader, if it does not lead."""
+    """A simulated node. Unless it is the leader, it returns `rejection` for requests that need one."""
 
     def __init__(self):
         self.is_up = True
@@ -57,13 +57,13 @@ class Node:
         self.is_far = False
         self.life = 1
         self.connection = 1
-        self.mood = NOT_LEADER
+        self.rejection = NOT_LEADER
         self.hint = ""
         self.members = []
 
 
-class World:
-    """One client and the nodes that it may meet."""
+class Simulation:
+    """One client and a pool of simulated nodes."""
 
     def __init__(self, seed):
         self.random = random.Random(seed)
@@ -79,12 +79,12 @@ class World:
         given = self.random.sample(POOL[:5], self.random.randint(1, 3))
         self.core = ClientCore(given, random.Random(seed))
         self.mute = Node()
-        self.spoil()
+        self.perturb()
 
     # ---- what happens --------------------------------------------------------------------------------------------
 
-    def spoil(self):
-        """Something changes, for better or worse."""
+    def perturb(self):
+        """Inject or heal a random fault."""
         pick = self.random
         node = self.nodes[pick.choice(POOL)]
         kind = pick.randrange(8)
@@ -103,27 +103,27 @@ class World:
         elif kind == 5:
             self.loss = pick.choice((0.0, 0.1, 0.5))
         elif kind == 6:
-            node.mood = pick.choice(MOODS)
-            if node.mood is MUTE and node is not self.mute:  # one alone: waiting for several takes its time
-                self.mute.mood, self.mute = NOT_LEADER, node
+            node.rejection = pick.choice(REJECTIONS)
+            if node.rejection is MUTE and node is not self.mute:  # at most one, as each adds a long wait
+                self.mute.rejection, self.mute = NOT_LEADER, node
             node.is_far = pick.random() < 0.2
         self.leader = pick.choice((*self.members, ""))
-        for member in self.members:  # the others keep what they knew
+        for member in self.members:  # former members keep their stale membership
             if pick.random() < 0.7:
                 self.nodes[member].members = list(self.members)
         node.hint = pick.choice(("", *POOL))
         if pick.random() < 0.1:
             node.members = []  # wiped
 
-    def calm(self):
-        """From now on a majority works."""
+    def stabilize(self):
+        """Establish a leader and a working quorum."""
         self.loss = 0.0
         working = self.members[: len(self.members) // 2 + 1]
         self.leader = self.random.choice(working)
         for member in working:
             node = self.nodes[member]
             node.is_up, node.is_paused, node.is_far = True, False, False
-            node.mood = NOT_LEADER
+            node.rejection = NOT_LEADER
             node.hint = self.leader
             node.members = list(self.members)
         if not self._can_be_found():
@@ -131,7 +131,7 @@ class World:
             node.is_up, node.is_paused, node.members = True, False, list(self.members)
 
     def _can_be_found(self):
-        """Whether the client knows one that works, or may be told of one by those that it knows."""
+        """Return whether the client can discover the leader from the endpoints that it knows."""
         reached = set()
         told = set(self.core.endpoints)
         while told - reached:
@@ -139,7 +139,7 @@ class World:
             reached.add(endpoint)
             node = self.nodes[endpoint]
             if node.is_up and not node.is_paused:
-                told |= {*node.members, *([node.hint] if node.hint and node.mood == NOT_LEADER else [])}
+                told |= {*node.members, *([node.hint] if node.hint and node.rejection == NOT_LEADER else [])}
         return self.leader in reached
 
     # ---- the client's host, and the network ----------------------------------------------------------------------
@@ -150,7 +150,7 @@ class World:
         return outcome
 
     def run(self, seconds, outcome=None):
-        """Let time pass, until the outcome is there if one is given."""
+        """Advance the clock by `seconds`, or until `outcome` is complete."""
         end = self.now + seconds
         while True:
             while self.network and self.network[0].at <= self.now:
@@ -205,7 +205,7 @@ class World:
         if kind == RequestKind.ENDPOINTS:
             return int(ReplyStatus.OK), json.dumps(node.members).encode()
         if kind == RequestKind.TERM:
-            said = node.mood is not MUTE and self.random.random() < 0.7
+            said = node.rejection is not MUTE and self.random.random() < 0.7
             return int(ReplyStatus.OK), pack_statement(Statement(1, 1 + POOL.index(endpoint), 1)) if said else b""
         if endpoint == self.leader:
             machine = self.machine
@@ -218,38 +218,38 @@ class World:
             if kind == RequestKind.READ:
                 return int(ReplyStatus.OK), machine.query(body)
             return int(ReplyStatus.OK), machine.apply(machine.last_applied + 1, int(self.now * 1000), body)
-        if node.mood is MUTE:
+        if node.rejection is MUTE:
             return -1, b""
-        return int(node.mood), node.hint.encode() if node.mood == NOT_LEADER else b""
+        return int(node.rejection), node.hint.encode() if node.rejection == NOT_LEADER else b""
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_once_calm_every_call_is_answered_soon(seed, monkeypatch):
+def test_every_call_completes_soon_after_the_cluster_stabilizes(seed, monkeypatch):
     monkeypatch.setattr(term_check, "WORTHWHILE_READS", 1)
-    world = World(seed)
-    for number in range(world.random.randrange(40)):
-        world.spoil()
+    simulation = Simulation(seed)
+    for number in range(simulation.random.randrange(40)):
+        simulation.perturb()
         request = requests.set_key(b"k", b"%d" % number) if number % 2 else requests.get_value(b"k")
-        if world.random.random() < 0.8:
-            world.submit(request, timeout=world.random.choice((0.1, 1.0, 30.0)))
-        world.run(world.random.choice((0.001, 0.05, 0.4, 2.0)))
-    world.calm()
+        if simulation.random.random() < 0.8:
+            simulation.submit(request, timeout=simulation.random.choice((0.1, 1.0, 30.0)))
+        simulation.run(simulation.random.choice((0.001, 0.05, 0.4, 2.0)))
+    simulation.stabilize()
     for request in (requests.get_value(b"k"), requests.set_key(b"k", b"last")):
-        start = world.now
-        outcome = world.submit(request, timeout=60.0)
-        world.run(60.0, outcome)
+        start = simulation.now
+        outcome = simulation.submit(request, timeout=60.0)
+        simulation.run(60.0, outcome)
         assert outcome.error is None and outcome.times == 1
-        assert world.now - start < MAX_SECONDS
-        world.run(0.5)
+        assert simulation.now - start < MAX_SECONDS
+        simulation.run(0.5)
 
 
-def test_reads_in_a_term_are_among_them(monkeypatch):
+def test_the_simulation_exercises_term_checks(monkeypatch):
     monkeypatch.setattr(term_check, "WORTHWHILE_READS", 1)
-    world = World(0)
-    world.calm()
+    simulation = Simulation(0)
+    simulation.stabilize()
     for _ in range(50):
-        outcome = world.submit(requests.get_value(b"k"), timeout=60.0)
-        world.run(60.0, outcome)
+        outcome = simulation.submit(requests.get_value(b"k"), timeout=60.0)
+        simulation.run(60.0, outcome)
         assert outcome.error is None and outcome.times == 1
-        world.run(0.5)
-    assert world.in_term >= 5
+        simulation.run(0.5)
+    assert simulation.in_term >= 5

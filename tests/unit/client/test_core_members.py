@@ -1,4 +1,4 @@
-"""A client follows the members: whom it asks for their endpoints and when, whom it forgets, whom it tries last."""
+"""Member discovery: when the client requests endpoints, and which ones it keeps, drops or tries last."""
 
 import json
 from functools import partial
@@ -23,21 +23,21 @@ OLD, NEW = [A, B, C], [D, E, F]
 
 
 def read_from(script, endpoint):
-    """A read that finds its way to `endpoint`, where the leader is; nobody else answers anything but where that is."""
+    """Complete a read at the leader `endpoint`, with all other nodes redirecting to it."""
     outcome = script.get()
     for _ in range(10):
-        copy = script.next_copy()
-        if copy.endpoint == endpoint:
-            script.reply(copy, body=ok(None, 1))
+        attempt = script.next_attempt()
+        if attempt.endpoint == endpoint:
+            script.reply(attempt, body=ok(None, 1))
             script.sent()
             assert outcome.times == 1
             return
-        script.reply(copy, NOT_LEADER, endpoint.encode())
+        script.reply(attempt, NOT_LEADER, endpoint.encode())
     raise AssertionError("it was not found")
 
 
-def learnt(*members, endpoints=()):
-    """A client that knows these members, from the first of them."""
+def with_members(*members, endpoints=()):
+    """Return a client that has discovered these members from the first of them."""
     script = Script(*endpoints)
     script.members[members[0]] = list(members)
     read_from(script, members[0])
@@ -46,20 +46,20 @@ def learnt(*members, endpoints=()):
     return script
 
 
-def test_nothing_is_asked_before_there_is_something_to_do():
+def test_an_unused_client_sends_no_discovery_request():
     script = Script()
     script.sent(after=60.0)
     assert script.asked == [] and script.core.next_wakeup(script.now) is None
 
 
-def test_it_asks_whom_it_reaches_first_and_who_then_leads():
+def test_discovery_queries_the_first_node_reached_and_then_the_leader():
     script = Script()
     read_from(script, B)
     assert script.asked == [A, B]
 
 
-def test_it_asks_once_in_a_while_who_leads_and_after_a_change_of_leaders_at_once():
-    script = learnt(A, B, C)
+def test_discovery_queries_the_leader_periodically_and_after_an_election():
+    script = with_members(A, B, C)
     assert script.asked == [A]
     for _ in range(4):
         read_from(script, A)
@@ -69,15 +69,15 @@ def test_it_asks_once_in_a_while_who_leads_and_after_a_change_of_leaders_at_once
     assert script.asked == [A, A, B]
 
 
-def test_idle_it_asks_all_members_in_turn():
-    """One that was removed would go on telling of the members of its time."""
-    script = learnt(A, B, C)
+def test_an_idle_client_queries_all_members_in_turn():
+    """Any single node might have been removed, and would keep reporting a stale membership."""
+    script = with_members(A, B, C)
     script.members |= {B: OLD, C: OLD}
     script.sent(after=6 * ASK_EVERY_SECONDS + 0.5)
     assert script.asked == [A, B, C, A, B, C, A]
 
 
-def test_a_node_that_knows_of_no_members_yet_is_asked_again_soon():
+def test_an_empty_discovery_response_is_retried_soon():
     script = Script(D)
     read_from(script, D)
     assert script.asked == [D] and script.core.endpoints == [D]
@@ -86,52 +86,52 @@ def test_a_node_that_knows_of_no_members_yet_is_asked_again_soon():
     assert script.asked == [D, D] and script.core.endpoints == [D, *OLD]
 
 
-def test_who_leads_is_believed_that_others_are_no_members_any_more():
-    script = learnt(*NEW)
+def test_the_leader_can_remove_endpoints():
+    script = with_members(*NEW)
     assert set(script.dropped) == set(OLD)
     script.get()
     asked = []
     for _ in range(6):
-        copy = script.next_copy()
-        asked.append(copy.endpoint)
-        script.reply(copy, NOT_LEADER)
+        attempt = script.next_attempt()
+        asked.append(attempt.endpoint)
+        script.reply(attempt, NOT_LEADER)
     assert asked == [D, E, F, D, E, F], "the old ones are not asked while the new ones live"
 
 
 def test_links_that_are_not_needed_are_dropped_once():
-    script = learnt(A, B, C)
+    script = with_members(A, B, C)
     script.members[A] = [A, B, D]
     script.get()
-    script.reply(script.next_copy(), body=ok(None, 1))
+    script.reply(script.next_attempt(), body=ok(None, 1))
     script.sent(after=ASK_EVERY_SECONDS + 0.01)
     script.sent()
     assert script.dropped == [C]
-    assert script.core.endpoints == [A, B, C, D], "what the user gave is not forgotten"
+    assert script.core.endpoints == [A, B, C, D], "configured endpoints are kept"
     script.members[A] = [A, B]
     script.get()
-    script.reply(script.next_copy(), body=ok(None, 1))
+    script.reply(script.next_attempt(), body=ok(None, 1))
     script.sent(after=ASK_EVERY_SECONDS + 0.01)
     script.sent()
     assert script.core.endpoints == [A, B, C] and script.dropped.count(D) == 1
 
 
-def test_others_than_who_leads_only_add():
-    """A node that was removed, or is cut off, tells of the members of its time."""
-    script = learnt(*NEW)
+def test_other_nodes_can_only_add_endpoints():
+    """A removed or partitioned node reports a stale membership."""
+    script = with_members(*NEW)
     script.members |= {E: OLD, F: OLD}
     script.dropped.clear()
     script.sent(after=2 * ASK_EVERY_SECONDS + 0.1)
     assert script.asked[-2:] == [E, F]
     assert script.dropped == []
     script.get()
-    copy = script.next_copy()
-    assert copy.endpoint == D
-    script.reply(copy, NOT_LEADER)
-    assert script.next_copy().endpoint == E
+    attempt = script.next_attempt()
+    assert attempt.endpoint == D
+    script.reply(attempt, NOT_LEADER)
+    assert script.next_attempt().endpoint == E
 
 
-def test_an_answer_that_was_overtaken_is_old_news():
-    script = learnt(*OLD)
+def test_a_response_superseded_by_the_leader_is_ignored():
+    script = with_members(*OLD)
     script.held = []
     read_from(script, B)
     read_from(script, C)
@@ -140,25 +140,25 @@ def test_an_answer_that_was_overtaken_is_old_news():
     script.answer_endpoints(*second)
     script.answer_endpoints(*first)
     script.sent()
-    assert script.dropped == [A], "B owed an answer at that time"
+    assert script.dropped == [A], "B had a pending request at that time"
     assert script.core.endpoints == [*OLD, D]
 
 
-def test_an_answer_that_takes_longer_than_a_round_among_the_others_still_tells_of_members():
-    """All that the client knows are removed; the one that knows who took their place is far away."""
-    script = learnt(A, B, endpoints=(A, B))
+def test_a_slow_discovery_response_still_adds_members_during_a_search():
+    """All known nodes were removed, and only a high-latency one knows their replacement."""
+    script = with_members(A, B, endpoints=(A, B))
     script.members = {B: [D]}
     script.held = []
     outcome = script.get(timeout=60.0)
     late = []
     end = script.now + 5.0
     while not outcome.times and script.now < end:
-        for copy in script.sent(after=0.005):
-            if copy.endpoint == D:
-                script.reply(copy, body=ok(None, 1))
+        for attempt in script.sent(after=0.005):
+            if attempt.endpoint == D:
+                script.reply(attempt, body=ok(None, 1))
             else:
-                delay = 0.5 if copy.endpoint == B else 0.0
-                late.append((script.now + delay, partial(script.reply, copy, NOT_LEADER)))
+                delay = 0.5 if attempt.endpoint == B else 0.0
+                late.append((script.now + delay, partial(script.reply, attempt, NOT_LEADER)))
         for endpoint, number in script.held:
             delay = 0.5 if endpoint == B else 0.0
             late.append((script.now + delay, partial(script.answer_endpoints, endpoint, number)))
@@ -170,59 +170,59 @@ def test_an_answer_that_takes_longer_than_a_round_among_the_others_still_tells_o
     assert outcome.times == 1 and outcome.error is None
 
 
-def test_a_redirect_that_comes_too_late_to_be_followed_still_tells_of_a_member():
-    """The way to A takes longer than a silence may last, and A alone knows the leader, but not the members."""
+def test_a_late_redirect_still_adds_a_member():
+    """Only A knows the leader, but it knows no members, and its latency exceeds the ping timeout."""
     script = Script(A, B)
     outcome = script.get(timeout=60.0)
     late = []
     end = script.now + 5.0
     while not outcome.times and script.now < end:
-        for copy in script.sent(after=0.005):
-            if copy.endpoint == D:
-                script.reply(copy, body=ok(None, 1))
-            elif copy.endpoint == B:
-                script.reply(copy, NOT_LEADER)
+        for attempt in script.sent(after=0.005):
+            if attempt.endpoint == D:
+                script.reply(attempt, body=ok(None, 1))
+            elif attempt.endpoint == B:
+                script.reply(attempt, NOT_LEADER)
             else:
-                late.append((script.now + PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.1, copy))
+                late.append((script.now + PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.1, attempt))
         while late and late[0][0] <= script.now:
             script.reply(late.pop(0)[1], NOT_LEADER, D.encode())
     assert outcome.times == 1 and outcome.error is None
 
 
-def test_who_leads_is_not_dropped_where_the_members_know_it_by_another_address():
-    """A proxy: what the members say leads nowhere from here."""
+def test_the_leader_is_kept_if_it_advertises_a_different_address():
+    """Behind a proxy, the advertised addresses are unreachable for the client."""
     script = Script(A)
     script.members[A] = list(NEW)
     script.down = set(NEW)
     for _ in range(3):
         script.get()
-        copy = script.next_copy()
-        assert copy.endpoint == A
-        script.reply(copy, body=ok(None, 1))
+        attempt = script.next_attempt()
+        assert attempt.endpoint == A
+        script.reply(attempt, body=ok(None, 1))
         script.sent(after=ASK_EVERY_SECONDS)
     assert A not in script.dropped and A in script.core._route.links
 
 
-def test_who_led_once_is_not_believed_after_it_said_that_it_leads_no_more():
-    script = learnt(*OLD)
+def test_a_former_leader_cannot_remove_endpoints():
+    script = with_members(*OLD)
     read_from(script, A)
     script.members = {endpoint: [endpoint] for endpoint in OLD}
     script.get()
     for _ in range(12):
-        script.reply(script.next_copy(), NOT_LEADER)
+        script.reply(script.next_attempt(), NOT_LEADER)
     script.sent()
     assert len(script.asked) > 1 and script.dropped == []
 
 
-def test_a_link_that_owes_an_answer_is_kept_until_it_came():
-    script = learnt(*OLD)
+def test_a_link_stays_open_until_its_pending_response_arrives():
+    script = with_members(*OLD)
     status = script.submit(requests.status(), timeout=30.0, endpoint=B)
     (asked,) = script.sent()
     script.members[A] = [A, C]
     for _ in range(2):
         script.get()
-        (copy,) = script.sent()
-        script.reply(copy, body=ok(None, 1))
+        (attempt,) = script.sent()
+        script.reply(attempt, body=ok(None, 1))
         for _ in range(11):
             script.sign_of_life(B)
             script.sent(after=ASK_EVERY_SECONDS / 10)
@@ -233,11 +233,11 @@ def test_a_link_that_owes_an_answer_is_kept_until_it_came():
     assert B in script.dropped
 
 
-def test_a_late_word_from_a_dropped_node_is_ignored():
-    script = learnt(D, E, endpoints=(D,))
+def test_a_late_frame_from_a_dropped_node_is_ignored():
+    script = with_members(D, E, endpoints=(D,))
     script.members[D] = [D, F]
     script.get()
-    script.reply(script.next_copy(), body=ok(None, 1))
+    script.reply(script.next_attempt(), body=ok(None, 1))
     script.sent(after=ASK_EVERY_SECONDS + 0.01)
     script.sent()
     assert script.dropped == [E]
@@ -247,10 +247,10 @@ def test_a_late_word_from_a_dropped_node_is_ignored():
     assert script.core.endpoints == [D, F]
 
 
-def test_a_client_outlives_every_node_that_it_was_told_of():
-    """Under load and idle, one after the other, the leader too."""
+def test_a_client_survives_the_replacement_of_all_configured_nodes():
+    """The nodes, including the leader, are replaced one by one, both under load and while the client is idle."""
     for idle in (False, True):
-        script = learnt(*OLD)
+        script = with_members(*OLD)
         members = list(OLD)
         for old, new in zip(OLD, NEW, strict=True):
             members = [*members[1:], new]
@@ -265,30 +265,30 @@ def test_a_client_outlives_every_node_that_it_was_told_of():
         assert script.down == set(OLD)
         script.asked.clear()
         outcome = script.get(timeout=1.0)
-        copy = script.next_copy()
-        assert copy.endpoint in NEW
-        script.reply(copy, body=ok(None, 1))
+        attempt = script.next_attempt()
+        assert attempt.endpoint in NEW
+        script.reply(attempt, body=ok(None, 1))
         assert outcome.error is None and outcome.times == 1
 
 
 def test_a_client_finds_the_new_members_soon_when_all_nodes_are_replaced_at_once():
-    """Those of old run on, know who took their place, and do not know who leads."""
-    script = learnt(*OLD)
+    """The old nodes keep running and know their replacements, but not the leader."""
+    script = with_members(*OLD)
     script.members = {endpoint: list(NEW) for endpoint in (*OLD, *NEW)}
     script.asked.clear()
     outcome = script.get()
     start = script.now
     while not outcome.times:
-        copy = script.next_copy()
-        if copy.endpoint in NEW:
-            script.reply(copy, body=ok(None, 1))
+        attempt = script.next_attempt()
+        if attempt.endpoint in NEW:
+            script.reply(attempt, body=ok(None, 1))
         else:
-            script.reply(copy, NOT_LEADER)
+            script.reply(attempt, NOT_LEADER)
         assert script.now < start + 2 * (MAX_HOLD_SECONDS + ASK_IN_SEARCH_SECONDS)
 
 
-def test_an_idle_client_outlives_more_nodes_than_it_can_know():
-    script = learnt(*OLD)
+def test_an_idle_client_survives_more_replacements_than_the_link_limit():
+    script = with_members(*OLD)
     members = list(OLD)
     for port in range(8000, 8000 + 2 * MAX_LINKS):
         members = [*members[1:], f"tcp://127.0.0.1:{port}"]
@@ -298,91 +298,91 @@ def test_an_idle_client_outlives_more_nodes_than_it_can_know():
         assert len(script.core._route.links) <= MAX_LINKS + len(OLD)
     assert set(members) <= set(script.core.endpoints)
     script.get()
-    assert script.next_copy(within=(MAX_LINKS + 3) * REFUSED_GRACE_SECONDS).endpoint in members
+    assert script.next_attempt(within=(MAX_LINKS + 3) * REFUSED_GRACE_SECONDS).endpoint in members
 
 
-def test_a_redirect_is_followed_however_many_nodes_a_client_heard_of():
-    script = learnt(A, B, C, *(f"tcp://10.0.0.1:{port}" for port in range(1, MAX_LINKS - 2)))
+def test_a_redirect_is_followed_at_the_link_limit():
+    script = with_members(A, B, C, *(f"tcp://10.0.0.1:{port}" for port in range(1, MAX_LINKS - 2)))
     script.get()
-    script.reply(script.next_copy(), NOT_LEADER, D.encode())
-    assert script.next_copy().endpoint == D
+    script.reply(script.next_attempt(), NOT_LEADER, D.encode())
+    assert script.next_attempt().endpoint == D
 
 
-def test_given_nodes_that_are_no_members_are_asked_who_is_when_those_known_know_no_leader():
-    """The client slept while all members were replaced by some that it had replaced before, and then by others."""
+def test_discovery_falls_back_to_the_configured_endpoints():
+    """The client missed two membership changes: back to the configured nodes, and then to new ones."""
     G = "tcp://127.0.0.1:7107"
     for known_are_gone in (True, False):
-        script = learnt(*NEW)
+        script = with_members(*NEW)
         script.down = {G, *(NEW if known_are_gone else ())}
         script.members = {C: [G]} if known_are_gone else {C: [G], **{endpoint: list(NEW) for endpoint in NEW}}
         outcome = script.get(timeout=60.0)
         end = script.now + 2 * LAST_RESORT_SECONDS
         script.down.discard(G)
         while not outcome.times and script.now < end:
-            for copy in script.sent(after=0.001):
-                if copy.endpoint == G:
-                    script.reply(copy, body=ok(None, 1))
+            for attempt in script.sent(after=0.001):
+                if attempt.endpoint == G:
+                    script.reply(attempt, body=ok(None, 1))
                 else:
-                    script.reply(copy, NOT_LEADER)
+                    script.reply(attempt, NOT_LEADER)
         assert outcome.times == 1 and outcome.error is None
 
 
-def test_while_nobody_leads_the_members_are_asked_for_but_not_all_the_time():
-    script = learnt(*OLD)
+def test_discovery_is_rate_limited_while_there_is_no_leader():
+    script = with_members(*OLD)
     script.asked.clear()
     script.get(timeout=60.0)
     end = script.now + 2.0
     while script.now < end:
-        for copy in script.sent(after=0.001):
-            script.reply(copy, NOT_LEADER)
+        for attempt in script.sent(after=0.001):
+            script.reply(attempt, NOT_LEADER)
     assert 2.0 / (ASK_IN_SEARCH_SECONDS + MAX_HOLD_SECONDS) - 1 <= len(script.asked) <= 2.0 / ASK_IN_SEARCH_SECONDS + 1
     assert set(script.asked) == set(OLD)
 
 
 def test_given_endpoints_are_the_last_resort():
-    script = learnt(*NEW)
+    script = with_members(*NEW)
     script.down = set(NEW)
     script.get()
-    assert script.next_copy(within=len(NEW) * REFUSED_GRACE_SECONDS + MAX_HOLD_SECONDS).endpoint in OLD
+    assert script.next_attempt(within=len(NEW) * REFUSED_GRACE_SECONDS + MAX_HOLD_SECONDS).endpoint in OLD
 
 
-def test_given_endpoints_are_asked_too_when_the_members_know_no_leader_for_long():
-    script = learnt(*NEW)
+def test_a_long_search_also_tries_the_configured_endpoints():
+    script = with_members(*NEW)
     script.get(timeout=60.0)
     asked = {}
     start = script.now
     while script.now < start + 2 * LAST_RESORT_SECONDS:
-        for copy in script.sent(after=0.001):
-            asked.setdefault(copy.endpoint, script.now - start)
-            script.reply(copy, NOT_LEADER)
+        for attempt in script.sent(after=0.001):
+            asked.setdefault(attempt.endpoint, script.now - start)
+            script.reply(attempt, NOT_LEADER)
     assert set(asked) == {*OLD, *NEW}
     assert all((asked[endpoint] >= LAST_RESORT_SECONDS * 0.99) == (endpoint in OLD) for endpoint in asked)
 
 
 def test_dead_given_endpoints_do_not_slow_a_search():
-    """Nobody leads for a while; the given ones are gone for good."""
-    script = learnt(*NEW)
+    """There is temporarily no leader, and the configured endpoints are permanently down."""
+    script = with_members(*NEW)
     script.down = set(OLD)
     script.get(timeout=60.0)
     end = script.now + 0.5
     asked = 0
     while script.now < end:
-        for copy in script.sent(after=0.001):
+        for attempt in script.sent(after=0.001):
             asked += 1
-            script.reply(copy, NOT_LEADER)
+            script.reply(attempt, NOT_LEADER)
     assert asked >= 3 * 0.5 / (MAX_HOLD_SECONDS + 0.01)
     assert script.core.refused_endpoints() == []
 
 
-def test_an_unreachable_node_is_asked_in_vain_and_another_one_soon():
-    script = learnt(A, B, C)
+def test_discovery_moves_on_from_an_unreachable_node():
+    script = with_members(A, B, C)
     script.down = {B}
     script.sent(after=ASK_EVERY_SECONDS + RESPONSE_SECONDS + ASK_AGAIN_SECONDS + 0.01)
     assert script.asked == [A, C]
 
 
-def test_with_all_nodes_gone_an_idle_client_does_next_to_nothing():
-    script = learnt(A, B, C)
+def test_an_idle_client_rarely_wakes_while_all_nodes_are_down():
+    script = with_members(A, B, C)
     script.down = {A, B, C}
     turns = 0
     turn = script._turn
@@ -400,14 +400,14 @@ def test_with_all_nodes_gone_an_idle_client_does_next_to_nothing():
 @pytest.mark.parametrize(
     "body", [b"", b"{", b"{}", b"[1]", b'["ipc:///x", "n2", "tcp://*:1"]', b"[" * 100_000], ids=lambda body: body[:9]
 )
-def test_answers_that_are_none_change_nothing(body):
+def test_malformed_discovery_responses_are_ignored(body):
     script = Script()
     script.members_answer = (ReplyStatus.OK, body)
     read_from(script, A)
     assert script.core.endpoints == OLD and script.dropped == []
 
 
-def test_a_node_of_an_older_version_does_not_know_the_question():
+def test_a_node_without_discovery_support_is_tolerated():
     script = Script()
     script.members_answer = (ReplyStatus.INVALID, b"no request of kind 10 in this version")
     read_from(script, A)
@@ -423,8 +423,8 @@ def test_the_number_of_links_is_bounded():
     assert len(script.core.endpoints) <= MAX_LINKS + 3
 
 
-def test_a_closed_client_asks_nothing():
-    script = learnt(A, B, C)
+def test_a_closed_client_stops_discovery():
+    script = with_members(A, B, C)
     closed = []
     script.core.close(script.now + 0.1, lambda: closed.append(True))
     asked = len(script.asked)
@@ -435,49 +435,49 @@ def test_a_closed_client_asks_nothing():
     assert script.core.next_wakeup(script.now) is None
 
 
-# ---- what only one node is asked ---------------------------------------------------------------------------------
+# ---- requests pinned to one node ---------------------------------------------------------------------------------
 
 
-def test_a_node_that_was_asked_for_itself_is_no_member_for_that():
-    """The address of a node that is to be added: nothing else goes there."""
-    script = learnt(A, B, C)
+def test_a_pinned_request_does_not_make_its_endpoint_a_member():
+    """A node that is about to be added must receive no other requests."""
+    script = with_members(A, B, C)
     script.submit(requests.status(), timeout=0.5, endpoint=D)
-    (copy,) = script.sent()
-    assert (copy.endpoint, copy.kind) == (D, RequestKind.STATUS)
-    script.reply(copy, body=b"{}")
+    (attempt,) = script.sent()
+    assert (attempt.endpoint, attempt.kind) == (D, RequestKind.STATUS)
+    script.reply(attempt, body=b"{}")
     script.get()
     endpoints = []
     for _ in range(7):
-        copy = script.next_copy()
-        endpoints.append(copy.endpoint)
-        script.reply(copy, NOT_LEADER)
+        attempt = script.next_attempt()
+        endpoints.append(attempt.endpoint)
+        script.reply(attempt, NOT_LEADER)
     assert D not in endpoints
     assert script.core.endpoints == OLD
 
 
-def test_nor_is_it_the_one_that_is_asked_when_no_other_can_be_reached():
+def test_a_pinned_endpoint_is_not_used_even_when_all_members_are_down():
     script = Script()
     script.down = set(OLD)
     script.submit(requests.status(), endpoint=D)
     script.get()
     script.sent()
     script.core.on_writable(D, script.now)
-    assert [copy.kind for copy in script.sent(after=0.1) if copy.endpoint == D] == []
+    assert [attempt.kind for attempt in script.sent(after=0.1) if attempt.endpoint == D] == []
 
 
 def test_a_change_of_members_goes_to_the_leader_and_is_not_repeated():
     script = Script()
     outcome = script.submit(requests.remove_member("n2"))
-    (copy,) = script.sent()
-    assert (copy.kind, json.loads(copy.body)) == (RequestKind.MEMBERS, {"op": "remove", "id": "n2"})
-    script.reply(copy, NOT_LEADER, B.encode())
-    (copy,) = script.sent()
-    assert copy.endpoint == B
-    script.reply(copy, body=b'{"index": 17}')
+    (attempt,) = script.sent()
+    assert (attempt.kind, json.loads(attempt.body)) == (RequestKind.MEMBERS, {"op": "remove", "id": "n2"})
+    script.reply(attempt, NOT_LEADER, B.encode())
+    (attempt,) = script.sent()
+    assert attempt.endpoint == B
+    script.reply(attempt, body=b'{"index": 17}')
     assert outcome.value == 17
 
     outcome = script.submit(requests.remove_member("n2"), timeout=2.0)
-    assert [copy.endpoint for copy in script.sent()] == [B]
+    assert [attempt.endpoint for attempt in script.sent()] == [B]
     script.down = {B}
     assert script.sent(after=2.1) == [], "no other node is asked"
     assert "may have been applied" in str(outcome.error)

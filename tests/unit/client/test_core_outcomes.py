@@ -1,4 +1,4 @@
-"""What a call may say when it fails, and exactly-once (exactly-once)."""
+"""Which error a failed call raises, and deduplication of retries (exactly-once)."""
 
 import pytest
 
@@ -12,7 +12,7 @@ SESSION_UNKNOWN = encode_result(ResultCode.SESSION_UNKNOWN)
 
 
 def expire(script):
-    """Let all deadlines pass while every link gives signs of life."""
+    """Let all deadlines pass while keeping every link alive."""
     for _ in range(20):
         script.sent(after=0.3)
         for endpoint in (A, B, C):
@@ -34,12 +34,12 @@ def test_a_write_refused_by_every_node_is_unavailable(script):
     outcome = script.set(timeout=1.0)
     refusals = 0
     for _ in range(300):
-        for copy in script.sent(after=0.01):
+        for attempt in script.sent(after=0.01):
             refusals += 1
-            script.reply(copy, (NOT_LEADER, BUSY)[refusals % 2])
+            script.reply(attempt, (NOT_LEADER, BUSY)[refusals % 2])
     assert refusals > 10
     assert isinstance(outcome.error, Unavailable)
-    assert "last: " in str(outcome.error)
+    assert "last error: " in str(outcome.error)
 
 
 def test_a_write_without_an_answer_has_an_unknown_outcome(script):
@@ -50,37 +50,37 @@ def test_a_write_without_an_answer_has_an_unknown_outcome(script):
     assert "may have been applied" in str(outcome.error)
 
 
-def test_one_copy_in_doubt_is_enough_whatever_later_copies_are_told(script):
+def test_one_attempt_in_doubt_makes_the_outcome_unknown(script):
     outcome = script.set(timeout=2.0)
     (first,) = script.sent()
     script.reply(first, UNKNOWN)
     for _ in range(300):
-        for copy in script.sent(after=0.01):
-            assert copy.body == first.body
-            script.reply(copy, NOT_LEADER)
+        for attempt in script.sent(after=0.01):
+            assert attempt.body == first.body
+            script.reply(attempt, NOT_LEADER)
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
-def test_a_late_refusal_takes_the_doubt_away(script):
+def test_a_late_rejection_resolves_the_doubt(script):
     outcome = script.set(timeout=1.0)
     (first,) = script.sent()
     (second,) = script.sent(after=0.45)  # A was silent
     assert second.endpoint == B
     script.reply(second, NOT_LEADER)
-    script.reply(first, NOT_LEADER)  # so A's copy was not appended either
+    script.reply(first, NOT_LEADER)  # so A's attempt was not appended either
     script.down = {A, B, C}
     script.sent(after=1.0)
     assert isinstance(outcome.error, Unavailable)
 
 
-def test_a_copy_that_zeromq_refused_leaves_no_doubt(script):
+def test_a_failed_send_leaves_no_doubt(script):
     script.down = {A, B, C}
     outcome = script.set(timeout=1.0)
     script.sent(after=1.1)
     assert isinstance(outcome.error, Unavailable)
 
 
-def test_a_copy_sent_to_a_life_that_ended_stays_in_doubt(script):
+def test_an_attempt_sent_before_a_frontend_restart_stays_in_doubt(script):
     outcome = script.set(timeout=1.0)
     script.sent()
     script.life[A] += 1
@@ -95,14 +95,14 @@ def test_a_copy_sent_to_a_life_that_ended_stays_in_doubt(script):
 def test_a_read_is_never_in_doubt():
     script = Script()
     outcome = script.get(timeout=0.5)
-    (copy,) = script.sent()
-    script.reply(copy, UNKNOWN)
+    (attempt,) = script.sent()
+    script.reply(attempt, UNKNOWN)
     script.sent(after=0.6)
     assert isinstance(outcome.error, Unavailable)
     assert "applied" not in str(outcome.error)
 
 
-def test_deadlines_are_kept_to_a_hundredth_and_each_for_itself(script):
+def test_each_deadline_is_enforced_within_ten_milliseconds(script):
     script.down = {A, B, C}
     outcomes = [script.set(timeout=0.1 * step) for step in range(1, 6)]
     for step in range(1, 6):
@@ -119,12 +119,12 @@ def test_an_expired_call_is_not_sent_later(script):
     script.sent(after=0.2)
     script.down = set()
     kept = script.set()
-    (copy,) = script.sent(after=0.2)
-    script.reply(copy, body=ok(5))
+    (attempt,) = script.sent(after=0.2)
+    script.reply(attempt, body=ok(5))
     assert kept.value == 5
 
 
-def test_a_core_whose_calls_are_over_has_nothing_to_wake_for():
+def test_no_timer_remains_after_all_calls_have_expired():
     script = Script()
     script.down = {A, B, C}
     script.get(timeout=0.1)
@@ -136,22 +136,24 @@ def test_a_core_whose_calls_are_over_has_nothing_to_wake_for():
 # ---- exactly once ---------------------------------------------------------------------------------------------------
 
 
-def test_every_copy_of_a_write_has_the_same_bytes(script):
+def test_every_attempt_of_a_write_has_the_same_bytes(script):
     outcome = script.set(timeout=30.0)
     other = script.set()
     first, second = script.sent()
     script.reply(second, body=ok(3))  # the low-water mark could move now, were it not for the first
     bodies = [first.body]
     answers = iter([UNKNOWN, NOT_LEADER, BUSY, UNKNOWN, None, ok(2)])
-    copy = first
+    attempt = first
     for answer in answers:
         if isinstance(answer, bytes):
-            script.reply(copy, body=answer)
+            script.reply(attempt, body=answer)
         elif answer is not None:
-            script.reply(copy, answer)
+            script.reply(attempt, answer)
         if not outcome.times:
-            copy = script.next_copy() if answer is not None else script.elect(B if copy.endpoint == A else A)[0]
-            bodies.append(copy.body)
+            attempt = (
+                script.next_attempt() if answer is not None else script.elect(B if attempt.endpoint == A else A)[0]
+            )
+            bodies.append(attempt.body)
     assert outcome.value == 2 and other.value == 3
     assert len(bodies) == 6 and set(bodies) == {first.body}
 
@@ -159,16 +161,16 @@ def test_every_copy_of_a_write_has_the_same_bytes(script):
 # ---- the session ended ----------------------------------------------------------------------------------------------
 
 
-def test_an_unknown_session_is_replaced_where_no_copy_can_have_had_effect(script):
+def test_an_expired_session_is_replaced_if_no_attempt_is_in_doubt(script):
     outcomes = [script.set(value) for value in (b"1", b"2")]
-    copies = script.sent()
-    script.reply(copies[0], NOT_LEADER, B.encode())
+    attempts = script.sent()
+    script.reply(attempts[0], NOT_LEADER, B.encode())
     (moved,) = script.sent()
     script.reply(moved, body=SESSION_UNKNOWN)
     (one,) = script.open_session(script.sent())
     assert one.command == (1001, 1, 0, Op.SET, (b"k", b"1"))
-    script.reply(copies[1], body=SESSION_UNKNOWN)
-    (two,) = script.sent()  # in the session that is there already
+    script.reply(attempts[1], body=SESSION_UNKNOWN)
+    (two,) = script.sent()  # it joins the new session
     assert two.command == (1001, 2, 0, Op.SET, (b"k", b"2"))
     script.reply_all([(one, 0, ok(8)), (two, 0, ok(9))])
     assert [outcome.value for outcome in outcomes] == [8, 9]
@@ -177,14 +179,14 @@ def test_an_unknown_session_is_replaced_where_no_copy_can_have_had_effect(script
 def test_a_whole_window_of_an_expired_session_opens_one_new_session(script):
     for _ in range(10):
         script.set()
-    copies = script.sent()
-    script.reply_all([(copy, 0, SESSION_UNKNOWN) for copy in copies])
+    attempts = script.sent()
+    script.reply_all([(attempt, 0, SESSION_UNKNOWN) for attempt in attempts])
     again = script.open_session(script.sent())
-    assert [copy.command[:3] for copy in again] == [(1001, number, 0) for number in range(1, 11)]
+    assert [attempt.command[:3] for attempt in again] == [(1001, number, 0) for number in range(1, 11)]
 
 
 @pytest.mark.parametrize("doubt", ["unknown", "silent", "new life"])
-def test_an_unknown_session_after_a_copy_in_doubt_is_an_unknown_outcome(script, doubt):
+def test_an_expired_session_with_an_attempt_in_doubt_is_an_unknown_outcome(script, doubt):
     outcome = script.set()
     (first,) = script.sent()
     if doubt == "unknown":
@@ -192,7 +194,7 @@ def test_an_unknown_session_after_a_copy_in_doubt_is_an_unknown_outcome(script, 
     elif doubt == "new life":
         script.life[A] += 1
         script.sign_of_life(A)
-    second = script.elect(B)[0] if doubt == "silent" else script.next_copy()
+    second = script.elect(B)[0] if doubt == "silent" else script.next_attempt()
     assert second.body == first.body
     script.reply(second, body=SESSION_UNKNOWN)
     assert isinstance(outcome.error, OutcomeUnknown)
@@ -201,7 +203,7 @@ def test_an_unknown_session_after_a_copy_in_doubt_is_an_unknown_outcome(script, 
     assert opening.command[3] == Op.OPEN_SESSION
 
 
-def test_a_late_unknown_session_leaves_the_verdict_to_the_copy_under_way(script):
+def test_a_late_session_error_defers_to_the_attempt_in_flight(script):
     outcome = script.set(b"x")
     (first,) = script.sent()
     (second,) = script.elect(B)
@@ -228,13 +230,13 @@ def test_opening_a_session_is_repeated_like_any_request(status):
     script.set()
     (opening,) = script.sent()
     script.reply(opening, status, B.encode() if status == NOT_LEADER else b"")
-    again = script.next_copy(within=0.06)
+    again = script.next_attempt(within=0.06)
     assert (again.endpoint, again.body) == (B if status == NOT_LEADER else A, opening.body)
     script.reply(again, body=ok(1000))
     assert script.sent()[0].command[:2] == (1000, 1)
 
 
-def test_opening_a_session_goes_on_as_long_as_writes_wait():
+def test_opening_a_session_is_retried_while_writes_wait():
     script = Script()
     outcome = script.set(timeout=20.0)
     for _ in range(40):
@@ -243,46 +245,46 @@ def test_opening_a_session_goes_on_as_long_as_writes_wait():
             script.sign_of_life(endpoint)
     assert outcome.times == 0
     start = script.now
-    while not (copies := script.sent(after=0.3)):
+    while not (attempts := script.sent(after=0.3)):
         assert script.now < start + 8.0
         for endpoint in (A, B, C):
             script.sign_of_life(endpoint)
-    (opening,) = copies
+    (opening,) = attempts
     assert opening.command[3] == Op.OPEN_SESSION
     script.reply(opening, body=ok(4242))
-    (copy,) = script.sent()
-    assert copy.command[:2] == (4242, 1)
+    (attempt,) = script.sent()
+    assert attempt.command[:2] == (4242, 1)
 
 
-# ---- odd answers ----------------------------------------------------------------------------------------------------
+# ---- unexpected responses -------------------------------------------------------------------------------------------
 
 
-def test_an_answer_that_was_forgotten_is_an_unknown_outcome(script):
+def test_a_discarded_result_is_an_unknown_outcome(script):
     outcome = script.set()
-    (copy,) = script.sent()
-    script.reply(copy, body=encode_result(ResultCode.ALREADY_ANSWERED))
+    (attempt,) = script.sent()
+    script.reply(attempt, body=encode_result(ResultCode.ALREADY_ANSWERED))
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
 def test_too_many_unanswered_is_tried_again_later(script):
     script.set()
-    (copy,) = script.sent()
-    script.reply(copy, body=encode_result(ResultCode.TOO_MANY_UNANSWERED))
+    (attempt,) = script.sent()
+    script.reply(attempt, body=encode_result(ResultCode.TOO_MANY_UNANSWERED))
     assert script.sent() == []
-    assert [again.body for again in script.sent(after=0.1)] == [copy.body]
+    assert [again.body for again in script.sent(after=0.1)] == [attempt.body]
 
 
 @pytest.mark.parametrize("body", [b"", b"garbage", b"\x90", encode_result(ResultCode.OK), encode_result(77)])
-def test_an_answer_that_is_not_understood_ends_the_call_alone(script, body):
+def test_a_malformed_result_fails_only_its_own_call(script, body):
     write, read, other = script.set(), script.get(), script.set()
-    copies = sorted(script.sent(), key=lambda copy: (copy.kind, copy.id))
-    script.reply_all([(copies[0], 0, body), (copies[2], 0, body), (copies[1], 0, ok(3))])
+    attempts = sorted(script.sent(), key=lambda attempt: (attempt.kind, attempt.id))
+    script.reply_all([(attempts[0], 0, body), (attempts[2], 0, body), (attempts[1], 0, ok(3))])
     assert isinstance(write.error, OutcomeUnknown)
     assert isinstance(read.error, Unavailable)
     assert other.value == 3
 
 
-def test_a_status_code_of_a_later_version_ends_the_call(script):
+def test_an_unknown_status_code_is_an_unknown_outcome(script):
     outcome = script.set()
     script.reply(script.sent()[0], 99)
     assert isinstance(outcome.error, OutcomeUnknown)
@@ -294,12 +296,12 @@ def test_a_status_code_of_a_later_version_ends_the_call(script):
 def test_a_transfer_follows_the_leader():
     script = Script()
     outcome = script.submit(requests.transfer_leadership("n2"))
-    (copy,) = script.sent()
-    assert copy.body == b"n2"
-    script.reply(copy, NOT_LEADER, C.encode())
-    (copy,) = script.sent()
-    assert copy.endpoint == C
-    script.reply(copy)
+    (attempt,) = script.sent()
+    assert attempt.body == b"n2"
+    script.reply(attempt, NOT_LEADER, C.encode())
+    (attempt,) = script.sent()
+    assert attempt.endpoint == C
+    script.reply(attempt)
     assert outcome.times == 1 and outcome.error is None
 
 

@@ -1,8 +1,7 @@
-"""Exactly once, and no lie about it, under whatever a cluster can do: random schedules against the real state machine.
+"""Writes apply at most once and report true outcomes, under random faults against the real state machine.
 
-The cluster here is one log, shared; a node that "leads" appends to it what reaches it. Frames are delayed, lost with
-their connection, answered twice or never; leaders, lives and connections change; sessions are closed from outside;
-another cluster, without data, takes the place of the first.
+The nodes share one log, to which the current leader appends. Frames are delayed, reordered or lost. Leaders change,
+frontends restart, connections fail, sessions expire, and an empty cluster may replace the current one.
 """
 
 import random
@@ -22,7 +21,7 @@ ENDPOINTS = (A, B, C)
 
 
 class Cluster:
-    """Three nodes that do to requests all that nodes may do."""
+    """Three simulated nodes with random faults."""
 
     def __init__(self, seed, faults):
         self.random = random.Random(seed)
@@ -31,12 +30,12 @@ class Cluster:
         self.machine = StateMachine()
         self.cluster_id = CLUSTER
         self.leader = A
-        self.network = []  # requests ("to") and answers ("from") on their way
+        self.network = []  # requests ("to") and responses ("from") in transit
         self.applied = {}
 
     def step(self):
         pick = self.random
-        self.network += [("to", copy, 0, b"") for copy in self.script.sent(after=pick.choice((0.0, 0.001, 0.01)))]
+        self.network += [("to", attempt, 0, b"") for attempt in self.script.sent(after=pick.choice((0.0, 0.001, 0.01)))]
         pick.shuffle(self.network)
         for _ in range(pick.randrange(len(self.network) + 1)):
             self._deliver(*self.network.pop())
@@ -51,25 +50,25 @@ class Cluster:
         self.script.down = set()
         self.leader = self.random.choice(ENDPOINTS)
 
-    def _deliver(self, direction, copy, status, body):
+    def _deliver(self, direction, attempt, status, body):
         if direction == "from":
-            if copy.endpoint not in self.script.down:
-                self.script.reply(copy, status, body)
+            if attempt.endpoint not in self.script.down:
+                self.script.reply(attempt, status, body)
             return
         lossy = self.random.random() < self.faults
-        if copy.cluster != self.cluster_id:
+        if attempt.cluster != self.cluster_id:
             answer = (ReplyStatus.OTHER_CLUSTER, cluster_text(self.cluster_id).encode())
-        elif copy.endpoint != self.leader:
+        elif attempt.endpoint != self.leader:
             answer = (NOT_LEADER, (self.leader or "").encode())
         elif lossy and self.random.random() < 0.5:
             return  # lost on the way
-        elif copy.kind == RequestKind.READ:
-            answer = (ReplyStatus.OK, self.machine.query(copy.body))
+        elif attempt.kind == RequestKind.READ:
+            answer = (ReplyStatus.OK, self.machine.query(attempt.body))
         else:
-            answer = (ReplyStatus.OK, self._apply(copy.body))
-        if lossy and copy.endpoint == self.leader:
+            answer = (ReplyStatus.OK, self._apply(attempt.body))
+        if lossy and attempt.endpoint == self.leader:
             answer = (UNKNOWN, b"")
-        self.network.append(("from", copy, *answer))
+        self.network.append(("from", attempt, *answer))
 
     def _apply(self, command):
         before = self.machine.revision
@@ -93,9 +92,9 @@ class Cluster:
         elif kind == 4:
             self._end_sessions()
         elif pick.random() < 0.3:
-            self._found_anew()
+            self._replace_cluster()
 
-    def _found_anew(self):
+    def _replace_cluster(self):
         self.machine = StateMachine()
         self.cluster_id += 1
         for endpoint in ENDPOINTS:
@@ -108,7 +107,7 @@ class Cluster:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_each_write_takes_effect_at_most_once_and_its_answer_is_true(seed):
+def test_each_write_applies_at_most_once_and_reports_its_true_outcome(seed):
     cluster = Cluster(seed, faults=(0.02, 0.1, 0.3)[seed % 3])
     script = cluster.script
     outcomes = {}
@@ -122,7 +121,7 @@ def test_each_write_takes_effect_at_most_once_and_its_answer_is_true(seed):
             cluster.step()
     cluster.heal()
     read = script.get(timeout=10.0)
-    while read.times == 0:  # now it knows in which cluster it is
+    while read.times == 0:  # makes the client identify the current cluster
         cluster.step()
     last = script.set(b"last", timeout=10.0)
     for _ in range(3000):

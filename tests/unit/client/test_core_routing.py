@@ -1,4 +1,4 @@
-"""Finding the leader and keeping to it: redirects, waiting, links that are down or silent, lives that end."""
+"""Finding and tracking the leader: redirects, backoff, failed links and frontend restarts."""
 
 import pytest
 
@@ -37,7 +37,7 @@ def test_a_redirect_may_name_an_endpoint_that_was_not_known():
     assert script.core.endpoints == [A, B, C, D]
 
 
-def test_a_redirect_to_what_is_no_endpoint_is_none():
+def test_a_redirect_to_an_invalid_endpoint_is_ignored():
     for hint in (b"n2", b"ipc:///tmp/x", b"tcp://*:7101", b"tcp://host:99999", b"\xff\xfe"):
         script = Script()
         script.get()
@@ -46,93 +46,93 @@ def test_a_redirect_to_what_is_no_endpoint_is_none():
         assert script.core.endpoints == [A, B, C]
 
 
-def test_a_whole_window_refused_moves_once_and_in_order(script):
+def test_a_redirected_window_is_resent_once_and_in_order(script):
     for _ in range(20):
         script.set()
-    copies = script.sent()
-    script.reply_all([(copy, NOT_LEADER, C.encode()) for copy in copies])
+    attempts = script.sent()
+    script.reply_all([(attempt, NOT_LEADER, C.encode()) for attempt in attempts])
     again = script.sent()
-    assert {copy.endpoint for copy in again} == {C}
-    assert [copy.body for copy in again] == [copy.body for copy in copies]
+    assert {attempt.endpoint for attempt in again} == {C}
+    assert [attempt.body for attempt in again] == [attempt.body for attempt in attempts]
 
 
-def test_without_a_leader_every_node_is_asked_once_and_then_again_after_a_moment():
+def test_without_a_leader_all_nodes_are_tried_between_backoffs():
     script = Script()
     outcome = script.get()
     for _ in range(3):
         for endpoint in (A, B, C):
-            (copy,) = script.sent()
-            assert copy.endpoint == endpoint
-            script.reply(copy, NOT_LEADER)
+            (attempt,) = script.sent()
+            assert attempt.endpoint == endpoint
+            script.reply(attempt, NOT_LEADER)
         assert script.sent(after=MIN_HOLD_SECONDS * 0.99) == []
         script.now += MAX_HOLD_SECONDS - MIN_HOLD_SECONDS * 0.99
-    (copy,) = script.sent()
-    script.reply(copy, body=ok(None, 1))
+    (attempt,) = script.sent()
+    script.reply(attempt, body=ok(None, 1))
     assert outcome.times == 1
 
 
-def test_nodes_that_name_each_other_are_not_asked_in_a_tight_loop():
+def test_a_redirect_loop_is_rate_limited():
     script = Script()
     script.get()
     asked = 0
     until = script.now + 1.0
     while script.now < until:
-        for copy in script.sent(after=0.005):
+        for attempt in script.sent(after=0.005):
             asked += 1
-            script.reply(copy, NOT_LEADER, (B if copy.endpoint == A else A).encode())
+            script.reply(attempt, NOT_LEADER, (B if attempt.endpoint == A else A).encode())
     assert 20 <= asked <= 2 * 1.0 / MIN_HOLD_SECONDS
 
 
 def test_a_leadership_that_returns_is_followed_at_once(script):
     for here, there in ((A, B), (B, A), (A, B)):
         script.get()
-        (copy,) = script.sent()
-        assert copy.endpoint == here
-        script.reply(copy, NOT_LEADER, there.encode())
-        (copy,) = script.sent()  # an answer ended the search: what was tried in it counts no longer
-        script.reply(copy, body=ok(None, 1))
+        (attempt,) = script.sent()
+        assert attempt.endpoint == here
+        script.reply(attempt, NOT_LEADER, there.encode())
+        (attempt,) = script.sent()  # each success clears the set of tried nodes
+        script.reply(attempt, body=ok(None, 1))
 
 
-def test_a_leader_that_only_the_other_nodes_reach_is_named(script):
-    """There is nothing to mend at the nodes."""
+def test_the_error_names_a_leader_that_only_the_client_cannot_reach(script):
+    """The problem is in the client's network, not in the cluster."""
     script.down.add(A)
     outcome = script.get(timeout=0.5)
     while not outcome.times:
-        for copy in script.sent(after=0.01):
-            script.reply(copy, NOT_LEADER, A.encode())
+        for attempt in script.sent(after=0.01):
+            script.reply(attempt, NOT_LEADER, A.encode())
     assert str(outcome.error).endswith(
-        (f"says that {A} leads, which this client cannot reach", f"{A} cannot be reached")
+        (f"redirects to the leader at {A}, which this client cannot reach", f"{A} cannot be reached")
     )
 
 
-def test_busy_waits_and_asks_the_same_node():
+def test_a_busy_node_is_retried_after_a_backoff():
     for status in (BUSY, UNKNOWN):
         script = Script().with_session()
         script.set()
-        (copy,) = script.sent()
-        script.reply(copy, status)
+        (attempt,) = script.sent()
+        script.reply(attempt, status)
         assert script.sent(after=MIN_HOLD_SECONDS * 0.99) == []
         (again,) = script.sent(after=MAX_HOLD_SECONDS)
-        assert (again.endpoint, again.body) == (A, copy.body)
+        assert (again.endpoint, again.body) == (A, attempt.body)
 
 
-def test_a_node_that_is_busy_for_ever_does_not_keep_a_client_from_the_others():
-    """Nor with the help of one that says that it leads. Whoever is busy for a moment is not left."""
+def test_the_client_fails_over_from_a_permanently_busy_node():
+    """It does so even if another node redirects to the busy one, but not before `BUSY_SECONDS`."""
     for status in (BUSY, UNKNOWN):
         for b_says in (b"", A.encode()):
             script = Script()
             outcome = script.get(timeout=10.0)
             start = script.now
             while not outcome.times:
-                copy = script.next_copy()
-                assert (copy.endpoint == A) >= (script.now < start + BUSY_SECONDS)
+                attempt = script.next_attempt()
+                assert (attempt.endpoint == A) >= (script.now < start + BUSY_SECONDS)
                 assert script.now < start + BUSY_SECONDS + 4 * MAX_HOLD_SECONDS
-                if copy.endpoint == A:
-                    script.reply(copy, status)
-                elif copy.endpoint == B:
-                    script.reply(copy, NOT_LEADER, b_says)
+                if attempt.endpoint == A:
+                    script.reply(attempt, status)
+                elif attempt.endpoint == B:
+                    script.reply(attempt, NOT_LEADER, b_says)
                 else:
-                    script.reply(copy, body=ok(None, 1))
+                    script.reply(attempt, body=ok(None, 1))
 
 
 def test_a_leader_that_is_busy_for_long_is_left_and_found_again(script):
@@ -140,14 +140,14 @@ def test_a_leader_that_is_busy_for_long_is_left_and_found_again(script):
     start = script.now
     asked = 0
     while not outcome.times:
-        copy = script.next_copy()
+        attempt = script.next_attempt()
         asked += 1
-        if copy.endpoint != A:
-            script.reply(copy, NOT_LEADER, A.encode())
+        if attempt.endpoint != A:
+            script.reply(attempt, NOT_LEADER, A.encode())
         elif script.now < start + 3 * BUSY_SECONDS:
-            script.reply(copy, BUSY)
+            script.reply(attempt, BUSY)
         else:
-            script.reply(copy, body=ok(2))
+            script.reply(attempt, body=ok(2))
     assert outcome.value == 2 and script.now < start + 3 * BUSY_SECONDS + 2 * MAX_HOLD_SECONDS
     assert asked < 3 * 3 * BUSY_SECONDS / MIN_HOLD_SECONDS
 
@@ -159,8 +159,8 @@ def test_a_late_refusal_of_another_node_does_not_change_the_target(script):
     script.reply(first, NOT_LEADER, B.encode())
     (moved,) = script.sent()
     script.reply(moved, body=ok(None, 1))
-    script.reply(second, NOT_LEADER, C.encode())  # older news than B's answer
-    assert [copy.endpoint for copy in script.sent()] == [B]
+    script.reply(second, NOT_LEADER, C.encode())  # older than B's response
+    assert [attempt.endpoint for attempt in script.sent()] == [B]
 
 
 def test_a_first_connection_that_is_slow_is_overtaken_by_the_next_endpoint():
@@ -168,7 +168,7 @@ def test_a_first_connection_that_is_slow_is_overtaken_by_the_next_endpoint():
     script.down = {A}
     script.get()
     assert script.sent(after=REFUSED_GRACE_SECONDS * 0.9) == []
-    assert [copy.endpoint for copy in script.sent(after=REFUSED_GRACE_SECONDS * 0.2)] == [B]
+    assert [attempt.endpoint for attempt in script.sent(after=REFUSED_GRACE_SECONDS * 0.2)] == [B]
 
 
 def test_the_first_endpoint_that_connects_is_asked():
@@ -179,10 +179,10 @@ def test_the_first_endpoint_that_connects_is_asked():
     assert set(script.core.refused_endpoints()) == {A, B, C}
     script.down = {B, C}
     script.core.on_writable(A, script.now)
-    assert script.next_copy().endpoint == A
+    assert script.next_attempt().endpoint == A
 
 
-def test_with_nothing_reachable_it_goes_on_trying_without_haste_until_the_deadline():
+def test_unreachable_nodes_are_retried_with_backoff_until_the_deadline():
     script = Script()
     script.down = {A, B, C}
     outcome = script.set(timeout=2.0)
@@ -204,34 +204,34 @@ def test_with_nothing_reachable_it_goes_on_trying_without_haste_until_the_deadli
     assert script.sent(after=10.0) == []
 
 
-def test_a_cluster_that_appears_late_is_found_even_if_nobody_reports_writable_sockets():
+def test_a_late_cluster_is_found_without_writable_notifications():
     script = Script()
     script.down = {A, B, C}
     script.get()
     script.sent(after=1.5)
     script.down = {A, C}
-    assert script.next_copy(within=1.5).endpoint == B
+    assert script.next_attempt(within=1.5).endpoint == B
 
 
-def test_an_idle_connection_that_broke_is_left_at_once(script):
+def test_a_broken_idle_connection_causes_immediate_failover(script):
     script.down = {A}
     script.set()
-    assert [copy.endpoint for copy in script.sent()] == [B]
+    assert [attempt.endpoint for attempt in script.sent()] == [B]
 
 
-def test_a_full_queue_is_waited_for(script):
+def test_a_full_send_queue_does_not_cause_failover(script):
     script.get()
-    (copy,) = script.sent()
-    script.down = {A}  # refused, but answers are owed and not late: the queue is full
+    (attempt,) = script.sent()
+    script.down = {A}  # a failed send with recent requests pending means that the queue is full
     script.set()
     script.set()
     assert script.sent(after=REFUSED_GRACE_SECONDS * 0.9) == []
     script.down = set()
-    script.reply(copy, body=ok(None, 1))
-    assert [(copy.endpoint, copy.number) for copy in script.sent()] == [(A, 2), (A, 3)]
+    script.reply(attempt, body=ok(None, 1))
+    assert [(attempt.endpoint, attempt.number) for attempt in script.sent()] == [(A, 2), (A, 3)]
 
 
-def test_a_silent_link_is_pinged_and_lives_if_it_answers(script):
+def test_a_silent_link_is_kept_if_it_responds_to_pings(script):
     script.set()
     script.sent(after=PING_AFTER_SECONDS * 0.9)
     assert script.pings == 0
@@ -242,18 +242,18 @@ def test_a_silent_link_is_pinged_and_lives_if_it_answers(script):
     assert script.sent() == []
 
 
-def test_a_silent_link_loses_its_calls_to_another_endpoint_that_leads(script):
+def test_calls_on_a_silent_link_move_to_the_new_leader(script):
     outcomes = [script.set() for _ in range(3)]
-    copies = script.sent()
+    attempts = script.sent()
     assert script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS - 0.01) == []
-    (question,) = script.sent(after=0.02)
-    assert question.endpoint == B
-    script.reply(question, body=ok(None, 1))
+    (probe,) = script.sent(after=0.02)
+    assert probe.endpoint == B
+    script.reply(probe, body=ok(None, 1))
     moved = script.sent()
-    assert [copy.endpoint for copy in moved] == [B, B, B]
-    assert [copy.body for copy in moved] == [copy.body for copy in copies]
+    assert [attempt.endpoint for attempt in moved] == [B, B, B]
+    assert [attempt.body for attempt in moved] == [attempt.body for attempt in attempts]
     script.reply(moved[0], body=ok(2))
-    script.reply(copies[1], body=ok(3))  # the link was only slow: its answers still count
+    script.reply(attempts[1], body=ok(3))  # the link was only slow: its answers still count
     assert [outcome.value for outcome in outcomes] == [2, 3, None]
     script.reply(moved[1], body=ok(3))
     assert outcomes[1].times == 1
@@ -262,69 +262,71 @@ def test_a_silent_link_loses_its_calls_to_another_endpoint_that_leads(script):
 def test_a_leader_that_was_silent_because_of_a_large_value_gets_the_next_one(script):
     value = bytes(1_000_000)
     outcome = script.set(value)
-    (copy,) = script.sent()
-    (question,) = script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
-    assert question.endpoint == B
-    script.reply(copy, body=ok(2))
+    (attempt,) = script.sent()
+    (probe,) = script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
+    assert probe.endpoint == B
+    script.reply(attempt, body=ok(2))
     assert outcome.value == 2
     script.set(value)
-    assert script.next_copy().endpoint == A
+    assert script.next_attempt().endpoint == A
 
 
-def test_a_ping_that_finds_no_connection_ends_the_wait(script):
+def test_a_ping_that_fails_to_send_causes_failover(script):
     script.set()
     script.sent()
     script.down = {A}
-    assert [copy.endpoint for copy in script.sent(after=PING_AFTER_SECONDS + 0.01)] == [B]
+    assert [attempt.endpoint for attempt in script.sent(after=PING_AFTER_SECONDS + 0.01)] == [B]
 
 
-def test_a_dead_link_is_passed_over_until_it_gives_a_sign_of_life(script):
+def test_a_dead_link_is_skipped_until_it_reconnects(script):
     script.set()
     script.sent()
     script.down = {A}
-    (copy,) = script.sent(after=PING_AFTER_SECONDS + 0.01)
-    script.reply(copy, NOT_LEADER, A.encode())  # B has not noticed yet
-    (copy,) = script.sent()
-    assert copy.endpoint == C
-    script.reply(copy, NOT_LEADER, A.encode())
-    (copy,) = script.sent(after=MAX_HOLD_SECONDS)
-    assert copy.endpoint != A
+    (attempt,) = script.sent(after=PING_AFTER_SECONDS + 0.01)
+    script.reply(attempt, NOT_LEADER, A.encode())  # B has not noticed yet
+    (attempt,) = script.sent()
+    assert attempt.endpoint == C
+    script.reply(attempt, NOT_LEADER, A.encode())
+    (attempt,) = script.sent(after=MAX_HOLD_SECONDS)
+    assert attempt.endpoint != A
     script.down = set()
     script.core.on_writable(A, script.now)
-    script.reply(copy, NOT_LEADER, A.encode())
-    assert [copy.endpoint for copy in script.sent()] == [A]
+    script.reply(attempt, NOT_LEADER, A.encode())
+    assert [attempt.endpoint for attempt in script.sent()] == [A]
 
 
 def test_a_dead_link_is_tried_again_after_a_while(script):
     script.set()
     script.sent()
     script.down = {A}
-    (copy,) = script.sent(after=PING_AFTER_SECONDS + 0.01)
+    (attempt,) = script.sent(after=PING_AFTER_SECONDS + 0.01)
     script.down = set()
     script.sign_of_life(B)
     script.now += DEAD_SECONDS
-    script.reply(copy, NOT_LEADER, A.encode())
-    assert script.next_copy().endpoint == A
+    script.reply(attempt, NOT_LEADER, A.encode())
+    assert script.next_attempt().endpoint == A
 
 
-def test_nodes_that_name_each_other_or_one_that_leads_no_more_do_not_keep_a_client_from_the_others():
-    """A removed node, and a learner that follows it still, beside two members that nobody names (seed 148)."""
+def test_stale_redirects_do_not_hide_other_nodes():
+    """A removed node and a learner that still follows it never redirect to the two real members."""
     for b_says in (b"", A.encode()):
         script = Script(A, B, C, D)
         outcome = script.get()
         asked = []
         while D not in asked and len(asked) < 20:
-            copy = script.next_copy()
-            asked.append(copy.endpoint)
-            says = {A: B.encode(), B: b_says}.get(copy.endpoint, b"")
-            script.reply(copy, NOT_LEADER, says) if copy.endpoint != D else script.reply(copy, body=ok(None, 1))
+            attempt = script.next_attempt()
+            asked.append(attempt.endpoint)
+            says = {A: B.encode(), B: b_says}.get(attempt.endpoint, b"")
+            script.reply(attempt, NOT_LEADER, says) if attempt.endpoint != D else script.reply(
+                attempt, body=ok(None, 1)
+            )
         assert {A, B, C, D} == set(asked) and len(asked) <= 6
         assert outcome.times == 1
 
 
 def test_silence_before_the_request_does_not_count(script):
     gone = script.set(timeout=0.15)
-    script.sent(after=0.2)  # pinged, and then the call was over
+    script.sent(after=0.2)  # the call expires after one ping
     assert gone.times == 1 and script.pings == 1
     script.now += 60.0
     script.set()
@@ -333,21 +335,21 @@ def test_silence_before_the_request_does_not_count(script):
     assert script.pings == 1
 
 
-def test_a_new_life_of_the_frontend_gets_the_requests_of_the_old_one_again(script):
+def test_requests_are_retried_after_a_frontend_restart(script):
     outcomes = [script.set() for _ in range(3)]
-    copies = script.sent()
+    attempts = script.sent()
     script.life[A] += 1
-    script.reply(copies[1], body=ok(3))  # taken from the socket by the new life
+    script.reply(attempts[1], body=ok(3))  # the restarted frontend received this request
     again = script.sent()
-    assert [copy.body for copy in again] == [copies[0].body, copies[2].body]
-    assert {copy.endpoint for copy in again} == {A}
+    assert [attempt.body for attempt in again] == [attempts[0].body, attempts[2].body]
+    assert {attempt.endpoint for attempt in again} == {A}
     script.sign_of_life(A)
     assert script.sent() == []
-    script.reply_all([(copy, 0, ok(copy.number)) for copy in again])
+    script.reply_all([(attempt, 0, ok(attempt.number)) for attempt in again])
     assert [outcome.value for outcome in outcomes] == [2, 3, 4]
 
 
-def test_the_first_life_heard_of_is_no_new_one():
+def test_the_first_response_is_not_mistaken_for_a_restart():
     script = Script()
     script.get()
     script.get()
@@ -356,14 +358,14 @@ def test_the_first_life_heard_of_is_no_new_one():
     assert script.sent() == []
 
 
-def test_a_lost_request_on_a_living_link_is_sent_again_ever_less_often(script):
+def test_a_lost_request_is_retried_with_exponential_backoff(script):
     script.set(timeout=60.0)
-    (copy,) = script.sent()
+    (attempt,) = script.sent()
     times = []
     start = script.now
     while script.now < start + 20.0:
         for again in script.sent(after=0.05):
-            assert again.body == copy.body
+            assert again.body == attempt.body
             times.append(script.now - start)
         for endpoint in (A, B, C):
             script.sign_of_life(endpoint)
@@ -372,26 +374,26 @@ def test_a_lost_request_on_a_living_link_is_sent_again_ever_less_often(script):
 
 
 def refuse(script):
-    script.reply(script.next_copy(), NOT_LEADER)
+    script.reply(script.next_attempt(), NOT_LEADER)
 
 
 def break_link(script):
-    script.down = {script.next_copy().endpoint}
+    script.down = {script.next_attempt().endpoint}
 
 
 @pytest.mark.parametrize(("happens", "times"), [(refuse, 9), (refuse, 1200), (break_link, 6)])
-def test_only_a_request_that_was_lost_makes_the_wait_for_the_next_one_longer(happens, times):
-    """Nobody leads for a while, or links break; then the request to the one who leads is lost."""
+def test_only_lost_requests_increase_the_retry_delay(happens, times):
+    """After many rejections or broken links, a request to the leader is lost."""
     script = Script()
     outcome = script.get(timeout=120.0)
     for _ in range(times):
         happens(script)
-    lost = script.next_copy()
+    lost = script.next_attempt()
     start = script.now
-    while not (copies := script.sent(after=0.05)):
+    while not (attempts := script.sent(after=0.05)):
         assert script.now < start + 1.5 * REPEAT_AFTER_SECONDS
         script.sign_of_life(lost.endpoint)
-    script.reply(copies[0], body=ok(None, 1))
+    script.reply(attempts[0], body=ok(None, 1))
     assert outcome.error is None and outcome.times == 1
 
 
@@ -400,57 +402,60 @@ def test_a_lost_request_also_tries_another_node(script):
     script.sent()
     endpoints = set()
     for _ in range(70):
-        endpoints |= {copy.endpoint for copy in script.sent(after=0.05)}
+        endpoints |= {attempt.endpoint for attempt in script.sent(after=0.05)}
         for endpoint in (A, B, C):
             script.sign_of_life(endpoint)
     assert endpoints == {B, C}
 
 
-def test_a_frame_that_is_no_answer_is_ignored(script):
+def test_a_malformed_frame_is_ignored(script):
     outcome = script.set()
-    (copy,) = script.sent()
+    (attempt,) = script.sent()
     for frame in (b"", b"garbage", b"\x93\x02\x01\x90", b"\x93\x01\x01\x91\x93\xa1x\x00\xc4\x00", b"\xc1" * 100):
         script.core.on_frame(A, frame, script.now)
-    script.reply(copy._replace(id=copy.id + (100 << 10)), body=ok(9))  # an id that was not given out
+    script.reply(attempt._replace(id=attempt.id + (100 << 10)), body=ok(9))  # an id that was never allocated
     assert outcome.times == 0
-    script.reply(copy, body=ok(2))
+    script.reply(attempt, body=ok(2))
     assert outcome.value == 2
 
 
 def test_status_goes_to_the_endpoint_named_and_nowhere_else(script):
     script.down = {C}
     outcomes = [script.submit(requests.status(), timeout=1.0, endpoint=endpoint) for endpoint in (A, B, C)]
-    copies = script.sent()
+    attempts = script.sent()
     script.sign_of_life(B)
-    assert [(copy.endpoint, copy.kind) for copy in copies] == [(A, RequestKind.STATUS), (B, RequestKind.STATUS)]
-    script.reply(copies[0], body=b'{"node": "n1"}')
+    assert [(attempt.endpoint, attempt.kind) for attempt in attempts] == [
+        (A, RequestKind.STATUS),
+        (B, RequestKind.STATUS),
+    ]
+    script.reply(attempts[0], body=b'{"node": "n1"}')
     assert script.sent(after=1.1) == []  # B is silent, C has no connection
     assert outcomes[0].value == {"node": "n1"}
     assert isinstance(outcomes[1].error, Unavailable)
     assert isinstance(outcomes[2].error, Unavailable)
-    assert str(outcomes[1].error) == f"status: {B} does not answer"
+    assert str(outcomes[1].error) == f"status: {B} does not respond"
     assert str(outcomes[2].error) == f"status: {C} cannot be reached"
 
 
-def test_a_status_asked_of_a_life_that_ended_is_asked_again_there(script):
+def test_a_status_request_is_retried_on_the_same_node_after_a_frontend_restart(script):
     script.submit(requests.status(), endpoint=A)
-    (copy,) = script.sent()
+    (attempt,) = script.sent()
     script.life[A] += 1
     script.sign_of_life(A)
-    assert [(again.endpoint, again.kind) for again in script.sent()] == [(A, copy.kind)]
+    assert [(again.endpoint, again.kind) for again in script.sent()] == [(A, attempt.kind)]
 
 
-def test_a_pinned_call_goes_out_once_its_connection_stands(script):
+def test_a_pinned_call_is_sent_once_its_link_connects(script):
     script.down = {B}
     script.submit(requests.status(), endpoint=B)
     assert script.sent() == []
     script.down = set()
     script.core.on_writable(B, script.now)
-    assert [copy.endpoint for copy in script.sent()] == [B]
+    assert [attempt.endpoint for attempt in script.sent()] == [B]
 
 
-def test_a_call_for_one_node_that_went_away_is_not_tried_without_pause():
-    """The only endpoint there is: the search for another one comes back to it at once, and must not undo the pause."""
+def test_a_pinned_call_to_a_failed_node_backs_off():
+    """With a single endpoint, the leader search returns to it immediately, which must not cancel the backoff."""
     script = Script(A)
     script.submit(requests.status(), endpoint=A)
     script.reply(script.sent()[0], body=b"{}")

@@ -1,4 +1,4 @@
-"""Watches in the client's core: they wait at the leader, are in nobody's way, and find it again."""
+"""Watches long-poll the leader, never delay other calls, and follow leader changes."""
 
 from math import inf
 
@@ -25,7 +25,7 @@ def settled():
     """A client that knows that A leads."""
     script = Script()
     script.get()
-    script.reply(script.next_copy(), body=ok(None, 0))
+    script.reply(script.next_attempt(), body=ok(None, 0))
     return script
 
 
@@ -34,28 +34,30 @@ def script():
     return settled()
 
 
-def test_a_watch_is_asked_of_the_leader_and_answered_by_changes(script):
+def test_a_watch_goes_to_the_leader_and_returns_changes(script):
     outcome = begin(script, 6)
-    copy = script.next_copy()
-    assert (copy.endpoint, copy.kind) == (A, RequestKind.WATCH)
-    assert decode_query(copy.body) == (Query.WATCH, (6, b"k", b"k\0"))
-    script.reply(copy, body=ok([CHANGE], 9))
+    attempt = script.next_attempt()
+    assert (attempt.endpoint, attempt.kind) == (A, RequestKind.WATCH)
+    assert decode_query(attempt.body) == (Query.WATCH, (6, b"k", b"k\0"))
+    script.reply(attempt, body=ok([CHANGE], 9))
     assert outcome.value == ChangeBatch([Change(*CHANGE)], 9)
     assert outcome.times == 1
 
 
-def test_the_leader_is_found_by_a_read_first_for_who_waits_says_nothing():
+def test_a_read_finds_the_leader_before_watches_are_sent():
     script = Script()
     for _ in range(100):
         begin(script)
-    read = script.next_copy()
+    read = script.next_attempt()
     assert read.kind == RequestKind.READ
     script.reply(read, NOT_LEADER, C.encode())
-    read = script.next_copy()
+    read = script.next_attempt()
     assert (read.endpoint, read.kind) == (C, RequestKind.READ)
     script.reply(read, body=ok(None, 0))
-    copies = script.sent()
-    assert {(copy.endpoint, copy.kind) for copy in copies} == {(C, RequestKind.WATCH)} and len(copies) == 100
+    attempts = script.sent()
+    assert {(attempt.endpoint, attempt.kind) for attempt in attempts} == {(C, RequestKind.WATCH)} and len(
+        attempts
+    ) == 100
 
 
 def test_others_do_not_wait_behind_watches(script):
@@ -63,11 +65,11 @@ def test_others_do_not_wait_behind_watches(script):
         begin(script)
     assert len(script.sent()) == 5_000
     got = script.get()
-    script.reply(script.next_copy(), body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.reply(script.next_attempt(), body=ok((b"k", b"v", 1, 1, 1), 1))
     assert got.value == b"v"
 
 
-def test_while_nothing_happens_a_sign_of_life_now_and_then_is_all(script):
+def test_an_idle_watch_causes_only_occasional_pings(script):
     outcome = begin(script)
     script.sent()
     script.pings = 0
@@ -78,54 +80,54 @@ def test_while_nothing_happens_a_sign_of_life_now_and_then_is_all(script):
     assert outcome.times == 0
 
 
-def test_a_leader_that_dies_is_noticed_and_the_next_one_is_asked_the_same(script):
+def test_a_watch_moves_to_the_new_leader_after_a_crash(script):
     outcome = begin(script, 3)
-    copy = script.next_copy()
+    attempt = script.next_attempt()
     [read] = script.sent(PING_WATCHED_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
     assert (read.endpoint, read.kind) == (B, RequestKind.READ)
     script.reply(read, body=ok(None, 0))
-    again = script.next_copy()
-    assert (again.endpoint, again.body) == (B, copy.body)
+    again = script.next_attempt()
+    assert (again.endpoint, again.body) == (B, attempt.body)
     script.reply(again, body=ok([CHANGE], 9))
-    script.reply(copy, body=ok([CHANGE], 8))
-    assert (outcome.times, outcome.value.revision) == (1, 9), "a late answer to the first is one too many"
+    script.reply(attempt, body=ok([CHANGE], 8))
+    assert (outcome.times, outcome.value.revision) == (1, 9), "a late response to the first attempt is ignored"
 
 
 @pytest.mark.parametrize("status", [NOT_LEADER, UNKNOWN])
-def test_a_leader_that_steps_down_or_loses_it_is_followed_by_another_question(script, status):
+def test_a_watch_is_retried_if_the_leader_steps_down_or_loses_it(script, status):
     outcome = begin(script)
-    script.reply(script.next_copy(), status, B.encode() if status == NOT_LEADER else b"")
+    script.reply(script.next_attempt(), status, B.encode() if status == NOT_LEADER else b"")
     while True:
-        copy = script.next_copy()
-        script.reply(copy, body=ok([], 9) if copy.kind == RequestKind.WATCH else ok(None, 0))
-        if copy.kind == RequestKind.WATCH:
+        attempt = script.next_attempt()
+        script.reply(attempt, body=ok([], 9) if attempt.kind == RequestKind.WATCH else ok(None, 0))
+        if attempt.kind == RequestKind.WATCH:
             break
-    assert copy.endpoint == (B if status == NOT_LEADER else A)
+    assert attempt.endpoint == (B if status == NOT_LEADER else A)
     assert outcome.value == ChangeBatch([], 9)
 
 
-def test_a_question_that_got_lost_on_a_link_that_lives_is_asked_again(script):
+def test_a_watch_lost_on_a_live_link_is_retried(script):
     begin(script)
-    first = script.next_copy()
-    copies = []
+    first = script.next_attempt()
+    attempts = []
     for _ in range(int(WATCH_SECONDS) + 2):
-        copies += script.sent(1.0)
+        attempts += script.sent(1.0)
         script.sign_of_life(A)
-    kinds = [copy.kind for copy in copies]
+    kinds = [attempt.kind for attempt in attempts]
     assert kinds[:1] == [RequestKind.READ] and first.endpoint == A, "by way of a search, as for every other call"
 
 
-def test_and_also_by_a_client_that_is_busy(script):
+def test_a_lost_watch_is_retried_under_load_too(script):
     begin(script)
-    assert script.next_copy().kind == RequestKind.WATCH
+    assert script.next_attempt().kind == RequestKind.WATCH
     again, unanswered = [], []
-    for _ in range(90):  # there is always a read under way, and it is young
+    for _ in range(90):  # a recent read is always in flight
         script.get()
-        copies = script.sent(0.1)
-        again += [copy for copy in copies if copy.kind == RequestKind.WATCH]
+        attempts = script.sent(0.1)
+        again += [attempt for attempt in attempts if attempt.kind == RequestKind.WATCH]
         if unanswered:
-            script.reply_all([(copy, OK, ok(None, 0)) for copy in unanswered])
-        unanswered = [copy for copy in copies if copy.kind == RequestKind.READ]
+            script.reply_all([(attempt, OK, ok(None, 0)) for attempt in unanswered])
+        unanswered = [attempt for attempt in attempts if attempt.kind == RequestKind.READ]
     assert len(again) == 1
 
 
@@ -139,21 +141,21 @@ def test_watches_do_not_delay_the_failover_of_others():
         script.down.add(A)
         for _ in range(watches):
             begin(script)
-        while not any(copy.endpoint == B and copy.kind == RequestKind.WRITE for copy in script.sent()):
+        while not any(attempt.endpoint == B and attempt.kind == RequestKind.WRITE for attempt in script.sent()):
             script.now += 0.01
             assert script.now < began + 2
         found[watches] = script.now - began
     assert found[3] <= found[0] + 0.02
 
 
-def test_what_is_forgotten_is_an_error_that_says_from_where_on_it_is_not(script):
+def test_compacted_reports_the_oldest_available_revision(script):
     outcome = begin(script)
-    script.reply(script.next_copy(), body=encode_result(ResultCode.FORGOTTEN, 50))
+    script.reply(script.next_attempt(), body=encode_result(ResultCode.FORGOTTEN, 50))
     assert isinstance(outcome.error, Compacted) and outcome.error.since == 50
-    assert "up to revision 50 are forgotten" in str(outcome.error)
+    assert "up to revision 50 have been compacted" in str(outcome.error)
 
 
-def test_a_closed_client_watches_no_more(script):
+def test_closing_the_client_fails_its_watches(script):
     outcome = begin(script)
     script.sent()
     script.core.close(script.now + 1, lambda: None)
@@ -161,7 +163,7 @@ def test_a_closed_client_watches_no_more(script):
     assert script.sent(20.0) == []
 
 
-def test_a_watch_that_is_cancelled_is_forgotten(script):
+def test_a_canceled_watch_is_dropped(script):
     outcome = begin(script)
     script.sent()
     assert outcome.call is not None
@@ -170,8 +172,8 @@ def test_a_watch_that_is_cancelled_is_forgotten(script):
     assert script.sent(20.0) == []
 
 
-def test_a_watch_on_a_connection_that_is_lost_is_asked_again_at_once(script):
-    """Nobody would answer it, though the node is there again in a moment, and owes other answers, too."""
+def test_a_watch_is_retried_immediately_after_a_lost_connection(script):
+    """The request is gone, even if the node reconnects at once and has other requests pending."""
     begin(script)
     assert len(script.sent()) == 1
     script.get()
@@ -181,8 +183,8 @@ def test_a_watch_on_a_connection_that_is_lost_is_asked_again_at_once(script):
     script.core.on_send_failed(refused, script.now, is_cut=True)
     again = []
     for _ in range(10):
-        for copy in script.sent(after=0.02):
-            again.append(copy.kind)
-            if copy.kind != RequestKind.WATCH:
-                script.reply(copy, body=ok(None, 0))
+        for attempt in script.sent(after=0.02):
+            again.append(attempt.kind)
+            if attempt.kind != RequestKind.WATCH:
+                script.reply(attempt, body=ok(None, 0))
     assert RequestKind.WATCH in again

@@ -29,48 +29,48 @@ def no_variable(monkeypatch):
     monkeypatch.delenv("ZRAFT_CREDENTIALS", raising=False)
 
 
-def test_a_refused_read_says_why():
+def test_a_forbidden_read_raises_permission_denied_with_the_reason():
     script = Script()
     outcome = script.get()
-    script.reply(script.next_copy(), ReplyStatus.FORBIDDEN, WHY)
+    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
     assert type(outcome.error) is PermissionDenied
     assert str(outcome.error) == f"get: {WHY.decode()}"
 
 
-def test_after_a_refusal_the_client_connects_anew_for_its_key_may_have_been_replaced():
+def test_the_client_reconnects_after_a_denial_to_load_rotated_credentials():
     script = Script()
     script.get()
-    copy = script.next_copy()
+    attempt = script.next_attempt()
     script.get()
-    later = script.next_copy()
-    script.reply(copy, ReplyStatus.FORBIDDEN, WHY)
-    assert copy.endpoint not in script.core.dropped_endpoints()  # an answer is under way there
+    later = script.next_attempt()
+    script.reply(attempt, ReplyStatus.FORBIDDEN, WHY)
+    assert attempt.endpoint not in script.core.dropped_endpoints()  # a response is still pending there
     script.reply(later, ReplyStatus.FORBIDDEN, WHY)
     assert script.core.dropped_endpoints() == {A, B, C}
 
 
-def test_who_may_not_open_a_session_cannot_write():
+def test_a_forbidden_session_fails_all_writes_with_permission_denied():
     script = Script()
     outcomes = [script.set(), script.set()]
-    script.reply(script.next_copy(), ReplyStatus.FORBIDDEN, WHY)
+    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
     assert [type(outcome.error) for outcome in outcomes] == [PermissionDenied, PermissionDenied]
     assert str(outcomes[0].error) == f"set: {WHY.decode()}"
 
 
-def test_a_write_that_may_have_been_applied_before_the_key_was_removed_has_no_known_outcome():
+def test_a_write_in_doubt_before_revocation_has_an_unknown_outcome():
     script = Script()
     outcome = script.set()
-    (copy,) = script.open_session(script.sent())
-    script.reply(copy, ReplyStatus.UNKNOWN)
-    script.reply(script.next_copy(), ReplyStatus.FORBIDDEN, WHY)
+    (attempt,) = script.open_session(script.sent())
+    script.reply(attempt, ReplyStatus.UNKNOWN)
+    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
     assert type(outcome.error) is OutcomeUnknown
 
     surely_not = script.set()
-    script.reply(script.next_copy(), ReplyStatus.FORBIDDEN, WHY)
+    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
     assert type(surely_not.error) is PermissionDenied
 
 
-def test_why_nobody_could_connect_is_told_at_the_deadline():
+def test_the_timeout_error_includes_the_authentication_failure():
     script = Script()
     outcome, pinned = script.get(timeout=1.0), script.submit(script.get().call.request, 1.0, B)
     for _ in range(100):
@@ -79,11 +79,11 @@ def test_why_nobody_could_connect_is_told_at_the_deadline():
         for outgoing in script.core.frames_to_send(script.now):
             script.core.on_send_failed(outgoing, script.now, "rejected these credentials")
     assert type(outcome.error) is type(pinned.error) is Unavailable
-    assert str(outcome.error) in [f"get: no answer in time; {each} rejected these credentials" for each in (A, B, C)]
+    assert str(outcome.error) in [f"get: timed out; {each} rejected these credentials" for each in (A, B, C)]
     assert str(pinned.error) == f"get: {B} rejected these credentials"
 
 
-def test_the_key_is_given_or_named_by_the_environment(path, monkeypatch):
+def test_credentials_come_from_the_argument_or_the_environment(path, monkeypatch):
     assert find_key(None) is None
     given = find_key(path).security
     monkeypatch.setenv("ZRAFT_KEY", str(path))
@@ -92,7 +92,7 @@ def test_the_key_is_given_or_named_by_the_environment(path, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_a_client_takes_its_key_along_to_another_process(path, kind, monkeypatch):
+def test_a_pickled_client_carries_the_credentials_path_but_not_the_secret(path, kind, monkeypatch):
     monkeypatch.chdir(path.parent)
     client = kind("tcp://127.0.0.1:9", 1.0, "admin.key")
     monkeypatch.chdir("/")
@@ -102,7 +102,7 @@ def test_a_client_takes_its_key_along_to_another_process(path, kind, monkeypatch
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_a_file_that_is_no_key_is_refused_at_once(path, kind):
+def test_an_invalid_credentials_file_is_rejected_immediately(path, kind):
     with pytest.raises(ConfigError, match="cannot read this file"):
         kind(key=path.parent / "nobody.key")
     with pytest.raises(ConfigError, match="this is the cluster's secret key"):

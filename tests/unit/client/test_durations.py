@@ -29,5 +29,5 @@ def test_the_error_names_the_argument(value, text):
         to_seconds(value, "ttl", minimum=1, maximum=60)
 
 
-def test_a_timeout_may_be_absent_or_over():
+def test_a_timeout_may_be_none_or_negative():
     assert [timeout_seconds(value) for value in (None, -1, timedelta(seconds=3))] == [None, -1, 3]

@@ -30,7 +30,7 @@ def test_control_characters_in_arguments_are_escaped(call):
 def test_control_characters_in_a_rejection_are_escaped():
     script = Script()
     outcome = script.get()
-    script.reply(script.next_copy(), ReplyStatus.INVALID, TEXT.encode())
+    script.reply(script.next_attempt(), ReplyStatus.INVALID, TEXT.encode())
     assert str(outcome.error) == f"get: {ESCAPED}"
 
 

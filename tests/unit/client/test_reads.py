@@ -16,7 +16,7 @@ from zraft.wire import ReplyStatus, RequestKind
 
 @pytest.fixture
 def client(node):
-    """Of a store with the keys a, b, c and d, of revisions 2, 3, 4 and 6, and the values 2, 3, 4 and 5."""
+    """A client whose store has the keys a, b, c and d, with revisions 2, 3, 4 and 6 and values 2, 3, 4 and 5."""
     with zraft.Client([node.endpoint]) as client:
         for name, value in zip("abcdd", "23405", strict=True):
             client.set(name, value)
@@ -44,20 +44,22 @@ def test_ranges(client):
         client.range("", limit=-1)
 
 
-def test_earlier_revisions(client):
+def test_old_revisions_can_be_read_until_they_are_compacted(client):
     assert client.get("d", revision=5) == b"0"
     assert client.get("d", revision=4) is None
     assert keys(client.range("", revision=3)) == "ab"
     assert client.get_entry("d", revision=5) == (b"d", b"0")
-    with pytest.raises(zraft.FutureRevision, match="no such revision yet: the newest is 6"):
+    with pytest.raises(zraft.FutureRevision, match="in the future: the current revision is 6"):
         client.get("d", revision=7)
-    assert client.forget(5) == 6
+    assert client.compact_history(5) == 6
     assert client.get("d", revision=5) == b"0"
-    with pytest.raises(zraft.RevisionCompacted, match="revisions before 5 are forgotten: ask for revision 5") as caught:
+    with pytest.raises(
+        zraft.RevisionCompacted, match="revisions before 5 have been compacted: use revision 5"
+    ) as caught:
         client.get("d", revision=4)
     assert caught.value.since == 5
     with pytest.raises(zraft.Compacted):
-        client.forget(5)
+        client.compact_history(5)
 
 
 def test_an_entry_has_its_lease(client):
@@ -85,7 +87,7 @@ def test_deletes(client):
 
 
 @pytest.mark.parametrize("store", [Store(level=1)])
-def test_nodes_of_older_versions_are_asked_as_they_can_answer(client):
+def test_plain_reads_fall_back_to_the_range_query_on_older_nodes(client):
     for number in range(25):
         client.set(f"p/{number:02}", str(number))
     found = client.range("p/")
@@ -99,7 +101,7 @@ def test_nodes_of_older_versions_are_asked_as_they_can_answer(client):
         client.range("p/", limit=3)
 
 
-async def test_the_same_for_asyncio(node):
+async def test_the_async_client_supports_read_options(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         await client.set("a", "1")
         await client.set("a", "2")
@@ -120,7 +122,7 @@ def asked(request):
     return revision, read
 
 
-def test_later_pages_are_of_the_revision_of_the_first():
+def test_later_pages_use_the_revision_of_the_first():
     plan = read_pages(Read(b"a", b"x", limit=5))
     assert asked(next(plan)) == (0, Read(b"a", b"x", limit=5))
     assert asked(plan.send(page("abc", True))) == (9, Read(b"c\0", b"x", limit=2))
@@ -130,13 +132,13 @@ def test_later_pages_are_of_the_revision_of_the_first():
     assert (keys(found), found.total, found.more, found.revision) == ("abcde", 7, True, 9)
 
 
-def test_a_descending_range_goes_on_before_the_last_key():
+def test_a_descending_range_continues_before_the_last_key():
     plan = read_pages(Read(b"a", None, descending=True))
     next(plan)
     assert asked(plan.send(page("zy", True)))[1][:2] == (b"a", b"y")
 
 
-def test_pages_of_a_forgotten_revision():
+def test_paging_survives_compaction_unless_a_revision_was_requested():
     plan = read_pages(Read(b"a", None))
     next(plan)
     assert asked(plan.send(page("a", True)))[0] == 9
@@ -148,8 +150,8 @@ def test_pages_of_a_forgotten_revision():
         plan.throw(RevisionCompacted(11))
 
 
-def test_a_transaction_reads_no_later_page_of_another_revision():
-    """One that writes nothing compares nothing, so nobody else would notice."""
+def test_a_transaction_never_mixes_pages_of_different_revisions():
+    """A read-only transaction has no commit that would detect the mix."""
     plan = Attempt()._range("a")
     next(plan)
     assert asked(plan.send(page("a", True)))[0] == 9
@@ -157,7 +159,7 @@ def test_a_transaction_reads_no_later_page_of_another_revision():
         plan.throw(RevisionCompacted(11))
 
 
-def test_a_stale_read_that_goes_on_at_a_node_which_is_behind_begins_anew():
+def test_a_stale_read_restarts_after_failover_to_a_lagging_node():
     plan = read_pages(Read(b"a", None), stale=True)
     next(plan)
     assert asked(plan.send(page("a", True)))[0] == 9
@@ -179,6 +181,6 @@ def test_pages_get_smaller_on_a_slow_connection_and_larger_again():
     assert [size // 1024 for size in sizes] == [1024, 512, 256, 512, 1024, 1024]
 
 
-def test_errors_name_what_was_called():
+def test_errors_name_the_calling_method():
     one, several = [next(read_pages(Read(b"a", end))).name for end in (b"a\0", b"b")]
     assert (one, several) == ("get", "range")

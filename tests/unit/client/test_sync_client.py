@@ -41,8 +41,8 @@ def test_every_method(node, client):
     assert [item[1] for item in node.items[-2:]] == [RequestKind.TRANSFER, RequestKind.CHAOS]
 
 
-def test_snapshots_are_asked_of_one_node(node, client):
-    """The bodies are JSON with numbers, as docs/PROTOCOL.md has them; the answers are what the node has."""
+def test_snapshot_requests_go_to_one_node(node, client):
+    """The request bodies are JSON, as specified in docs/PROTOCOL.md."""
 
     def answer(item):
         if item[1] == RequestKind.COMPACT:
@@ -55,7 +55,7 @@ def test_snapshots_are_asked_of_one_node(node, client):
     assert client.revision() == 1
     client.set("k", "v")
     assert client.revision() == 2
-    saved = client.compact(node.endpoint, 5)
+    saved = client.snapshot(node.endpoint, 5)
     assert (saved.index, saved.size) == (12, 3000)
     assert client.read_snapshot(node.endpoint, 12, 7) == (b"some bytes", 3000)
     bodies = [json.loads(body) for _, kind, body in node.items[-2:]]
@@ -63,13 +63,13 @@ def test_snapshots_are_asked_of_one_node(node, client):
 
 
 @pytest.mark.parametrize("kind", [RequestKind.COMPACT, RequestKind.SNAPSHOT])
-def test_snapshots_that_a_node_refuses_or_answers_with_nonsense(kind, node):
+def test_rejected_or_malformed_snapshot_responses_raise(kind, node):
     answers = [(int(ReplyStatus.REFUSED), b"no space")]
     nonsense = (b"", b"{}", b"[]", b'{"index": 1}', b'{"index": "x", "bytes": 1}', b"\xc1", b"\x93")
     answers += [(int(ReplyStatus.OK), body) for body in nonsense]
     with zraft.Client([node.endpoint], timeout=0.2) as client:
         node.intercept = lambda item: answers[0] if item[1] == kind else None
-        call = partial(client.compact, node.endpoint)
+        call = partial(client.snapshot, node.endpoint)
         if kind == RequestKind.SNAPSHOT:
             call = partial(client.read_snapshot, node.endpoint, 1, 0)
         with pytest.raises(zraft.InvalidRequest, match="no space"):
@@ -96,8 +96,8 @@ def test_threads_share_one_client_and_their_requests_share_frames(store, node, c
     assert node.frames < len(node.items)
 
 
-def test_the_core_is_told_once_that_a_connection_stands(node, monkeypatch):
-    """Otherwise a first call waits for the next attempt; told all the time, the thread would never sleep."""
+def test_the_core_is_notified_once_when_a_connection_is_established(node, monkeypatch):
+    """Without the notification the first call would wait for a retry. Repeated ones would keep the thread awake."""
     told = []
     on_writable = ClientCore.on_writable
 
@@ -112,7 +112,7 @@ def test_the_core_is_told_once_that_a_connection_stands(node, monkeypatch):
     assert told == [node.endpoint]
 
 
-def test_it_passes_over_a_node_that_is_down(node):
+def test_a_node_that_is_down_is_skipped(node):
     with FakeNode() as gone:
         endpoint = gone.endpoint
     with zraft.Client([endpoint, node.endpoint]) as client:
@@ -121,12 +121,12 @@ def test_it_passes_over_a_node_that_is_down(node):
         assert time.monotonic() - start < 3.0
 
 
-def test_a_node_that_dies_in_between_is_left_for_another():
+def test_the_client_fails_over_when_a_node_dies_during_a_call():
     store = Store()
     nodes = [FakeNode(store), FakeNode(store)]
     with zraft.Client([node.endpoint for node in nodes]) as client:
         assert client.set("k", "1") == 2
-        used, other = sorted(nodes, key=lambda node: len(node.items), reverse=True)  # whoever was connected first
+        used, other = sorted(nodes, key=lambda node: len(node.items), reverse=True)  # the first to connect is used
         used.intercept = lambda item: FakeNode.DROP
         outcome = []
         thread = threading.Thread(target=lambda: outcome.append(client.set("k", "2")))
@@ -151,7 +151,7 @@ def test_a_node_that_comes_back_is_used_again():
             assert client.set("k", "3") == 3
 
 
-def test_no_node_at_all_is_unavailable_in_time():
+def test_an_unreachable_cluster_raises_unavailable_at_the_deadline():
     with FakeNode() as gone:
         endpoint = gone.endpoint
     with zraft.Client([endpoint]) as client:
@@ -161,7 +161,7 @@ def test_no_node_at_all_is_unavailable_in_time():
         assert 0.29 < time.monotonic() - start < 3.0
 
 
-def test_what_is_too_large_never_leaves(client):
+def test_the_value_size_limit_is_enforced(client):
     with pytest.raises(zraft.InvalidRequest, match="value has 1048577 bytes; the limit is 1048576"):
         client.set("k", b"x" * (1024 * 1024 + 1))
     assert client.set("k", b"x" * (1024 * 1024)) == 2
@@ -250,7 +250,7 @@ def test_a_client_that_is_dropped_ends_its_thread(node):
     assert client_threads() == before
 
 
-def test_a_failure_of_the_thread_fails_its_callers_and_no_later_ones(monkeypatch):
+def test_a_thread_crash_fails_pending_calls_but_not_later_ones(monkeypatch):
     failures = []
     monkeypatch.setattr(threading, "excepthook", failures.append)
     with FakeNode() as node:
@@ -264,9 +264,8 @@ def test_a_failure_of_the_thread_fails_its_callers_and_no_later_ones(monkeypatch
     assert len(failures) == 1
 
 
-def test_a_hold_that_ends_while_the_thread_works_is_not_slept_through(monkeypatch, node):
-    """The client waits some 20 to 50 ms where no leader is known. Here each look at the clock takes 25 ms,
-    so that most holds end between sending and going to sleep."""
+def test_a_backoff_that_ends_just_before_polling_is_not_missed(monkeypatch, node):
+    """A backoff lasts 20 to 50 ms. Each clock read here adds 25 ms, so most end between sending and polling."""
 
     class SlowClock:
         def __init__(self):

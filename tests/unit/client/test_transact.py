@@ -1,4 +1,4 @@
-"""`transact`: a function that reads and writes as if it were alone. And many keys at once."""
+"""Optimistic transactions with `transact`, and the batch methods `get_many` and `set_many`."""
 
 import asyncio
 import threading
@@ -12,7 +12,7 @@ from zraft.txn import key
 from zraft.wire import RequestKind
 
 
-def test_it_is_run_again_if_somebody_was_quicker(client):
+def test_the_function_is_retried_after_a_conflict(client):
     client.set("stock", "9")
     calls = []
 
@@ -30,7 +30,7 @@ def test_it_is_run_again_if_somebody_was_quicker(client):
 
 
 @pytest.mark.parametrize("change", ["set a/1", "set a/3", "delete a/1", "delete b", "set b", "set c", "again a/1"])
-def test_every_change_of_what_was_read_counts(client, change):
+def test_any_change_to_the_read_set_is_a_conflict(client, change):
     """c is absent at first."""
     client.set_many({"a/1": "", "a/2": "", "b": "", "d": ""})
     calls = []
@@ -52,7 +52,7 @@ def test_every_change_of_what_was_read_counts(client, change):
     assert len(calls) == 2
 
 
-def test_its_reads_are_of_one_moment_and_know_its_writes(client):
+def test_reads_see_a_snapshot_and_their_own_writes(client):
     client.set_many({"a": "1", "b": "1", "c": "1"})
 
     def function(t):
@@ -65,7 +65,7 @@ def test_its_reads_are_of_one_moment_and_know_its_writes(client):
         assert (t.get("x"), t.get("c")) == (b"new", None)
         return list(t.range(""))
 
-    with pytest.raises(AssertionError):  # of the second call, which sees a = 2
+    with pytest.raises(AssertionError):  # raised by the second attempt, which sees a = 2
         client.transact(function)
     assert client.range("") == [(b"a", b"2"), (b"b", b"2"), (b"c", b"1")]
     client.set("a", "1")
@@ -73,12 +73,12 @@ def test_its_reads_are_of_one_moment_and_know_its_writes(client):
     assert client.range("") == [(b"a", b"1"), (b"b", b"2"), (b"x", b"new")]
 
 
-def test_what_does_not_write_is_no_write(node, client):
+def test_a_read_only_transaction_sends_no_write(node, client):
     assert client.transact(lambda t: t.get("a")) is None
     assert {item[1] for item in node.items} <= {RequestKind.READ, RequestKind.READ_IN_TERM}
 
 
-def test_who_is_never_quick_enough_is_told_in_the_end(client):
+def test_persistent_conflicts_raise_unavailable_at_the_deadline(client):
     calls = []
 
     def function(t):
@@ -89,15 +89,13 @@ def test_who_is_never_quick_enough_is_told_in_the_end(client):
         if len(calls) == 3:
             time.sleep(1.0)
 
-    with pytest.raises(
-        zraft.Unavailable, match="others changed the same keys each time, until: .*; nothing was written"
-    ):
+    with pytest.raises(zraft.Unavailable, match="gave up after conflicts with other writers .*; nothing was written"):
         client.transact(function, timeout=1.0)
     assert len(calls) == 3
     assert client.get("b") is None
 
 
-def test_who_reads_what_is_forgotten_is_told_in_the_end(node, client):
+def test_persistent_compaction_errors_are_raised_at_the_deadline(node, client):
     def read(t):
         raise zraft.RevisionCompacted(7)
 
@@ -125,7 +123,7 @@ def test_a_function_that_raises_writes_nothing(client):
     assert client.get("a") is None
 
 
-def test_competing_threads(client):
+def test_competing_threads_lose_no_update(client):
     def add(t):
         t.set("sum", str(int(t.get("sum") or b"0") + 1))
 
@@ -137,7 +135,7 @@ def test_competing_threads(client):
     assert client.get("sum") == b"100"
 
 
-async def test_the_same_for_asyncio(node):
+async def test_competing_tasks_lose_no_update(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
 
         async def add(t):
@@ -151,13 +149,13 @@ async def test_the_same_for_asyncio(node):
         assert await client.get_many(["0", "999", "x"]) == [b"v", b"v", None]
 
 
-def test_many_keys_travel_together(node, client):
+def test_get_many_and_set_many_share_frames(node, client):
     values = {f"{number}": f"{number}" for number in range(2000)}
     client.set_many(values)
     assert client.get_many([*values, "x"]) == [*(value.encode() for value in values.values()), None]
     assert node.frames < 40
     assert client.get_many([]) == []
-    with pytest.raises(TypeError, match="a list of keys, not one"):
+    with pytest.raises(TypeError, match="a list of keys, not a single key"):
         client.get_many("12")
     node.intercept = lambda item: FakeNode.DROP
     with pytest.raises(zraft.Unavailable):
@@ -166,7 +164,7 @@ def test_many_keys_travel_together(node, client):
         client.set_many({"1": "", "2": ""}, timeout=0.1)
 
 
-def test_more_reads_than_a_transaction_compares(client):
+def test_reading_more_than_128_keys_is_rejected(client):
     def function(t):
         for number in range(129):
             t.get(f"{number}")

@@ -8,7 +8,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
-from tests.unit.client.test_calls_from_anywhere import in_forked_child
+from tests.unit.client.forking import in_forked_child
 from tests.unit.eventually import eventually
 from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mirror, Party, Queue, Semaphore, mirror
 from zraft.statemachine.codec import Op, ResultCode, decode_command, encode_result

@@ -55,13 +55,13 @@ class Calls:
             self._forbid(call, text)
             return
         if text.startswith(UNKNOWN_TO_OLD_NODES):
-            text = f"{endpoint} runs an older version, which cannot do this: upgrade it first"
+            text = f"{endpoint} runs an older version that does not support this request: upgrade it first"
         elif call.request.kind != COMMAND or status != ReplyStatus.REFUSED:
             self.end(call)
             call.on_done(None, InvalidRequest(f"{call.request.name}: {text}"))
             return
-        call.doubts -= 1
-        if call.doubts and call.request.kind == COMMAND:
+        call.attempts_in_doubt -= 1
+        if call.attempts_in_doubt and call.request.kind == COMMAND:
             self.give_up(call, text)  # an earlier attempt may still take effect under another leader
             return
         self.end(call)
@@ -69,7 +69,7 @@ class Calls:
 
     def _forbid(self, call: Call, text: str) -> None:
         """Fail a call that the credentials do not allow. This attempt had no effect, but an earlier one may have."""
-        call.doubts -= 1
+        call.attempts_in_doubt -= 1
         error = self.failure(call, text)
         self.end(call)
         call.on_done(None, error if type(error) is OutcomeUnknown else PermissionDenied(f"{call.request.name}: {text}"))
@@ -79,7 +79,7 @@ class Calls:
         call.on_done(None, self.failure(call, reason))
 
     def failure(self, call: Call, reason: str) -> ZraftError:
-        return failure(call.request, reason, call.doubts > 0, self.closed == CLOSED)
+        return failure(call.request, reason, call.attempts_in_doubt > 0, self.closed == CLOSED)
 
     def take_late(self, now: float) -> list[Call]:
         """Return the calls whose deadline has passed. The caller must fail them."""

@@ -32,7 +32,7 @@ class CarryOver:
 
     def begin(self, pending: list[Call], cluster_id: int, now: float) -> None:
         """Take over the calls that were pending when the client switched to this cluster."""
-        self._reason = f"another cluster, {cluster_text(cluster_id)}, is there now"
+        self._reason = f"the cluster was replaced by cluster {cluster_text(cluster_id)}"
         self.waiting, self.due_at = pending, now + REJECTION_SECONDS
         for call in pending:
             if call.link is not None:
@@ -47,11 +47,11 @@ class CarryOver:
                 continue
             if call.request is CLOSE_SESSION:
                 self._calls.give_up(call, self._reason)
-            elif not call.doubts or (call.session is None and call.request.repeatable):
+            elif not call.attempts_in_doubt or (call.session is None and call.request.repeatable):
                 call.withdraw()
-                call.session, call.doubts = None, 0
+                call.session, call.attempts_in_doubt = None, 0
                 self._outbox.add(call)
-            elif now < self.due_at and _in_flight(call) >= call.doubts:
+            elif now < self.due_at and _in_flight(call) >= call.attempts_in_doubt:
                 self.waiting.append(call)
             else:
                 self._calls.give_up(call, self._reason)

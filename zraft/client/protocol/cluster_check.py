@@ -100,14 +100,14 @@ class ClusterCheck:
         trouble: The reason why calls cannot be sent, if it is known.
         round: The round in progress.
         ask_at: When to start the next round.
-        told_by: The cluster that last returned a revision to the caller.
+        revision_cluster_id: The cluster that last returned a revision to the caller.
     """
 
     def __init__(self, route: Route, calls: Calls) -> None:
         self.cluster_id = 0
         self.is_agreed = False
         self.trouble = ""
-        self.told_by = 0
+        self.revision_cluster_id = 0
         self._route = route
         self._calls = calls
         self.round: Round | None = None
@@ -168,7 +168,7 @@ class ClusterCheck:
             self.is_agreed = False
             self._disputed_since = min(self._disputed_since, now)
             named = [f"{endpoint} belongs to cluster {cluster_text(each)}" for each, endpoint in clusters.items()]
-            self.trouble = f"{', '.join(named)}: name the endpoints of one cluster"
+            self.trouble = f"{', '.join(named)}: all endpoints must belong to the same cluster"
             self.ask_at = now + ASK_DISPUTED_SECONDS
         elif clusters:
             former, (self.cluster_id,) = self.cluster_id, clusters
@@ -192,8 +192,8 @@ class ClusterCheck:
         After that error, revisions from the caller are assumed to refer to the current cluster.
         """
         if origin.cluster_id is None:
-            origin.cluster_id = self.told_by
+            origin.cluster_id = self.revision_cluster_id
         if origin.cluster_id in (0, self.cluster_id):
             return None
-        self.told_by = self.cluster_id
+        self.revision_cluster_id = self.cluster_id
         return Compacted(0, cluster_text(self.cluster_id))

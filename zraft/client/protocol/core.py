@@ -207,7 +207,7 @@ class ClientCore:
         try:
             life, items = unpack_replies(frame)
         except WireError as error:
-            self._trouble = f"{endpoint} sent what is no answer: {error}"
+            self._trouble = f"{endpoint} sent a malformed frame: {error}"
             self._route.hang_up(link)
             return
         if link.is_silent:
@@ -300,10 +300,10 @@ class ClientCore:
             else:
                 value = call.request.convert((0, body))
         except (CodecError, WireError, LookupError, TypeError, ValueError, RecursionError) as error:
-            self._calls.give_up(call, f"{link.endpoint} gave an answer that is not understood ({error})")
+            self._calls.give_up(call, f"{link.endpoint} sent a malformed response ({error})")
             return
         if call.request.tells_revision:
-            self._cluster.told_by = self._cluster.cluster_id
+            self._cluster.revision_cluster_id = self._cluster.cluster_id
         self._calls.end(call)
         call.on_done(value, None)
 
@@ -311,14 +311,14 @@ class ClientCore:
         """Handle a state machine result other than OK."""
         code = result[0]
         if code == ResultCode.BAD_COMMAND:
-            text = str(result[1]) if len(result) > 1 else "not a command that the nodes know"
+            text = str(result[1]) if len(result) > 1 else "unknown command"
             self._calls.refuse(call, text, endpoint)
         elif code == ResultCode.SESSION_UNKNOWN:
-            call.doubts -= 1
+            call.attempts_in_doubt -= 1
             if current:
                 self._on_session_unknown(call)
         elif code == ResultCode.TOO_MANY_UNANSWERED:
-            call.doubts -= 1
+            call.attempts_in_doubt -= 1
             if current:
                 self._outbox.add(call)
                 self._route.hold(now)
@@ -326,15 +326,15 @@ class ClientCore:
             self._calls.end(call)
             call.on_done(None, error)
         else:  # a code from a newer version, or ALREADY_ANSWERED, which is impossible for an unsettled number
-            self._calls.give_up(call, f"answered with code {code}")
+            self._calls.give_up(call, f"unexpected result code {code}")
 
     def _on_session_unknown(self, call: Call) -> None:
         # Neither this attempt nor a later one can take effect, but an earlier one may have before the session expired.
         # The command may move to a new session only if there was no such attempt.
         if call.session is self._outbox.session:
             self._outbox.session = None
-        if call.doubts or call.request is CLOSE_SESSION:
-            self._calls.give_up(call, "the session ended meanwhile")
+        if call.attempts_in_doubt or call.request is CLOSE_SESSION:
+            self._calls.give_up(call, "the session expired")
             return
         call.session = None
         self._outbox.add(call)
@@ -343,12 +343,14 @@ class ClientCore:
         """Handle a reply status other than OK. `current` is false if the call has already been retried."""
         text = body.decode(errors="replace")
         if status in (ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.OTHER_CLUSTER):
-            call.doubts -= 1
+            call.attempts_in_doubt -= 1
         elif status in (ReplyStatus.INVALID, ReplyStatus.REFUSED, ReplyStatus.FORBIDDEN):
             self._route.refused(is_forbidden=status == ReplyStatus.FORBIDDEN)
-            return self._calls.refuse(call, text or "refused by the node", link.endpoint, status)
+            return self._calls.refuse(call, text or "rejected by the node", link.endpoint, status)
         elif status != ReplyStatus.UNKNOWN or not call.request.repeatable:
-            return self._calls.give_up(call, f"{link.endpoint} cannot tell what became of it (status {status})")
+            return self._calls.give_up(
+                call, f"{link.endpoint} does not know the outcome of the request (status {status})"
+            )
         if not current:
             if status == ReplyStatus.NOT_LEADER:
                 self._route.late_hint(text)
@@ -413,7 +415,7 @@ class ClientCore:
         if is_silent or (link.is_silent and not self._route.is_searching):
             self._fail_over(link, now, is_silent)
         elif overdue := link.overdue(now):
-            self._retry(link, overdue, "does not answer")
+            self._retry(link, overdue, "does not respond")
             self._route.not_leader(link, "", now)
 
     def _fail_over(self, link: Link, now: float, is_silent: bool = False) -> None:
@@ -422,7 +424,7 @@ class ClientCore:
         A silent link may just be transferring a large message, so its calls move only after another node has proved to
         be the leader. The leader probe moves immediately.
         """
-        why = link.trouble or ("does not answer" if link.connected else "cannot be reached")
+        why = link.trouble or ("does not respond" if link.connected else "cannot be reached")
         self._trouble = f"{link.endpoint} {why}"
         link.begin_waiting(now)
         calls = [call for call in link.calls() if not call.pinned and call.request.repeatable]

@@ -31,7 +31,7 @@ ASK_IN_SEARCH_SECONDS = 0.1
 def _to_endpoints(result: tuple[Any, ...]) -> list[str]:
     endpoints = json.loads(result[1])
     if not isinstance(endpoints, list) or not all(isinstance(endpoint, str) for endpoint in endpoints):
-        raise ValueError("endpoints that are no list of texts")
+        raise ValueError("the endpoints are not a list of strings")
     return endpoints
 
 

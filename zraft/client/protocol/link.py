@@ -27,7 +27,7 @@ SILENT_AFTER_PING_SECONDS = 0.3
 # commit. Retries after a rejection or a lost link do not double it, since there can be thousands without a leader.
 REPEAT_AFTER_SECONDS = 1.0
 REPEATED_BYTES_A_SECOND = 50_000
-MAX_PATIENCE = 8
+MAX_BACKOFF_FACTOR = 8
 SCAN_EVERY_SECONDS = 0.25  # the interval between scans for overdue attempts
 
 # Without changes, a node holds a watch for this long, so a link with only watches is pinged less often.
@@ -41,22 +41,22 @@ class Call:
     Each *attempt* to send it has its own request id, so that every response identifies its attempt.
 
     Attributes:
-        doubts: The number of attempts that may take effect or have done so: ZeroMQ accepted them, and no node has
+        attempts_in_doubt: How many attempts may take or have taken effect: ZeroMQ accepted them, and no node has
             rejected them.
         number: The sequence number in `session`. It is the same for every attempt, so that nodes can deduplicate.
         size_bytes: The approximate size in a frame.
     """
 
     __slots__ = (
+        "attempts_in_doubt",
+        "backoff_factor",
         "deadline",
         "done",
-        "doubts",
         "earlier",
         "in_term_id",
         "link",
         "number",
         "on_done",
-        "patience",
         "pinned",
         "request",
         "request_id",
@@ -76,8 +76,8 @@ class Call:
         self.session: Session | None = None
         self.number = 0
         self.done = False
-        self.doubts = 0
-        self.patience = 1
+        self.attempts_in_doubt = 0
+        self.backoff_factor = 1
         """The multiplier of the retry delay, for exponential backoff."""
         # These describe the latest attempt. For a pinned call, `link` is also set before it is sent.
         self.link: Link | None = None
@@ -94,7 +94,7 @@ class Call:
         # A pinned call is retried when its frontend restarts. That goes unnoticed if the node had never responded.
         may_retry = self.request.repeatable and (not self.pinned or self.sent_life is None)
         wait = REPEAT_AFTER_SECONDS + self.size_bytes // REPEATED_BYTES_A_SECOND
-        return may_retry and now - self.sent_at >= wait * self.patience
+        return may_retry and now - self.sent_at >= wait * self.backoff_factor
 
     def withdraw(self) -> None:
         """Abandon all attempts, so that late responses are ignored."""
@@ -229,7 +229,7 @@ class Link:
         arrived = [call for call in self.pending.values() if call.request_id < self.reached_id]
         overdue = [call for call in arrived if call.is_overdue(now)]
         for call in overdue:
-            call.patience = min(2 * call.patience, MAX_PATIENCE)
+            call.backoff_factor = min(2 * call.backoff_factor, MAX_BACKOFF_FACTOR)
         latest = now - WATCH_SECONDS - REPEAT_AFTER_SECONDS
         return overdue + [call for call in self.watches.values() if call.sent_at <= latest]
 

@@ -192,7 +192,7 @@ class Outbox:
         """Requeue the calls of a frame that ZeroMQ did not accept."""
         for call in reversed(calls):
             link.forget(call)
-            call.doubts -= 1
+            call.attempts_in_doubt -= 1
             self.put_back(call)
 
     def _send(self, link: Link, queue: Iterator[Call], room: int, waiting: dict[int, Call], now: float) -> list[Call]:
@@ -212,7 +212,7 @@ class Outbox:
             call.request_id = request_id
             call.sent_life = link.life
             call.sent_at = now
-            call.doubts += 1
+            call.attempts_in_doubt += 1
             waiting[request_id] = call
             calls.append(call)
         self._last_id = request_id

@@ -323,27 +323,27 @@ def _sooner(wakeup: float, instant: float, now: float) -> float:
 def trouble(endpoint: str, status: int, text: str) -> str:
     """Describe a rejection with this `ReplyStatus` and body, for an error message."""
     if status == ReplyStatus.NOT_LEADER:
-        missing = "knows no leader: a majority of the members is not there, or has not elected one yet"
-        return f"{endpoint} {f'says that {text} leads' if text else missing}"
+        missing = "has no leader: there is no quorum, or an election is in progress"
+        return f"{endpoint} {f'redirects to the leader at {text}' if text else missing}"
     if status == ReplyStatus.BUSY:
         return f"{endpoint} is busy{text and f': {text}'}"
     if status == ReplyStatus.OTHER_CLUSTER:
         return f"{endpoint} belongs to another cluster, {text}"
-    return f"{endpoint} lost track of it"
+    return f"{endpoint} lost track of the request"
 
 
 def timeout_reason(call: Call, route: Route, trouble: str) -> str:
     """Describe why a call timed out. `trouble` is the most recent failure, if any."""
     if call.pinned and call.link is not None:
         reachable = call.link.connected and call.link.refused_at is None
-        why = "does not answer" if reachable else call.link.trouble or "cannot be reached"
+        why = "does not respond" if reachable else call.link.trouble or "cannot be reached"
         return f"{call.link.endpoint} {why}"
     if not any(link.connected for link in route.links.values()):
         for link in route.links.values():
             if link.trouble:
-                return f"no answer in time; {link.endpoint} {link.trouble}"
-        return f"no answer in time; no node can be reached at {', '.join(route.links)}"
-    return f"no answer in time; last: {trouble}" if trouble else "no answer in time"
+                return f"timed out; {link.endpoint} {link.trouble}"
+        return f"timed out; no node can be reached at {', '.join(route.links)}"
+    return f"timed out; last error: {trouble}" if trouble else "timed out"
 
 
 def _after(endpoint: str, links: list[Link]) -> list[Link]:

@@ -31,7 +31,7 @@ STATEMENT_SECONDS = 0.005
 
 # How long to skip a partner whose statement was late or failed the condition, and to pause all checks if the leader
 # declines them. It is also the minimum interval between attempts to connect to a partner.
-PASS_OVER_SECONDS = 1.0
+SKIP_SECONDS = 1.0
 
 
 class TermCheck:
@@ -65,7 +65,7 @@ class TermChecks:
         self._current: TermCheck | None = None
         self._serial_reads = 0
         self._partner: Link | None = None
-        self._passed_over: dict[Link, float] = {}  # when each skipped partner may be used again
+        self._skipped_until: dict[Link, float] = {}  # when each skipped partner may be used again
         self._paused_until = 0.0
         self._next_ping_at = 0.0
 
@@ -88,7 +88,7 @@ class TermChecks:
 
     def pause(self, now: float) -> None:
         """Suspend checks for a while, because the leader declines or does not support them."""
-        self._paused_until = now + PASS_OVER_SECONDS
+        self._paused_until = now + SKIP_SECONDS
 
     # ---- responses -----------------------------------------------------------------------------------------------
 
@@ -139,7 +139,7 @@ class TermChecks:
             else:
                 refuted.append(call)
         if refuted:
-            self._passed_over[check.partner] = now + PASS_OVER_SECONDS
+            self._skipped_until[check.partner] = now + SKIP_SECONDS
         return valid, refuted
 
     # ---- partners ------------------------------------------------------------------------------------------------
@@ -151,17 +151,17 @@ class TermChecks:
             and link.connected
             and link.may_send(now)
             and not link.is_dead(now)
-            and now >= self._passed_over.get(link, 0.0)
+            and now >= self._skipped_until.get(link, 0.0)
             and route.links.get(link.endpoint) is link
         )
 
     def _next_partner(self, now: float) -> Link | None:
         """Return a connected partner. If there is none, ping a node to open a connection, and return None."""
-        self._passed_over = {link: until for link, until in self._passed_over.items() if now < until}
+        self._skipped_until = {link: until for link, until in self._skipped_until.items() if now < until}
         others = [link for link in self._route.known_links() if link is not self._route.target]
         usable = next((link for link in others if self._is_usable(link, now)), None)
         unconnected = [link for link in others if not link.connected]
         if usable is None and unconnected and now >= self._next_ping_at:
             min(unconnected, key=lambda link: link.dead_until).ping_due = True
-            self._next_ping_at = now + PASS_OVER_SECONDS
+            self._next_ping_at = now + SKIP_SECONDS
         return usable

@@ -1,4 +1,4 @@
-"""Writes that wait together go as one request: how they are grouped, and what an answer to it means for each."""
+"""How queued writes are batched, and how the response to a batch completes each write."""
 
 import pytest
 
@@ -20,14 +20,14 @@ from zraft.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
 
 
 class Batches(Script):
-    """A script whose requests are looked at as they go over the wire. Of A, which leads, unless said otherwise."""
+    """A script that exposes batches in their wire form. A is the leader."""
 
     def __init__(self):
         super().__init__()
         self.with_session()
 
     def items(self, endpoint=A):
-        """What is sent now; all of it must be to there. None: to anywhere."""
+        """Return the requests sent now, asserting that they go to `endpoint` unless it is None."""
         self.core.tick(self.now)
         sent = []
         for outgoing in self.core.frames_to_send(self.now):
@@ -71,7 +71,7 @@ def script():
     return Batches()
 
 
-def test_writes_that_wait_together_are_one_command_and_each_gets_its_answer(script):
+def test_queued_writes_form_one_command_with_individual_results(script):
     outcomes = three(script)
     item = script.item()
     assert split_request_id(item[0])[1] == 3
@@ -81,10 +81,10 @@ def test_writes_that_wait_together_are_one_command_and_each_gets_its_answer(scri
     script.answer(item, ReplyStatus.OK, OF_THREE)
     assert values(outcomes) == [7, False, True]
     script.set()
-    assert decode_command(script.item()[2])[1:4] == (5, 4, Op.SET), "one alone is no batch"
+    assert decode_command(script.item()[2])[1:4] == (5, 4, Op.SET), "a single write is not batched"
 
 
-def test_reads_are_no_part_of_it(script):
+def test_reads_are_not_batched_with_writes(script):
     script.set(), script.get(), script.set()
     read, write = script.items()
     assert (read[1], write[1]) == (RequestKind.READ, RequestKind.WRITE)
@@ -92,7 +92,7 @@ def test_reads_are_no_part_of_it(script):
 
 
 @pytest.mark.parametrize("status", [BUSY, UNKNOWN, NOT_LEADER])
-def test_a_batch_that_was_not_taken_is_sent_again_with_the_same_numbers(script, status):
+def test_a_batch_is_retried_with_the_same_sequence_numbers(script, status):
     outcomes = three(script)
     item = script.item()
     there = B if status == NOT_LEADER else A
@@ -105,7 +105,7 @@ def test_a_batch_that_was_not_taken_is_sent_again_with_the_same_numbers(script, 
     assert values(outcomes) == [7, False, True]
 
 
-def test_a_refused_batch_is_known_not_to_be_applied_and_a_doubtful_one_is_not():
+def test_errors_distinguish_a_rejected_batch_from_an_unknown_outcome():
     for status, error in ((NOT_LEADER, "surely not applied"), (UNKNOWN, "may have been applied")):
         script = Batches()
         outcomes = three(script)
@@ -114,7 +114,7 @@ def test_a_refused_batch_is_known_not_to_be_applied_and_a_doubtful_one_is_not():
         assert all(error in str(outcome.error) for outcome in outcomes), status
 
 
-def test_a_batch_of_a_session_that_ended_goes_into_a_new_one(script):
+def test_a_batch_from_an_expired_session_is_retried_in_a_new_session(script):
     outcomes = three(script)
     script.answer(script.item(), ReplyStatus.OK, encode_result(ResultCode.SESSION_UNKNOWN))
     opening = script.item()
@@ -126,7 +126,7 @@ def test_a_batch_of_a_session_that_ended_goes_into_a_new_one(script):
     assert values(outcomes) == [7, False, True]
 
 
-def test_a_wrong_command_among_others_fails_alone(script):
+def test_an_invalid_command_does_not_fail_the_rest_of_its_batch(script):
     first, second, third = three(script)
     bad = encode_result(ResultCode.BAD_COMMAND, "no such thing")
     script.answer(script.item(), ReplyStatus.OK, ok([ok(7), bad, ok(True, 8)]))
@@ -137,16 +137,16 @@ def test_a_wrong_command_among_others_fails_alone(script):
 @pytest.mark.parametrize(
     "body", [b"", ok(), ok(7), ok([ok(7)]), ok([ok(7), ok(False, 7), ok(True, 8), ok(9)]), ok([1, 2, 3])]
 )
-def test_an_answer_that_is_none_leaves_all_of_them_unknown(script, body):
+def test_a_malformed_batch_result_makes_every_outcome_unknown(script, body):
     outcomes = three(script)
     script.answer(script.item(), ReplyStatus.OK, body)
     assert all(isinstance(outcome.error, OutcomeUnknown) and outcome.times == 1 for outcome in outcomes)
 
 
-def test_an_answer_to_more_than_was_asked_harms_nobody(script):
+def test_responses_to_unknown_request_ids_are_harmless(script):
     outcomes = three(script)
     item = script.item()
-    script.answer((item[0] + 5, 0, b""), NOT_LEADER)  # as if it had been eight
+    script.answer((item[0] + 5, 0, b""), NOT_LEADER)  # as if the batch had eight calls
     script.answer((single_id(1 << 40), 0, b""), ReplyStatus.OK, ok(1))
     script.now += 0.2
     again = script.items(None)
@@ -167,7 +167,7 @@ def test_batches_are_bounded_in_number_and_in_bytes(script):
     assert [number for item in items for number in numbers(item)] == [2, 3, 4, 5, 6, 7, 8]
 
 
-def test_only_numbers_that_follow_one_another_go_together(script):
+def test_only_consecutive_sequence_numbers_are_batched(script):
     outcomes = [script.set() for _ in range(5)]
     item = script.item()
     script.answer(item, BUSY)
@@ -178,11 +178,11 @@ def test_only_numbers_that_follow_one_another_go_together(script):
     assert [numbers(one) for one in again] == [[2, 3], [5, 6]]
 
 
-def test_a_late_answer_to_a_batch_that_was_sent_again_counts(script):
+def test_a_late_response_to_a_retried_batch_is_accepted(script):
     outcomes = three(script)
     item = script.item()
     script.sign_of_life(A)
-    for _ in range(12):  # alive, and does not answer: repeated after a second
+    for _ in range(12):  # on a live link, the batch is retried after a second
         script.now += 0.1
         script.items(None)
         script.sign_of_life(A)
@@ -191,8 +191,8 @@ def test_a_late_answer_to_a_batch_that_was_sent_again_counts(script):
 
 
 @pytest.mark.parametrize("resent", [False, True])
-def test_sets_alone_are_answered_each_by_its_revision(script, resent):
-    """Revisions of five digits and more are read together."""
+def test_each_set_in_a_batch_gets_its_own_revision(script, resent):
+    """Revisions this large are decoded by the fast path."""
     outcomes = [script.set() for _ in range(4)]
     item = script.item()
     assert outcomes[1].call is not None
@@ -203,7 +203,7 @@ def test_sets_alone_are_answered_each_by_its_revision(script, resent):
         script.items(None)
         script.sign_of_life(A)
     answer = encode_result(ResultCode.OK, encode_revisions(100_000, 4))
-    for _ in range(2):  # the second is for nobody
+    for _ in range(2):  # the duplicate is ignored
         script.answer(item, ReplyStatus.OK, answer)
     assert values([outcomes[0], *outcomes[2:]]) == [100_000, 100_002, 100_003] and not outcomes[1].times
     script.set()
@@ -212,7 +212,7 @@ def test_sets_alone_are_answered_each_by_its_revision(script, resent):
     assert low_water == first - 1, "all of them are settled"
 
 
-def test_a_batch_that_zeromq_refuses_was_never_sent(script):
+def test_a_batch_that_failed_to_send_is_reported_as_not_applied(script):
     outcomes = three(script)
     (outgoing,) = script.core.frames_to_send(script.now)
     script.core.on_send_failed(outgoing, script.now)

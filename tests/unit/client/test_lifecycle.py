@@ -1,4 +1,4 @@
-"""Watches that are closed while somebody waits, and asyncio clients that outlive their event loop or their process."""
+"""Closing a watch that is in use, and using an asyncio client across event loops and forks."""
 
 import asyncio
 import os
@@ -19,7 +19,7 @@ def run(main):
 
 
 def iterate(watch, seen):
-    """In another thread; what ends the loop comes last."""
+    """Collect values into `seen` in another thread, followed by "the end" or the error that stopped the loop."""
 
     def work():
         try:
@@ -53,7 +53,7 @@ def test_a_watch_is_closed_while_another_thread_iterates_over_it(node, changes, 
         watch.next(1.0)
 
 
-def test_a_watch_of_a_closed_client_says_so(node):
+def test_a_watch_of_a_closed_client_raises_closed(node):
     client = zraft.Client(node.endpoint)
     watch = client.watch("k")
     seen = []
@@ -68,7 +68,7 @@ def test_a_watch_of_a_closed_client_says_so(node):
             watch.next(1.0)
 
 
-def test_a_watch_is_closed_while_no_node_is_there():
+def test_a_watch_can_be_closed_while_no_node_is_reachable():
     with zraft.Client("tcp://127.0.0.1:1") as client:
         watch = client.watch("k", since=0)
         seen = []
@@ -81,7 +81,7 @@ def test_a_watch_is_closed_while_no_node_is_there():
         assert seen == ["the end"]
 
 
-async def test_a_task_s_watch_is_closed_by_another_task(node):
+async def test_an_async_watch_can_be_closed_by_another_task(node):
     async with zraft.AsyncClient(node.endpoint) as client:
         watch = await client.watch("k")
 
@@ -101,7 +101,7 @@ async def test_a_task_s_watch_is_closed_by_another_task(node):
         await other.next(1.0)
 
 
-async def test_a_task_s_watch_is_closed_while_no_node_is_there():
+async def test_an_async_watch_can_be_closed_while_no_node_is_reachable():
     async with zraft.AsyncClient("tcp://127.0.0.1:1") as client:
         watch = await client.watch("k", since=0)
 
@@ -117,7 +117,7 @@ async def test_a_task_s_watch_is_closed_while_no_node_is_there():
 # ---- event loops -------------------------------------------------------------------------------------------------
 
 
-def test_a_second_event_loop_is_refused_in_words(node):
+def test_a_second_event_loop_is_rejected_with_a_clear_error(node):
     client = zraft.AsyncClient(node.endpoint)
     watches = []
 
@@ -143,7 +143,7 @@ def test_a_second_event_loop_is_refused_in_words(node):
         run(client.get("k"))
 
 
-async def test_a_client_of_an_event_loop_serves_a_forked_process_in_its_own(node):
+async def test_an_async_client_works_in_the_event_loop_of_a_forked_process(node):
     client = zraft.AsyncClient(node.endpoint)
 
     async def in_child(watch):
@@ -168,8 +168,8 @@ async def test_a_client_of_an_event_loop_serves_a_forked_process_in_its_own(node
     await client.close()
 
 
-def test_an_exception_from_a_signal_in_the_middle_of_the_client_s_work(node, monkeypatch):
-    """It is raised wherever the event loop happens to be: here in the client, which may be half done with anything."""
+def test_the_async_client_recovers_from_an_exception_in_a_signal_handler(node, monkeypatch):
+    """The exception can interrupt the client at any point, leaving its state inconsistent."""
 
     class TimeLimit(BaseException):
         pass

@@ -1,5 +1,4 @@
-"""Calls that are made where a client's thread is not there, cannot run, or is the caller itself: each is answered, or
-fails within its time."""
+"""Calls from forks, finalizers, signal handlers and greenlets either succeed or fail within their timeout."""
 
 import _socket
 import errno
@@ -12,48 +11,24 @@ import subprocess
 import sys
 import threading
 import time
-import traceback
 from contextlib import contextmanager
 
 import pytest
 
 import zraft
+from tests.unit.client.forking import in_forked_child
 from zraft.client.thread import GRACE_SECONDS, Wakeup
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
 from zraft.statemachine.codec import Op, encode_command
 
-
-def in_forked_child(action):
-    """Do it in a child of this process, and fail with its traceback if it raises, or does not end in time."""
-    reader, writer = os.pipe()
-    child = os.fork()
-    if child == 0:
-        try:
-            action()
-        except BaseException:
-            os.write(writer, traceback.format_exc().encode()[-4000:])
-        finally:
-            os._exit(0)
-    os.close(writer)
-    deadline = time.monotonic() + 20.0
-    while os.waitpid(child, os.WNOHANG)[0] == 0:
-        if time.monotonic() > deadline:
-            os.kill(child, signal.SIGKILL)
-            os.waitpid(child, 0)
-            pytest.fail("the child did not end")
-        time.sleep(0.01)
-    with open(reader, "rb") as pipe:
-        assert pipe.read().decode() == ""
-
-
-# pytest's own time limit uses the same signal unless it is told otherwise.
+# By default, pytest-timeout uses SIGALRM too.
 interrupted_by_signals = pytest.mark.timeout(method="thread")
 
 
 @contextmanager
 def alarm(handler):
-    """Has the handler interrupt the main thread after so many seconds, each time that it is set."""
+    """Yield a function that schedules `handler` to interrupt the main thread after a delay."""
     before = signal.signal(signal.SIGALRM, lambda *_: handler())
     try:
         yield lambda seconds: signal.setitimer(signal.ITIMER_REAL, seconds)
@@ -82,7 +57,7 @@ def test_a_forked_process_has_a_session_of_its_own(store, client):
     assert store.sessions_opened == 3
 
 
-def test_forks_while_other_threads_are_in_calls_of_the_client(store, client):
+def test_forking_is_safe_while_other_threads_use_the_client(store, client):
     over = threading.Event()
     counts = [0] * 4
 
@@ -103,7 +78,7 @@ def test_forks_while_other_threads_are_in_calls_of_the_client(store, client):
     assert store.machine.revision == 1 + sum(counts) + 20
 
 
-def test_threads_of_a_forked_process_that_call_first_at_the_same_time_share_a_session(store, client):
+def test_concurrent_first_calls_after_a_fork_share_one_session(store, client):
     client.set("k", "v")
 
     def work():
@@ -122,7 +97,7 @@ def test_threads_of_a_forked_process_that_call_first_at_the_same_time_share_a_se
     assert (store.machine.revision, store.sessions_opened) == (2 + 5 * 16, 1 + 5)
 
 
-def test_callers_that_start_the_thread_at_the_same_time_have_one(client):
+def test_repeated_starts_leave_a_single_background_thread(client):
     threads = threading.active_count()
     for _ in range(5):
         client._thread._start()
@@ -130,7 +105,7 @@ def test_callers_that_start_the_thread_at_the_same_time_have_one(client):
     assert threading.active_count() == threads + 1
 
 
-def test_a_forked_process_closes_no_file_that_took_the_place_of_an_inherited_one():
+def test_a_forked_process_does_not_close_reused_descriptors():
     """Daemons close all descriptors that they inherited."""
     wakeups = [Wakeup()]
     inherited = [end.fileno() for end in (wakeups[0].receiver, wakeups[0]._sender)]
@@ -145,7 +120,7 @@ def test_a_forked_process_closes_no_file_that_took_the_place_of_an_inherited_one
     in_forked_child(become_a_daemon)
 
 
-def test_a_watch_goes_on_in_a_forked_process_and_in_its_parent(store, node, client):
+def test_a_watch_continues_in_both_parent_and_child_after_a_fork(store, node, client):
     watch = client.watch("k")
     client.set("k", "1")
     assert watch.next(10.0).value == b"1"
@@ -159,7 +134,7 @@ def test_a_watch_goes_on_in_a_forked_process_and_in_its_parent(store, node, clie
 
 
 def test_a_client_that_was_never_used_has_no_thread_and_no_connection(node):
-    """So servers that load a program before they fork have none in the parent."""
+    """This keeps the parent process of a preforking server free of both."""
     threads = threading.active_count()
     client = zraft.Client([node.endpoint])
     assert threading.active_count() == threads
@@ -168,7 +143,7 @@ def test_a_client_that_was_never_used_has_no_thread_and_no_connection(node):
 
 
 @pytest.mark.parametrize("kind", [zraft.Client, zraft.AsyncClient])
-def test_a_pickled_client_is_a_new_one_of_the_same_cluster(kind):
+def test_a_pickled_client_keeps_its_settings(kind):
     client = kind("tcp://a:1,tcp://b:2", timeout=3.0)
     copy = pickle.loads(pickle.dumps(client))
     assert type(copy) is kind
@@ -178,7 +153,7 @@ def test_a_pickled_client_is_a_new_one_of_the_same_cluster(kind):
 # ---- the client's own thread -------------------------------------------------------------------------------------
 
 
-def test_finalizers_that_python_runs_in_the_client_s_own_thread(client):
+def test_a_finalizer_on_the_background_thread_can_use_the_client(client):
     class Entry:
         def __init__(self):
             self.itself = self
@@ -204,7 +179,7 @@ def test_finalizers_that_python_runs_in_the_client_s_own_thread(client):
     assert client.get("k") == b"w"
 
 
-def test_a_client_is_closed_by_its_own_thread(node):
+def test_the_background_thread_can_close_its_own_client(node):
     client = zraft.Client([node.endpoint])
     client.set("k", "v")
     client._thread.act(lambda core: client.close())
@@ -214,7 +189,7 @@ def test_a_client_is_closed_by_its_own_thread(node):
 
 
 @pytest.mark.slow
-def test_the_timeout_holds_while_the_client_s_thread_is_held_up(client):
+def test_timeouts_apply_while_the_background_thread_is_blocked(client):
     client.set("k", "v")
     go_on = threading.Event()
     client._thread.act(lambda core: go_on.wait(30.0))
@@ -228,14 +203,14 @@ def test_the_timeout_holds_while_the_client_s_thread_is_held_up(client):
             call()
         assert time.monotonic() - started < 0.1 + GRACE_SECONDS + 1.0
     go_on.set()
-    assert client.get("k") == b"v"  # what nobody waited for was not sent
+    assert client.get("k") == b"v"  # the abandoned write was not sent
 
 
 # ---- signals -----------------------------------------------------------------------------------------------------
 
 
 @interrupted_by_signals
-def test_signal_handlers_that_interrupt_calls_of_the_same_client(client):
+def test_a_signal_handler_can_use_the_client_during_another_call(client):
     handled = []
 
     def handle():
@@ -254,7 +229,7 @@ def test_signal_handlers_that_interrupt_calls_of_the_same_client(client):
 
 @pytest.mark.slow
 @interrupted_by_signals
-def test_after_a_time_limit_by_signal_the_next_call_is_answered_at_once(client):
+def test_a_call_interrupted_by_a_signal_does_not_delay_the_next(client):
     class TimeLimit(Exception):
         pass
 
@@ -282,7 +257,7 @@ def test_after_a_time_limit_by_signal_the_next_call_is_answered_at_once(client):
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="raises exceptions from signals after a function has returned")
 @interrupted_by_signals
-def test_a_time_limit_by_signal_costs_a_watch_no_change(store, client):
+def test_a_watch_interrupted_by_a_signal_loses_no_change(store, client):
     class TimeLimit(Exception):
         pass
 
@@ -310,7 +285,7 @@ def test_a_time_limit_by_signal_costs_a_watch_no_change(store, client):
     assert interrupted > 10
 
 
-def test_changes_that_an_exception_kept_from_being_taken_are_asked_for_again():
+def test_a_batch_interrupted_by_an_exception_is_requested_again():
     def interrupted():
         yield Change(b"k", b"v", 1, 1, 1)
         raise KeyboardInterrupt
@@ -324,7 +299,7 @@ def test_changes_that_an_exception_kept_from_being_taken_are_asked_for_again():
 
 
 @interrupted_by_signals
-def test_what_was_interrupted_before_it_was_sent_is_never_applied(client):
+def test_a_write_interrupted_before_sending_is_never_applied(client):
     def end():
         raise KeyboardInterrupt
 
@@ -374,12 +349,12 @@ with zraft.Client(sys.argv[1], timeout=5) as client:
 """
 
 
-def test_where_threads_are_no_threads(node):
+def test_the_client_works_when_threads_are_patched_into_greenlets(node):
     assert run_program(PATCHED, node.endpoint) == "2 b'v' ['meanwhile']\n"
 
 
-def test_calls_at_the_end_of_the_interpreter(node):
-    """Handlers for the exit are served; later, when no other thread runs any more, a call fails at once."""
+def test_calls_during_interpreter_shutdown_do_not_hang(node):
+    """Calls from atexit handlers succeed. Later calls fail immediately, because no other thread can run."""
     program = """
 import atexit, os, sys, time
 atexit.register(lambda: os.write(1, client.get("k")))
@@ -398,7 +373,7 @@ sys.modules["last"] = Last()
     assert run_program(program, node.endpoint) == "served. the interpreter is shutting down: True"
 
 
-def test_a_client_without_a_file_for_its_thread_says_so_and_no_more(monkeypatch):
+def test_running_out_of_descriptors_raises_a_single_clear_error(monkeypatch):
     def no_pair(*_):
         raise OSError(errno.EMFILE, "Too many open files")
 
