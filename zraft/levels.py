@@ -1,8 +1,8 @@
 """Feature levels: versions of what log entries mean.
 
-Every node must apply an entry in the same way, so new behaviour is enabled by a CONFIG entry that raises the cluster's
-level. The leader appends one only when all members support that level. The level never falls, and a version that does
-not support it can neither open the data nor take part. A new cluster starts at the highest level that all its founding
+Every node must apply an entry in the same way, so new behavior is enabled by a CONFIG entry that raises the cluster's
+level. The leader appends one only when all members support that level. The level never drops, and a version that does
+not support it can neither open the data nor take part. A new cluster starts at the highest level that all its initial
 members support.
 """
 

@@ -26,13 +26,13 @@ def read_all(text: str, form: type[SomeMessage]) -> Iterator[SomeMessage]:
             try:
                 fields, position = _DECODER.raw_decode(text, position)
             except (ValueError, RecursionError) as error:
-                raise invalid(f"no JSON: {error}") from None
+                raise invalid(f"invalid JSON: {error}") from None
         if not isinstance(fields, dict):
             raise invalid(f"expected a JSON object, not {json.dumps(fields)[:60]}")
         message = form()
         for text_of_bytes in _bytes_in(fields, message.DESCRIPTOR):
             if not _BASE64.fullmatch(text_of_bytes):  # protobuf passes over what does not belong there
-                raise invalid(f"keys and values are written as base64, not {text_of_bytes[:60]!r}")
+                raise invalid(f"keys and values must be base64, not {text_of_bytes[:60]!r}")
         try:
             ParseDict(fields, message, ignore_unknown_fields=True)
         except Exception as error:  # protobuf lets through some errors of what it calls

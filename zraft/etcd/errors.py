@@ -99,8 +99,8 @@ def outpaced() -> EtcdError:
     """The nodes forgot each revision at which a range was read before all of it was."""
     return EtcdError(
         Code.RESOURCE_EXHAUSTED,
-        "zraft-etcd: this range is too large to be read as of one revision while so much is written: read it in "
-        "parts, or give the nodes more `history_bytes`",
+        "zraft-etcd: this range is too large to read before its revision is compacted: read it in "
+        "parts, or increase `history_bytes` on the nodes",
     )
 
 

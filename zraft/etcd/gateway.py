@@ -90,7 +90,7 @@ class LoopErrors:
             loop.default_exception_handler(context)
         elif loop.time() >= self._say_at:
             self._say_at = loop.time() + SAID_EVERY_S
-            log.warning("too many open files: new clients wait until others end; raise the limit (ulimit -n)")
+            log.warning("too many open files: new clients wait until others disconnect; raise the limit (ulimit -n)")
 
 
 async def run(gateway: Gateway, client: AsyncClient, on_ready: Callable[[], object]) -> None:

@@ -74,7 +74,7 @@ class Rpc:
 
 def _refusal(name: str) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
     async def refuse(stream: Stream[Any, Any]) -> None:
-        raise GRPCError(Status.UNIMPLEMENTED, f"zraft-etcd does not offer {name}")
+        raise GRPCError(Status.UNIMPLEMENTED, f"zraft-etcd does not support {name}")
 
     return refuse
 

@@ -66,7 +66,7 @@ class Web:
         allowed = {}
         if origin is not None:
             if origin not in self._origins and "*" not in self._origins:
-                return _text(403, f"pages of {origin} may not ask here; `--cors {origin}` allows it")
+                return _text(403, f"origin {origin} is not allowed; `--cors {origin}` allows it")
             allowed = {
                 "Access-Control-Allow-Origin": origin,
                 "Access-Control-Allow-Methods": "POST, GET, OPTIONS, PUT, DELETE",
@@ -91,7 +91,7 @@ class Web:
             return _text(404, "404 page not found")
         if rest not in PATHS:
             if rest.startswith(NOT_OFFERED):
-                raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not offer {rest}")
+                raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {rest}")
             raise EtcdError(Code.NOT_FOUND, "Not Found")
         if request.method != "POST":
             raise EtcdError(Code.UNIMPLEMENTED, "Method Not Allowed")

@@ -1,7 +1,7 @@
-"""The Raft algorithm, pure: no sockets, files, clocks or global randomness. `raft` says how it is used and comes first.
+"""The Raft algorithm, without I/O, clocks or global randomness. Start reading at the `raft` module.
 
-`node` has the state of every role; `follower`, `election` and `leader` have the rules for each. Names are those of the
-paper (Ongaro and Ousterhout 2014) and of Ongaro's dissertation.
+`node` holds the state common to all roles; `follower`, `election` and `leader` implement the roles. Names follow the
+paper (Ongaro and Ousterhout 2014) and Ongaro's dissertation.
 """
 
 from zraft.raft.interface import NOTHING, Durable, Output, Role, SavedSnapshot, Settings, Write

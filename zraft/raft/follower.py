@@ -1,6 +1,6 @@
-"""What a follower does with the messages of its leader (paper 5.3, 7).
+"""A follower's handlers for messages from its leader (paper 5.3, 7).
 
-`Raft.step` has made sure that the sender leads the current term and that this node follows it.
+`Raft.step` has already checked that the sender leads the current term, and has made this node its follower.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from zraft.raft.node import Node
 
 
 def on_append_entries(node: Node, leader: str, message: AppendEntries) -> None:
-    """Figure 2, AppendEntries receiver."""
+    """Check log consistency, append the entries and reply (figure 2, AppendEntries receiver)."""
     log = node.log
     prev, entries = message.prev_log_index, message.entries
     last_new = prev + len(entries)
-    if prev < log.base_index:  # what a snapshot covers is committed, so it is what the leader holds
+    if prev < log.base_index:  # entries covered by a snapshot are committed, so they match the leader's
         entries = entries[log.base_index - prev :]
         prev = min(log.base_index, last_new)
     elif not log.has(prev, message.prev_log_term):
@@ -31,7 +31,7 @@ def on_append_entries(node: Node, leader: str, message: AppendEntries) -> None:
         node.send(leader, AppendReply(node.current_term, False, prev, conflict_term, conflict_index))
         return
     if log.tail_bytes > MAX_TAIL_BYTES:
-        return  # the disk or the state machine does not keep up: as if the message were lost, the leader tries again
+        return  # backpressure from the disk or the state machine: drop the message, and the leader retries
     append(node, prev, entries)
     learn_commit(node, min(message.leader_commit, last_new))
     reply = AppendReply(node.current_term, True, last_new, 0, 0)
@@ -42,8 +42,11 @@ def on_append_entries(node: Node, leader: str, message: AppendEntries) -> None:
 
 
 def append(node: Node, prev: int, entries: Sequence[Entry]) -> None:
-    """Add the entries that are not in the log yet. It is truncated only where terms conflict
-    (truncate-only-on-conflict): a late, shorter message removes nothing."""
+    """Append the entries that the log does not have yet.
+
+    The log is truncated only where terms conflict, so a delayed, shorter message removes nothing
+    (truncate-only-on-conflict).
+    """
     log = node.log
     for offset, entry in enumerate(entries):
         index = prev + 1 + offset
@@ -63,19 +66,19 @@ def truncate(node: Node, first: int) -> None:
     """Remove the entries from `first` on, which conflict with the leader's. None of them can be committed."""
     if first <= node.commit_index:
         raise impossible("a committed entry conflicts with the leader's", index=first, commit=node.commit_index)
-    node.note(f"removes entries {first}..{node.log.last_index}: they conflict with the leader's")
+    node.note(f"truncating entries {first}..{node.log.last_index}: they conflict with the leader's")
     node.log.truncate(first)
     node.truncate_configs(first)
 
 
 def learn_commit(node: Node, leader_commit: int) -> None:
-    """Figure 2, AppendEntries receiver, step 5."""
+    """Advance the commit index to the leader's (figure 2, AppendEntries receiver, step 5)."""
     if leader_commit > node.commit_index:
         node.commit_index = min(leader_commit, node.log.last_index)
 
 
 def on_heartbeat(node: Node, leader: str, message: Heartbeat) -> None:
-    """Answer, which the leader needs for its ReadIndex rounds and to know that it reaches a majority."""
+    """Advance the commit index and reply. The leader uses the reply for ReadIndex and check-quorum."""
     if message.leader_commit > node.log.last_index:
         on_log_lost(node, leader, message.leader_commit)
     else:
@@ -84,8 +87,10 @@ def on_heartbeat(node: Node, leader: str, message: Heartbeat) -> None:
 
 
 def on_install_snapshot(node: Node, leader: str, message: InstallSnapshot) -> None:
-    """Store a piece of a snapshot (figure 13, InstallSnapshot receiver). A snapshot that covers no more than what is
-    committed here, or in this log, is not needed (no-snapshot-of-the-past)."""
+    """Store a snapshot chunk (figure 13, InstallSnapshot receiver).
+
+    The snapshot is ignored if its last entry is already committed here or in the log (no-snapshot-of-the-past).
+    """
     index = message.last_included_index
     if index > node.commit_index and node.log.has(index, message.last_included_term):
         learn_commit(node, index)
@@ -96,6 +101,6 @@ def on_install_snapshot(node: Node, leader: str, message: InstallSnapshot) -> No
 
 
 def confirm_committed(node: Node, leader: str) -> None:
-    """Tell the leader how much of what is committed this node holds durably."""
+    """Acknowledge the entries that are both committed and durable on this node."""
     held = min(node.commit_index, node.log.durable_index)
     node.send(leader, AppendReply(node.current_term, True, held, 0, 0))

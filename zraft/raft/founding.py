@@ -1,4 +1,4 @@
-"""How a history starts: its first leader logs a random cluster id and an epoch (new-history-new-numbers).
+"""Cluster bootstrap: the first leader of a history logs a random cluster id and an epoch (new-history-new-numbers).
 
 The epoch is the wall clock in microseconds. Session and lease ids count up from it, and so do the revisions of a
 cluster that starts with existing data. Histories cannot see each other, so only the clock can order their numbers.
@@ -40,9 +40,9 @@ def choose_epoch(unix_us: int, used: int, cluster_id: int, warn: Callable[[str],
 
 
 def first_config(node: Node, votes: Mapping[str, int]) -> Membership:
-    """Return the founding entry of a leader that these voters have elected, given with their store ids."""
+    """Return the cluster's first configuration. `votes` maps the leader's voters to their store ids."""
     initial = node.membership
-    # The election of a bootstrap is unanimous, so every founding member has announced its level.
+    # The bootstrap election is unanimous, so every initial member has announced its level.
     level = initial.level if initial.is_provisional else min(node.settings.bootstrap_level, node.supported_level)
     cluster_id = node.rng.getrandbits(62) + 1
     epoch = choose_epoch(node.unix_us, initial.epoch, cluster_id, node.note) if level >= LEVEL_3 else 0
@@ -56,7 +56,7 @@ def on_arrival(leader: Leader, peer: str, message: Any, store_id: int) -> None:
     if kind is RequestVote and not message.last_log_index:
         if peer not in node.noted_peers:
             node.noted_peers.add(peer)
-            node.note(f"{peer} runs on an empty data directory: stop it, and restore the same backup there")
+            node.note(f"{peer} has an empty data directory: stop it, and restore the same backup there")
     elif (kind is RequestVote or kind is VoteReply and message.granted) and not leader.transferee:
         known_store, _ = leader.arrivals.get(peer, (0, 0))
         if store_id != known_store:
@@ -72,5 +72,5 @@ def fill_seat(leader: Leader) -> None:
     if index <= node.commit_index and not reconfiguration.why_no_change(leader):
         del leader.arrivals[peer]
         if membership.stores.get(peer) == VACANT:
-            node.note(f"admits {peer}, which was restored from the same backup")
+            node.note(f"admitting {peer}, which was restored from the same backup")
             reconfiguration.append_config(leader, membership._replace(stores={**membership.stores, peer: store_id}))

@@ -1,7 +1,7 @@
-"""Who a message is from and for: a member is known by its data directory, not by its name alone.
+"""Identity checks on peer messages: a member is identified by its name and its store id.
 
-A node whose disk was wiped, or that was removed, wiped and added again, bears the name of what it was before, but not
-its promises (new-disk-is-a-new-node, wiped-disk-does-not-vote).
+The store id is the random id of a data directory. A wiped node keeps its name but has lost its votes and its log, so it
+must not count as the same member (new-disk-is-a-new-node, wiped-disk-does-not-vote).
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ FROM_LEADERS = (AppendEntries, Heartbeat, InstallSnapshot)
 
 
 def admits(node: Node, sender: str, message: Any, store_id: int, meant_for: int) -> bool:
-    """Whether a node takes a message in. The arguments are those of `Raft.step`.
+    """Whether the node should process a message. The arguments are those of `Raft.step`.
 
-    A request counts whoever sends it: the sender may be a member by an entry that is not here yet (dissertation 4.1). A
-    reply counts only from a member with the data directory that the active configuration names."""
+    Requests are accepted from any sender, which may have been added by an entry that this node lacks (dissertation
+    4.1). Replies are accepted only from members whose store id matches the active configuration.
+    """
     if sender == node.id:
         return False
     if meant_for == VACANT and not node.fresh:
@@ -51,17 +52,20 @@ def admits(node: Node, sender: str, message: Any, store_id: int, meant_for: int)
 
 
 def is_founding_election(node: Node, message: Any) -> bool:
-    """Whether a restored node asks another one for its vote while neither has more than the backup. No other message
-    counts that does not name the receiver's store id (restores-do-not-mix)."""
+    """Whether this is a vote request between two restored nodes that both hold only the backup.
+
+    It is the only message accepted without the receiver's store id (restores-do-not-mix).
+    """
     is_restored = node.membership.is_provisional and node.is_voter
     return is_restored and type(message) is RequestVote and message.last_log_index == node.log.last_index
 
 
 def on_other_store(node: Node, sender: str) -> None:
-    """The sender means a node of this name with another data directory, so its message is not for this one.
+    """Handle a message addressed to this node's name but to a different store id.
 
-    An initial member that has promised nothing stops, as in `stop_if_wiped`. A member ignores it: the sender has not
-    heard yet that it is one. Whoever else it is may be about to be added again."""
+    A member ignores it, because the sender's configuration is outdated. An initial member with an empty disk stops, as
+    in `stop_if_wiped`. Any other node only logs a warning, since it may be about to be added again.
+    """
     if node.membership.stores.get(node.id) == node.store_id:
         return
     if node.fresh and node.id in node.membership.voters:
@@ -69,54 +73,57 @@ def on_other_store(node: Node, sender: str) -> None:
     if sender not in node.noted_peers:
         node.noted_peers.add(sender)
         node.note(
-            f"{sender} knows {node.id} by another data directory than this one, which is no member. If the data of "
-            f"{node.id} was lost, remove {node.id} from the cluster and add it again, with an empty data directory"
+            f"{sender} expects a different data directory for {node.id}, so this node is not a member. If its data "
+            f"was lost, remove {node.id} from the cluster and add it again, with an empty data directory"
         )
 
 
 def stop_if_wiped(node: Node, sender: str, message: Any) -> None:
-    """Stop a node without a term or a vote if a peer has data (wiped-disk-does-not-vote). The first election of a
-    cluster was unanimous, so whoever took part in it has both on its disk. If there is a leader or a log all the same,
-    this node's data was lost, and its votes with it: to go on could elect two leaders in a term."""
+    """Stop a node with no term or vote if a message shows that its cluster has data (wiped-disk-does-not-vote).
+
+    The first election is unanimous, so this node must have voted and then lost its disk. Voting again could elect two
+    leaders in one term.
+    """
     kind = type(message)
     if kind in FROM_LEADERS or kind is TimeoutNow or kind is RequestVote and message.last_log_index > 0:
         stop_as_wiped(node, sender)
 
 
 def stop_as_wiped(node: Node, sender: str) -> NoReturn:
-    """Raises NodeMustStop."""
     raise NodeMustStop(
-        f"{node.id}: its data directory is empty, but {sender} has data of a cluster with {node.id} in it. If the "
-        f"addresses in this node's configuration are those of another cluster, change them. Else {node.id}'s data was "
+        f"{node.id}: its data directory is empty, but {sender} has data of a cluster that includes {node.id}. If the "
+        f"configured addresses belong to another cluster, correct them. Otherwise {node.id}'s data was "
         f"lost. Remove {node.id} from the cluster and add it again as a new node"
     )
 
 
 def on_log_lost(node: Node, leader: str, confirmed: int) -> None:
-    """Stop a member whose log ends before entry `confirmed`, which it had confirmed. Raises NodeMustStop.
+    """Stop a member whose log ends before `confirmed`, an index that it has acknowledged. Raises NodeMustStop.
 
-    A heartbeat tells of commits only up to where this member has confirmed its log. What is committed never leaves a
-    log again, so the member has lost entries, and maybe votes, however late the heartbeat comes.
+    A heartbeat's commit index never exceeds what the member has acknowledged, and committed entries are never
+    truncated. So even a delayed heartbeat proves that entries, and possibly votes, were lost.
 
-    If the log does not name this data directory, there is only a note: the heartbeat may have been meant for an earlier
-    one of this member. A log that names it holds what the earlier one had confirmed, as that was committed before."""
-    what = f"its log ends with entry {node.log.last_index}, but {leader} knows that it held entry {confirmed}"
+    If the configuration does not list this store id, only log a warning: the heartbeat may be meant for an earlier node
+    of the same name. A log that does list it also contains everything committed before this node was added.
+    """
+    what = f"its log ends with entry {node.log.last_index}, but {leader} has its acknowledgment of entry {confirmed}"
     remedy = f"remove {node.id} from the cluster and add it again as a new node, with an empty data directory"
     if node.membership.stores.get(node.id) == node.store_id:
         raise NodeMustStop(
-            f"{node.id}: {what}: its data directory was put back to an older copy, or the disk lost what was "
-            f"written. Its votes may be lost, too: {remedy}"
+            f"{node.id}: {what}: its data directory was replaced by an older copy, or the disk lost "
+            f"writes. Its votes may be lost too: {remedy}"
         )
     if leader not in node.noted_peers:
         node.noted_peers.add(leader)
-        node.note(f"{what}. If its data was lost or put back to an older copy, {remedy}")
+        node.note(f"{what}. If its data was lost or replaced by an older copy, {remedy}")
 
 
 def hear_store(node: Node, peer: str, store_id: int) -> None:
-    """Note from which data directory a peer asks: the answers go there.
+    """Record the store id in a peer's request, so that replies are addressed to it.
 
-    It may be that of a node which was removed, wiped and added again by an entry that is not here yet. Such a node
-    drops what is meant for the earlier one of its name, so answers to that one which have not left yet are dropped."""
+    The peer may have been removed, wiped and added again by entries that this node lacks. Unsent replies to its
+    predecessor must not reach it, so they are dropped when the store id changes.
+    """
     unknown = 0 if store_id == node.membership.stores.get(peer) else store_id
     if unknown == node.unknown_stores.get(peer, 0):
         return
@@ -128,8 +135,10 @@ def hear_store(node: Node, peer: str, store_id: int) -> None:
 
 
 def tell_if_removed(node: Node, candidate: str, request: RequestVote) -> bool:
-    """Tell a candidate that is no member by what is committed, if it cannot know that. Returns whether it was told. An
-    earlier node of a member's name is told, too: its disk may come back from where nobody wiped it."""
+    """Send Removed to a candidate that the committed configuration excludes. Return whether it was sent.
+
+    This includes an earlier node with a current member's name, whose old disk may have been put back into use.
+    """
     index, membership, log = node.config_index, node.membership, node.log
     store_id = node.unknown_stores.get(candidate, 0)
     is_member = candidate in membership.members and membership.is_store(candidate, store_id)
@@ -138,23 +147,23 @@ def tell_if_removed(node: Node, candidate: str, request: RequestVote) -> bool:
     term = log.term(index)
     knows = (request.last_log_term, request.last_log_index) >= (term, index)
     if knows and not log.has(request.last_log_index, request.last_log_term):
-        return False  # it holds later entries: it may have been added by one that is not here yet
+        return False  # it may have been added by a later entry that this node lacks
     node.send(candidate, Removed(index, term))
     return True
 
 
 def on_removed(node: Node, sender: str, message: Removed) -> bool:
-    """A member says that this node is none any more. Returns whether this node believes that. If so, it does not
-    campaign until a leader sends it entries again.
+    """Handle a removal notice, and return whether it is accepted.
 
-    A member that holds the entry which is said to have removed it knows better. That it holds later entries says
-    little: they may not have been committed."""
+    A node that accepts it stops campaigning until it hears from a leader. It is rejected if the node has the cited
+    entry and is still a member. Merely having later entries proves nothing, because they may be uncommitted.
+    """
     index, term = message
     if node.is_sticky() or index <= node.commit_index:
         return False
     if node.id in node.membership.members and node.log.has(index, term):
         return False
     if not node.removed_at:
-        node.note(f"was removed from the cluster by entry {index}, says {sender}: campaigns no more")
+        node.note(f"removed from the cluster by entry {index}, according to {sender}: no longer campaigning")
     node.removed_at = index
     return True

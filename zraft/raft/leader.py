@@ -1,9 +1,10 @@
-"""What a node has only while it leads, and the rules for leaders (paper, figure 2)."""
+"""Leader state, and the rules for leaders (paper, figure 2)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
+from zraft.levels import LEVEL_1
 from zraft.messages import AppendReply, Entry, EntryKind, HeartbeatReply, InstallSnapshotReply, TimeoutNow
 from zraft.raft import replication, snapshots
 from zraft.raft.membership import Membership
@@ -18,27 +19,28 @@ the election."""
 
 
 class Leader:
-    """It is made when a node is elected and dropped when the node steps down, with all that is in it.
+    """The state of a leader, created when the node is elected and discarded when it steps down.
 
-    It never changes the node's role. `why_unfit` and `silence` say when the node has to step down."""
+    This class never changes the node's role. `why_unfit` and `silence` report when the node must step down.
+    """
 
     def __init__(self, node: Node) -> None:
         self.node = node
         self.log = node.log
         self.began_ms = node.now_ms
         self.term_start_index = self.log.last_index + 1  # The first entry of this leader's own term.
-        self.progress: dict[str, Progress] = {}  # What is known of each other member, voters and learners.
+        self.progress: dict[str, Progress] = {}  # The replication state of all other voters and learners.
         self.set_members(node.membership)
-        self.heartbeat_due_ms = node.now_ms  # When the next heartbeat goes to everybody.
+        self.heartbeat_due_ms = node.now_ms  # When the next heartbeat is broadcast.
         self.read_index = ReadIndex(node.current_term)
-        # The log's clock is this node's plus so much. At first it stands still for as long as the last tick may be ago:
-        # if it were ahead, leases would end too early.
+        # The offset of the log clock from this node's clock. It starts one tick behind, because `now_ms` may be that
+        # old, and a log clock that ran ahead would expire leases early.
         self.log_clock_ahead_ms = self.log.last_time_ms - node.now_ms - node.settings.longest_tick_ms
         self.transferee: str | None = None  # The successor that leadership is being transferred to.
-        self.transfer_deadline_ms = 0  # When this leader leads on, if the transferee has not taken over.
-        # The last of the node's `configs`, once no change has to follow it.
+        self.transfer_deadline_ms = 0  # When an unfinished leadership transfer is aborted.
+        # The last of the node's `configs`, once it requires no further step.
         self.settled_config: tuple[int, Membership] | None = None
-        self.outdated_peers: set[str] = set()  # Peers that run too old a version, as was noted.
+        self.outdated_peers: set[str] = set()  # Peers already logged as running too old a version.
         # Restored nodes that apply for a vacant seat, as (store id, the entry that has to commit first).
         self.arrivals: dict[str, tuple[int, int]] = {}
 
@@ -52,30 +54,33 @@ class Leader:
 
     @property
     def knows_commit_index(self) -> bool:
-        """Whether an entry of this leader's own term has committed. Before that it may not know of the last commits of
-        its predecessors, so it serves no read and changes no members (own-commit-first)."""
+        """Whether an entry of this leader's term has committed.
+
+        Until then its commit index may be stale, so reads and membership changes must wait (own-commit-first).
+        """
         return self.node.commit_index >= self.term_start_index
 
     # --- the log
 
     @property
     def log_now_ms(self) -> int:
-        """The log's clock. It stands still while there is no leader and while the leader does not run, so that sessions
-        and leases do not all end after a pause."""
+        """The log clock. It stops while the leader is absent or paused, so that outages do not expire leases."""
         return max(self.log.last_time_ms, self.node.now_ms + self.log_clock_ahead_ms)
 
-    def append(self, kind: EntryKind, datas: Iterable[bytes], since_tick_ms: int = 0) -> int:
-        """Add entries of this term. Returns the index of the first. since_tick_ms: how long ago the last tick was, if
-        that matters."""
+    def append(self, kind: EntryKind, payloads: Iterable[bytes], since_tick_ms: int = 0) -> int:
+        """Append entries in the current term, and return the index of the first.
+
+        `since_tick_ms` is the time since the last tick, for entries that need an accurate timestamp.
+        """
         first = self.log.last_index + 1
         time_ms = max(self.log_now_ms, self.node.now_ms + self.log_clock_ahead_ms + since_tick_ms)
         term = self.node.current_term
-        new = tuple.__new__  # of a NamedTuple, quicker than its own
-        self.log.append([new(Entry, (term, time_ms, kind, data)) for data in datas])
+        new = tuple.__new__  # faster than the NamedTuple constructor
+        self.log.append([new(Entry, (term, time_ms, kind, data)) for data in payloads])
         return first
 
     def replicate(self) -> None:
-        """Send each follower what it lacks, batched ones only what the fast quorum has had for a while."""
+        """Send followers their missing entries. Followers outside the preferred quorum may get them after a delay."""
         last_index, batched = self.log.last_index, self.preferred_quorum.batched
         for peer, progress in self.progress.items():
             wanted_index = self.preferred_quorum.batched_index if peer in batched else last_index
@@ -84,22 +89,22 @@ class Leader:
                 replication.send_missing(self.node, peer, progress)
 
     def has_heard(self, peer: str) -> bool:
-        """Whether a peer has answered since this leader was elected."""
+        """Whether a peer has responded since this leader was elected."""
         progress = self.progress.get(peer)
         return progress is not None and (progress.match_index > 0 or progress.last_contact_ms > self.began_ms)
 
     def is_outdated(self, peer: str) -> bool:
-        """Whether a peer does not say that it knows the feature level. It is sent no entries and no snapshot."""
+        """Whether a peer has not announced support for the cluster's feature level, so replication to it must wait."""
         node, level = self.node, self.node.membership.level
-        if level == 1 or node.level_of(peer) >= level:
+        if level == LEVEL_1 or node.level_of(peer) >= level:
             return False
         if peer not in self.outdated_peers and self.has_heard(peer):
             self.outdated_peers.add(peer)
-            node.note(f"{peer} runs an older version, which does not know feature level {level}: it is sent nothing")
+            node.note(f"{peer} runs an older version without feature level {level}: not replicating to it")
         return True
 
     def commit(self) -> None:
-        """Commit what a majority holds durably, if it is of the current term (commit-own-term)."""
+        """Commit the highest entry that is durable on a quorum, if it is from the current term (commit-own-term)."""
         node = self.node
         match = {node.id: self.log.durable_index}
         for peer, progress in self.progress.items():
@@ -111,7 +116,7 @@ class Leader:
             node.commit_index = index
 
     def on_reply(self, peer: str, reply: AppendReply | HeartbeatReply | InstallSnapshotReply) -> None:
-        """A member has answered in this term."""
+        """Handle a member's reply in the current term."""
         node, progress = self.node, self.progress[peer]
         progress.last_contact_ms = node.now_ms
         if isinstance(reply, AppendReply):
@@ -131,7 +136,7 @@ class Leader:
     # --- reads
 
     def begin_read_round(self) -> None:
-        """Ask whether this node still leads, if reads wait for that and no round is under way."""
+        """Start a ReadIndex round if reads are waiting and no round is in progress."""
         reads, node = self.read_index, self.node
         if not reads.waiting or reads.confirming or not self.knows_commit_index:
             return
@@ -141,7 +146,7 @@ class Leader:
         self.finish_read_round()
 
     def finish_read_round(self) -> None:
-        """Answer the reads that a quorum has confirmed, and begin the next round."""
+        """Release the reads that a quorum has confirmed, and start the next round."""
         reads = self.read_index.take_confirmed(self.node.membership)
         if reads:
             self.node.output.reads_ready.append((self.read_index.index, self.log_now_ms, reads))
@@ -150,10 +155,10 @@ class Leader:
     # --- time
 
     def tick(self) -> None:
-        """Send the heartbeats that are due, and end a transfer that has taken too long."""
+        """Send the heartbeats that are due, and abort a leadership transfer that has timed out."""
         node = self.node
         if self.transferee and node.now_ms >= self.transfer_deadline_ms:
-            node.note(f"{self.transferee} did not take over: leads on")
+            node.note(f"leadership transfer to {self.transferee} timed out")
             self.transferee = None
         if node.now_ms >= self.heartbeat_due_ms:
             self.heartbeat_due_ms = node.now_ms + node.settings.heartbeat_ms
@@ -161,7 +166,7 @@ class Leader:
             self.preferred_quorum.on_heartbeat(node.id, node.membership, round_number, self.log.last_index)
             self.send_heartbeats()
             self.maybe_send_timeout_now()
-            # Followers may have caught up since the log was kept for them, or may be away for long.
+            # Followers that held back compaction may have caught up or timed out.
             snapshots.compact(node, self.progress.values(), node.settings.long_away_ms)
         elif self.read_index.confirming and self.preferred_quorum.is_late(node.now_ms):
             self.send_heartbeats()
@@ -175,13 +180,13 @@ class Leader:
         self.preferred_quorum.batched_index = self.log.last_index
 
     def send_heartbeats(self) -> None:
-        """Show everybody that this node leads. If reads are being confirmed, this is their round."""
+        """Broadcast a heartbeat, which also repeats any ReadIndex round in progress."""
         self.preferred_quorum.is_asked_alone = False
         for peer, progress in self.progress.items():
             replication.send_heartbeat(self.node, peer, progress, self.read_index.round)
 
     def shift_deadlines(self, missed_ms: int) -> None:
-        """Move every deadline by the time in which this node did not run."""
+        """Postpone all deadlines by the duration of a process pause."""
         self.transfer_deadline_ms += missed_ms
         self.log_clock_ahead_ms -= missed_ms
         for progress in self.progress.values():
@@ -189,24 +194,23 @@ class Leader:
             progress.last_progress_ms += missed_ms
 
     def why_unfit(self) -> str:
-        """Why this node must hand leadership over to another one; "" if it need not."""
+        """Return the reason why this node must give up leadership, or "" if it can keep leading."""
         node = self.node
         if node.disk_stalled():
-            return "its disk is full" if node.disk_full else "its disk does not answer"
+            return "its disk is full" if node.disk_full else "its disk is not responding"
         missing_ms = 0 if node.applying.is_ready else node.now_ms - node.applying.lost_ms
         if missing_ms > node.settings.election_timeout_ms[1] and node.peers:
-            return "its state machine does not come back; it may load a large snapshot"
+            return "its state machine is not ready; it may be loading a large snapshot"
         if self.transferee and node.now_ms >= self.transfer_deadline_ms and not node.is_voter:
-            return "it is no member any more"
+            return "it is no longer a member"
         return ""
 
     def silence(self) -> str:
-        """Why this leader must step down, if it has heard from no majority for an election timeout; else ""
-        (check-quorum)."""
+        """Describe the loss of quorum, or return "" if a quorum responded within an election timeout (check-quorum)."""
         active = self.active_peers()
         if self.node.membership.is_quorum({self.node.id, *active}):
             return ""
-        return f"reaches only {', '.join(sorted(active))}" if active else "reaches nobody"
+        return f"lost quorum (reachable peers: {', '.join(sorted(active)) or 'none'})"
 
     def active_peers(self) -> list[str]:
         """The other members that this leader has heard from within an election timeout."""
@@ -216,38 +220,39 @@ class Leader:
     # --- transfer of leadership (dissertation 3.10)
 
     def transfer(self, target: str) -> str:
-        """Begin to hand leadership over to target, or ("") to the peer that is fittest for it.
+        """Start transferring leadership to `target`, or to the best successor if `target` is empty.
 
-        Returns "" or why that cannot be done. Until it is done or times out, proposals are refused."""
+        Return an error message, or "" on success. Proposals are rejected until the transfer completes or times out.
+        """
         node = self.node
         if target == node.id:
             return ""
         successors = self.successors()
         if target and target not in successors:
-            return f"{target} is not a voting member other than the leader (those are: {', '.join(sorted(successors))})"
+            return f"{target} is not a voting member (possible successors: {', '.join(sorted(successors))})"
         if not successors:
             return "there is no other voting member"
         if node.applying.lease_ends_ms and not self.transferee:
             self.append(EntryKind.NOOP, [b""])  # hands over the clock by which leases expire
         self.transferee = target or successors[0]
         self.transfer_deadline_ms = node.now_ms + node.settings.election_timeout_ms[1]
-        node.note(f"hands leadership to {self.transferee}")
+        node.note(f"transferring leadership to {self.transferee}")
         self.maybe_send_timeout_now()
         return ""
 
     def successors(self) -> list[str]:
-        """The peers that may lead next, the fittest first: it was heard from lately, and holds most of the log."""
+        """Return the possible successors, best first: recently active peers, then those with the longest log."""
         oldest_ms = self.node.now_ms - self.node.settings.election_timeout_ms[0]
 
         def fitness(peer: str) -> tuple[bool, int]:
             progress = self.progress[peer]
             return progress.last_contact_ms >= oldest_ms, progress.match_index
 
-        # In a joint configuration only those who stay may lead.
+        # In a joint configuration, only the new voters are eligible.
         peers = [peer for peer in self.node.membership.voters if peer in self.progress]
         return sorted(peers, key=fitness, reverse=True)
 
     def maybe_send_timeout_now(self) -> None:
-        """Have the successor campaign once it holds the whole log."""
+        """Send TimeoutNow to the transferee once it has the entire log."""
         if self.transferee and self.progress[self.transferee].match_index == self.log.last_index:
             self.node.send(self.transferee, TimeoutNow(self.node.current_term))

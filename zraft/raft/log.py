@@ -1,6 +1,6 @@
-"""The log: the terms of all entries, the last entries themselves (the *tail*), and how much of it is durable here.
+"""The in-memory view of the log: all terms, the most recent entries (the *tail*), and the durable index.
 
-Entries before the tail are on disk only. They are read when a follower that lags or a new state machine needs them.
+Entries before the tail are only on disk. They are read when a lagging follower or a restarted state machine needs them.
 """
 
 from __future__ import annotations
@@ -12,31 +12,34 @@ from collections.abc import Iterable, Sequence
 from zraft.errors import NodeMustStop, impossible
 from zraft.messages import Entry
 
-ENTRY_OVERHEAD_BYTES = 100  # of an Entry in memory, beside its data
-MAX_APPLY_BYTES = 128 * 1024  # of entries that the state machine gets at a time; it is busy for so long
-MAX_RUN_BYTES = 1024 * 1024  # of entries in one message or one write, unless a single entry is larger
-MAX_TAIL_BYTES = 128 * 1024 * 1024  # of entries in memory; with more, the disk or the state machine does not keep up
-MARK_BYTES = 1024 * 1024  # of entries between two indices that are remembered for `index_before`
+ENTRY_OVERHEAD_BYTES = 100  # memory used by an Entry in addition to its data
+MAX_APPLY_BYTES = 128 * 1024  # per run delivered to the state machine; bounds how long it is busy
+MAX_RUN_BYTES = 1024 * 1024  # per message or write, unless a single entry is larger
+MAX_TAIL_BYTES = 128 * 1024 * 1024  # a larger tail means that the disk or the state machine cannot keep up
+MARK_BYTES = 1024 * 1024  # spacing of the indexes recorded for `index_before`
 
 
-def first_run(entries: Sequence[Entry], most_bytes: int | None = None) -> tuple[Entry, ...]:
-    """The first entries, up to most_bytes (MAX_RUN_BYTES), but at least one. As each counts ENTRY_OVERHEAD_BYTES, this
-    bounds their number, too, on which every receiver relies (`wire.MAX_ARRAY`)."""
-    most_bytes = MAX_RUN_BYTES if most_bytes is None else most_bytes
+def first_run(entries: Sequence[Entry], max_bytes: int | None = None) -> tuple[Entry, ...]:
+    """Return the longest prefix within `max_bytes` (default MAX_RUN_BYTES), but at least one entry.
+
+    ENTRY_OVERHEAD_BYTES also bounds the number of entries, which receivers rely on (`wire.MAX_ARRAY`).
+    """
+    max_bytes = MAX_RUN_BYTES if max_bytes is None else max_bytes
     size = 0
     for count, entry in enumerate(entries):
         size += len(entry.data) + ENTRY_OVERHEAD_BYTES
-        if size > most_bytes and count:
+        if size > max_bytes and count:
             return tuple(entries[:count])
     return tuple(entries)
 
 
 class RaftLog:
-    """Indices begin at 1. The log begins after its *base*, of which only the term is known: index 0 with term 0, or the
-    last entry that was compacted.
+    """The Raft log. Indexes start at 1.
 
-    Invariant: durable_index < unsent_index <= last_index + 1. Entries up to durable_index are on this node's disk
-    exactly as they are here, those up to the base in a snapshot.
+    The log starts after its *base*: the last compacted entry, or index 0 with term 0. Only the base's term is kept.
+
+    Invariant: durable_index < unsent_index <= last_index + 1. Entries up to durable_index match this node's disk; those
+    up to the base are in a snapshot.
     """
 
     def __init__(
@@ -46,8 +49,14 @@ class RaftLog:
         tail: Sequence[Entry],
         base: tuple[int, int] = (0, 0),
     ) -> None:
-        """All of this is durable. term_runs: (first index, term) of each run of equal terms after the base, ascending.
-        tail: the entries up to last_index, at least the last one if there is any. base: (index, term)."""
+        """Create the log from durable state.
+
+        Args:
+            term_runs: The (first index, term) of each term after the base, ascending.
+            last_index: The index of the last entry.
+            tail: The most recent entries; at least one, unless the log is empty.
+            base: The (index, term) of the entry before the log.
+        """
         self._run_first: list[int] = [base[0]]
         self._run_term: list[int] = [base[1]]
         for first, term in term_runs:
@@ -60,14 +69,14 @@ class RaftLog:
         self.tail_bytes = sum(len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in tail)
         if last_index > base[0] and not tail:
             raise impossible("a log without its last entry", last_index=last_index)
-        self.last_time_ms = tail[-1].time_ms if tail else 0  # The log's clock. No truncation turns it back.
+        self.last_time_ms = tail[-1].time_ms if tail else 0  # The log clock. Truncation never rewinds it.
         self.durable_index = last_index
-        self.unsent_index = last_index + 1  # The first entry that was not handed to the disk yet.
-        self.reset_unsent = False  # Whether the disk has yet to be told that the log begins anew, at this base.
+        self.unsent_index = last_index + 1  # The first entry not yet submitted to the disk.
+        self.reset_unsent = False  # Whether a reset to this base has yet to be submitted to the disk.
         self._writes: deque[list[int]] = deque()  # [sequence, last index that its completion proves durable]
-        self._marks: list[int] = []  # Ascending indices. Between two of them are MARK_BYTES of entries, or more.
+        self._marks: list[int] = []  # Ascending indexes, at least MARK_BYTES apart.
         self._unmarked_bytes = 0  # of the entries after the last mark
-        self._run_cache: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())  # What `slice` returned last.
+        self._run_cache: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())  # The last result of `slice`.
 
     # --- reading
 
@@ -91,23 +100,25 @@ class RaftLog:
         return self._run_term[self._run(index)]
 
     def has(self, index: int, term: int) -> bool:
-        """Whether the log holds an entry of that term at that index. Before the base it does not know."""
+        """Whether the entry at `index` has this term. Always false before the base."""
         return self._run_first[0] <= index <= self.last_index and self.term(index) == term
 
     def first_index_of_run(self, index: int) -> int:
-        """The first index, from the base on, of the entries around index that share its term."""
+        """Return the first index with the same term as `index`, but not before the base."""
         return max(1, self._run_first[self._run(index)])
 
     def last_index_of_term(self, term: int) -> int:
-        """The last index, from the base on, whose entry has a term of at most this one; the base if there is none."""
+        """Return the last index whose term is at most `term`, or the base if there is none."""
         run = bisect_right(self._run_term, term)
         if run == 0:
             return self.base_index
         return self._run_first[run] - 1 if run < len(self._run_first) else self.last_index
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
-        """The entries first..last, which must be in the tail: as many as MAX_RUN_BYTES allow, at least one. The same
-        range gives the same tuple, so that it has to be encoded only once."""
+        """Return the entries first..last from the tail, limited to MAX_RUN_BYTES but at least one.
+
+        Repeating a call returns the same tuple, so that it is encoded only once.
+        """
         if first > last:
             return ()
         if not self.tail_first <= first <= last <= self.last_index:
@@ -120,8 +131,10 @@ class RaftLog:
         return entries
 
     def index_before(self, index: int, size_bytes: int) -> int:
-        """The index that lies size_bytes of entries, or somewhat more, before `index`. It is the base if fewer were
-        appended since this node's start, as the sizes of older entries are not known."""
+        """Return an index at least `size_bytes` before `index`.
+
+        Sizes are known only for entries appended since startup. If those are too few, return the base.
+        """
         position = bisect_right(self._marks, index) - size_bytes // MARK_BYTES - 1
         return self._marks[position] if position >= 0 else self.base_index
 
@@ -151,8 +164,10 @@ class RaftLog:
                 self._unmarked_bytes = 0
 
     def truncate(self, first: int) -> None:
-        """Remove the entries from first on. When a write that is under way completes, that proves nothing about the
-        entries that take their place (overwritten-append-proves-nothing)."""
+        """Remove the entries from `first` on.
+
+        Writes in progress must not mark their replacements as durable (overwritten-append-proves-nothing).
+        """
         if not self.base_index < first <= self.last_index:
             raise impossible("truncation outside of the log", first=first, last_index=self.last_index)
         kept = max(0, first - self.tail_first)
@@ -171,7 +186,7 @@ class RaftLog:
         self._run_cache = (0, 0, ())
 
     def compact(self, through: int) -> None:
-        """Remove the entries up to `through`, which a snapshot covers. That is the new base (paper 7)."""
+        """Remove the entries up to `through`, which a snapshot covers, making it the new base (paper 7)."""
         if not self.base_index <= through <= self.durable_index:
             raise impossible("compaction outside of the log", through=through, base=self.base_index)
         term = self.term(through)
@@ -186,8 +201,10 @@ class RaftLog:
         self.tail_first += gone
 
     def reset(self, index: int, term: int) -> None:
-        """Drop all entries. The log goes on after a snapshot up to index, of that term (paper, figure 13, step 7). The
-        completion of a write that is under way proves nothing about later entries."""
+        """Discard all entries and continue after the snapshot at (index, term) (paper, figure 13, step 7).
+
+        Writes in progress must not mark later entries as durable.
+        """
         self._run_first, self._run_term = [index], [term]
         self._marks.clear()
         self.last_index = self.durable_index = index
@@ -199,9 +216,10 @@ class RaftLog:
         self._run_cache = (0, 0, ())
 
     def forget(self, through: int, keep_bytes: int) -> None:
-        """Remove entries up to `through` from memory, if they are durable, until keep_bytes are left.
+        """Evict durable entries up to `through` from memory, until `keep_bytes` remain.
 
-        This waits until there is a sixteenth to remove, as each deletion from the front moves the rest."""
+        Eviction waits for an excess of one sixteenth, because deleting from the front of a list moves the rest.
+        """
         if self.tail_bytes <= keep_bytes + keep_bytes // 16:
             return
         through = min(through, self.durable_index)
@@ -214,33 +232,34 @@ class RaftLog:
         del self._entries[:count]
         self.tail_first += count
 
-    # --- what is durable here
+    # --- durability
 
     def sent(self, sequence: int, last: int) -> None:
-        """This write has handed the entries up to last to the disk."""
+        """Record that write `sequence` has submitted the entries up to `last` to the disk."""
         self._writes.append([sequence, last])
         self.unsent_index = last + 1
 
     def synced(self, sequence: int) -> None:
-        """All writes up to this one are durable."""
+        """Record that all writes up to `sequence` are durable."""
         while self._writes and self._writes[0][0] <= sequence:
             self.durable_index = max(self.durable_index, self._writes.popleft()[1])
 
     def restart_writes(self, disk: RaftLog) -> None:
-        """The owner of the disk has restarted and holds this log. The rest is written again.
+        """Reconcile with the log that a restarted log writer recovered, so that missing entries are rewritten.
 
-        By log matching the two logs are the same up to the last index at which their terms agree. If the disk does not
-        even have the base, a snapshot has taken the log's place, and the disk was not told."""
+        By the Log Matching Property, the logs are identical up to the last index where their terms agree. If the disk
+        lacks even the base, it has missed the reset after a snapshot.
+        """
         agreed = min(self.last_index, disk.last_index)
         while agreed > self.base_index and not disk.has(agreed, self.term(agreed)):
             agreed -= 1
         agreed = max(agreed, self.base_index)
         self.reset_unsent = not disk.has(agreed, self.term(agreed))
         if agreed < self.durable_index:
-            # Only this process knows. After a restart the shorter log would be taken for all that there ever was.
+            # Only this process can detect the loss. After a restart, the shorter log would look complete.
             raise NodeMustStop(
-                f"the disk has lost what it had made durable: entries up to {self.durable_index} were, those up to "
-                f"{agreed} are there. Check the disk; then remove this node and add it again as a new one"
+                f"the disk has lost durable entries: the log was synced up to entry {self.durable_index}, but ends at "
+                f"{agreed}. Check the disk; then remove this node and add it again as a new one"
             )
         self._writes.clear()
         self.durable_index = agreed

@@ -1,7 +1,7 @@
-"""A configuration: who is a member. It is the contents of a CONFIG entry.
+"""The cluster configuration, as stored in CONFIG entries.
 
-The active one is the last in the log, whether it is committed or not (dissertation 4.1). The first entry of every log
-is a configuration: the initial members, and the random id that the first leader draws for the cluster.
+The active configuration is the last one in the log, committed or not (dissertation 4.1). Every log starts with a
+configuration that holds the initial members and a random cluster id chosen by the first leader.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import json
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
+from zraft.levels import LEVEL_1
 from zraft.raft.quorum import is_quorum, quorum_index
 
 
@@ -24,7 +25,7 @@ Addresses = Mapping[str, Address]
 
 
 class Membership(NamedTuple):
-    """All nodes are named by their ids."""
+    """A cluster configuration: the members, keyed by node id, and the feature level."""
 
     cluster_id: int  # 63 random bits; 0 before the cluster has its first entry
     voters: Addresses
@@ -34,13 +35,13 @@ class Membership(NamedTuple):
     """The old voters, while this is a joint configuration (paper 6): elections and commits need a majority of both."""
 
     target: tuple[str, ...] = ()
-    """The voters that an operator has asked for, until they are the voters. The learners among them catch up first."""
+    """The requested voters while a change is in progress. Learners among them must catch up first."""
 
     stores: Mapping[str, int] = {}
-    """The random id of each member's data directory (new-disk-is-a-new-node). 0, or missing: it is not known."""
+    """The random id of each member's data directory, or 0 or absent if unknown (new-disk-is-a-new-node)."""
 
-    level: int = 1
-    """The feature level, which says what commands are valid after this entry. It never falls."""
+    level: int = LEVEL_1
+    """The feature level, which determines the commands that are valid after this entry. It never decreases."""
 
     epoch: int = 0
     """The number from which this history counts (see `founding`); 0 if it was founded below feature level 3. In a
@@ -66,38 +67,38 @@ class Membership(NamedTuple):
 
     @property
     def is_changing(self) -> bool:
-        """Whether a change is under way."""
+        """Whether a membership change is in progress."""
         return bool(self.outgoing or self.target)
 
     def is_quorum(self, agreeing: Collection[str]) -> bool:
-        """Whether these are a majority of the voters; in a joint configuration, of the old and of the new ones."""
+        """Whether `agreeing` includes a majority of the voters, and in a joint configuration also of the old voters."""
         return is_quorum(self.voters, agreeing) and (not self.outgoing or is_quorum(self.outgoing, agreeing))
 
     def quorum_index(self, match_index: Mapping[str, int]) -> int:
-        """The largest index that such a majority holds durably (majorities-of-voters)."""
+        """Return the highest index that is durable on a quorum (majorities-of-voters)."""
         index = quorum_index(self.voters, match_index)
         return min(index, quorum_index(self.outgoing, match_index)) if self.outgoing else index
 
     def is_store(self, node: str, store_id: int) -> bool:
-        """Whether a node with this data directory may be the member of that name (0: it does not say)."""
+        """Whether `store_id` matches the member `node`. An unknown id (0) matches any other."""
         known = self.stores.get(node, 0)
         return not known or not store_id or known == store_id
 
     def describe(self) -> str:
-        """A few words for the log file."""
-        text = ", ".join(self.voters) or "nobody"
+        """Return a one-line summary for log messages."""
+        text = ", ".join(self.voters) or "none"
         if self.outgoing:
-            text += f"; jointly with {', '.join(self.outgoing)}"
+            text += f"; outgoing voters: {', '.join(self.outgoing)}"
         if self.learners:
             text += f"; learners: {', '.join(self.learners)}"
         if self.target:
-            text += f"; to become: {', '.join(self.target)}"
-        if self.level > 1:
+            text += f"; target voters: {', '.join(self.target)}"
+        if self.level > LEVEL_1:
             text += f"; feature level {self.level}"
         return text
 
     def encode(self) -> bytes:
-        """The data of a CONFIG entry: JSON without what is empty. Equal configurations give equal bytes."""
+        """Encode as canonical JSON for a CONFIG entry, omitting empty fields."""
         fields: dict[str, Any] = {"cluster_id": self.cluster_id}
         for name in ("voters", "learners", "outgoing"):
             nodes: Addresses = getattr(self, name)
@@ -107,7 +108,7 @@ class Membership(NamedTuple):
             fields["target"] = list(self.target)
         if self.stores:
             fields["stores"] = dict(self.stores)
-        if self.level > 1:
+        if self.level > LEVEL_1:
             fields["level"] = self.level
         for name in ("epoch", "provisional_id"):
             if getattr(self, name):
@@ -116,18 +117,19 @@ class Membership(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> Membership:
-        """The reverse of `encode`. Raises ValueError or KeyError for other data, which no leader writes."""
+        """Decode the data of a CONFIG entry. Raises ValueError or KeyError if it is malformed."""
         fields = json.loads(data)
         cluster_id, voters = fields["cluster_id"], _decode_nodes(fields["voters"])
         learners, outgoing = (_decode_nodes(fields.get(name, {})) for name in ("learners", "outgoing"))
         target, stores = tuple(fields.get("target", ())), dict(fields.get("stores", {}))
-        level, epoch, provisional_id = fields.get("level", 1), fields.get("epoch", 0), fields.get("provisional_id", 0)
+        level = fields.get("level", LEVEL_1)
+        epoch, provisional_id = fields.get("epoch", 0), fields.get("provisional_id", 0)
         return cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id)
 
 
 def level_of(config: bytes) -> int:
     """The feature level in the data of a CONFIG entry."""
-    return int(json.loads(config).get("level", 1)) if b'"level"' in config else 1
+    return int(json.loads(config).get("level", LEVEL_1)) if b'"level"' in config else LEVEL_1
 
 
 def epoch_of(config: bytes) -> int:

@@ -1,4 +1,4 @@
-"""The state that a Raft node has in every role (paper, figure 2), and how it reaches the disk."""
+"""The state common to all Raft roles (paper, figure 2), and its persistence."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 from zraft.errors import NodeMustStop
+from zraft.levels import LEVEL_1
 from zraft.messages import TO_WHO_ASKED, Entry, EntryKind
 from zraft.raft.applying import Applying
 from zraft.raft.interface import Durable, Output, Role, Settings, Write
@@ -14,29 +15,29 @@ from zraft.raft.membership import Membership
 
 
 class Node:
-    """Node ids are strings. All times are milliseconds of the monotonic clock, as the last tick told them."""
+    """The role-independent state of a node. Times are monotonic milliseconds, as of the last tick."""
 
     def __init__(self, node_id: str, membership: Membership, durable: Durable, settings: Settings, rng: Random) -> None:
-        """membership: the initial members. They count until the log has a CONFIG entry."""
+        """`membership` is the initial configuration, which applies until the log has a CONFIG entry."""
         self.id = node_id
         self.settings = settings
         self.rng = rng
-        self.now_ms = 0  # The time of the last tick. 0: there was none yet.
-        self.unix_us = 0  # The wall clock at the last tick. Only the founding of a cluster uses it.
-        self.output = Output()  # What was decided since the caller took the last output.
+        self.now_ms = 0  # The time of the last tick, or 0 before the first.
+        self.unix_us = 0  # The wall clock at the last tick. Only cluster bootstrap uses it.
+        self.output = Output()  # Accumulates until the caller takes it.
 
-        # Persistent state. A change is on disk before a message that depends on it leaves (durable-before-said).
+        # Persistent state. A change is durable before any message that depends on it is sent (durable-before-said).
         self.current_term = durable.term  # The latest term that this node has seen. It never decreases.
-        self.voted_for = durable.voted_for  # Who got this node's vote in current_term. None: nobody.
+        self.voted_for = durable.voted_for  # The candidate that this node voted for in current_term, if any.
         self.log = durable.log
         self.snapshot = durable.snapshot  # The newest one. log.base_index <= snapshot.index <= commit_index.
-        self.store_id = durable.store_id  # The random id of this node's data directory. 0: it has none.
+        self.store_id = durable.store_id  # The random id of this node's data directory, or 0 if unknown.
         self.fresh = durable.fresh  # Whether this data directory has never held a term or a vote.
 
         # Volatile state.
         self.role = Role.FOLLOWER
         self.leader_id: str | None = None  # The leader of current_term, if this node knows it.
-        self.commit_index = max(durable.applied or 0, self.snapshot.index)  # Entries up to here are committed for ever.
+        self.commit_index = max(durable.applied or 0, self.snapshot.index)  # The highest index known to be committed.
         self.applying = Applying(self.log, durable.applied)
         self.election_deadline_ms = 0  # When this node campaigns, unless it leads or hears from a leader before.
         self.last_leader_contact_ms: int | None = None
@@ -44,21 +45,21 @@ class Node:
         # The configurations in the log as (index, members), ascending. The first is that of the snapshot, or the
         # initial one, at index 0. The last is the active one, whether it is committed or not (dissertation 4.1).
         self.configs: list[tuple[int, Membership]] = [(0, membership)]
-        self.levels: dict[str, int] = {}  # The highest feature level that each peer says it knows. It is 1 if missing.
-        # The data directories of peers that ask from one that the active configuration does not name.
+        self.levels: dict[str, int] = {}  # The highest feature level that each peer has announced.
+        # The store ids seen in peers' requests, where they differ from the active configuration.
         self.unknown_stores: dict[str, int] = {}
-        self.noted_peers: set[str] = set()  # Peers that take this node for an earlier one of its name, as was noted.
-        self.removed_at = 0  # The entry that removed this node, as a member says. 0: nobody says so.
+        self.noted_peers: set[str] = set()  # Peers for which an identity mismatch has already been logged.
+        self.removed_at = 0  # The index of the entry that removed this node according to a peer, or 0.
 
-        # Writes. durable_sequence <= sequence; they are equal if no write is under way.
+        # Writes. durable_sequence <= sequence; they are equal if no write is in progress.
         self.sequence = 0  # The number of the last write that was handed to the disk.
         self.durable_sequence = 0  # The number of the last write that is durable.
         self.hard_state_sequence = 0  # The number of the last write with a term and a vote.
         self.hard_state_changed = False  # Whether the term or the vote changed since that write.
-        self.oldest_write_ms: int | None = None  # Since when the disk has completed no write. None: none is under way.
+        self.oldest_write_ms: int | None = None  # When the disk last made progress, or None if it is idle.
         self.disk_full = False
-        self.log_writer_known = True  # Whether the owner of the disk has said what is durable. Else it gets no writes.
-        self._replies: list[tuple[str, Any]] = []  # (peer, message) to send when all that was decided is durable.
+        self.log_writer_known = True  # False while the log writer restarts; writes are held back until then.
+        self._replies: list[tuple[str, Any]] = []  # (peer, message) to send once all pending changes are durable.
 
         self.check_snapshot()
         if self.snapshot.index:
@@ -73,7 +74,7 @@ class Node:
     # --- members
 
     def find_configs(self, configs: Iterable[tuple[int, Membership]]) -> None:
-        """Add the configurations that the log holds at a start: `configs`, and those in its tail."""
+        """Load the log's configurations at startup, from `configs` and from the tail."""
         for index, config in configs:
             if self.configs[-1][0] < index <= self.log.last_index:  # a snapshot may have replaced the log
                 self.configs.append((index, config))
@@ -92,12 +93,12 @@ class Node:
         return self.configs[-1][0]
 
     def configs_in_doubt(self) -> list[Membership]:
-        """The last configuration that is known to be committed, and those after it. Any of them may stay."""
+        """Return the last committed configuration and all later ones. Truncation could make any of them active."""
         committed = sum(1 for index, _ in self.configs if index <= self.commit_index)
         return [membership for _, membership in self.configs[max(0, committed - 1) :]]
 
     def votes_in(self, membership: Membership) -> bool:
-        """Whether this node is a voter of this configuration, with this data directory (new-disk-is-a-new-node)."""
+        """Whether `membership` lists this node, with its store id, as a voter (new-disk-is-a-new-node)."""
         return self.id in membership.electorate and membership.is_store(self.id, self.store_id)
 
     @property
@@ -111,8 +112,8 @@ class Node:
         return [node for node in self.membership.electorate if node != self.id]
 
     def level_of(self, node: str) -> int:
-        """The highest feature level that a node says it knows."""
-        return self.settings.level if node == self.id else self.levels.get(node, 1)
+        """Return the highest feature level that a node has announced."""
+        return self.settings.level if node == self.id else self.levels.get(node, LEVEL_1)
 
     @property
     def supported_level(self) -> int:
@@ -120,41 +121,42 @@ class Node:
         return min(map(self.level_of, (self.id, *self.membership.members)))
 
     def adopt_config(self, index: int, membership: Membership) -> None:
-        """Make a configuration active, because its entry has entered the log. Raises NodeMustStop."""
+        """Activate a newly appended configuration. Raises NodeMustStop if its feature level is unsupported."""
         if membership.level > self.settings.level:
             raise NodeMustStop(
-                f"{self.id}: from entry {index} on the cluster uses feature level {membership.level}, and this version "
-                f"knows {self.settings.level}: start the version that the other nodes run"
+                f"{self.id}: the cluster uses feature level {membership.level} since entry {index}, but this version "
+                f"supports only level {self.settings.level}: start the version that the other nodes run"
             )
         self.configs.append((index, membership))
-        self.note(f"members from entry {index} on: {membership.describe()}")
+        self.note(f"members as of entry {index}: {membership.describe()}")
 
     def truncate_configs(self, first: int) -> None:
-        """Make the configuration before entry `first` active again: the log was truncated there
-        (one-change-at-a-time)."""
+        """Revert to the configuration before entry `first`, where the log was truncated (one-change-at-a-time)."""
         while self.configs[-1][0] >= first:
             self.configs.pop()
 
     # --- the snapshot
 
     def check_snapshot(self) -> None:
-        """Check that the snapshot and the log on this disk go together. Raises NodeMustStop."""
+        """Raise NodeMustStop if the recovered snapshot and log are inconsistent."""
         if self.log.base_index > self.snapshot.index:
             raise NodeMustStop(
-                f"the log begins after entry {self.log.base_index}, but the newest whole snapshot reaches only to "
-                f"{self.snapshot.index}: what lies between was damaged or removed. Bring the missing snapshot file "
-                "back; or remove this node from the cluster and add it again as a new one, with an empty data directory"
+                f"the log begins after entry {self.log.base_index}, but the newest intact snapshot ends at entry "
+                f"{self.snapshot.index}: the data in between was damaged or removed. Restore the missing snapshot "
+                "file, or remove this node from the cluster and add it again, with an empty data directory"
             )
         if self.snapshot.index and self.fresh:
             raise NodeMustStop(
-                f"{self.id}: there is a snapshot, but no log that goes with it: the log was removed or lost, and what "
-                f"{self.id} had promised with it. Remove {self.id} from the cluster and add it again as a new node, "
+                f"{self.id}: there is a snapshot, but no log: the log was removed or lost, along with "
+                f"this node's votes. Remove {self.id} from the cluster and add it again as a new node, "
                 "with an empty data directory"
             )
 
     def adopt_snapshot(self) -> None:
-        """Take the members from the newest snapshot (snapshot-names-members). If the log does not hold the snapshot's
-        last entry, it begins anew after that (paper, figure 13)."""
+        """Load the configuration of the newest snapshot (snapshot-names-members).
+
+        If the log lacks the snapshot's last entry, reset it to continue after the snapshot (paper, figure 13).
+        """
         index, term, config, _, _ = self.snapshot
         if not self.log.has(index, term):
             self.log.reset(index, term)
@@ -172,13 +174,15 @@ class Node:
 
     def arm_election(self) -> None:
         """Begin a new randomized election timeout (paper 5.2)."""
-        least, most = self.settings.election_timeout_ms
-        # `randint` takes three calls more, and a follower does this for each message of its leader.
-        self.election_deadline_ms = self.now_ms + least + int(self.rng.random() * (most - least + 1))
+        min_ms, max_ms = self.settings.election_timeout_ms
+        # A follower runs this for every message from its leader, and `randint` costs three more calls.
+        self.election_deadline_ms = self.now_ms + min_ms + int(self.rng.random() * (max_ms - min_ms + 1))
 
     def is_sticky(self) -> bool:
-        """Whether this node leads or hears from a leader, so that it helps nobody to depose it (dissertation 4.2.3). A
-        leader that reaches no majority steps down by itself (check-quorum)."""
+        """Whether this node leads or has a live leader, and so rejects vote requests (dissertation 4.2.3).
+
+        This cannot block elections, because a leader without a quorum steps down (check-quorum).
+        """
         if self.role is Role.LEADER:
             return True
         if self.leader_id is None or self.last_leader_contact_ms is None:
@@ -189,28 +193,27 @@ class Node:
 
     @property
     def hard_state_durable(self) -> bool:
-        """Whether the present term and vote are on this node's disk."""
+        """Whether the current term and vote are on this node's disk."""
         return not self.hard_state_changed and self.hard_state_sequence <= self.durable_sequence
 
     def send(self, peer: str, message: Any) -> None:
-        """Send a message that depends on the term and the vote alone, as soon as they are durable
-        (durable-before-said)."""
+        """Send a message as soon as the current term and vote are durable (durable-before-said)."""
         if self.hard_state_durable:
             self.output.messages.append((peer, message))
         else:
             self._replies.append((peer, message))
 
     def send_when_durable(self, peer: str, message: Any) -> None:
-        """Send a message when all that was decided so far is durable (durable-before-said)."""
+        """Send a message once all pending changes, including entries, are durable (durable-before-said)."""
         self._replies.append((peer, message))
 
     def drop_replies_to(self, peer: str) -> None:
-        """Drop the answers to a peer that have not left this node."""
+        """Discard unsent replies to a peer."""
         for messages in (self.output.messages, self._replies):
             messages[:] = [each for each in messages if each[0] != peer or type(each[1]) not in TO_WHO_ASKED]
 
     def take_write(self) -> Write | None:
-        """What must become durable now: term and vote, new entries, and the replies that wait for either."""
+        """Return the next write, if any: the term and vote, new entries, and the replies that depend on them."""
         if not self.log_writer_known:
             return None
         log = self.log
@@ -220,13 +223,13 @@ class Node:
         first = log.unsent_index
         while first <= log.last_index:
             entries = log.slice(first, log.last_index)
-            if entries[-1].term != entries[0].term:  # one term a run: the disk keeps terms by run
+            if entries[-1].term != entries[0].term:  # the log format stores one term per run
                 entries = log.slice(first, log.last_index_of_term(entries[0].term))
             runs.append((first, entries))
             first += len(entries)
         reset = (log.base_index, log.term(log.base_index)) if log.reset_unsent else None
         if not runs and not self.hard_state_changed and reset is None and self.durable_sequence == self.sequence:
-            self.output.messages += self._replies  # there is nothing that they could depend on
+            self.output.messages += self._replies  # no write is pending
             self._replies = []
             return None
         self.sequence += 1

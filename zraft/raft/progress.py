@@ -1,7 +1,7 @@
-"""What a leader knows of one follower, and what it may send it next.
+"""The leader's replication state for one follower.
 
-If something has had no answer for long, it is not sent again: on a slow link it may still be on its way. The leader
-asks the follower instead. The question arrives behind everything that was sent, so the answer tells what is missing.
+Unacknowledged data is not simply resent after a timeout, because on a slow link it may still be in flight. The leader
+sends an empty probe instead. The probe arrives after the data, so the reply shows what was lost.
 """
 
 from __future__ import annotations
@@ -11,15 +11,19 @@ from enum import Enum
 from zraft.enums import direct_members
 from zraft.raft.flow import Flow
 
-ALWAYS_SENT_BYTES = 512 * 1024  # of entries, however slow the link is: new writes have to wait for them anyway
-SNAPSHOT_PIECE_BYTES = 128 * 1024  # of a snapshot in one message, at most
+ALWAYS_SENT_BYTES = 512 * 1024  # may be in flight on any link; new writes must wait for these entries anyway
+SNAPSHOT_PIECE_BYTES = 128 * 1024  # the maximum snapshot chunk per message
 SNAPSHOT_WINDOW_BYTES = 8 * SNAPSHOT_PIECE_BYTES
 
 
 @direct_members
 class ProgressState(Enum):
-    """PROBE: the leader looks for the end of what the logs have in common, with one message at a time. REPLICATE: it is
-    known, and messages are pipelined. SNAPSHOT: what the follower needs has left the log, so it gets a snapshot."""
+    """How the leader replicates to a follower.
+
+    - PROBE: it searches for the last matching entry, one message at a time.
+    - REPLICATE: the logs match, and messages are pipelined.
+    - SNAPSHOT: it sends a snapshot, because the required entries are compacted.
+    """
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -27,33 +31,33 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """Invariant: match_index < next_index, and match_index never goes back."""
+    """A follower's replication progress. Invariant: match_index < next_index, and match_index never decreases."""
 
     def __init__(self, last_index: int, now_ms: int) -> None:
         self.state = ProgressState.PROBE
-        self.match_index = 0  # The follower holds the entries up to here durably, as they are in the leader's log.
+        self.match_index = 0  # The follower's durable log matches the leader's up to this index.
         self.next_index = last_index + 1  # The next entry to send.
         self.last_contact_ms = now_ms
-        self.last_progress_ms = now_ms  # When match_index last grew, or when nothing was on the way.
-        self.questions = 0  # How often the follower was asked what it has, since the last progress.
+        self.last_progress_ms = now_ms  # When match_index last grew, or when nothing was in flight.
+        self.questions = 0  # The number of probes sent since the last progress.
         self.reading = False  # Whether entries for it are being read from disk.
         self.flow = Flow()
         # The snapshot that is being sent in state SNAPSHOT.
         self.snapshot_index = 0
         self.snapshot_term = 0
         self.snapshot_size = 0  # in bytes
-        self.snapshot_next = 0  # The offset of the next piece.
+        self.snapshot_next = 0  # The offset of the next chunk.
         self.snapshot_acked = 0  # The follower has the bytes before this offset.
-        self.snapshot_best = 0  # The most that it had. It loses the bytes if it restarts.
-        self.snapshot_asked = False  # Whether it was asked, so that its next answer shows what was lost.
+        self.snapshot_best = 0  # The highest offset acknowledged. A restart discards a partial snapshot.
+        self.snapshot_asked = False  # Whether a probe is outstanding, so that the next reply shows what was lost.
         # A learner catches up in rounds (dissertation 4.2.1).
-        self.round_end = last_index  # The present round ends when the learner holds this entry.
+        self.round_end = last_index  # The current round ends when the learner holds this entry.
         self.round_began_ms = now_ms
-        self.last_round_ms: int | None = None  # How long the round before took.
+        self.last_round_ms: int | None = None  # The duration of the previous round.
 
     @property
     def sent_index(self) -> int:
-        """The last entry that was sent. In state PROBE next_index stays until that is answered."""
+        """The index of the last entry sent. In state PROBE, next_index does not advance until the reply."""
         return self.flow.end or self.next_index - 1
 
     def may_send(self) -> bool:
@@ -65,7 +69,7 @@ class Progress:
         return self.flow.has_room(ALWAYS_SENT_BYTES)
 
     def sent(self, last_index: int, size_bytes: int, now_ms: int) -> None:
-        """An AppendEntries up to last_index is on its way."""
+        """Record that entries up to `last_index` were sent."""
         if not self.flow:
             self.last_progress_ms = now_ms
         self.flow.sent(last_index, size_bytes, now_ms)
@@ -73,7 +77,7 @@ class Progress:
             self.next_index = last_index + 1
 
     def matched(self, index: int, now_ms: int) -> None:
-        """The follower holds everything up to index durably."""
+        """Record that the follower's log is durable up to `index`."""
         if index > self.match_index:
             self.match_index = index
             self.last_progress_ms = now_ms
@@ -81,7 +85,7 @@ class Progress:
         if self.state is ProgressState.SNAPSHOT:
             if index < self.snapshot_index:
                 self.next_index = max(self.next_index, index + 1)
-                return  # a late answer: what the follower needs next is in the snapshot all the same
+                return  # a delayed reply; the follower still needs the snapshot
             self.flow.clear()
         self.flow.answered(index, now_ms)
         if self.state is not ProgressState.REPLICATE:
@@ -91,11 +95,11 @@ class Progress:
             self.next_index = index + 1
 
     def rejected(self, refused_index: int, retry_index: int) -> bool:
-        """The follower refused entries after refused_index, and wants those from retry_index on. Returns whether that
-        is further back than before.
+        """Handle a rejection of the entries after `refused_index`, and return whether next_index moved back.
 
-        It is not if the refusal is old, or only tells that a message was lost. Nor is it if the follower has lost
-        entries that it had confirmed: earlier ones would not help it."""
+        `retry_index` is where the follower suggests resuming. Stale rejections are ignored, and next_index never falls
+        to or below match_index, even if the follower has lost acknowledged entries.
+        """
         if self.state is ProgressState.SNAPSHOT or refused_index <= self.match_index:
             return False
         if self.state is ProgressState.PROBE and refused_index not in (self.next_index - 1, self.sent_index):
@@ -106,26 +110,28 @@ class Progress:
         return self.next_index < before
 
     def probe(self) -> None:
-        """Begin again from what the follower is known to hold: messages were lost, or the logs differ."""
+        """Resume probing from match_index, because messages were lost or the logs conflict."""
         self.state = ProgressState.PROBE
         self.next_index = self.match_index + 1
         self.flow.clear()
 
     def follow_round(self, last_index: int, now_ms: int) -> None:
-        """End a learner's round when it holds all that the leader's log had when the round began."""
+        """Finish a learner's catch-up round once it has all entries that existed when the round started."""
         if self.match_index >= self.round_end:
             self.last_round_ms = now_ms - self.round_began_ms
             self.round_end, self.round_began_ms = last_index, now_ms
 
     def is_close(self, now_ms: int, election_timeout_ms: int) -> bool:
-        """Whether this learner, if it voted, would hold nothing up for longer than an election does
-        (learner-before-voter): its last round was that short, the present one is not longer yet, and it answers."""
+        """Whether this learner has caught up enough to be promoted (learner-before-voter).
+
+        Its previous round, its current round and the time since its last reply must each be within an election timeout.
+        """
         if self.last_round_ms is None or self.last_round_ms > election_timeout_ms:
             return False
         return now_ms - min(self.round_began_ms, self.last_contact_ms) <= election_timeout_ms
 
     def begin_snapshot(self, index: int, term: int, size: int, now_ms: int) -> None:
-        """Send this snapshot, from its first byte."""
+        """Start sending a snapshot from offset 0."""
         self.probe()
         self.state = ProgressState.SNAPSHOT
         self.snapshot_index, self.snapshot_term, self.snapshot_size = index, term, size
@@ -135,19 +141,22 @@ class Progress:
         self.questions = 0
 
     def next_piece(self, now_ms: int) -> tuple[int, int] | None:
-        """(offset, bytes at most) of the next piece, which then counts as sent; None if none may be sent now."""
+        """Mark the next snapshot chunk as sent and return (offset, maximum size), or None if none may be sent now."""
         offset = self.snapshot_next
         has_room = offset < self.snapshot_acked + SNAPSHOT_WINDOW_BYTES and self.flow.has_room()
         if offset >= self.snapshot_size or not has_room:
             return None
-        most_bytes = self.flow.portion(SNAPSHOT_PIECE_BYTES)
-        self.snapshot_next = min(offset + most_bytes, self.snapshot_size)
+        max_bytes = self.flow.portion(SNAPSHOT_PIECE_BYTES)
+        self.snapshot_next = min(offset + max_bytes, self.snapshot_size)
         self.flow.sent(self.snapshot_next, self.snapshot_next - offset, now_ms)
-        return offset, most_bytes
+        return offset, max_bytes
 
     def snapshot_taken(self, offset: int, now_ms: int) -> None:
-        """The follower has the bytes before offset. If that is no more than before, it means something only as the
-        answer to a question: then the rest is sent again, or everything, if the follower's disk is full for example."""
+        """Record that the follower has the snapshot up to `offset`.
+
+        An offset that shows no progress counts only in reply to a probe. Sending then resumes there, which may be at 0,
+        for example if the follower's disk was full.
+        """
         if offset > self.snapshot_acked:
             self.last_progress_ms = now_ms
             self.snapshot_acked = min(offset, self.snapshot_size)
@@ -163,13 +172,15 @@ class Progress:
             self.flow.clear()
 
     def is_overdue(self, now_ms: int, heartbeat_ms: int) -> bool:
-        """Whether to ask the follower now what it has, because the link works but what was sent has no answer. It is
-        asked ever less often, for it may merely wait for its disk, or be behind a slow link."""
+        """Return whether to probe the follower about unacknowledged data now, and count the probe if so.
+
+        Probes back off exponentially, because the follower may just have a slow disk or link.
+        """
         is_snapshot = self.state is ProgressState.SNAPSHOT
         is_first = self.state is ProgressState.REPLICATE and not self.questions
-        patience_ms = 3 * heartbeat_ms if is_snapshot or is_first else heartbeat_ms // 2
+        timeout_ms = 3 * heartbeat_ms if is_snapshot or is_first else heartbeat_ms // 2
         is_waiting = is_snapshot or bool(self.flow)
-        if not is_waiting or now_ms - self.last_progress_ms < patience_ms << min(self.questions, 4):
+        if not is_waiting or now_ms - self.last_progress_ms < timeout_ms << min(self.questions, 4):
             return False
         self.questions += 1
         self.last_progress_ms = now_ms

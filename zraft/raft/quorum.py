@@ -1,4 +1,4 @@
-"""Majorities. Votes are sets of node ids, never counters: a vote that arrives twice counts once."""
+"""Majority quorums. Votes are sets of node ids rather than counters, so a duplicate counts only once."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ def is_quorum(voters: Collection[str], agreeing: Collection[str]) -> bool:
 
 
 def quorum_index(voters: Collection[str], match_index: Mapping[str, int]) -> int:
-    """The largest index that a majority of the voters holds durably (majorities-of-voters); 0 if there are no voters.
+    """Return the highest index that is durable on a majority, or 0 without voters (majorities-of-voters).
 
-    match_index: the largest index that each node is known to hold durably. A voter that is missing holds nothing.
+    `match_index` maps each node to its highest durable index. A missing voter counts as 0.
     """
     held = sorted([match_index.get(node, 0) for node in voters], reverse=True)
     return held[len(held) // 2] if held else 0

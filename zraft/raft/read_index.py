@@ -11,46 +11,49 @@ ROUNDS_IN_A_TERM = 2**40
 
 
 class ReadIndex:
-    """One round of heartbeats is shared by all reads that wait when it begins.
+    """Batches reads into heartbeat rounds that confirm leadership.
 
-    A read joins only a round that is first sent after the read arrived, and only acknowledgements of that round in this
-    term count (read-joins-a-later-round). A leader that was paused and deposed therefore answers nothing from what it
-    held before. Reads are opaque here: they are handed back when they may be answered."""
+    A read joins only a round that starts after it arrives, and only that round's acknowledgments in this term count
+    (read-joins-a-later-round). So a leader that was deposed during a pause cannot serve stale data. Reads are opaque
+    objects here.
+    """
 
     def __init__(self, term: int) -> None:
-        # The number of the last round. Heartbeats carry it, and acknowledgements repeat it. It begins with the term: a
-        # follower that is in this term already acknowledges late heartbeats of earlier ones, too, and those prove less.
+        # The number of the latest round, which followers echo. It includes the term, because followers also answer
+        # delayed heartbeats of earlier terms with the current term, and those replies must not count.
         self.round = term * ROUNDS_IN_A_TERM % 2**63
-        self.index = 0  # The commit index when the reads in `confirming` got their round. They see all up to there.
-        self.confirming: list[Any] = []  # The reads that the last round is for. Empty: it is a plain heartbeat.
-        self.waiting: list[Any] = []  # The reads that arrived after it began. The next round is for them.
+        self.index = 0  # The commit index when the current round started.
+        self.confirming: list[Any] = []  # The reads of the current round; empty for a plain heartbeat.
+        self.waiting: list[Any] = []  # The reads queued for the next round.
         self.acknowledged: set[str] = set()  # The nodes that still followed this leader when the round arrived.
 
     def add(self, reads: Sequence[Any]) -> None:
-        """Take reads in."""
+        """Queue reads for the next round."""
         self.waiting.extend(reads)
 
     def begin_round(self, leader: str, commit_index: int) -> None:
-        """Begin a round for the reads that wait. The last round must be over."""
+        """Start a round for the queued reads. The previous round must be complete."""
         self.confirming, self.waiting = self.waiting, []
         self.index = commit_index
         self.round += 1
         self.acknowledged = {leader}
 
     def begin_heartbeat(self) -> int:
-        """Begin a round for no reads, so that no older acknowledgement is taken for one of this heartbeat. If reads are
-        being confirmed, the heartbeat repeats their round. Returns its number."""
+        """Return the round number for a periodic heartbeat.
+
+        A round in progress is repeated. Otherwise the number is new, so that old acknowledgments do not match it.
+        """
         if not self.confirming:
             self.round += 1
         return self.round
 
     def on_acknowledged(self, peer: str, round_number: int) -> None:
-        """A follower has received a round."""
+        """Count a follower's acknowledgment if it is for the current round."""
         if round_number == self.round:
             self.acknowledged.add(peer)
 
     def take_confirmed(self, membership: Membership) -> list[Any]:
-        """The reads that a quorum has confirmed: no newer leader had committed anything when their round began."""
+        """Remove and return the current round's reads if a quorum has confirmed leadership."""
         if not self.confirming or not membership.is_quorum(self.acknowledged):
             return []
         reads, self.confirming = self.confirming, []

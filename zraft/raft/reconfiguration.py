@@ -1,7 +1,6 @@
-"""A leader's changes of the members (paper 6; dissertation 4), from their first entry to their last.
+"""The leader's side of membership changes (paper 6; dissertation 4).
 
-The leader takes each step when the one before has committed. If it fails, its successor goes on, for the steps are in
-the log.
+Each step starts when the previous one has committed. The steps are in the log, so a new leader resumes the change.
 """
 
 from __future__ import annotations
@@ -16,21 +15,22 @@ from zraft.raft.quorum import is_quorum
 
 
 def why_no_change(leader: Leader) -> str:
-    """Why no change of the members may begin now; "" if one may."""
+    """Return the reason why a membership change cannot start now, or "" if it can."""
     node = leader.node
     if not leader.knows_commit_index:
-        return "this leader has just begun; try again"
+        return "the leader was just elected; try again"
     if leader.transferee:
-        return "leadership is being handed over; try again"
+        return "a leadership transfer is in progress; try again"
     if node.config_index > node.commit_index:
-        return "another change is under way: wait for it"  # one-change-at-a-time
+        return "another change is in progress: wait for it"  # one-change-at-a-time
     return ""
 
 
 def change_members(leader: Leader, change: Change, stores: Mapping[str, int]) -> int:
-    """Begin a change, of which the rest follows by itself. stores: the data directories of the nodes that join.
+    """Append the first entry of a change and return its index. Raises ChangeRefused.
 
-    Returns the index of its first entry. Raises ChangeRefused."""
+    `stores` has the store ids of the joining nodes. `advance` takes the remaining steps.
+    """
     refusal = why_no_change(leader)
     if refusal:
         raise ChangeRefused(refusal)
@@ -38,23 +38,24 @@ def change_members(leader: Leader, change: Change, stores: Mapping[str, int]) ->
     silent = too_many_silent(leader, step.target, change.joining)
     if silent:
         raise ChangeRefused(
-            f"of the voters {', '.join(step.target)} too few would be at work: {', '.join(silent)} do not answer "
-            "now, and the cluster could decide nothing any more. Start them first, or change to others"
+            f"the new configuration ({', '.join(step.target)}) would have no quorum: no response from "
+            f"{', '.join(silent)}. Start those nodes first, or choose other voters"
         )
     return append_config(leader, step)
 
 
 def too_many_silent(leader: Leader, voters: Collection[str], joining: Collection[str] = ()) -> list[str]:
-    """The voters of a new configuration that do not answer, if the others are no majority; else none. A change to such
-    voters would be the last thing that the cluster decides. joining: nodes that have just said who they are."""
+    """Return the unresponsive nodes among `voters` if the rest are not a quorum, otherwise an empty list.
+
+    Changing to such voters would make the cluster unavailable. Nodes in `joining` have just responded.
+    """
     answering = {leader.node.id, *joining}
     answering.update(peer for peer in leader.active_peers() if leader.progress[peer].match_index)
     return [] if is_quorum(voters, answering) or not voters else [node for node in voters if node not in answering]
 
 
 def advance(leader: Leader) -> None:
-    """Take the next step of a change once the last one has committed. A leader that the change has removed hands
-    leadership over."""
+    """Take the next step of a change once the previous one has committed. A removed leader transfers leadership."""
     node, membership = leader.node, leader.node.membership
     for peer in membership.learners:
         if peer in leader.progress:
@@ -73,7 +74,7 @@ def advance(leader: Leader) -> None:
 
 
 def close_learners(leader: Leader) -> set[str]:
-    """The learners that have caught up so far that their votes would hold nothing up (learner-before-voter)."""
+    """Return the learners that have caught up enough to be promoted (learner-before-voter)."""
     node, timeout_ms = leader.node, leader.node.settings.election_timeout_ms[0]
     return {peer for peer in node.membership.learners if leader.progress[peer].is_close(node.now_ms, timeout_ms)}
 
@@ -88,8 +89,10 @@ def append_config(leader: Leader, membership: Membership) -> int:
 
 
 def raise_level(leader: Leader, level: int) -> bool:
-    """Make commands of this feature level valid from the next entry on. Returns False if that must be tried again.
-    Raises ChangeRefused while a member does not say that it knows that level."""
+    """Append a configuration that enables `level`. Return False if the caller should retry.
+
+    Raises ChangeRefused if a member has not announced support for that level.
+    """
     if why_no_change(leader):
         return False
     node = leader.node
@@ -97,9 +100,9 @@ def raise_level(leader: Leader, level: int) -> bool:
     for member in node.membership.members:
         if node.level_of(member) < level:
             if is_new_leader and not leader.has_heard(member):
-                return False  # its first answer, which says what it knows, may be on its way
+                return False  # its first reply, which announces its level, may be in flight
             raise ChangeRefused(
-                f"{member} runs an older version, or does not answer: this needs all members to run the version of "
+                f"{member} runs an older version or is not responding: this requires all members to run the version of "
                 f"{node.id} or a later one. Upgrade or remove {member}, then try again"
             )
     append_config(leader, node.membership._replace(level=level))

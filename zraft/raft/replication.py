@@ -1,4 +1,4 @@
-"""How a leader brings one follower's log up to its own (paper 5.3, 7). `Progress` is what it knows of that follower."""
+"""Log replication and snapshot transfer from the leader to one follower (paper 5.3, 7)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from zraft.raft.progress import Progress, ProgressState
 
 
 def send_missing(node: Node, peer: str, progress: Progress) -> None:
-    """Send a follower what it lacks, as far as its window allows: entries, or a snapshot if they have left the log."""
+    """Send missing entries, or a snapshot if they are compacted, as far as the follower's window allows."""
     log = node.log
     while progress.may_send():
         first = progress.next_index
@@ -23,15 +23,15 @@ def send_missing(node: Node, peer: str, progress: Progress) -> None:
             progress.reading = True
             node.output.log_reads.append((peer, first, progress.flow.portion(MAX_RUN_BYTES)))
         else:
-            node.note(f"{peer} needs entry {first}, which has left the log: sends a snapshot")
+            node.note(f"{peer} needs entry {first}, which is compacted: sending a snapshot")
             begin_snapshot(node, progress)
     if progress.state is ProgressState.SNAPSHOT:
-        while (piece := progress.next_piece(node.now_ms)) is not None:
-            node.output.snapshot_reads.append((peer, progress.snapshot_index, *piece))
+        while (chunk := progress.next_piece(node.now_ms)) is not None:
+            node.output.snapshot_reads.append((peer, progress.snapshot_index, *chunk))
 
 
 def send_entries(node: Node, peer: str, progress: Progress, entries: tuple[Entry, ...]) -> None:
-    """Send entries from next_index on, fewer if the link is slow. With none this asks whether the logs agree so far."""
+    """Send as many of `entries` as flow control allows. An empty message only checks that the logs match."""
     size = _size_bytes(entries)
     if len(entries) > 1 and size > progress.flow.portion(MAX_RUN_BYTES):
         entries = first_run(entries, progress.flow.portion(MAX_RUN_BYTES))
@@ -49,24 +49,24 @@ def _size_bytes(entries: Sequence[Entry]) -> int:
 
 
 def append_entries(node: Node, peer: str, prev_index: int, entries: tuple[Entry, ...]) -> None:
-    """AppendEntries (figure 2)."""
+    """Send AppendEntries (figure 2)."""
     term = node.log.term(prev_index)
     node.send(peer, AppendEntries(node.current_term, prev_index, term, node.commit_index, entries))
 
 
 def install_snapshot(node: Node, peer: str, progress: Progress, offset: int, data: bytes) -> None:
-    """InstallSnapshot (figure 13)."""
+    """Send InstallSnapshot (figure 13)."""
     index, term, size = progress.snapshot_index, progress.snapshot_term, progress.snapshot_size
     node.send(peer, InstallSnapshot(node.current_term, index, term, offset, size, data))
 
 
 def send_heartbeat(node: Node, peer: str, progress: Progress, round_number: int) -> None:
-    """It tells a follower of no commit beyond what that is known to hold: its log may differ there."""
+    """Send a heartbeat. Its commit index is capped at match_index, beyond which the follower's log may differ."""
     node.send(peer, Heartbeat(node.current_term, min(node.commit_index, progress.match_index), round_number))
 
 
 def on_append_reply(node: Node, peer: str, progress: Progress, reply: AppendReply) -> None:
-    """A follower holds our entries durably, or refused them (paper 5.3)."""
+    """Update a follower's progress after it accepted or rejected entries (paper 5.3)."""
     if reply.success:
         if reply.at_index <= node.log.last_index:
             progress.matched(reply.at_index, node.now_ms)
@@ -77,12 +77,14 @@ def on_append_reply(node: Node, peer: str, progress: Progress, reply: AppendRepl
         if ours and node.log.term(ours) == reply.conflict_term:
             retry = ours + 1
     if progress.rejected(reply.at_index, retry):
-        node.note(f"{peer} refused entries after {reply.at_index}: back to {progress.next_index}")
+        node.note(f"{peer} rejected entries after {reply.at_index}: retrying from {progress.next_index}")
 
 
 def ask_what_arrived(node: Node, peer: str, progress: Progress) -> None:
-    """Ask a follower what it has, as what was sent has had no answer for long. The question is what would come next,
-    but without contents: a follower that lacks what came before refuses it and says from where on."""
+    """Probe a follower whose acknowledgment is overdue.
+
+    The probe is the next message in sequence without a payload. If data was lost, the reply says where to resume.
+    """
     if progress.state is ProgressState.SNAPSHOT:
         install_snapshot(node, peer, progress, progress.snapshot_next, b"")
     elif progress.sent_index >= node.log.base_index:
@@ -92,7 +94,7 @@ def ask_what_arrived(node: Node, peer: str, progress: Progress) -> None:
 
 
 def on_log_read(node: Node, peer: str, progress: Progress, first: int, entries: Sequence[Entry]) -> None:
-    """Entries for a follower, from `first` on, that were only on disk."""
+    """Send a follower the entries that were read from disk for it, if it still needs them."""
     if not progress.reading:
         return
     progress.reading = False
@@ -112,8 +114,11 @@ def begin_snapshot(node: Node, progress: Progress) -> None:
 def on_snapshot_read(
     node: Node, peer: str, progress: Progress, index: int, offset: int, data: bytes, size: int
 ) -> None:
-    """A piece for a follower. size 0: that snapshot is gone, as a newer one has taken its place. If the newer one is
-    being sent already, this is a late answer; if there is none, the piece is asked for again when it is overdue."""
+    """Send a follower the snapshot chunk that was read for it.
+
+    A `size` of 0 means that the snapshot was deleted. Switch to a newer one if there is one; otherwise the read is
+    retried after the next probe.
+    """
     if progress.state is not ProgressState.SNAPSHOT:
         return
     if not size:

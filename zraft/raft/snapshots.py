@@ -1,5 +1,4 @@
-"""Snapshots instead of a log that grows for ever (paper 7; dissertation 5): which one counts, and how much of the log
-may go. Their bytes are written and read elsewhere."""
+"""Snapshot adoption and log compaction (paper 7; dissertation 5). Snapshot I/O is left to the caller."""
 
 from __future__ import annotations
 
@@ -12,21 +11,23 @@ from zraft.raft.progress import Progress
 
 MAX_HELD_ENTRIES = 500_000
 MAX_HELD_BYTES = 1024 * 1024 * 1024
-"""A leader keeps at most so much of the log for a follower that is being brought up to date. If it kept nothing, each
-snapshot would be too old by the time that the follower has it."""
+"""Limits on the log retained for a follower that is catching up. Without retention, every snapshot would be outdated by
+the time the follower has received it.
+"""
 
 MAX_KEPT_BYTES = 16 * 1024 * 1024
-"""The most of `Settings.snapshot_keep`. Entries can have a hundred KiB, and to send more than this would take longer
-than to send a snapshot."""
+"""Caps `Settings.snapshot_keep` in bytes. Entries can be large, and beyond this size a snapshot is faster to send."""
 
 
 def on_snapshot_saved(node: Node, saved: SavedSnapshot) -> None:
-    """A snapshot is durable: this node's own, or one from a leader. What it covers is committed, whoever sent it. One
-    that covers more than this log takes the log's place."""
+    """Adopt a durable snapshot, whether taken locally or received from a leader.
+
+    The entries that it covers are committed. If the log lacks its last entry, the snapshot replaces the log.
+    """
     if saved.index < node.snapshot.index:
         raise NodeMustStop(
-            f"the snapshot of the first {node.snapshot.index} entries was whole, and is not now; the newest that "
-            f"is one reaches to {saved.index}. Check the disk, then start the node again: it tries that one"
+            f"the snapshot at entry {node.snapshot.index} is no longer intact. Check the disk, then restart the "
+            f"node: it will try the newest intact snapshot, at entry {saved.index}"
         )
     is_known = saved.index == node.snapshot.index
     node.snapshot = saved  # even if it is known: the older one may have been found damaged since
@@ -36,25 +37,26 @@ def on_snapshot_saved(node: Node, saved: SavedSnapshot) -> None:
         node.commit_index = max(node.commit_index, saved.index)
         node.adopt_snapshot()
     elif saved.index > node.commit_index:
-        node.note(f"adopts a snapshot of the first {saved.index} entries")
+        node.note(f"installing a snapshot of the first {saved.index} entries")
         node.adopt_snapshot()
         node.commit_index = saved.index
         restore(node, saved.index)
 
 
 def restore(node: Node, index: int) -> None:
-    """Have the state machine load a snapshot. It gets no entries before it has."""
+    """Have the state machine load a snapshot, and suspend the delivery of entries until it is done."""
     node.applying.on_lost(node.now_ms, node.output)
     node.output.restore = index
 
 
 def compact(node: Node, followers: Iterable[Progress], away_ms: int) -> None:
-    """Remove from the log what no follower is likely to need (index-order). A follower that was not heard from for
-    away_ms needs nothing.
+    """Discard log entries that no follower is likely to need (index-order).
 
-    The log is kept from the *older* of the two snapshots on disk on, in case the newer one is found damaged."""
+    Followers that have not responded for `away_ms` are ignored. Entries after the *older* of the two snapshots on disk
+    are always kept, in case the newer one is corrupt.
+    """
     if not node.applying.is_ready:
-        return  # the state machine may come back with less than it had applied
+        return  # the state machine may restart from an earlier index
     index, log = node.snapshot.index, node.log
     kept_entries = max(index - node.settings.snapshot_keep, node.applying.compactable_index)
     kept = max(kept_entries, log.index_before(index, MAX_KEPT_BYTES))

@@ -1,6 +1,6 @@
-"""Messages to bytes and back: the only place that encodes, apart from `zraft.statemachine.codec`.
+"""Message serialization. Commands and queries are encoded separately, in `zraft.statemachine.codec`.
 
-This hands on what clients need. Nodes also import `zraft.wire.peers` and `zraft.wire.bus`, which clients do not load.
+This package re-exports what clients need. Only nodes import `zraft.wire.peers` and `zraft.wire.bus`.
 """
 
 from zraft.wire.clients import (

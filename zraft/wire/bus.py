@@ -1,6 +1,4 @@
-"""Messages between the actors of a node, as frames on inproc sockets. They are not checked, because the same process
-encodes them.
-"""
+"""Encoding of messages between actors. Inproc frames come from the same process, so they are not validated."""
 
 from __future__ import annotations
 

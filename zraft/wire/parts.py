@@ -1,8 +1,8 @@
-"""Large messages to other nodes travel in parts, so that they do not fill the queue of a slow link.
+"""Fragmentation of large peer messages, so that they do not fill the queue of a slow link.
 
-TCP hands on at once whatever its window allows. With a message of 1 MiB that can be a second's worth, and heartbeats
-would wait for it in the routers on the way, whichever connection they take: followers would elect another leader.
-Therefore the receiver acknowledges each part, and only as much is under way as the link carries without a long queue.
+TCP sends as much as its window allows. A 1 MiB message can occupy a slow link for a second, delaying heartbeats on all
+connections enough to cause an election. So the receiver acknowledges each part, and the sender limits the bytes in
+flight to what the link carries without a long queue.
 """
 
 from __future__ import annotations
@@ -12,18 +12,19 @@ from collections.abc import Iterator
 from random import Random
 from typing import NamedTuple
 
+from zraft.levels import LEVEL_2
 from zraft.raft.change import MAX_MEMBERS
 from zraft.wire.values import MAX_FRAME_BYTES
 
-LARGE_BYTES = 64 * 1024  # more than that goes in parts
-LEAST_WINDOW_BYTES = 64 * 1024  # may always be under way, however slow the link is
+LARGE_BYTES = 64 * 1024  # larger messages are split into parts
+LEAST_WINDOW_BYTES = 64 * 1024  # may always be in flight, however slow the link is
 PERIOD_MS = 200
-LEVEL_WITH_PARTS = 2  # nodes that know only a lower feature level do not understand parts
-ASK_AFTER_MS = 500  # without an acknowledgement: what is under way may be lost
+LEVEL_WITH_PARTS = LEVEL_2  # older nodes cannot reassemble parts
+ASK_AFTER_MS = 500  # probe for lost parts after this long without an acknowledgment
 
 
 class Part(NamedTuple):
-    """A part of a message. Without data it only asks what has arrived."""
+    """A fragment of a message. An empty part only requests an acknowledgment."""
 
     number: int  # grows by the bytes of each part
     offset: int
@@ -32,23 +33,24 @@ class Part(NamedTuple):
 
 
 class Sending:
-    """The messages that wait to be sent to one peer, in their order.
+    """The ordered send queue for one peer.
 
-    As much may be under way as was acknowledged in the last PERIOD_MS, and a little more. So the queue of a slow link
-    grows no longer than that, and a quick link soon carries all it can, even if a busy peer acknowledges late."""
+    The window is slightly larger than the bytes acknowledged in the last PERIOD_MS. This bounds the queuing delay on a
+    slow link, and soon saturates a fast one even if a busy peer acknowledges late.
+    """
 
     def __init__(self, rng: Random) -> None:
         self._waiting: deque[bytes] = deque()
-        self._offset = 0  # what has been sent of the first one
-        # The numbers of the last part, and of the last one that was acknowledged. They grow by the bytes of each part,
-        # and begin anywhere, so that no part of an earlier incarnation is taken for one of this.
+        self._offset = 0  # bytes of the first message already sent
+        # The byte sequence numbers last sent and last acknowledged. They start at a random value, so that parts from an
+        # earlier incarnation do not match.
         self._number = self._acknowledged = rng.getrandbits(62)
         self._recent: deque[tuple[int, int]] = deque()  # (when, bytes) of each acknowledgement in the last PERIOD_MS
-        self._heard_ms = 0  # when a part was last acknowledged, or asked for, or the first one sent
+        self._heard_ms = 0  # the time of the last acknowledgment or probe, or when sending started
         self.is_over = True  # whether everything was sent and acknowledged
 
     def add(self, bodies: list[bytes]) -> bool:
-        """Take these messages, if one is large or has to wait for one. Returns whether they were taken."""
+        """Queue the messages if any is large or the queue is not empty. Return whether they were queued."""
         if not self._waiting and max(map(len, bodies)) <= LARGE_BYTES:
             return False
         self._waiting += bodies
@@ -60,7 +62,7 @@ class Sending:
         if self._number == self._acknowledged:
             self._heard_ms = now_ms
         elif now_ms - self._heard_ms >= ASK_AFTER_MS:
-            # If parts were lost with their connection, the acknowledgement of a later one stands for them, too.
+            # Acknowledgments are cumulative, so this also frees the window of parts lost with a connection.
             self._heard_ms = now_ms
             yield Part(self._number, 0, 0, b"")
         while self._recent and self._recent[0][0] <= now_ms - PERIOD_MS:
@@ -77,7 +79,7 @@ class Sending:
             yield Part(self._number, offset, len(body), data)
 
     def acknowledged(self, number: int, now_ms: int) -> None:
-        """The peer has taken the parts up to this one."""
+        """Record that the peer has acknowledged the parts up to `number`."""
         if self._acknowledged < number <= self._number:
             self._recent.append((now_ms, number - self._acknowledged))
             self._acknowledged = number
@@ -85,7 +87,7 @@ class Sending:
             self.is_over = not self._waiting and number == self._number
 
     def lose(self) -> None:
-        """There is no connection: messages are lost, and Raft sends again what is still needed."""
+        """Discard the queue after a disconnect. Raft resends whatever is still needed."""
         self._waiting.clear()
         self._offset = 0
         self._acknowledged = self._number
@@ -93,13 +95,13 @@ class Sending:
 
 
 class Receiving:
-    """The messages of which some parts have arrived, one of each sender. Parts come in order, over one connection."""
+    """Reassembles one message per sender. Parts arrive in order, over a single connection."""
 
     def __init__(self) -> None:
         self._begun: dict[str, tuple[int, bytearray]] = {}  # sender -> the number before its first part, and the bytes
 
     def add(self, sender: str, part: Part) -> bytes | None:
-        """Take a part. Returns the message if it is whole now. One of which a part is missing is lost."""
+        """Add a part, and return the message once it is complete. A message with a missing part is dropped."""
         if not part.data:
             return None
         before = part.number - len(part.data) - part.offset

@@ -1,6 +1,6 @@
 """Log entries, and the frames between nodes. docs/PROTOCOL.md describes them.
 
-Frames that come over TCP are checked here, type by type. One that does not fit raises `WireError`; the caller drops and
+Frames from the network are validated field by field. A malformed frame raises `WireError`, and the caller drops and
 counts it.
 """
 
@@ -9,15 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, get_type_hints
 
+from zraft.levels import LEVEL_1
 from zraft.messages import PEER_MESSAGES, TO_WHO_ASKED, AppendEntries, Entry, InstallSnapshot
 from zraft.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
 
-PEER_VERSION = 2  # version 1 had no batches, and only format 1 of states
+PEER_VERSION = 2  # version 1 has no batches, and only state format 1
 _VERSION_BYTE = bytes([PEER_VERSION])
 
 
 def is_from_node(frame: bytes) -> bool:
-    """Whether a frame begins as those between nodes do: that of a client has another version in its second byte."""
+    """Whether a frame is from a peer rather than a client, judging by the version in its second byte."""
     return frame[1:2] == _VERSION_BYTE
 
 
@@ -27,7 +28,7 @@ def pack_entries(entries: Sequence[Entry]) -> bytes:
 
 
 def unpack_entries(blob: bytes) -> list[Entry]:
-    """Decode a run of entries from this process or from its disk, where it has a checksum. Raises WireError."""
+    """Decode a run of entries without validating field types. Raises WireError."""
     return [new_tuple(Entry, fields) for fields in unpack_rows(blob)]
 
 
@@ -47,9 +48,9 @@ _ENTRY_LENGTHS = {len(Entry._fields)}
 
 def _check_entries(entries: Iterable[Entry]) -> None:
     for term, time_ms, kind, data in entries:
-        are_right = type(term) is int and type(time_ms) is int and type(kind) is int and type(data) is bytes
-        if not are_right or term < 0 or time_ms < 0:
-            raise WireError("a log entry with wrong fields")
+        is_valid = type(term) is int and type(time_ms) is int and type(kind) is int and type(data) is bytes
+        if not is_valid or term < 0 or time_ms < 0:
+            raise WireError("a log entry with invalid fields")
 
 
 _PEER_TAGS = {cls: tag for tag, cls in enumerate(PEER_MESSAGES)}
@@ -73,18 +74,18 @@ _NO_ENTRIES = pack_entries(())
 
 
 class EntriesCache:
-    """Remembers the last two encoded runs and the last AppendEntries, so that a run is encoded once for the disk, all
-    followers and the applier. (A follower hands a run to its applier when the next one comes.)
+    """Caches encodings, so that a run of entries is encoded once for the disk, all followers and the applier.
 
-    Runs are recognized by the identity of their tuple, which the cache keeps alive: the Raft object uses one tuple for
-    each run."""
+    It holds the last AppendEntries and two runs, because a follower applies one run when the next arrives. Runs are
+    compared by identity: `Raft` uses one tuple per run, and the cache keeps it alive.
+    """
 
     def __init__(self) -> None:
         self._last: tuple[Sequence[Entry], bytes] = ((), _NO_ENTRIES)
         self._before: tuple[Sequence[Entry], bytes] = self._last
-        self._append: tuple[Any, ...] = ()  # its fields but the entries,
-        self._appended: Sequence[Entry] = ()  # these,
-        self._body = b""  # and as it was encoded
+        self._append: tuple[Any, ...] = ()  # the header fields of the last AppendEntries
+        self._appended: Sequence[Entry] = ()  # its entries
+        self._body = b""  # its encoding
 
     def pack(self, entries: Sequence[Entry]) -> bytes:
         """Encode a run of entries, as `pack_entries` does."""
@@ -97,8 +98,10 @@ class EntriesCache:
     def pack_outbound(
         self, messages: Iterable[tuple[str, Any]], unknown_stores: Mapping[str, int]
     ) -> tuple[tuple[str, int, bytes], ...]:
-        """Encode messages as in `messages.Outbound`. `unknown_stores`: the data directories of peers that have sent
-        requests from another one than the configuration names. Replies go there."""
+        """Encode messages for `messages.Outbound`.
+
+        Replies to a peer in `unknown_stores` are addressed to that store id instead of the one in the configuration.
+        """
         if not unknown_stores:
             return tuple([(peer, 0, pack_peer(message, self)) for peer, message in messages])
         return tuple(
@@ -125,20 +128,20 @@ def pack_peer(message: Any, cache: EntriesCache) -> bytes:
 
 
 def is_bulky(body: bytes) -> bool:
-    """Whether a body of `pack_peer` holds log entries or a piece of a snapshot, and so may be large."""
-    return body[1:2] in _BULKY  # the tag, behind the length of the array
+    """Whether a body of `pack_peer` holds log entries or a snapshot chunk, and so may be large."""
+    return body[1:2] in _BULKY  # the tag, after the length of the array
 
 
 def unpack_peer(body: bytes) -> Any:
     """Decode and check a message between nodes. Raises WireError."""
     fields = unpack_value(body)
     if type(fields) is not tuple or not fields or type(fields[0]) is not int or not 0 <= fields[0] < len(_PEER_TYPES):
-        raise WireError("no message that this version knows")
+        raise WireError("unknown message type")
     tag = fields[0]
     types = _PEER_TYPES[tag]
     fields = fields[1 : len(types) + 1]  # a later version may add fields at the end
     if (*map(type, fields),) != types:
-        raise WireError(f"{PEER_MESSAGES[tag].__name__} with wrong fields")
+        raise WireError(f"{PEER_MESSAGES[tag].__name__} with invalid fields")
     for position in _PEER_NUMBERS[tag]:
         if fields[position] < 0:
             raise WireError(f"{PEER_MESSAGES[tag].__name__} with a negative number")
@@ -152,14 +155,18 @@ def unpack_peer(body: bytes) -> Any:
 class PeerFrame(NamedTuple):
     """A frame between nodes.
 
-    - `cluster_id`: 0 if the sender does not know it yet;
-    - `sender`, `store_id`, `address`: who sends it, with which data directory, and where it listens;
-    - `receiver`, `receiver_store_id`: for whom it is; "": for the node that listens there. The data directory is 0 if
-      the sender does not know it;
-    - `bodies`: encoded messages;
-    - `level`: the highest feature level that the sender supports;
-    - `part`: mostly empty. (number, offset, size): the only body is a part of a large message, see `wire.parts`.
-      (number,): there is no body, and the parts up to this one have arrived."""
+    Attributes:
+        cluster_id: The sender's cluster id, or 0 if not known yet.
+        sender: The sender's node id.
+        store_id: The id of the sender's data directory.
+        address: The sender's peer address.
+        receiver: The receiver's node id, or "" for any node at that address.
+        receiver_store_id: The id of the receiver's data directory, or 0 if unknown.
+        bodies: The encoded messages.
+        level: The highest feature level that the sender supports.
+        part: Usually empty. (number, offset, size) marks the only body as a part of a large message (`wire.parts`).
+            (number,) acknowledges parts, and comes without a body.
+    """
 
     cluster_id: int
     sender: str
@@ -168,7 +175,7 @@ class PeerFrame(NamedTuple):
     receiver: str
     receiver_store_id: int
     bodies: tuple[bytes, ...]
-    level: int = 1
+    level: int = LEVEL_1
     part: tuple[int, ...] = ()
 
 
@@ -187,38 +194,37 @@ def unpack_peer_frame(frame: bytes) -> PeerFrame:
         raise WireError(f"a frame of {len(frame)} bytes (at most {MAX_FRAME_BYTES})")
     fields = unpack_value(frame)
     if type(fields) is not tuple or not fields:
-        raise WireError("no peer frame")
+        raise WireError("not a peer frame")
     if fields[0] != PEER_VERSION:
-        raise WireError(f"version {str(fields[0])[:20]} (this node speaks {PEER_VERSION})")
-    level = (
-        fields[len(_FRAME_TYPES)] if len(fields) > len(_FRAME_TYPES) else 1
-    )  # versions that support only level 1 do not send it
+        raise WireError(f"unsupported protocol version {str(fields[0])[:20]} (this node speaks {PEER_VERSION})")
+    # Versions that support only level 1 omit this field.
+    level = fields[len(_FRAME_TYPES)] if len(fields) > len(_FRAME_TYPES) else LEVEL_1
     part = fields[len(_FRAME_TYPES) + 1] if len(fields) > len(_FRAME_TYPES) + 1 else ()
     fields = fields[: len(_FRAME_TYPES)]  # as in unpack_peer
     if type(level) is not int or (*map(type, fields),) != _FRAME_TYPES:
-        raise WireError("a peer frame with wrong fields")
+        raise WireError("a peer frame with invalid fields")
     for body in fields[7]:
         if type(body) is not bytes:
-            raise WireError("a peer frame with wrong fields")
+            raise WireError("a peer frame with invalid fields")
     if part:
         _check_part(part, fields[7])
     return new_tuple(PeerFrame, (*fields[1:], level, part))
 
 
 def _check_part(part: Any, bodies: tuple[bytes, ...]) -> None:
-    is_right = type(part) is tuple and (len(part), len(bodies)) in ((1, 0), (3, 1))
-    if not is_right or any(type(number) is not int or number < 0 for number in part):
-        raise WireError("a peer frame with a wrong part")
+    is_valid = type(part) is tuple and (len(part), len(bodies)) in ((1, 0), (3, 1))
+    if not is_valid or any(type(number) is not int or number < 0 for number in part):
+        raise WireError("a peer frame with an invalid part")
 
 
 def peek_bodies(frame: bytes) -> tuple[bytes, ...]:
-    """Return the bodies in a frame of this process, without any check. The simulator and the chaos tools use it."""
+    """Return the bodies of a locally encoded frame without validation, for the simulator and the chaos tools."""
     fields = unpackb(frame, use_list=False)
-    bodies: tuple[bytes, ...] = fields[7] if len(fields) <= len(_FRAME_TYPES) + 1 else ()  # a part is no message
+    bodies: tuple[bytes, ...] = fields[7] if len(fields) <= len(_FRAME_TYPES) + 1 else ()  # skip fragments
     return bodies
 
 
 def peek_peer(body: bytes) -> Any:
-    """Decode a body of this process without any check, and without decoding its entries."""
+    """Decode a locally encoded message without validation, leaving its entries encoded."""
     fields = unpackb(body, use_list=False)
     return new_tuple(PEER_MESSAGES[fields[0]], fields[1:])

@@ -1,4 +1,4 @@
-"""msgpack with limits: how every value is encoded, and which values are refused when they are decoded."""
+"""msgpack encoding, and decoding with size limits."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from zraft.errors import ZraftError
 MAX_FRAME_BYTES = 8 * 1024 * 1024
 MAX_ARRAY = 16 * 1024  # elements; a run of log entries has fewer (raft.log.MAX_RUN_BYTES)
 
-Packer = msgpack.Packer  # one for each value: they are not for several threads
+Packer = msgpack.Packer  # not thread-safe, so callers create one per value
 unpackb = msgpack.unpackb
-new_tuple = tuple.__new__  # of a NamedTuple, where the fields have been counted: quicker than its _make
+new_tuple = tuple.__new__  # faster than NamedTuple._make, but does not check the number of fields
 
 
 class WireError(ZraftError):
-    """A frame is malformed. The message says in a few words what is wrong."""
+    """A frame is malformed."""
 
 
 def unpack_value(frame: bytes) -> Any:

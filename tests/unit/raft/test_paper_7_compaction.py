@@ -1,4 +1,4 @@
-"""Paper, section 7: how much of the log a snapshot lets go of, and a node that begins with one."""
+"""Paper, section 7: log compaction, and starting from a snapshot."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries
 
 
-def test_compaction_keeps_what_is_behind_the_older_snapshot():
+def test_compaction_keeps_entries_after_the_older_snapshot():
     cluster = led(1)
     node = cluster["n1"]
     seen = []
@@ -22,23 +22,23 @@ def test_compaction_keeps_some_entries_for_followers_that_lag():
     cluster = led(1)
     node = cluster["n1"]
     node.raft.settings = SETTINGS._replace(snapshot_keep=8)
-    for expected in (0, 0, 2, 5):
+    for snapshot_index, base_index in ((4, 0), (7, 0), (10, 2), (13, 5)):
         grow(cluster, "n1")
-        assert node.raft.log.base_index == expected == node.raft.snapshot.index - 8 or not expected
+        assert (node.raft.snapshot.index, node.raft.log.base_index) == (snapshot_index, base_index)
 
 
-def test_compaction_keeps_fewer_entries_where_they_are_batches():
+def test_compaction_keeps_fewer_entries_if_they_are_batches():
     cluster = led(1)
     raft = cluster["n1"].raft
     raft.settings = SETTINGS._replace(snapshot_keep=100)
     for compactable, expected in ((0, 0), (2, 2), (3, 3), (2, 3), (9, 9), (99, 16)):
         raft.on_applied(raft.applying.applied_index, compactable)
         grow(cluster, "n1")
-        assert raft.log.base_index == expected, "at most what is behind the older snapshot"
+        assert raft.log.base_index == expected, "never past the older snapshot"
 
 
-def test_nothing_goes_before_a_new_applier_has_said_what_it_holds():
-    """It may have loaded the snapshot before those that were saved meanwhile."""
+def test_compaction_waits_for_a_restarted_applier():
+    """The applier may have loaded an older snapshot than those saved since."""
     cluster = led(1)
     node = cluster["n1"]
     for _ in range(2):
@@ -56,7 +56,7 @@ def test_nothing_goes_before_a_new_applier_has_said_what_it_holds():
     assert node.raft.log.base_index == 7
 
 
-def test_what_is_kept_and_what_is_held_is_bounded_in_bytes_too(monkeypatch):
+def test_log_retention_is_also_limited_in_bytes(monkeypatch):
     monkeypatch.setattr("zraft.raft.log.MARK_BYTES", 1)  # each append has a mark
     for name, settings in (("MAX_KEPT_BYTES", SETTINGS._replace(snapshot_keep=100)), ("MAX_HELD_BYTES", SETTINGS)):
         cluster = led()
@@ -73,7 +73,7 @@ def test_what_is_kept_and_what_is_held_is_bounded_in_bytes_too(monkeypatch):
 
 
 @pytest.mark.parametrize(("held", "base"), [(100, 1), (5, 8), (0, 10)])
-def test_compaction_holds_back_for_a_follower_that_answers_but_not_for_ever(held, base, monkeypatch):
+def test_log_retention_for_an_active_follower_is_limited(held, base, monkeypatch):
     monkeypatch.setattr("zraft.raft.snapshots.MAX_HELD_ENTRIES", held)
     cluster = led()
     cluster.drop = lambda packet: (
@@ -85,11 +85,11 @@ def test_compaction_holds_back_for_a_follower_that_answers_but_not_for_ever(held
         just_behind_it = raft.log.base_index
         cluster.run(100)
     assert raft.snapshot.index == 13 and just_behind_it == base
-    assert raft.log.base_index == (1 if held == 100 else 10), "who is sent a snapshot holds nothing back"
+    assert raft.log.base_index == (1 if held == 100 else 10), "a snapshot replaces retained entries"
 
 
 @pytest.mark.parametrize("is_away", [False, True])
-def test_what_a_follower_held_back_goes_when_it_has_it_or_is_away_although_nothing_is_written(is_away):
+def test_idle_leader_compacts_once_a_follower_catches_up_or_stays_down(is_away):
     cluster = led()
     raft = cluster["n1"].raft
     cluster.drop = lambda packet: packet.receiver == "n3" and (is_away or type(packet.message) is AppendEntries)
@@ -99,7 +99,7 @@ def test_what_a_follower_held_back_goes_when_it_has_it_or_is_away_although_nothi
     if not is_away:
         cluster.drop = lambda packet: False
     cluster.run(1000)
-    assert raft.log.base_index == (1 if is_away else 7), "who is away for a second comes back"
+    assert raft.log.base_index == (1 if is_away else 7), "a short outage does not end retention"
     cluster.run(2500)
     assert raft.log.base_index == 7
 
@@ -113,13 +113,13 @@ def test_an_older_snapshot_that_was_found_damaged_is_not_relied_on():
     assert raft.snapshot.older_index == 7 and raft.log.base_index == 0
     disk = cluster["n1"].disk
     del disk.snapshots[0]
-    raft.on_snapshot_saved(disk.saved())  # from a new snapshot_writer, which looked at both
+    raft.on_snapshot_saved(disk.saved())  # a restarted snapshot_writer has verified both files
     raft.settings = SETTINGS
     cluster.run(200)
     assert raft.log.base_index == 0
 
 
-def test_a_node_whose_log_begins_after_its_newest_whole_snapshot_stops_in_words():
+def test_gap_between_snapshot_and_log_stops_the_node():
     cluster = left_behind()
     node = cluster["n1"]
     cluster.stop(node)
@@ -140,13 +140,13 @@ def test_an_older_snapshot_is_enough_when_the_newer_one_is_damaged():
     assert node.applied == cluster["n1"].applied and node.raft.snapshot.index == 4
 
 
-def test_durable_entries_that_the_applier_had_and_the_log_has_not_stop_the_node():
+def test_node_stops_if_the_log_has_lost_applied_entries():
     cluster, node = follower([1, 1, 2])
     with pytest.raises(NodeMustStop, match="4 entries were applied, those up to 3 are there"):
         node.raft.on_applier_restarted(4, 0)
 
 
-def test_a_replay_that_takes_long_says_how_far_it_is():
+def test_long_replay_logs_its_progress():
     cluster = Cluster(1)
     node = cluster.elect("n1")
     cluster.propose(node, *[b"x"] * 99)
