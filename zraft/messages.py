@@ -1,11 +1,10 @@
-"""Every message between the actors of a node, and between nodes, on one page.
+"""All messages between the actors of a node, and between nodes.
 
-Each class says **who sends it to whom** and why; what happens if it is *lost*; and which message *answers* it. A
-message between actors is lost only if its sender or its receiver is restarted before it is handled. `zraft.wire` alone
-encodes messages.
+Each docstring gives the sender and receiver, the purpose, the response, and what happens if the message is lost. A
+message between actors is lost only if either actor restarts before it is handled. Encoding is in `zraft.wire`.
 
-Messages between actors travel in envelopes: the sender, its incarnation, and the receiver's incarnation as the sender
-knows it. A message is delivered only if both are the present ones (`zraft.bus.delivery`), so none carries any itself.
+On the bus, an envelope carries the sender and the incarnations of both actors. A message is delivered only if both
+incarnations are current (`zraft.bus.delivery`), so the messages themselves need not include them.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from zraft.enums import direct_members
+from zraft.levels import LEVEL_1
 
 
 @direct_members
@@ -26,8 +26,11 @@ class EntryKind(IntEnum):
 
 
 class Entry(NamedTuple):
-    """One log entry. Its index is its position in the log. `time_ms` is the log's clock, set by the leader: it never
-    decreases along the log, and stands still while there is no leader. Sessions expire by it (dissertation 6.3)."""
+    """A log entry. Its index is its position in the log.
+
+    `time_ms` is the log clock, set by the leader. It never decreases, and stops while there is no leader. Session and
+    lease expiry are based on it (dissertation 6.3).
+    """
 
     term: int
     time_ms: int
@@ -40,26 +43,28 @@ class Entry(NamedTuple):
 
 
 class RequestVote(NamedTuple):
-    """Candidate -> all voters: requests a vote (paper 5.2). Answer: VoteReply."""
+    """Candidate -> all voters: requests a vote (paper 5.2). Response: VoteReply."""
 
     term: int
     last_log_index: int
     last_log_term: int
     pre_vote: bool  # asks only whether the voter would vote in `term`, which has not begun (dissertation 9.6)
-    transfer: bool  # the leader asked for this election, so voters that still hear from it vote, too
+    transfer: bool  # a leadership transfer: voters vote even though the current leader is alive
 
 
 class VoteReply(NamedTuple):
     """Voter -> candidate: grants or refuses the vote."""
 
-    term: int  # the voter's own; in a granted pre-vote the term that was asked for
+    term: int  # the voter's term, or the requested term if a pre-vote is granted
     granted: bool
     pre_vote: bool
 
 
 class AppendEntries(NamedTuple):
-    """Leader -> follower: the entries from prev_log_index + 1 on (paper 5.3). Answer: AppendReply, once they are
-    durable. Lost: the leader asks what has arrived, and sends the rest again."""
+    """Leader -> follower: append these entries after prev_log_index (paper 5.3).
+
+    Response: AppendReply, once they are durable. If lost, the leader probes the follower and resends.
+    """
 
     term: int
     prev_log_index: int
@@ -69,21 +74,21 @@ class AppendEntries(NamedTuple):
 
 
 class AppendReply(NamedTuple):
-    """Follower -> leader: accepts or refuses an AppendEntries."""
+    """Follower -> leader: accepts or rejects an AppendEntries."""
 
     term: int
     success: bool
-    at_index: int  # the log is durable up to here; if refused: the prev_log_index of the request
-    conflict_term: int  # if refused: the follower's term at that index, 0 if its log is shorter
-    conflict_index: int  # if refused: the first index of that term, or the follower's last index + 1
+    at_index: int  # the log is durable up to here; if rejected: the prev_log_index of the request
+    conflict_term: int  # if rejected: the follower's term at that index, 0 if its log is shorter
+    conflict_index: int  # if rejected: the first index of that term, or the follower's last index + 1
 
 
 class Heartbeat(NamedTuple):
     """Leader -> follower: asserts leadership, every heartbeat_ms and at once for a ReadIndex round (paper 5.2,
-    dissertation 6.4). Answer: HeartbeatReply."""
+    dissertation 6.4). Response: HeartbeatReply."""
 
     term: int
-    leader_commit: int  # never more than the follower has confirmed
+    leader_commit: int  # never more than the follower has acknowledged
     round: int
 
 
@@ -96,9 +101,11 @@ class HeartbeatReply(NamedTuple):
 
 
 class InstallSnapshot(NamedTuple):
-    """Leader -> follower: one piece of a snapshot file, for a follower that needs entries which the leader has removed
-    from its log (paper section 7). Answer: InstallSnapshotReply; once the file is durable, or if it is not needed,
-    AppendReply. Lost: the leader asks with an empty piece what has arrived, and sends the rest again."""
+    """Leader -> follower: a snapshot chunk, for a follower that needs compacted entries (paper 7).
+
+    Response: InstallSnapshotReply, or AppendReply once the snapshot is durable or if it is not needed. If lost, the
+    leader probes with an empty chunk and resends.
+    """
 
     term: int
     last_included_index: int
@@ -117,20 +124,20 @@ class InstallSnapshotReply(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """Leader -> its chosen successor: start an election at once (dissertation 3.10). Lost: the old leader leads on."""
+    """Leader -> its successor: start an election now (dissertation 3.10). If lost, leadership does not move."""
 
     term: int
 
 
 class Removed(NamedTuple):
-    """Voter -> a candidate that is no member: the committed configuration does not list you. Lost: it asks again."""
+    """Voter -> candidate: you are not in the committed configuration. If lost, the candidate campaigns again."""
 
     config_index: int  # of the entry with that configuration
-    config_term: int  # of that entry too, for a removed node takes part in no current term
+    config_term: int  # the term of that entry; a removed node does not track the current term
 
 
 class WhoAreYou(NamedTuple):
-    """Leader's transport -> the node at `address`, which is to be added: who are you? Answer: IAm. Lost: repeated."""
+    """Leader's transport -> a node that is being added: identify yourself. Response: IAm. Retried if lost."""
 
     address: str
 
@@ -140,12 +147,14 @@ class IAm(NamedTuple):
 
     address: str  # copied from the request
     waiting: bool  # the node has no data and waits to be added (config `join: true`)
-    client: str  # its address for clients, "" if it does not know it
+    client: str  # its client address, or "" if unknown
 
 
 class StallNotice(NamedTuple):
-    """consensus -> the consensus of each peer: these actors of the sender are stalled. Only for the peer's status; Raft
-    does not see it. Lost: repeated while the stall lasts."""
+    """consensus -> each peer's consensus: these actors of the sender are stalled.
+
+    It is used only for status reports, not by Raft, and is repeated while the stall lasts.
+    """
 
     actors: str  # separated by spaces
 
@@ -154,52 +163,59 @@ class StallNotice(NamedTuple):
 
 
 class Recover(NamedTuple):
-    """consensus -> log_writer, applier, snapshot_writer: asks for the receiver's state, whenever either of them has
-    started. For log_writer it is also a fence: it discards writes of older incarnations of consensus that are not
-    durable yet, with their replies. Otherwise a vote of a dead incarnation could be sent after its successor has loaded
-    the older term. Answer: Recovered, Applied, SnapshotSaved."""
+    """consensus -> log_writer, applier, snapshot_writer: report your state. Sent whenever either side starts.
+
+    It also fences log_writer, which discards the unsynced writes of earlier consensus incarnations and their replies.
+    Otherwise a dead incarnation's vote could be sent after its successor has loaded an older term.
+
+    Response: Recovered, Applied or SnapshotSaved, respectively.
+    """
 
 
 class Recovered(NamedTuple):
-    """log_writer -> consensus: what is durable. Earlier entries than those of `tail` are read when they are needed.
-    Batches are as in Append, but only the first `count` entries of each are valid."""
+    """log_writer -> consensus: the durable state. Entries before `tail` are read on demand.
+
+    Batches are as in Append, but only the first `count` entries of each are valid.
+    """
 
     term: int
     voted_for: str  # "" if there is none
     fresh: bool  # no hard state was ever written to this disk (wiped-disk-does-not-vote)
-    base: tuple[int, int]  # index and term of the last entry before the log, (0, 0) if it is whole
+    base: tuple[int, int]  # index and term of the last compacted entry, or (0, 0)
     last_index: int
     term_runs: tuple[tuple[int, int], ...]  # (first_index, term) of each run of entries of one term
-    configs: tuple[tuple[int, int, int, bytes, bool], ...]  # those with a CONFIG
+    configs: tuple[tuple[int, int, int, bytes, bool], ...]  # the batches that contain a CONFIG entry
     tail: tuple[tuple[int, int, int, bytes, bool], ...]  # the last batches of the log
     cluster_id: int
     store_id: int
 
 
 class Append(NamedTuple):
-    """consensus -> log_writer: make this durable, then send the replies. Transport gets them only after everything in
-    this and all earlier Appends is durable (durable-before-said).
+    """consensus -> log_writer: persist this write, then send the replies.
 
-    A batch is (first_index, count, term, encoded entries, whether a CONFIG is among them). If it begins at or below the
-    end of the log, it replaces the entries from there on. Answer: Appended. Lost: with log_writer; consensus sends
-    again what is not durable."""
+    The replies go to transport only when this and all earlier Appends are durable (durable-before-said). A batch is
+    (first_index, count, term, encoded entries, whether it has a CONFIG entry), and replaces any existing entries from
+    first_index on.
+
+    Response: Appended. If log_writer restarts, consensus resends whatever is not durable.
+    """
 
     sequence: int  # 1, 2, 3 ... within one incarnation of consensus
     hard_state: tuple[Any, ...]  # () or (term, voted_for)
     batches: tuple[tuple[int, int, int, bytes, bool], ...]
     replies: tuple[tuple[str, int, bytes], ...]  # as in Outbound
     reset: tuple[int, ...]  # () or (index, term): before the batches are written, empty the log to continue after index
-    level: int = 1  # the feature level at their end
+    level: int = LEVEL_1  # the feature level after this write
 
 
 class Appended(NamedTuple):
-    """log_writer -> consensus: all Appends up to this one are durable. Lost: only if either actor is restarted."""
+    """log_writer -> consensus: all Appends up to `sequence` are durable."""
 
     sequence: int
 
 
 class ReadLog(NamedTuple):
-    """consensus -> log_writer: read about `max_bytes` of entries. Answer: LogRead. Lost: repeated after the restart."""
+    """consensus -> log_writer: read about `max_bytes` of entries. Response: LogRead. Retried after a restart."""
 
     reader: str  # the peer that lags behind, or "" for the applier
     first_index: int
@@ -216,28 +232,32 @@ class LogRead(NamedTuple):
 
 class CompactLog(NamedTuple):
     """consensus -> log_writer: a durable snapshot covers the entries up to `through`, so segments without later entries
-    may be removed. Lost: the next CompactLog covers more."""
+    may be removed. If lost, the next CompactLog supersedes it."""
 
     through: int
 
 
 class SaveClusterId(NamedTuple):
-    """consensus -> log_writer: the cluster's id is committed; store it with the data. Lost: repeated at a start."""
+    """consensus -> log_writer: persist the cluster id, which is now committed. Resent after a restart."""
 
     cluster_id: int
 
 
 class DiskFull(NamedTuple):
-    """log_writer -> consensus: the disk has become full, or has space again. While it is full this node acknowledges
-    nothing: log_writer keeps what it could not write and tries again, and consensus gives up leadership
-    (no-leader-without-disk)."""
+    """log_writer -> consensus: the disk has become full, or has space again.
+
+    While it is full, the node acknowledges no entries: log_writer retries its pending writes, and consensus gives up
+    leadership (no-leader-without-disk).
+    """
 
     full: bool
 
 
 class Apply(NamedTuple):
-    """consensus -> applier: apply these entries, which are committed and durable on this node. Answer: Applied. Lost:
-    with the applier; consensus continues from what the applier's next incarnation reports."""
+    """consensus -> applier: apply these entries, which are committed and durable on this node.
+
+    Response: Applied. If the applier restarts, consensus resumes from the index that it reports.
+    """
 
     first_index: int
     entries: bytes  # encoded, without gaps
@@ -245,20 +265,25 @@ class Apply(NamedTuple):
 
 
 class Expect(NamedTuple):
-    """consensus -> applier: work out what this entry does, which may be applied next. No answer. Lost: no harm."""
+    """consensus -> applier: precompute this entry, which will probably be applied next.
+
+    Overlapping this work with the log write gains 5 to 15% throughput. It is only a hint, and has no response.
+    """
 
     first_index: int
     entries: bytes  # one entry, encoded as in Apply
 
 
 class ReadAt(NamedTuple):
-    """consensus -> applier: answer these reads once `read_index` is applied (dissertation 6.4). Answer: Replies to
-    frontend. Lost: the frontend learns of the restart and answers UNKNOWN."""
+    """consensus -> applier: serve these reads once `read_index` is applied (dissertation 6.4).
+
+    Response: Replies, to the frontend. If lost, the frontend responds with UNKNOWN.
+    """
 
     read_index: int
     reads: tuple[tuple[int, bytes], ...]  # (token, query)
-    condition: bytes = b""  # sent before each answer; for ReadInTerm: what the client must verify (wire.pack_condition)
-    time_ms: int = 0  # the log's clock now, on a leader
+    condition: bytes = b""  # for ReadInTerm: prepended to each result for the client to verify (wire.pack_condition)
+    time_ms: int = 0  # the leader's current log time
 
 
 class Applied(NamedTuple):
@@ -268,14 +293,16 @@ class Applied(NamedTuple):
     time_ms: int  # the log's clock at that entry
     answers: int  # the number of Recover and RestoreSnapshot messages that this answers
     trimmable: int = 0  # entries up to this index are older than the last `snapshot.keep` commands before a snapshot
-    lease_ends_ms: int = 0  # the log time at which the leader shall append an entry, as a lease expires; 0: none does
+    lease_ends_ms: int = 0  # the log time of the next lease expiry, when the leader must append an entry; or 0
 
 
 class RestoreSnapshot(NamedTuple):
-    """consensus -> applier: replace the state by the leader's snapshot of `index`, which is on this disk now. Answer:
-    Applied. Lost: with the applier, whose next incarnation loads the newest snapshot anyway."""
+    """consensus -> applier: replace the state with the snapshot at `index`, received from the leader.
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    Response: Applied. If the applier restarts instead, it loads the newest snapshot anyway.
+    """
+
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
 
 
 # --- snapshots: snapshot_writer owns the files ------------------------------------------------------------------
@@ -283,13 +310,14 @@ class RestoreSnapshot(NamedTuple):
 
 
 class WriteSnapshot(NamedTuple):
-    """applier, consensus -> snapshot_writer: write one piece of the snapshot of (index, term). Pieces come in order;
-    offset 0 starts a new file, unless this snapshot has already been started. Answer: SnapshotWritten; to the last
-    piece SnapshotSaved, once the file is durable. Lost: with snapshot_writer; the applier takes another snapshot, and a
-    leader sends its own again."""
+    """applier, consensus -> snapshot_writer: write the next chunk of the snapshot at (index, term).
+
+    Offset 0 starts a new file, unless this snapshot is already in progress. Response: SnapshotWritten, or after the
+    last chunk SnapshotSaved, once the file is durable. If snapshot_writer restarts, the sender starts over.
+    """
 
     source: str  # the leader that sent the snapshot; "" if this node's applier takes it
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     term: int
     offset: int
     data: bytes
@@ -300,15 +328,18 @@ class SnapshotWritten(NamedTuple):
     """snapshot_writer -> applier, consensus: the snapshot is written up to `offset`. At 0 the sender starts again."""
 
     source: str
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     offset: int
 
 
 class SnapshotSaved(NamedTuple):
-    """snapshot_writer -> consensus, and the applier if it took it: the newest durable snapshot; `index` 0: none."""
+    """snapshot_writer -> consensus: the newest durable snapshot, or index 0 if there is none.
+
+    The applier also receives this for snapshots that it took.
+    """
 
     source: str  # as in WriteSnapshot; "" in the answer to Recover
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     term: int
     config: bytes  # the data of the CONFIG entry that is valid at index
     size: int
@@ -318,28 +349,30 @@ class SnapshotSaved(NamedTuple):
 
 class SnapshotFailed(NamedTuple):
     """snapshot_writer -> applier, consensus: the snapshot cannot be stored, because the disk is full or another version
-    of zraft wrote it. What was written of it is removed."""
+    of zraft wrote it. The partial file is removed."""
 
     source: str
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     reason: str
 
 
 class ReadSnapshot(NamedTuple):
-    """applier, consensus, frontend -> snapshot_writer: read about `max_bytes` of the snapshot of `index` (0: the
-    newest). Answer: SnapshotRead. Lost: asked again after the restart."""
+    """applier, consensus, frontend -> snapshot_writer: read about `max_bytes` of the snapshot at `index`.
+
+    Index 0 selects the newest snapshot. Response: SnapshotRead. Retried after a restart.
+    """
 
     reader: str  # copied to the answer
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     offset: int
     max_bytes: int
 
 
 class SnapshotRead(NamedTuple):
-    """snapshot_writer -> sender of ReadSnapshot: the bytes. `index` and `size` are 0 if there is no such snapshot."""
+    """snapshot_writer -> the reader: the requested chunk. `index` and `size` are 0 if the snapshot is gone."""
 
     reader: str
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     offset: int
     data: bytes
     size: int  # of the whole snapshot
@@ -347,8 +380,10 @@ class SnapshotRead(NamedTuple):
 
 
 class TakeSnapshot(NamedTuple):
-    """frontend -> applier: take a snapshot at or after this revision, and answer when it is durable. Answer: Replies
-    with a JSON body. Lost: the frontend answers UNKNOWN."""
+    """frontend -> applier: take a snapshot at or after `revision`.
+
+    Response: Replies with a JSON body, once it is durable. If lost, the frontend responds with UNKNOWN.
+    """
 
     token: int
     revision: int
@@ -358,78 +393,84 @@ class TakeSnapshot(NamedTuple):
 
 
 class Propose(NamedTuple):
-    """frontend -> consensus: replicate these commands. Answer: Replies, from consensus if it refuses the command,
-    otherwise from the applier. Lost: with consensus; the frontend answers UNKNOWN."""
+    """frontend -> consensus: replicate these commands.
+
+    Response: Replies, from the applier, or from consensus on rejection. If lost, the frontend responds with UNKNOWN.
+    """
 
     proposals: tuple[tuple[int, bytes], ...]  # (token, command)
-    level: int = 1  # the feature level that they need
+    level: int = LEVEL_1  # the feature level that they need
 
 
 class Read(NamedTuple):
-    """applier, frontend -> consensus: answer these reads linearizably. Answered and lost as Propose."""
+    """applier, frontend -> consensus: serve these linearizable reads. Responses and loss are as for Propose."""
 
     reads: tuple[tuple[int, bytes], ...]  # (token, query)
 
 
 class ReadInTerm(NamedTuple):
     """frontend -> consensus: the same as Read, but without a round of heartbeats. The client checks the leader's term
-    with another voter itself (`zraft.client.protocol.term_check`). Answered and lost as Propose."""
+    with another voter itself (`zraft.client.protocol.term_check`). Responses and loss are as for Propose."""
 
     reads: tuple[tuple[int, bytes], ...]
 
 
 class TermRequest(NamedTuple):
-    """frontend -> consensus: clients ask for this node's term. Answer: Replies. Lost: the frontend answers UNKNOWN."""
+    """frontend -> consensus: report this node's term to clients. Response: Replies; UNKNOWN if lost."""
 
     tokens: tuple[int, ...]
 
 
 class Watch(NamedTuple):
-    """frontend -> consensus -> applier: answer these watch requests when there are changes, or after a while. Only a
-    leader passes them on. Without watches: this node has stopped leading, and waiting clients are referred to `leader`.
-    Answered and lost as Propose."""
+    """frontend -> consensus -> applier: answer these watch requests on a change or a timeout.
+
+    Only a leader forwards them. An empty `watches` means that leadership was lost, and redirects waiting clients to
+    `leader`. Responses and loss are as for Propose.
+    """
 
     watches: tuple[tuple[int, bytes], ...]  # (token, query)
     leader: str = ""
 
 
 class ChangeMembers(NamedTuple):
-    """frontend -> consensus: change the cluster's members. Answer: Replies, once the first entry of the change is
-    committed. Lost: the frontend answers UNKNOWN."""
+    """frontend -> consensus: change the cluster's members. Response: Replies, once the first entry of the change is
+    committed. If lost, the frontend responds with UNKNOWN."""
 
     token: int
     change: bytes  # as the client sent it; raft.change decodes it
 
 
 class Endpoints(NamedTuple):
-    """consensus -> frontend: the members' addresses for clients, when they change and when the frontend has started."""
+    """consensus -> frontend: the members' client addresses. Sent when they change and when the frontend starts."""
 
     clients: tuple[str, ...]
     cluster_id: int  # 0: not committed yet
 
 
 class KnownKeys(NamedTuple):
-    """authenticator -> frontend: the clients of a node with keys, on each change and when the frontend has started."""
+    """authenticator -> frontend: the access list. Sent when it changes and when the frontend starts."""
 
-    clients: dict[str, tuple[str, int]]  # public key -> (name, keys.roles.Role)
+    clients: dict[str, tuple[str, int]]  # public key -> (name, auth.roles.Role)
 
 
 class TransferLeadership(NamedTuple):
-    """frontend -> consensus: hand leadership to `target`, or if it is "" to the most current peer. Answer: Replies."""
+    """frontend -> consensus: transfer leadership to `target`, or if empty to the best peer. Response: Replies."""
 
     token: int
     target: str
 
 
 class Replies(NamedTuple):
-    """consensus, applier, supervisor -> frontend: answers to waiting clients. The body of NOT_LEADER is the leader's
-    address for clients, "" if unknown. Lost: with the frontend; the clients ask again."""
+    """consensus, applier, supervisor -> frontend: responses for waiting clients. If lost, the clients retry.
+
+    The body of NOT_LEADER is the leader's client address, or empty if unknown.
+    """
 
     replies: tuple[tuple[int, int, bytes], ...]  # (token, ReplyStatus, body)
 
 
 class StatusRequest(NamedTuple):
-    """frontend -> every actor, supervisor: report your status. Answer: StatusReply. Lost: repeated after a restart."""
+    """frontend -> every actor, supervisor: report your status. Response: StatusReply. Retried after a restart."""
 
     token: int
 
@@ -442,15 +483,15 @@ class StatusReply(NamedTuple):
 
 
 class KillRequest(NamedTuple):
-    """frontend -> supervisor, if the config says `chaos: true`: kill this actor. Answer: Replies. Lost: it lives on."""
+    """frontend -> supervisor: kill this actor. Requires `chaos: true`. Response: Replies."""
 
     token: int
     actor: str
-    boundary: int  # after it has passed this many kill points (see ActorKilled); 0: now, between two messages
+    boundary: int  # the number of kill points to pass first (see ActorKilled); 0 kills it between messages
 
 
 class StallRequest(NamedTuple):
-    """frontend -> supervisor, if the config says `chaos: true`: block this actor's thread. Answer: Replies."""
+    """frontend -> supervisor: block this actor's thread. Requires `chaos: true`. Response: Replies."""
 
     token: int
     actor: str
@@ -458,8 +499,10 @@ class StallRequest(NamedTuple):
 
 
 class SetFaults(NamedTuple):
-    """frontend -> supervisor -> the faulty disks and links, if the config says `chaos: true`: replace the active
-    faults. Answer: Replies. Lost: with the frontend; the client asks again."""
+    """frontend -> supervisor: replace the injected disk and link faults. Requires `chaos: true`.
+
+    Response: Replies. If lost, the client retries.
+    """
 
     token: int
     faults: dict[str, Any]  # of "links", "disk" or both, see faults.state
@@ -470,13 +513,13 @@ FaultRequest = KillRequest | StallRequest | SetFaults
 
 
 class LinkedPeers(NamedTuple):
-    """transport -> supervisor, if the config says `chaos: true`: the peers that a link fault may name."""
+    """transport -> supervisor: the peers that a link fault may name. Sent only with `chaos: true`."""
 
     peers: tuple[str, ...]
 
 
 class Timestamps(NamedTuple):
-    """consensus, applier -> frontend, if the config says `profile: N`: see `bench.stages`. Lost: fewer samples."""
+    """consensus, applier -> frontend: timing samples for `profiling.stages`. Sent only with `profile: N`."""
 
     stamps: tuple[tuple[int, int, int], ...]  # (token, point, microseconds)
     log_writes_us: tuple[int, ...]
@@ -486,18 +529,22 @@ class Timestamps(NamedTuple):
 
 
 class Outbound(NamedTuple):
-    """consensus, log_writer -> transport: messages to send to other nodes: (peer, store id, encoded message). The store
-    id names the data directory for which a message is meant; 0 stands for that of the member. Lost: as packets."""
+    """consensus, log_writer -> transport: send these (peer, store id, encoded message) tuples.
+
+    Store id 0 addresses the peer's data directory in the active configuration. Raft treats a loss as packet loss.
+    """
 
     messages: tuple[tuple[str, int, bytes], ...]
 
 
 class Inbound(NamedTuple):
-    """transport -> consensus: frames received from other nodes: (peer, its store id, the store id that it expects of
-    this node or 0, its encoded messages). Lost: as network packets."""
+    """transport -> consensus: frames received from peers. Raft treats a loss as packet loss.
+
+    Each frame is (peer, its store id, the store id that it expects of this node or 0, encoded messages).
+    """
 
     frames: tuple[tuple[str, int, int, tuple[bytes, ...]], ...]
-    levels: tuple[tuple[str, int], ...] = ()  # (peer, feature level that it knows), if that is news. Until then it is 1
+    levels: tuple[tuple[str, int], ...] = ()  # newly announced (peer, feature level); LEVEL_1 until then
 
 
 VACANT = -1
@@ -505,7 +552,7 @@ VACANT = -1
 
 
 class Identity(NamedTuple):
-    """consensus -> transport: the ids that this node writes on its frames and expects on others', and its peers."""
+    """consensus -> transport: this node's peers, and the ids for outgoing frames and for checking incoming ones."""
 
     cluster_id: int  # 0 if not known yet
     store_id: int
@@ -515,7 +562,7 @@ class Identity(NamedTuple):
 
 
 class FindNode(NamedTuple):
-    """consensus -> transport: ask the node at this peer address who it is. Repeated until it answers: NodeFound."""
+    """consensus -> transport: identify the node at this peer address. Retried until NodeFound arrives."""
 
     address: str
 
@@ -529,7 +576,7 @@ class NodeFound(NamedTuple):
     cluster_id: int
     waiting: bool
     client: str
-    level: int = 1
+    level: int = LEVEL_1
 
 
 class Arm(NamedTuple):
@@ -539,7 +586,7 @@ class Arm(NamedTuple):
 
 
 class Tick(NamedTuple):
-    """election_timer -> consensus: the monotonic time. Peers' messages go first, and only the last Tick counts."""
+    """election_timer -> consensus: the monotonic time. Only a batch's last Tick is handled, after peer messages."""
 
     now_ms: int
 
@@ -548,11 +595,11 @@ class Tick(NamedTuple):
 
 
 class StartActor(NamedTuple):
-    """supervisor -> host: start this incarnation of an actor. Answer: ActorStarted or ActorDied."""
+    """supervisor -> host: start this incarnation of an actor. Response: ActorStarted or ActorDied."""
 
     actor: str
     incarnation: int
-    neighbours: dict[str, int]  # the present incarnations of the other actors
+    neighbours: dict[str, int]  # the current incarnations of the other actors
 
 
 class ActorStarted(NamedTuple):
@@ -573,7 +620,7 @@ class ActorDied(NamedTuple):
 
 
 class ActorRestarted(NamedTuple):
-    """supervisor -> every other actor: messages to older incarnations of this actor that were not answered are lost."""
+    """supervisor -> every other actor: this actor has restarted, so unanswered messages to it are lost."""
 
     actor: str
     incarnation: int
@@ -593,7 +640,7 @@ class StallHost(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """supervisor -> host: show that the event loop runs. Answer: ProbeReply. At most one is unanswered."""
+    """supervisor -> host: a liveness check of the event loop, one at a time. Response: ProbeReply."""
 
 
 class ProbeReply(NamedTuple):
@@ -608,21 +655,25 @@ class HostBusy(NamedTuple):
 
 
 class Stalled(NamedTuple):
-    """supervisor -> consensus, frontend, monitor: these actors make no progress. Repeated at each check while there are
-    any, then sent once without any."""
+    """supervisor -> consensus, frontend, monitor: these actors are making no progress.
+
+    It is repeated at every check during a stall, then sent once with an empty tuple.
+    """
 
     actors: tuple[str, ...]
 
 
 class Credit(NamedTuple):
-    """every actor's mailbox -> a sender's mailbox: messages of this total cost have been read (`bus.mailbox`). No actor
-    sees it, so a restart does not lose it."""
+    """Receiving mailbox -> sending mailbox: flow control credit for consumed messages (`bus.mailbox`).
+
+    Mailboxes handle it themselves, so an actor restart does not lose it.
+    """
 
     amount: int
 
 
 class StopHost(NamedTuple):
-    """supervisor -> host: stop the actors, which release what they hold, and end the thread."""
+    """supervisor -> host: stop all actors, release their resources and exit the thread."""
 
 
 class HostStopped(NamedTuple):
@@ -632,7 +683,7 @@ class HostStopped(NamedTuple):
 
 
 class HostDied(NamedTuple):
-    """a host's thread, as its last act -> supervisor: a bug has ended it. The supervisor starts a new thread."""
+    """host -> supervisor: the thread is exiting on an unexpected exception. The supervisor starts a new one."""
 
     host: str
     reason: str
@@ -645,11 +696,11 @@ class StopRequest(NamedTuple):
 
 
 class HandOver(NamedTuple):
-    """supervisor -> consensus: the node is about to stop, so transfer leadership. Answer: HandedOver."""
+    """supervisor -> consensus: the node is about to stop, so transfer leadership. Response: HandedOver."""
 
 
 class HandedOver(NamedTuple):
-    """consensus -> supervisor: this node does not lead (any more). Lost: the supervisor stops the node after 1 s."""
+    """consensus -> supervisor: this node is not the leader, so it can stop. If lost, it stops after 1 s anyway."""
 
 
 PEER_MESSAGES = (
@@ -657,9 +708,9 @@ PEER_MESSAGES = (
     InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice,
 )  # fmt: skip
 
-# Each answers one request. It counts only if it comes from a member, and goes to the data directory that asked.
+# Replies count only if they come from a member.
 PEER_REPLIES = (VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
-# These go to the data directory that asked, even if the member of that name has another one.
+# These are addressed to the requester's store id, even if the configuration lists a different one.
 TO_WHO_ASKED = (*PEER_REPLIES, Removed)
 
 BUS_MESSAGES = (

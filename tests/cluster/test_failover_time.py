@@ -93,6 +93,6 @@ def test_full_load_causes_no_election(cluster):
         fill(cluster.endpoints, LOG_ENTRIES)
     cluster.wait_converged()
     after = cluster.leader().status()
-    attempts = sum(node.log().count("asks for pre-votes") for node in cluster.nodes.values())
+    attempts = sum(node.log().count("requesting pre-votes") for node in cluster.nodes.values())
     print(f"\n{LOAD_SECONDS:g} s of load: {after['last_index']:,} log entries; {attempts} pre-votes asked for in all")
     assert (after["term"], after["leader"]) == (before["term"], before["leader"])

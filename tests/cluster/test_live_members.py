@@ -336,7 +336,7 @@ def test_members_commands_show_progress_and_can_be_interrupted(cluster, n4):
     assert any(row.startswith("n4\tlearner") for row in listed.stdout.splitlines()), listed.stdout
     voters = listed.stderr.partition("a membership change is in progress; target voters: ")[2].strip()
     assert sorted(voters.split(", ")) == ["n1", "n2", "n3", "n4"], listed.stderr
-    assert "another change is under way" in cluster.run("zraft-cli", "members", "remove", "n3", status=1).stderr
+    assert "another change is in progress" in cluster.run("zraft-cli", "members", "remove", "n3", status=1).stderr
     assert cluster.run("zraft-cli", "members", "remove", "n4").stdout == "n4 is no member any more\n"
 
     wipe(cluster, n4)

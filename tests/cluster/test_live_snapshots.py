@@ -73,7 +73,7 @@ def test_log_compaction_bounds_disk_usage(make_cluster):
 def gets_a_snapshot(cluster, node):
     """Return whether a node has started to receive or install a leader's snapshot."""
     report = cluster.statuses([node]).get(node.name, {})
-    return "received" in report.get("snapshots_unfinished", {}) or "adopts a snapshot" in node.log()
+    return "received" in report.get("snapshots_unfinished", {}) or "installing a snapshot" in node.log()
 
 
 def catch_up(cluster, writes):
@@ -111,7 +111,7 @@ def catch_up(cluster, writes):
         took_seconds = time.monotonic() - started
         load.wait_for(100)
         # In the short run the snapshot has only two pieces, so its arrival is checked in the log.
-        assert "adopts a snapshot" in away.log() and "loaded the snapshot" in away.log()
+        assert "installing a snapshot" in away.log() and "loaded the snapshot" in away.log()
         assert leader.status()["role"] == "leader" and leader.status()["term"] == term
     assert load.unknown == 0 and load.longest_call_seconds < 2.0, load.summary()
     load.check(cluster)

@@ -135,7 +135,7 @@ def test_a_stopping_leader_transfers_leadership(cluster):
     with RecordedLoad(cluster.endpoints) as load:
         leader = cluster.leader()
         assert leader.stop() == 0
-        assert "hands leadership to" in leader.log()
+        assert "transferring leadership to" in leader.log()
         load.wait_for(100)
         leader.start()
         load.wait_for(100)

@@ -50,7 +50,7 @@ class SlowCluster:
         return client
 
     def elections(self) -> int:
-        return sum(node.log().count("becomes leader") for node in self.nodes.values())
+        return sum(node.log().count("became leader") for node in self.nodes.values())
 
 
 @pytest.fixture

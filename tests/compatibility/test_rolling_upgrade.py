@@ -193,7 +193,7 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         n3.start()
         with cluster.client() as client:
             client.set("k", "3")
-            eventually("n1 says why", lambda: "n3 runs an older version, which does not know" in n1.log())
+            eventually("n1 says why", lambda: "n3 runs an older version without feature level" in n1.log())
             assert {member["id"]: member["feature_level"] for member in client.members()} == {"n1": 3, "n2": 3, "n3": 1}
             replace(cluster, n3, PRESENT_CODE)
             assert client.revision() == revision + 1

@@ -67,7 +67,7 @@ class Scene(Cluster):
 
     def carry_out(self, node: Node, output: Output) -> None:
         for note in output.notes:
-            if not note.startswith("members from entry 1 on"):  # these are the nodes named by the script
+            if not note.startswith("members as of entry 1:"):  # these are the nodes named by the script
                 self.say(f"{node.id}: {note}")
         self.say_commit(node)
         for read_index, _, contexts in output.reads_ready:

@@ -1,1 +1,1 @@
-"""A gateway that speaks etcd's API, version 3, in front of a zraft cluster. docs/ETCD.md says what it offers."""
+"""A gateway that serves the etcd v3 API from a zraft cluster. docs/ETCD.md lists what it supports."""

@@ -1,4 +1,4 @@
-"""etcd's methods, each from request to answer, whatever the connection speaks."""
+"""Handlers for the etcd API, shared by the gRPC and HTTP servers."""
 
 from __future__ import annotations
 
@@ -29,18 +29,21 @@ from zraft.etcd.transactions import (
 from zraft.etcd.watches import WatchStream
 
 VERSION = "3.5.0"
-"""The version of etcd whose API this is. Clients take it apart, and choose by it what they send."""
+"""The etcd version that the gateway reports. Clients parse it to choose which requests to send."""
 
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
 MANY_KEYS = 1000
-"""To make an answer with more than these takes milliseconds."""
+"""A response with more keys takes milliseconds to build, so it is built in a thread."""
 
 LEAST_TTL_S, MOST_TTL_S = 2, 9_000_000_000
 
 
 class Method(NamedTuple):
-    """A method of etcd's API. `answer`: makes the answer to a request; or, where both are streams, the answers to the
-    requests, and whether they may only go on while the cluster has a leader."""
+    """An etcd API method and its handler, `answer`.
+
+    A unary handler takes a request and returns a response. A streaming handler takes the requests and a flag for
+    whether the stream requires a leader, and yields responses.
+    """
 
     request: type[Message]
     response: type[Message]
@@ -49,7 +52,7 @@ class Method(NamedTuple):
 
 
 def _guarded(answer: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Awaitable[Any]]:
-    """The same, but it raises `EtcdError` alone, also for requests that are too large for gRPC."""
+    """Wrap a handler to enforce gRPC's request size limit and to translate zraft errors to `EtcdError`."""
 
     async def checked(request: Message) -> Any:
         size = request.ByteSize()
@@ -58,20 +61,20 @@ def _guarded(answer: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Awaitab
             raise errors.EtcdError(errors.Code.RESOURCE_EXHAUSTED, text)
         try:
             return await answer(request)
-        except ZraftError as error:  # zraft's parts of a transaction refuse keys and values that are too large
+        except ZraftError as error:  # transaction builders reject oversized keys and values
             raise translated(error) from error
 
     return checked
 
 
 class Api:
-    """The methods by the names that gRPC has for them: `/etcdserverpb.KV/Range`."""
+    """The etcd API. `methods` is keyed by gRPC path, such as `/etcdserverpb.KV/Range`."""
 
     def __init__(self, store: Store, members: Members) -> None:
         self._store = store
         self._client, self._ask, self._header = store.client, store.ask, store.header
         self._members = members
-        answers: dict[str, Callable[..., Any]] = {
+        handlers: dict[str, Callable[..., Any]] = {
             "Range": self.range,
             "Put": self.put,
             "DeleteRange": self.delete_range,
@@ -92,7 +95,7 @@ class Api:
                 getattr(pb, method.input_type.name),
                 getattr(pb, method.output_type.name),
                 method.client_streaming,
-                answers[method.name] if method.client_streaming else _guarded(answers[method.name]),
+                handlers[method.name] if method.client_streaming else _guarded(handlers[method.name]),
             )
             for service in pb.DESCRIPTOR.services_by_name.values()
             for method in service.methods
@@ -136,13 +139,13 @@ class Api:
         return response
 
     async def compact(self, request: pb.CompactionRequest) -> pb.CompactionResponse:
-        """Forget what was before a revision."""
+        """Compact the history before a revision."""
         if request.revision <= 0:
             raise errors.Compacted()
         return pb.CompactionResponse(header=self._header(await self._ask(self._client.forget, request.revision)))
 
     def watch(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
-        return WatchStream(self._store, needs_leader).answers(requests)
+        return WatchStream(self._store, needs_leader).handlers(requests)
 
     # ---- leases --------------------------------------------------------------------------------------------------
 
@@ -161,7 +164,7 @@ class Api:
     async def _renew(self, request: pb.LeaseKeepAliveRequest) -> pb.LeaseKeepAliveResponse:
         try:
             lease = await self._ask(self._client.renew_lease, request.ID)
-        except errors.LeaseNotFound:  # one that has ended has no time
+        except errors.LeaseNotFound:  # etcd reports an expired lease as TTL 0
             return pb.LeaseKeepAliveResponse(header=self._header(), ID=request.ID)
         return pb.LeaseKeepAliveResponse(header=self._header(lease.revision), ID=request.ID, TTL=int(lease.ttl))
 
@@ -192,7 +195,7 @@ class Api:
         return pb.MemberListResponse(header=header, members=members)
 
     async def alarm(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
-        """List the alarms: there are none."""
+        """Return an empty list, because zraft has no alarms."""
         return pb.AlarmResponse(header=self._header(await self._ask(self._client.revision)))
 
     async def status(self, request: pb.StatusRequest) -> pb.StatusResponse:
@@ -203,7 +206,7 @@ class Api:
         return response
 
     async def illness(self) -> str:
-        """Why the cluster does not answer reads; "": it does."""
+        """Return the error of a test read, or "" if the cluster is healthy."""
         try:
             await self._ask(self._client.revision)
         except errors.EtcdError as error:

@@ -1,4 +1,4 @@
-"""How requests do not wait for one another, although all are answered in one event loop."""
+"""Helpers that keep requests from blocking each other in the gateway's single event loop."""
 
 from __future__ import annotations
 
@@ -7,38 +7,38 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
 MOST_AT_ONCE = 1024
-"""Requests of a stream that are worked on at a time."""
+"""The number of requests that one stream may have in progress."""
 
 P = ParamSpec("P")
 Request = TypeVar("Request")
-Answer = TypeVar("Answer")
+Response = TypeVar("Answer")
 
 
-async def compute(is_long: bool, function: Callable[P, Answer], *args: P.args, **kwargs: P.kwargs) -> Answer:
-    """Call a function; in a thread if it takes long, so that leases are renewed meanwhile."""
+async def compute(is_long: bool, function: Callable[P, Response], *args: P.args, **kwargs: P.kwargs) -> Response:
+    """Call `function`, in a thread if `is_long`, so that it does not delay lease renewals."""
     return await asyncio.to_thread(function, *args, **kwargs) if is_long else function(*args, **kwargs)
 
 
 async def answer_each(
-    requests: AsyncIterator[Request], answer: Callable[[Request], Coroutine[Any, Any, Answer]]
-) -> AsyncIterator[Answer]:
-    """The answers in the order of the requests, each begun before those before it are answered."""
-    begun: asyncio.Queue[asyncio.Task[Any]] = asyncio.Queue()
-    room = asyncio.Semaphore(MOST_AT_ONCE)
+    requests: AsyncIterator[Request], answer: Callable[[Request], Coroutine[Any, Any, Response]]
+) -> AsyncIterator[Response]:
+    """Handle requests concurrently, and yield the responses in request order."""
+    pending: asyncio.Queue[asyncio.Task[Any]] = asyncio.Queue()
+    slots = asyncio.Semaphore(MOST_AT_ONCE)
 
     async def begin() -> None:
         async for request in requests:
-            await room.acquire()
-            begun.put_nowait(asyncio.create_task(answer(request)))
+            await slots.acquire()
+            pending.put_nowait(asyncio.create_task(answer(request)))
 
     reading = asyncio.create_task(begin())
-    reading.add_done_callback(begun.put_nowait)  # the last one
+    reading.add_done_callback(pending.put_nowait)  # marks the end of the queue
     try:
-        while (task := await begun.get()) is not reading:
+        while (task := await pending.get()) is not reading:
             yield await task
-            room.release()
+            slots.release()
         await reading  # raises the error with which the requests ended, if any
     finally:
         reading.cancel()
-        while not begun.empty():
-            begun.get_nowait().cancel()
+        while not pending.empty():
+            pending.get_nowait().cancel()

@@ -1,4 +1,4 @@
-"""JSON as etcd's gateway reads and writes it: protobuf's mapping, with the names of the fields as they are."""
+"""The JSON format of etcd's HTTP gateway: the protobuf JSON mapping with the original field names."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
 SomeMessage = TypeVar("SomeMessage", bound=Message)
 
 
-def read_all(text: str, form: type[SomeMessage]) -> Iterator[SomeMessage]:
-    """The messages in a body, one after the other; one without content if there is none. Raises `EtcdError`."""
+def read_all(text: str, schema: type[SomeMessage]) -> Iterator[SomeMessage]:
+    """Parse the consecutive messages in a body; an empty body yields one empty message. Raises `EtcdError`."""
     position = _skip_space(text, 0)
     while True:
         fields: Any = {}
@@ -29,13 +29,13 @@ def read_all(text: str, form: type[SomeMessage]) -> Iterator[SomeMessage]:
                 raise invalid(f"invalid JSON: {error}") from None
         if not isinstance(fields, dict):
             raise invalid(f"expected a JSON object, not {json.dumps(fields)[:60]}")
-        message = form()
-        for text_of_bytes in _bytes_in(fields, message.DESCRIPTOR):
-            if not _BASE64.fullmatch(text_of_bytes):  # protobuf passes over what does not belong there
-                raise invalid(f"keys and values must be base64, not {text_of_bytes[:60]!r}")
+        message = schema()
+        for encoded in _bytes_in(fields, message.DESCRIPTOR):
+            if not _BASE64.fullmatch(encoded):  # protobuf would silently skip invalid characters
+                raise invalid(f"keys and values must be base64, not {encoded[:60]!r}")
         try:
             ParseDict(fields, message, ignore_unknown_fields=True)
-        except Exception as error:  # protobuf lets through some errors of what it calls
+        except Exception as error:  # ParseDict does not wrap all underlying exceptions
             raise invalid(" ".join(str(error).split())) from None
         yield message
         position = _skip_space(text, position)
@@ -43,10 +43,10 @@ def read_all(text: str, form: type[SomeMessage]) -> Iterator[SomeMessage]:
             return
 
 
-def _bytes_in(fields: dict[str, Any], form: Any) -> Iterator[str]:
-    """All strings that stand for bytes. form: the descriptor of the message."""
+def _bytes_in(fields: dict[str, Any], schema: Any) -> Iterator[str]:
+    """Yield the values of all bytes fields, recursively. `schema` is the message descriptor."""
     for name, value in fields.items():
-        field = form.fields_by_name.get(name) or form.fields_by_camelcase_name.get(name)
+        field = schema.fields_by_name.get(name) or schema.fields_by_camelcase_name.get(name)
         for part in value if isinstance(value, list) else [value]:
             if field is None:
                 continue
@@ -62,18 +62,18 @@ def _skip_space(text: str, position: int) -> int:
     return position
 
 
-def _without_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) < len(pairs):
         raise ValueError("a field occurs twice")
     return fields
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_without_doubles)
+_DECODER = json.JSONDecoder(object_pairs_hook=_reject_duplicates)
 
 
 def write(message: Message) -> dict[str, Any]:
-    """The fields of a message; those that are zero are left out."""
+    """Convert a message to a dictionary, omitting fields with default values."""
     fields: dict[str, Any] = MessageToDict(message, preserving_proto_field_name=True)
     return fields
 
@@ -82,7 +82,7 @@ _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
 def dump(fields: dict[str, Any]) -> bytes:
-    """As bytes, on one line. Of a list each element by itself, for no other thread runs while `json` encodes one."""
+    """Encode as one line of JSON. List elements are encoded separately, because the encoder holds the GIL."""
     texts = [
         f'"{name}":[{",".join(map(_encode, value))}]' if isinstance(value, list) else f'"{name}":{_encode(value)}'
         for name, value in fields.items()
@@ -91,12 +91,12 @@ def dump(fields: dict[str, Any]) -> bytes:
 
 
 def error_fields(error: EtcdError) -> dict[str, Any]:
-    """An error as the whole of an answer."""
+    """Return the body of an error response."""
     return {"error": error.message, "code": int(error.code), "message": error.message}
 
 
 def stream_error_fields(error: EtcdError, reason: str) -> dict[str, Any]:
-    """An error that ends a stream, with the fields that older and newer clients look at. reason: HTTP's name of it."""
+    """Return a stream's final error, with fields for both old and new clients. `reason` is the HTTP phrase."""
     code, status = int(error.code), HTTP_STATUS[error.code]
     fields = {"code": code, "grpc_code": code, "http_code": status, "http_status": reason, "message": error.message}
     return {"error": fields}

@@ -1,4 +1,4 @@
-"""What is answered instead of a result. Clients of etcd recognize errors by these texts, some also by the code."""
+"""Error responses. etcd clients match on these messages and codes, so they must stay identical to etcd's."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from zraft.errors import ZraftError
 
 
 class Code(IntEnum):
-    """The codes of gRPC that occur here."""
+    """The gRPC status codes that the gateway uses."""
 
     INVALID_ARGUMENT = 3
     NOT_FOUND = 5
@@ -33,7 +33,7 @@ HTTP_STATUS = {
 
 
 class EtcdError(ZraftError):
-    """An answer that is an error."""
+    """An error response, with a gRPC status code."""
 
     def __init__(self, code: Code, message: str) -> None:
         super().__init__(message)
@@ -42,7 +42,7 @@ class EtcdError(ZraftError):
 
 
 def invalid(message: str) -> EtcdError:
-    """A request that can never be fulfilled."""
+    """Return an INVALID_ARGUMENT error."""
     return EtcdError(Code.INVALID_ARGUMENT, message)
 
 
@@ -51,7 +51,7 @@ def no_key() -> EtcdError:
 
 
 def key_not_found() -> EtcdError:
-    """A put that keeps the value or lease of an absent key; also an operation that is none."""
+    """Return the error for `ignore_value` or `ignore_lease` on a missing key, and for an empty operation."""
     return invalid("etcdserver: key not found")
 
 
@@ -64,7 +64,7 @@ def duplicate_key() -> EtcdError:
 
 
 def too_large() -> EtcdError:
-    """A request with more than zraft writes at once."""
+    """Return the error for a request that exceeds zraft's size limits."""
     return invalid("etcdserver: request is too large")
 
 
@@ -84,7 +84,7 @@ def lease_exists() -> EtcdError:
 
 
 class Compacted(EtcdError):
-    """A revision that cannot be read any more. `oldest`: the first that can."""
+    """The requested revision is compacted. `oldest` is the oldest readable revision."""
 
     def __init__(self, oldest: int = 0) -> None:
         super().__init__(Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
@@ -96,7 +96,7 @@ def future_revision() -> EtcdError:
 
 
 def outpaced() -> EtcdError:
-    """The nodes forgot each revision at which a range was read before all of it was."""
+    """Return the error for a range read whose revision was compacted during every attempt."""
     return EtcdError(
         Code.RESOURCE_EXHAUSTED,
         "zraft-etcd: this range is too large to read before its revision is compacted: read it in "
@@ -105,10 +105,10 @@ def outpaced() -> EtcdError:
 
 
 def no_leader() -> EtcdError:
-    """The cluster does not answer at all."""
+    """Return the error for an unreachable cluster."""
     return EtcdError(Code.UNAVAILABLE, "etcdserver: no leader")
 
 
 def no_answer() -> EtcdError:
-    """The cluster did not answer in time. A write may have been made."""
+    """Return the error for a timeout. A write may still have been applied."""
     return EtcdError(Code.UNAVAILABLE, "etcdserver: request timed out")

@@ -1,4 +1,4 @@
-"""One address for HTTP/1.1 and gRPC: the first bytes of a connection tell which it is."""
+"""Serves HTTP/1.1 and gRPC on one port, detecting the protocol from a connection's first bytes."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Callable
 from typing import cast
 
 HTTP2 = b"PRI * HTTP/2"
-"""What a connection of gRPC begins with."""
+"""The start of the HTTP/2 connection preface, which gRPC clients send."""
 
 Factory = Callable[[], asyncio.BaseProtocol]
 
 
 class Front(asyncio.Protocol):
-    """Takes a connection, and hands it over as soon as it is clear to whom."""
+    """Buffers a new connection until its protocol is known, then passes it to the matching server."""
 
     def __init__(self, http1: Factory, http2: Factory) -> None:
         self._http1 = http1
@@ -22,11 +22,9 @@ class Front(asyncio.Protocol):
         self._received = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Called by asyncio."""
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Called by asyncio."""
         self._received += data
         if len(self._received) < len(HTTP2) and HTTP2.startswith(self._received):
             return

@@ -1,8 +1,8 @@
-"""Puts the gateway together, and runs it.
+"""Gateway startup and shutdown.
 
-aiohttp answers HTTP and grpclib gRPC, both in the event loop of zraft's client, so that the process that takes a
-connection also serves it. grpcio would need a port of its own behind the gateway, and a put took as much processor time
-with it, or more. protobuf makes the messages of gRPC and the JSON of HTTP, so each method exists once (`api.py`).
+aiohttp serves HTTP and grpclib serves gRPC, both in the zraft client's event loop. grpcio would need a separate
+internal port, and uses at least as much CPU per put. Both servers use protobuf messages, so each method is implemented
+once, in `api.py`.
 """
 
 from __future__ import annotations
@@ -26,18 +26,24 @@ from zraft.etcd.store import Store
 from zraft.etcd.web import Web
 
 SHUTDOWN_S = 1.0
-"""How long requests that are under way have at the end."""
+"""The grace period for requests in progress at shutdown."""
 
-SAID_EVERY_S = 60.0
+LOG_INTERVAL_S = 60.0
 
 log = logging.getLogger(__name__)
 
 
 class Gateway:
-    """An async context manager: it serves while it is entered.
+    """An async context manager that serves the etcd API.
 
-    port: 0: any that is free; then `port` says which. gateways: see `Members`. origins: see `Web`. node: see
-    `Store`."""
+    Args:
+        client: The client for the zraft cluster.
+        host: The address to listen on.
+        port: The port to listen on. 0 picks a free port and stores it in `port`.
+        gateways: Gateway URLs by node id, for the member list.
+        origins: The allowed CORS origins, or "*" for all.
+        node: The node id to report in response headers. Defaults to the first node that responds.
+    """
 
     def __init__(
         self,
@@ -79,17 +85,17 @@ class Gateway:
 
 
 class LoopErrors:
-    """Logs the errors of an event loop, which reports a hundred times a second that it can accept nobody."""
+    """An event loop exception handler that rate-limits "too many open files", which asyncio logs in floods."""
 
     def __init__(self) -> None:
-        self._say_at = 0.0
+        self._next_log_at = 0.0
 
     def __call__(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         if not isinstance(error, OSError) or error.errno not in (errno.EMFILE, errno.ENFILE):
             loop.default_exception_handler(context)
-        elif loop.time() >= self._say_at:
-            self._say_at = loop.time() + SAID_EVERY_S
+        elif loop.time() >= self._next_log_at:
+            self._next_log_at = loop.time() + LOG_INTERVAL_S
             log.warning("too many open files: new clients wait until others disconnect; raise the limit (ulimit -n)")
 
 

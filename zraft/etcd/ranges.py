@@ -1,4 +1,4 @@
-"""Reads of keys: from etcd's requests to zraft's, and back."""
+"""Translation of range requests and responses between etcd and zraft."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from zraft.etcd.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader
 from zraft.txn import Attribute, Comparison, Keys, entry
 
 FEW_KEYS, FEW_BYTES = 1000, 512 * 1024
-"""What is not larger comes in one page, and so shows the keys at one moment. So does a single key of any size."""
+"""A result within these limits fits in one page, so it is read atomically. So is a single key of any size."""
 
 LARGE_RANGE_S = 60.0
-MOST_ATTEMPTS = 3
+MAX_ATTEMPTS = 3
 
 _ORDERS: dict[int, Attribute[Any]] = {
     RangeRequest.VERSION: entry.version,
@@ -26,15 +26,14 @@ _ORDERS: dict[int, Attribute[Any]] = {
 
 
 def keys_of(key: bytes, range_end: bytes) -> Keys:
-    """The keys that a request is about: one, those up to before `range_end`, or with a zero byte there all from `key`
-    on."""
+    """Convert an etcd key range. An empty `range_end` selects one key, and a zero byte means no upper bound."""
     if not range_end:
         return Keys(key, key + b"\0")
     return Keys(key, None if range_end == b"\0" else range_end)
 
 
 class Reading(NamedTuple):
-    """What is read: which keys, how many (None: all), and the other arguments for zraft's `range`."""
+    """The arguments for zraft's `range`. A `limit` of None reads all keys."""
 
     keys: Keys
     limit: int | None
@@ -42,9 +41,10 @@ class Reading(NamedTuple):
 
 
 def reading_of(request: RangeRequest) -> Reading:
-    """What a request wants to read. Raises `EtcdError`.
+    """Convert a range request to arguments for zraft's `range`. Raises `EtcdError`.
 
-    zraft does not sort by value: then all is read, and `range_response` sorts."""
+    zraft cannot sort by value, so in that case the whole range is read and `range_response` sorts it.
+    """
     if not request.key:
         raise no_key()
     keys = keys_of(request.key, request.range_end)
@@ -72,13 +72,15 @@ def _conditions(request: RangeRequest) -> Iterable[Comparison]:
 
 
 async def read(client: AsyncClient, reading: Reading, revision: int) -> Entries:
-    """Read keys as they were at one revision; 0: the present one.
+    """Read a range atomically at `revision`, or at the current revision if that is 0.
 
-    `AsyncClient.range` promises that for all pages only if it is told the revision, which the first page says. If the
-    nodes forget it meanwhile, all is read again; after some attempts, raises `EtcdError`."""
+    `AsyncClient.range` is consistent across pages only with an explicit revision, so a large range is read again at the
+    revision of its first page. If that revision is compacted meanwhile, the read restarts. Raises `EtcdError` after
+    `MAX_ATTEMPTS` attempts.
+    """
     keys, limit, options = reading
     few = FEW_KEYS if limit is None else min(limit, FEW_KEYS)
-    for _ in range(MOST_ATTEMPTS):
+    for _ in range(MAX_ATTEMPTS):
         found = await client.range(keys, limit=few, **options, revision=revision)
         is_all = few == limit or not found.more
         if is_all and (len(found) < 2 or sum(len(key) + len(value) for key, value in found) <= FEW_BYTES):
@@ -96,7 +98,7 @@ async def read(client: AsyncClient, reading: Reading, revision: int) -> Entries:
 
 
 def range_response(request: RangeRequest, found: Entries, header: ResponseHeader) -> RangeResponse:
-    """The answer to a read."""
+    """Build a range response, sorting by value if requested."""
     entries: list[KeyValue] = list(found)
     more = found.more and not request.count_only
     if request.sort_target == RangeRequest.VALUE and not request.count_only:
@@ -109,7 +111,7 @@ def range_response(request: RangeRequest, found: Entries, header: ResponseHeader
 
 
 def key_value(found: KeyValue, with_value: bool = True) -> EtcdKeyValue:
-    """An entry as etcd's clients know it."""
+    """Convert an entry to etcd's KeyValue message."""
     return EtcdKeyValue(
         key=found.key,
         value=found.value if with_value else b"",

@@ -17,7 +17,7 @@ from h2.settings import SettingCodes
 from zraft.etcd.api import Api, Method
 from zraft.etcd.errors import EtcdError
 
-NOT_OFFERED = {
+UNSUPPORTED = {
     "etcdserverpb.Auth": "AuthEnable AuthDisable AuthStatus Authenticate UserAdd UserGet UserList UserDelete "
     "UserChangePassword UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission "
     "RoleRevokePermission",
@@ -26,19 +26,19 @@ NOT_OFFERED = {
     "v3electionpb.Election": "Campaign Proclaim Leader Observe Resign",
     "v3lockpb.Lock": "Lock Unlock",
 }
-"""What else etcd has. Named here, for clients do not understand how grpclib refuses a method that it does not know."""
+"""Unsupported etcd methods. They are listed because clients cannot parse grpclib's response to an unknown method."""
 
 
-MOST_REQUESTS = 2**31 - 1
-"""Of one connection, under way at a time. grpclib allows 100; but some clients have one for each of their watches."""
+MAX_STREAMS = 2**31 - 1
+"""The stream limit per connection. grpclib's default of 100 is too low for clients that use one stream per watch."""
 
 
 def connections(api: Api) -> Callable[[], H2Protocol]:
-    """What makes the protocol of a new connection."""
+    """Return the protocol factory for gRPC connections."""
     server = Server([Rpc(api)])
 
     def connection() -> H2Protocol:
-        made = server._protocol_factory()  # it has no public name
+        made = server._protocol_factory()  # grpclib has no public equivalent
         return _Connection(made.handler, made.config, made.h2_config)
 
     return connection
@@ -47,39 +47,39 @@ def connections(api: Api) -> Callable[[], H2Protocol]:
 class _Connection(H2Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self.connection._connection.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: MOST_REQUESTS})
+        self.connection._connection.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS})
         self.connection.flush()
 
 
 class Rpc:
-    """The methods as grpclib serves them."""
+    """Adapts the API to grpclib's service interface."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
 
     def __mapping__(self) -> dict[str, Handler]:
-        """Called by grpclib."""
+        """Return the handlers by gRPC path. Called by grpclib."""
         offered = {
             path: Handler(
-                _stream(method) if method.is_stream else _single(method),
+                _stream(method) if method.is_stream else _unary(method),
                 Cardinality.STREAM_STREAM if method.is_stream else Cardinality.UNARY_UNARY,
                 method.request,
                 method.response,
             )
             for path, method in self._api.methods.items()
         }
-        names = [f"{service}/{name}" for service, names in NOT_OFFERED.items() for name in names.split()]
-        return offered | {f"/{name}": Handler(_refusal(name), Cardinality.UNARY_UNARY, Empty, Empty) for name in names}
+        names = [f"{service}/{name}" for service, names in UNSUPPORTED.items() for name in names.split()]
+        return offered | {f"/{name}": Handler(_unimplemented(name), Cardinality.UNARY_UNARY, Empty, Empty) for name in names}
 
 
-def _refusal(name: str) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
+def _unimplemented(name: str) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
     async def refuse(stream: Stream[Any, Any]) -> None:
         raise GRPCError(Status.UNIMPLEMENTED, f"zraft-etcd does not support {name}")
 
     return refuse
 
 
-def _single(method: Method) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
+def _unary(method: Method) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
     async def answer(stream: Stream[Any, Any]) -> None:
         request = await stream.recv_message()
         if request is None:

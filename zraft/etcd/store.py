@@ -1,4 +1,4 @@
-"""All that the gateway asks of the zraft cluster, and what zraft's errors are called in etcd."""
+"""The gateway's access to the zraft cluster, and the translation of zraft errors to etcd errors."""
 
 from __future__ import annotations
 
@@ -33,11 +33,12 @@ log = logging.getLogger("zraft.etcd")
 LOG_S = 60.0
 
 RAFT_TERM = 1
-"""In all headers. Clients refuse a server whose term is lower than one that they saw before, to stay away from members
-that lag. No gateway does: all answers come from the leader. `Status` tells the real term."""
+"""The constant term in all response headers. Clients reject a server whose term decreases, to avoid lagging members. A
+gateway never lags, because its responses come from the leader. `Status` reports the real term.
+"""
 
 _REFUSALS: dict[str, Callable[[], EtcdError]] = {
-    "a lease is an integer": errors.LeaseNotFound,  # only 0 is none
+    "a lease is an integer": errors.LeaseNotFound,  # only id 0 is invalid
     "this needs the role": errors.permission_denied,
     "cannot put a key twice": errors.duplicate_key,
     "elements in a list": errors.too_many_operations,
@@ -46,11 +47,11 @@ _REFUSALS: dict[str, Callable[[], EtcdError]] = {
     "keys at most": errors.too_large,
     "bytes at most": errors.too_large,
 }
-"""By what is in the text of a refusal, which never changes."""
+"""etcd errors, keyed by a stable substring of zraft's error message."""
 
 
 def translated(error: ZraftError) -> EtcdError:
-    """The error as etcd's clients know it."""
+    """Convert a zraft error to the equivalent etcd error."""
     if isinstance(error, EtcdError):
         return error
     if isinstance(error, (Unavailable, OutcomeUnknown)):
@@ -72,14 +73,15 @@ def translated(error: ZraftError) -> EtcdError:
 
 
 def number_of(name: str) -> int:
-    """The number by which etcd's clients know a member."""
+    """Derive a numeric etcd member id from a node id."""
     return int.from_bytes(blake2b(name.encode(), digest_size=8).digest(), "big") or 1
 
 
 class Store:
-    """The cluster. node: the id of the node beside the gateway, by which headers call it; "": the first that answers.
+    """The connection to the cluster. Call the methods of `client` only through `ask`.
 
-    client: to be asked by `ask` alone."""
+    `node` is the node id to report in response headers. It defaults to the first node that responds.
+    """
 
     def __init__(self, client: AsyncClient, node: str = "") -> None:
         self.client = client
@@ -89,19 +91,20 @@ class Store:
         self._logged, self._log_again_at = "", 0.0
 
     async def ask(self, method: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call a function that asks the cluster. Raises `EtcdError`."""
+        """Call a client method, translating its errors to `EtcdError`."""
         try:
-            await self._begin()
+            await self._initialize()
             return await method(*args, **kwargs)
         except ZraftError as error:
             self._log(error)
             raise translated(error) from error
 
-    async def _begin(self) -> None:
-        """Once, before the first answer: learn the cluster's id, which all headers carry.
+    async def _initialize(self) -> None:
+        """On first use, fetch the cluster id for response headers and commit an empty transaction.
 
-        After an empty transaction the feature level is at least 2 and the store's revision is not 0, which clients
-        take for no header at all, and a watch from the present revision on is never refused."""
+        The transaction raises the feature level to at least 2, so that a watch from the current revision is accepted.
+        It also makes the revision nonzero; clients treat revision 0 as a missing header.
+        """
         if self._ids is not None:
             return
         reports = await self.client.status()
@@ -110,7 +113,7 @@ class Store:
             raise Unavailable(next((str(report["error"]) for report in reports if report.get("error")), "no node"))
         try:
             revision = (await self.client.txn([])).revision
-        except InvalidRequest:  # a gateway that may only read needs somebody else to have done it
+        except InvalidRequest:  # a read-only gateway relies on another client's transaction
             revision = await self.client.revision()
             if not revision:
                 raise
@@ -118,8 +121,7 @@ class Store:
         self._ids = int(known[0]["cluster_id"], 16), number_of(self._node or known[0]["node"])
 
     def _log(self, error: ZraftError) -> None:
-        """Tell the operator why the cluster does not answer: clients are told only that it does not. The same again is
-        told after a minute."""
+        """Log why the cluster is unavailable, since clients see only a timeout. Repeats are logged once a minute."""
         if not isinstance(error, (Unavailable, OutcomeUnknown)) or isinstance(error, Closed):
             return
         now = asyncio.get_running_loop().time()
@@ -128,7 +130,7 @@ class Store:
             log.warning("%s", error)
 
     def header(self, revision: int | None = None) -> ResponseHeader:
-        """Of an answer. revision: the store's; None: the newest that was seen here."""
+        """Return a response header for `revision`, which defaults to the latest one that this gateway has seen."""
         assert self._ids is not None
         self._newest = max(self._newest, revision or 0)
         cluster, member = self._ids

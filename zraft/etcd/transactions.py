@@ -1,4 +1,4 @@
-"""Transactions and the writes within them: from etcd's requests to zraft's operations, and back."""
+"""Translation of transactions, puts and deletes between etcd and zraft."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from zraft.etcd.rpc_pb2 import (
 from zraft.txn import Comparison, Keys, Operation, TxnResult
 
 MAX_OPERATIONS = 128
-"""In a list of a transaction. One that is nested may have as many fewer as the longest list around it has."""
+"""The maximum length of a list in a transaction. Nesting reduces it by the enclosing transaction's longest list."""
 
 _TARGETS: dict[int, str] = {
     Compare.VERSION: "version",
@@ -36,7 +36,7 @@ _TARGETS: dict[int, str] = {
     Compare.VALUE: "value",
     Compare.LEASE: "lease",
 }
-"""What `Keys` calls an attribute, and a request its operand."""
+"""For each comparison target, the name of both the `Keys` attribute and the request's operand field."""
 
 _OPERATORS: dict[int, Callable[[Any, Any], Any]] = {
     Compare.EQUAL: eq,
@@ -47,41 +47,42 @@ _OPERATORS: dict[int, Callable[[Any, Any], Any]] = {
 
 
 class OldReads:
-    """Answers to the reads at earlier revisions in a transaction. zraft's transactions read the present alone, and what
-    was cannot change; so these are read before.
+    """Prefetches a transaction's reads at past revisions, using the function `read`.
 
-    `read`: reads at the revision that a request names."""
+    zraft transactions can read only the current state. History is immutable, so reading it beforehand is equivalent.
+    """
 
     def __init__(self, read: Callable[[RangeRequest], Any]) -> None:
         self._read = read
         self._errors: dict[int, errors.EtcdError] = {}
-        """By the lease of a put that stands for the read. There is no such lease, so the put fails as the read would,
-        if it is executed."""
+        """Read errors by lease id. A failed read is replaced by a put with a nonexistent lease, so the transaction
+        fails only if it takes that branch.
+        """
 
     async def operation(self, request: RangeRequest) -> Operation:
-        """What takes the place of the read."""
+        """Perform a historical read, and return the operation that replaces it in the transaction."""
         try:
             found: Entries = await self._read(request)
         except errors.EtcdError as error:
             if error.code == errors.Code.UNAVAILABLE:
                 raise
             lease = -secrets.randbits(62) - 1
-            # Only the empty key is in no range that a client of etcd can delete: that would be refused beside a put.
+            # A put that overlaps a delete is rejected. Only the empty key is outside all etcd ranges.
             key = os.urandom(16) if self._errors else b""
             self._errors[lease] = error
             return txn.put(key, b"", lease=lease)
         return Operation(txn.range(Keys(b"", b""), limit=0).fields, lambda result, revision: _range(request, found))
 
     def meant_by(self, error: errors.EtcdError) -> errors.EtcdError:
-        """The error of a transaction, or that of the read which it stands for."""
+        """Return the original read error if a placeholder put caused `error`, otherwise `error` itself."""
         text = str(error.__cause__)
-        return next((meant for lease, meant in self._errors.items() if f"lease {lease} " in text), error)
+        return next((original for lease, original in self._errors.items() if f"lease {lease} " in text), error)
 
 
-def check(request: TxnRequest, most: int = MAX_OPERATIONS) -> None:
-    """Raise `EtcdError` for what etcd refuses before it looks at any key."""
+def check(request: TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:
+    """Validate a transaction as etcd does before executing it. Raises `EtcdError`."""
     longest = max(len(request.compare), len(request.success), len(request.failure))
-    if longest > most:
+    if longest > max_operations:
         raise errors.too_many_operations()
     if not all(compare.key for compare in request.compare):
         raise errors.no_key()
@@ -92,7 +93,7 @@ def check(request: TxnRequest, most: int = MAX_OPERATIONS) -> None:
         if kind is None:
             raise errors.key_not_found()
         if kind == "request_txn":
-            check(operation.request_txn, most - longest)
+            check(operation.request_txn, max_operations - longest)
         elif kind == "request_put":
             check_put(operation.request_put)
         elif not getattr(operation, kind).key:
@@ -100,7 +101,7 @@ def check(request: TxnRequest, most: int = MAX_OPERATIONS) -> None:
 
 
 def check_put(request: PutRequest) -> None:
-    """The same for a put."""
+    """Validate a put request. Raises `EtcdError`."""
     if not request.key:
         raise errors.no_key()
     if request.ignore_value and request.value:
@@ -112,8 +113,7 @@ def check_put(request: PutRequest) -> None:
 async def parts_of(
     request: TxnRequest, old_reads: OldReads
 ) -> tuple[list[Comparison], list[Operation], list[Operation]]:
-    """What zraft's `txn` takes. The results of the operations are `ResponseOp`s, in whose headers revisions are
-    missing."""
+    """Convert a request to arguments for zraft's `txn`. The results are `ResponseOp`s without revisions."""
     return (
         list(map(_comparison, request.compare)),
         [await _operation(each, old_reads) for each in request.success],
@@ -122,7 +122,7 @@ async def parts_of(
 
 
 def txn_response(done: TxnResult) -> TxnResponse:
-    """The answer to a transaction, with an empty header."""
+    """Build a transaction response with an empty header."""
     return TxnResponse(header=ResponseHeader(), succeeded=done.succeeded, responses=done.results)
 
 
@@ -136,25 +136,25 @@ def _comparison(compare: Compare) -> Comparison:
 async def _operation(request: RequestOp, old_reads: OldReads) -> Operation:
     kind = request.WhichOneof("request")
     if kind == "request_put":
-        return _answered(put_of(request.request_put), lambda old: ResponseOp(response_put=put_response(old)))
+        return _map_result(put_of(request.request_put), lambda old: ResponseOp(response_put=put_response(old)))
     if kind == "request_delete_range":
         deletion = request.request_delete_range
-        return _answered(
-            delete_of(deletion), lambda gone: ResponseOp(response_delete_range=delete_response(deletion, gone))
+        return _map_result(
+            delete_of(deletion), lambda deleted: ResponseOp(response_delete_range=delete_response(deletion, deleted))
         )
     if kind == "request_txn":
         nested = txn.txn(*await parts_of(request.request_txn, old_reads))
-        return _answered(nested, lambda done: ResponseOp(response_txn=txn_response(done)))
+        return _map_result(nested, lambda done: ResponseOp(response_txn=txn_response(done)))
     read = request.request_range
     if read.revision > 0:
         return await old_reads.operation(read)
     keys, limit, options = reading_of(read)
-    return _answered(txn.range(keys, limit=limit, **options), lambda found: _range(read, found))
+    return _map_result(txn.range(keys, limit=limit, **options), lambda found: _range(read, found))
 
 
-def _answered(operation: Operation, answer: Callable[[Any], Any]) -> Operation:
-    """The same operation with another result."""
-    return Operation(operation.fields, lambda result, revision: answer(operation.convert(result, revision)))
+def _map_result(operation: Operation, convert: Callable[[Any], Any]) -> Operation:
+    """Return a copy of `operation` whose result is passed through `convert`."""
+    return Operation(operation.fields, lambda result, revision: convert(operation.convert(result, revision)))
 
 
 def _range(request: RangeRequest, found: Entries) -> ResponseOp:
@@ -162,7 +162,6 @@ def _range(request: RangeRequest, found: Entries) -> ResponseOp:
 
 
 def put_of(request: PutRequest) -> Operation:
-    """A put."""
     return txn.put(
         request.key,
         None if request.ignore_value else request.value,
@@ -172,25 +171,23 @@ def put_of(request: PutRequest) -> Operation:
 
 
 def put_response(replaced: Any) -> PutResponse:
-    """The answer to a put, without its revision."""
+    """Build a put response with an empty header."""
     return PutResponse(header=ResponseHeader(), prev_kv=None if replaced is None else key_value(replaced))
 
 
 def delete_of(request: DeleteRangeRequest) -> Operation:
-    """A deletion."""
     return txn.delete(keys_of(request.key, request.range_end), previous=request.prev_kv)
 
 
-def delete_response(request: DeleteRangeRequest, gone: Any) -> DeleteRangeResponse:
-    """The answer to a deletion, without its revision."""
+def delete_response(request: DeleteRangeRequest, deleted: Any) -> DeleteRangeResponse:
+    """Build a delete response with an empty header."""
     if not request.prev_kv:
-        return DeleteRangeResponse(header=ResponseHeader(), deleted=gone)
-    return DeleteRangeResponse(header=ResponseHeader(), deleted=len(gone), prev_kvs=map(key_value, gone))
+        return DeleteRangeResponse(header=ResponseHeader(), deleted=deleted)
+    return DeleteRangeResponse(header=ResponseHeader(), deleted=len(deleted), prev_kvs=map(key_value, deleted))
 
 
 def fill_revisions(responses: Iterable[ResponseOp], revision: int) -> None:
-    """Write the store's revision at that step into each answer of a transaction: `revision` from the first change on,
-    the one before it until then."""
+    """Set the header revision of each operation: `revision` from the first write on, and one less before it."""
     steps = list(_steps(responses))
     changes = [_changes(step) for step in steps]
     now = revision - any(changes)
@@ -200,7 +197,7 @@ def fill_revisions(responses: Iterable[ResponseOp], revision: int) -> None:
 
 
 def _steps(responses: Iterable[ResponseOp]) -> Iterable[ResponseOp]:
-    """All operations that were executed, in order, those of nested transactions too."""
+    """Yield the responses of all executed operations in order, flattening nested transactions."""
     for response in responses:
         if response.WhichOneof("response") == "response_txn":
             yield from _steps(response.response_txn.responses)

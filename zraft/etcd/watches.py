@@ -1,4 +1,4 @@
-"""Watches: several on one stream of requests and answers."""
+"""The Watch service, which multiplexes watches over one bidirectional stream."""
 
 from __future__ import annotations
 
@@ -14,20 +14,21 @@ from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchCreateRequest, WatchRequest
 from zraft.etcd.store import Store
 
 NOTIFY_S = 600.0
-"""How often a watch with `progress_notify` says how far it is while nothing happens to its keys."""
+"""The interval between progress notifications for an idle watch with `progress_notify`."""
 
 SILENCE_S = 15.0
-"""A watch that needs a leader ends after this time without an answer of the cluster, which comes every 5 seconds or so
-even if nothing happens. Else the client would wait at a gateway that is cut off, while others are not."""
+"""A watch that requires a leader fails after this long without a response, so that its client leaves a partitioned
+gateway. A healthy cluster responds about every 5 seconds, even without changes.
+"""
 
-MOST_WAITING = 16
-"""Answers that wait for the client to read them. Watches go on when there is room."""
+MAX_QUEUED_RESPONSES = 16
+"""The number of responses buffered for a slow client. Watches pause while the buffer is full."""
 
 NO_WATCH = -1
 
 
 class _Watch:
-    """position: changes up to this revision were told."""
+    """An active watch. All changes up to revision `position` have been delivered."""
 
     def __init__(self, source: AsyncWatch) -> None:
         self.source = source
@@ -36,26 +37,26 @@ class _Watch:
 
 
 class WatchStream:
-    """The watches of one stream. needs_leader: it ends if the cluster does not answer."""
+    """The watches of one stream. With `needs_leader`, the stream fails if the cluster stops responding."""
 
     def __init__(self, store: Store, needs_leader: bool) -> None:
         self._store = store
-        self._most_silence_s = SILENCE_S if needs_leader else None
-        self._answers: asyncio.Queue[WatchResponse | Exception | None] = asyncio.Queue(MOST_WAITING)
+        self._timeout_s = SILENCE_S if needs_leader else None
+        self._responses: asyncio.Queue[WatchResponse | Exception | None] = asyncio.Queue(MAX_QUEUED_RESPONSES)
         self._watches: dict[int, _Watch] = {}
-        self._moved = asyncio.Condition()  # one of them has a new position, or is gone
-        self._asked_revision = 0  # a request for progress waits until all watches are there
+        self._moved = asyncio.Condition()  # notified when a watch advances or is removed
+        self._asked_revision = 0  # a progress request waits until all watches reach this revision
         self._next_id = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def answers(self, requests: AsyncIterator[WatchRequest]) -> AsyncIterator[WatchResponse]:
-        """What is to be sent, until the requests end. Raises `EtcdError`."""
+        """Yield responses until the request stream ends. Raises `EtcdError`."""
         self._start(self._read, requests)
         try:
-            while (answer := await self._answers.get()) is not None:
-                if isinstance(answer, Exception):
-                    raise answer
-                yield answer
+            while (response := await self._responses.get()) is not None:
+                if isinstance(response, Exception):
+                    raise response
+                yield response
         finally:
             for task in self._tasks:
                 task.cancel()
@@ -66,8 +67,8 @@ class WatchStream:
         async def reporting() -> None:
             try:
                 await work(*args)
-            except Exception as error:  # whatever it is, the client must hear that it has to begin anew
-                await self._answers.put(error)
+            except Exception as error:  # any failure must reach the client, so that it reconnects
+                await self._responses.put(error)
 
         task = asyncio.create_task(reporting())
         self._tasks.add(task)
@@ -82,8 +83,8 @@ class WatchStream:
             elif kind == "cancel_request":
                 await self._cancel(request.cancel_request.watch_id)
             elif kind == "progress_request":
-                self._start(self._tell_progress)
-        await self._answers.put(None)
+                self._start(self._send_progress)
+        await self._responses.put(None)
 
     async def _create(self, request: WatchCreateRequest) -> None:
         header = self._store.header(await self._store.ask(self._store.client.revision))
@@ -96,7 +97,7 @@ class WatchStream:
         elif request.watch_id and request.watch_id in self._watches:
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
         if reason:
-            await self._answers.put(
+            await self._responses.put(
                 WatchResponse(header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason)
             )
             return
@@ -105,13 +106,13 @@ class WatchStream:
         source = await self._store.ask(
             self._store.client.watch,
             keys,
-            since=min(first - 1, header.revision),  # not later; `_follow` leaves out what comes before `first`
+            since=min(first - 1, header.revision),  # never in the future; `_follow` skips changes before `first`
             previous=request.prev_kv,
             puts=WatchCreateRequest.NOPUT not in request.filters,
             deletes=WatchCreateRequest.NODELETE not in request.filters,
         )
         watch = self._watches[watch_id] = _Watch(source)
-        await self._answers.put(WatchResponse(header=header, watch_id=watch_id, created=True))
+        await self._responses.put(WatchResponse(header=header, watch_id=watch_id, created=True))
         watch.task = self._start(self._follow, watch_id, watch, request)
 
     def _new_id(self) -> int:
@@ -122,26 +123,26 @@ class WatchStream:
 
     async def _follow(self, watch_id: int, watch: _Watch, request: WatchCreateRequest) -> None:
         clock = asyncio.get_running_loop().time
-        told_at = clock()
+        sent_at = clock()
         try:
             while True:
                 if watch.position < self._asked_revision:
                     watch.source.request_progress()
-                batch = await self._store.ask(watch.source.next_batch, self._most_silence_s)
+                batch = await self._store.ask(watch.source.next_batch, self._timeout_s)
                 if batch is None:
                     raise no_leader()
                 events = [_event(change) for change in batch.changes if change.revision >= request.start_revision]
-                if events or (request.progress_notify and clock() > told_at + NOTIFY_S):
-                    told_at = clock()
+                if events or (request.progress_notify and clock() > sent_at + NOTIFY_S):
+                    sent_at = clock()
                     header = self._store.header(batch.revision)
-                    await self._answers.put(WatchResponse(header=header, watch_id=watch_id, events=events))
+                    await self._responses.put(WatchResponse(header=header, watch_id=watch_id, events=events))
                 watch.position = batch.revision
-                await self._tell_moved()
+                await self._notify_moved()
         except Compacted as error:
             await self._remove(watch_id)
             header = self._store.header()
             header.ClearField("revision")
-            await self._answers.put(
+            await self._responses.put(
                 WatchResponse(header=header, watch_id=watch_id, canceled=True, compact_revision=error.oldest)
             )
 
@@ -150,18 +151,18 @@ class WatchStream:
         if watch is not None and watch.task is not None:
             watch.task.cancel()
             await self._remove(watch_id)
-            await self._answers.put(WatchResponse(header=self._store.header(), watch_id=watch_id, canceled=True))
+            await self._responses.put(WatchResponse(header=self._store.header(), watch_id=watch_id, canceled=True))
 
     async def _remove(self, watch_id: int) -> None:
         await self._watches.pop(watch_id).source.close()
-        await self._tell_moved()
+        await self._notify_moved()
 
-    async def _tell_moved(self) -> None:
+    async def _notify_moved(self) -> None:
         async with self._moved:
             self._moved.notify_all()
 
-    async def _tell_progress(self) -> None:
-        """Say up to where all watches have told everything, once that is the present revision."""
+    async def _send_progress(self) -> None:
+        """Send a progress notification once all watches have reached the current revision."""
         revision = await self._store.ask(self._store.client.revision)
         self._asked_revision = max(revision, self._asked_revision)
         for watch in self._watches.values():
@@ -169,7 +170,7 @@ class WatchStream:
                 watch.source.request_progress()
         async with self._moved:
             await self._moved.wait_for(lambda: all(watch.position >= revision for watch in self._watches.values()))
-        await self._answers.put(WatchResponse(header=self._store.header(revision), watch_id=NO_WATCH))
+        await self._responses.put(WatchResponse(header=self._store.header(revision), watch_id=NO_WATCH))
 
 
 def _event(change: Change) -> Event:

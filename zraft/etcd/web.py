@@ -18,7 +18,7 @@ from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError
 
 MAX_BODY_BYTES = 8 * 1024 * 1024
 LONG_ANSWER_BYTES = 64 * 1024
-"""To write a longer one as JSON takes milliseconds."""
+"""A larger response takes milliseconds to encode as JSON, so it is encoded in a thread."""
 
 PREFIXES = ("/v3/", "/v3beta/")
 
@@ -41,27 +41,27 @@ PATHS = {
     "maintenance/alarm": "Maintenance/Alarm",
     "maintenance/status": "Maintenance/Status",
 }
-"""The methods by what follows the prefix."""
+"""gRPC method names, keyed by the URL path after the version prefix."""
 
-NOT_OFFERED = ("auth/", "cluster/", "election/", "lock/", "maintenance/")
-"""What else etcd has begins with these."""
+UNSUPPORTED = ("auth/", "cluster/", "election/", "lock/", "maintenance/")
+"""Path prefixes of the unsupported etcd methods."""
 
 
 class Web:
-    """Answers HTTP requests. origins: the web sites whose pages may send any; "*": all."""
+    """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all."""
 
     def __init__(self, api: Api, origins: Collection[str]) -> None:
         self._api = api
         self._origins = origins
 
     def application(self) -> web.Application:
-        """What answers each request."""
+        """Return the aiohttp application."""
         application = web.Application(client_max_size=MAX_BODY_BYTES)
         application.router.add_route("*", "/{path:.*}", self.answer)
         return application
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
-        """Answer a request, whatever it is."""
+        """Check a request's origin, dispatch it, and convert errors to responses."""
         origin = request.headers.get("Origin")
         allowed = {}
         if origin is not None:
@@ -90,7 +90,7 @@ class Web:
         if rest is None:
             return _text(404, "404 page not found")
         if rest not in PATHS:
-            if rest.startswith(NOT_OFFERED):
+            if rest.startswith(UNSUPPORTED):
                 raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {rest}")
             raise EtcdError(Code.NOT_FOUND, "Not Found")
         if request.method != "POST":
@@ -122,11 +122,13 @@ class Web:
 async def _stream(
     request: web.Request, method: Method, messages: Iterable[Any], headers: dict[str, str]
 ) -> web.StreamResponse:
-    """Send each answer as a chunk of its own, for clients take a chunk for a document. The status comes with the first
-    one."""
+    """Stream one response per HTTP chunk, because clients parse each chunk as a JSON document.
+
+    The HTTP status is deferred until the first response.
+    """
     is_watch = method.request.DESCRIPTOR.name == "WatchRequest"
     response = web.StreamResponse(headers={"Content-Type": "application/json", **headers})
-    async with aclosing(method.answer(_each(messages, and_wait=is_watch), False)) as answers:
+    async with aclosing(method.answer(_each(messages, keep_open=is_watch), False)) as answers:
         try:
             async for answer in answers:
                 if not response.prepared:
@@ -142,11 +144,11 @@ async def _stream(
     return response
 
 
-async def _each(messages: Iterable[Any], and_wait: bool) -> AsyncIterator[Any]:
-    """The requests of a stream. and_wait: it goes on until the client hangs up, which cancels this."""
+async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:
+    """Yield a stream's requests. With `keep_open`, keep the stream open until the client disconnects."""
     for message in messages:
         yield message
-    if and_wait:
+    if keep_open:
         await asyncio.Event().wait()
 
 

@@ -23,7 +23,7 @@ class Flow:
     single message may exceed the window.
     """
 
-    __slots__ = ("_bytes", "_least_ms", "_messages", "_narrowed_ms", "_period_began_ms", "window_bytes")
+    __slots__ = ("_bytes", "_messages", "_min_rtt_ms", "_narrowed_ms", "_period_began_ms", "window_bytes")
 
     def __init__(self) -> None:
         self.window_bytes = FIRST_WINDOW_BYTES

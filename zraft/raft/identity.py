@@ -110,8 +110,8 @@ def on_log_lost(node: Node, leader: str, confirmed: int) -> None:
     remedy = f"remove {node.id} from the cluster and add it again as a new node, with an empty data directory"
     if node.membership.stores.get(node.id) == node.store_id:
         raise NodeMustStop(
-            f"{node.id}: {what}: its data directory was replaced by an older copy, or the disk lost "
-            f"writes. Its votes may be lost too: {remedy}"
+            f"{node.id}: {what}: its data directory was replaced by an older copy, or "
+            f"the disk lost what was written. Its votes may be lost too: {remedy}"
         )
     if leader not in node.noted_peers:
         node.noted_peers.add(leader)

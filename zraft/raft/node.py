@@ -142,7 +142,7 @@ class Node:
         if self.log.base_index > self.snapshot.index:
             raise NodeMustStop(
                 f"the log begins after entry {self.log.base_index}, but the newest intact snapshot ends at entry "
-                f"{self.snapshot.index}: the data in between was damaged or removed. Restore the missing snapshot "
+                f"{self.snapshot.index}: what lies between was damaged or removed. Restore the missing snapshot "
                 "file, or remove this node from the cluster and add it again, with an empty data directory"
             )
         if self.snapshot.index and self.fresh:

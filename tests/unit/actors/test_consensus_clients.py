@@ -92,7 +92,7 @@ def test_a_raised_feature_level_is_included_in_the_log_write(scene):
     later = propose(1)._replace(level=2)
     scene.say("frontend", later)
     [(token, status, text)] = scene.replies()
-    assert (token, status) == (1, REFUSED) and text.startswith(b"n2 runs an older version, or does not answer")
+    assert (token, status) == (1, REFUSED) and text.startswith(b"n2 runs an older version or is not responding")
     assert scene.writes() == []
     scene.say("transport", Inbound((), (("n2", 2), ("n3", 2))))
     scene.say("frontend", propose(2), later)

@@ -116,7 +116,7 @@ def test_an_invalid_change_is_rejected_immediately():
 def test_a_change_that_would_lose_the_quorum_is_rejected():
     scene = Scene().lead()
     ask(scene, {"op": "remove", "id": "n2"})
-    assert "n3 do not answer now" in refusal(scene), "it has not answered this leader yet"
+    assert "no response from n3" in refusal(scene), "it has not answered this leader yet"
 
 
 def test_a_follower_redirects_changes_and_a_new_leader_is_busy():

@@ -160,7 +160,7 @@ def test_messages_are_split_only_if_both_nodes_support_it(level):
 )
 def test_frames_with_wrong_parts_are_refused(part, bodies):
     data = pack_peer_frame(PeerFrame(7, "n2", 1, "tcp://n2", "n1", 1, bodies, 2, part))
-    with pytest.raises(WireError, match="wrong part"):
+    with pytest.raises(WireError, match="invalid part"):
         unpack_peer_frame(data)
 
 

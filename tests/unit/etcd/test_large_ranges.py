@@ -80,7 +80,7 @@ def test_large_values_of_few_keys_are_of_the_same_revision_too(monkeypatch):
 
 
 def test_where_each_revision_is_forgotten_too_soon_the_client_is_told():
-    with pytest.raises(EtcdError, match="too large to be read as of one revision while so much is written"):
+    with pytest.raises(EtcdError, match="too large to read before its revision is compacted"):
         ask(*[True] * 1000)
 
 

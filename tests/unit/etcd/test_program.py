@@ -80,7 +80,7 @@ def test_too_many_open_files_are_logged_once_and_other_errors_as_ever(caplog):
     on_error = gateway.LoopErrors()
     for _ in range(100):
         on_error(loop, {"exception": OSError(errno.EMFILE, "Too many open files")})
-    assert caplog.messages == ["too many open files: new clients wait until others end; raise the limit (ulimit -n)"]
+    assert caplog.messages == ["too many open files: new clients wait until others disconnect; raise the limit (ulimit -n)"]
     on_error(loop, {"exception": OSError(errno.EPIPE, "Broken pipe")})
     loop.default_exception_handler.assert_called_once()
 

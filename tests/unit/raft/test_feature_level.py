@@ -52,7 +52,7 @@ def test_nothing_is_logged_while_a_member_does_not_say_that_it_knows_it(cluster)
     last = cluster["n1"].raft.log.last_index
     refusal = propose(cluster, b"a")
     assert isinstance(refusal, ChangeRefused) and str(refusal).startswith(
-        "n3 runs an older version, or does not answer"
+        "n3 runs an older version or is not responding"
     )
     assert cluster["n1"].raft.log.last_index == last
     hear(cluster, 2, "n3")
@@ -95,8 +95,8 @@ def test_who_does_not_know_it_is_sent_nothing_until_it_is_upgraded(cluster):
     assert Heartbeat in set(map(type, to_n3)) and InstallSnapshot not in set(map(type, to_n3))
     assert not [message for message in to_n3 if type(message) is AppendEntries and message.entries]
     assert cluster["n3"].raft.log.last_index == last
-    said = [note for note in cluster["n1"].notes if "does not know feature level 2" in note]
-    assert said == ["n3 runs an older version, which does not know feature level 2: it is sent nothing"]
+    said = [note for note in cluster["n1"].notes if "without feature level 2" in note]
+    assert said == ["n3 runs an older version without feature level 2: not replicating to it"]
     hear(cluster, 2, "n3")
     cluster.run(200)
     assert kinds(cluster["n3"]) == kinds(cluster["n1"])
@@ -125,7 +125,7 @@ def test_a_new_leader_refuses_nothing_before_each_member_had_time_to_answer(clus
     assert leader is not None and leader.knows_commit_index
     assert propose(cluster, b"a") is None, "it is to be tried again"
     cluster.run(SETTINGS.election_timeout_ms[1] + SETTINGS.heartbeat_ms)
-    assert str(propose(cluster, b"a")).startswith("n3 runs an older version, or does not answer")
+    assert str(propose(cluster, b"a")).startswith("n3 runs an older version or is not responding")
 
 
 def test_a_node_that_gets_an_entry_of_a_level_that_it_does_not_know_stops_in_words(cluster):
@@ -134,7 +134,7 @@ def test_a_node_that_gets_an_entry_of_a_level_that_it_does_not_know_stops_in_wor
     propose(cluster, b"a")
     cluster.settle()
     assert not cluster["n3"].running
-    assert "from entry 2 on the cluster uses feature level 2, and this version knows 1: start the version" in (
+    assert "uses feature level 2 since entry 2, but this version supports only level 1: start the version" in (
         cluster["n3"].stop_reason
     )
 

@@ -128,7 +128,7 @@ def test_a_restarted_log_writer_is_sent_what_its_disk_does_not_have():
 
 def test_durable_entries_that_are_gone_stop_the_node():
     log = RaftLog([(1, 1)], 4, [entry(1)] * 4)
-    with pytest.raises(NodeMustStop, match="up to 4 were, those up to 2 are there"):
+    with pytest.raises(NodeMustStop, match="synced up to entry 4, but ends at 2"):
         log.restart_writes(log_of(1, 1))
 
 

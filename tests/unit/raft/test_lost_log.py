@@ -44,7 +44,7 @@ def test_a_member_that_lost_what_it_had_confirmed_stops_and_says_what_to_do(clus
     assert node.raft.log.last_index == 4
     cluster.run(100)
     assert not node.running
-    assert "its log ends with entry 4, but n1 knows that it held entry 5" in node.stop_reason
+    assert "its log ends with entry 4, but n1 has its acknowledgment of entry 5" in node.stop_reason
     assert "remove n2 from the cluster and add it again" in node.stop_reason
     write(cluster, 1)
     assert cluster["n3"].raft.commit_index == 6, "the others go on"
@@ -175,5 +175,5 @@ def test_a_member_that_is_put_back_to_when_it_waited_to_be_added_says_what_may_h
     cluster.start(node)
     cluster.run(500)
     assert node.running and role_of(node.raft) == "joining"
-    [note] = [note for note in node.notes if "put back to an older copy" in note]
+    [note] = [note for note in node.notes if "replaced by an older copy" in note]
     assert "remove n4 from the cluster and add it again as a new node, with an empty data directory" in note

@@ -85,7 +85,7 @@ def test_a_change_after_which_too_few_would_answer_is_refused():
     cluster = led()
     cluster.stop(cluster["n3"])
     cluster.run(500)
-    with pytest.raises(ChangeRefused, match="n3 do not answer now"):
+    with pytest.raises(ChangeRefused, match="no response from n3"):
         ask(cluster, remove("n2"))
     assert set(members(cluster["n1"]).voters) == {"n1", "n2", "n3"} and not members(cluster["n1"]).is_changing
     carry_out(cluster, remove("n3"), "n1", "n2")
@@ -96,7 +96,7 @@ def test_who_has_not_answered_a_new_leader_yet_does_not_count_as_one_who_does():
     cluster.stop(cluster["n3"])
     cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n2"))
     assert cluster.run(500, until=lambda: (leader := cluster["n2"].raft.leader) and leader.knows_commit_index)
-    with pytest.raises(ChangeRefused, match="n3 do not answer now"):
+    with pytest.raises(ChangeRefused, match="no response from n3"):
         ask(cluster, remove("n1"), name="n2")
 
 
@@ -122,7 +122,7 @@ def test_a_change_waits_for_voters_that_went_silent_and_goes_on_when_they_are_ba
 
 def test_a_change_that_waits_for_voters_is_given_up_by_setting_the_present_ones():
     cluster = silenced()
-    with pytest.raises(ChangeRefused, match="another change is under way"):
+    with pytest.raises(ChangeRefused, match="another change is in progress"):
         ask(cluster, remove("n3"))
     carry_out(cluster, change_to("n1", "n2", "n3"), "n1", "n2", "n3")
     assert set(members(cluster["n1"]).learners) == {"n4"}

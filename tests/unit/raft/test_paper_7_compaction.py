@@ -126,8 +126,8 @@ def test_gap_between_snapshot_and_log_stops_the_node():
     node.disk.snapshots = [node.disk.snapshots[0]._replace(index=3)]
     cluster.start(node)
     assert not node.running
-    assert "the log begins after entry 4, but the newest whole snapshot reaches only to 3" in node.stop_reason
-    assert "Bring the missing snapshot file back; or remove this node" in node.stop_reason
+    assert "the log begins after entry 4, but the newest intact snapshot ends at entry 3" in node.stop_reason
+    assert "Restore the missing snapshot file, or remove this node" in node.stop_reason
 
 
 def test_an_older_snapshot_is_enough_when_the_newer_one_is_damaged():
@@ -142,7 +142,7 @@ def test_an_older_snapshot_is_enough_when_the_newer_one_is_damaged():
 
 def test_node_stops_if_the_log_has_lost_applied_entries():
     cluster, node = follower([1, 1, 2])
-    with pytest.raises(NodeMustStop, match="4 entries were applied, those up to 3 are there"):
+    with pytest.raises(NodeMustStop, match="4 entries were applied, but the log ends at 3"):
         node.raft.on_applier_restarted(4, 0)
 
 
@@ -157,5 +157,5 @@ def test_long_replay_logs_its_progress():
     for index in (20, 40, 60, 80, 100):
         raft.now_ms += 600
         raft.on_applied(index)
-    assert [note for note in raft.output.notes if "replays" in note] == ["replays the log: entry 60 of 100"]
+    assert [note for note in raft.output.notes if "replaying" in note] == ["replaying the log: entry 60 of 100"]
     assert not raft.applying._replay_until

@@ -200,7 +200,7 @@ def test_own_commit_first__no_change_before_the_leaders_own_first_entry_has_comm
     cluster.drop = lambda packet: type(packet.message) is AppendReply
     cluster.elect("n3")
     assert cluster["n3"].raft.commit_index < cluster["n3"].raft.leader.term_start_index
-    with pytest.raises(ChangeRefused, match="has just begun"):
+    with pytest.raises(ChangeRefused, match="was just elected"):
         ask(cluster, remove("n1"), name="n3")
 
 
@@ -208,12 +208,12 @@ def test_one_change_at_a_time__one_change_at_a_time():
     cluster = led(3, "n4", "n5")
     cluster.isolate("n1")
     ask(cluster, add("n4"))
-    with pytest.raises(ChangeRefused, match="under way"):
+    with pytest.raises(ChangeRefused, match="in progress"):
         ask(cluster, add("n5"))
     cluster.heal()
     cluster.isolate("n4")
     cluster.run(1_000)
-    with pytest.raises(ChangeRefused, match="another change is under way, to n1, n2, n3, n4"):
+    with pytest.raises(ChangeRefused, match=r"another change is in progress \(new voters: n1, n2, n3, n4"):
         ask(cluster, add("n5"), name=cluster.leader().id)
 
 
@@ -252,24 +252,24 @@ def test_of_two_changes_on_either_side_of_a_partition_one_wins():
         (add("n2"), "n2 is a voting member already"),
         (remove("n9"), "n9 is not a member"),
         ({"op": "promote", "id": "n9"}, "add it first"),
-        ({"op": "promote", "id": "n2"}, "votes already"),
+        ({"op": "promote", "id": "n2"}, "already a voter"),
         (change_to(), "no voting member would be left"),
-        (change_to("n1", "n2", "n3"), "how it is already"),
-        (change_to("n1", "n7"), "the addresses of n7 are not known"),
-        (change_to("n1", new=("n7",)), "shall not be members"),
-        (change_to("n1", "n2", new=("n2",)), "cannot get other addresses"),
+        (change_to("n1", "n2", "n3"), "already has this membership"),
+        (change_to("n1", "n7"), "the addresses of n7 are unknown"),
+        (change_to("n1", new=("n7",)), "not among the new voters"),
+        (change_to("n1", "n2", new=("n2",)), "cannot change the addresses"),
         ({**add("n4"), "peer": "tcp://n2:2"}, "tcp://n2:2 is the peer address of n2"),
         ({**add("n4"), "peer": "tcp://n4:1"}, "tcp://n4:1 is the client address of n4"),
-        ({**remove("n2"), "if_silent": True}, "to remove takes no field 'if_silent'"),
-        ({**add("n4"), "learner": "true"}, "not a change"),
-        ({"op": "add", "id": "n4"}, "not a change"),
-        ({"op": "add", "id": "", **at("n4")}, "not a change"),
-        ({**add("n4"), "peer": "tcp://\ud800:1"}, "not a change"),
-        (remove("\ud800"), "not a change"),
-        (change_to("n1", "\ud800"), "not a change"),
+        ({**remove("n2"), "if_silent": True}, "operation remove has no field 'if_silent'"),
+        ({**add("n4"), "learner": "true"}, "not a membership change"),
+        ({"op": "add", "id": "n4"}, "not a membership change"),
+        ({"op": "add", "id": "", **at("n4")}, "not a membership change"),
+        ({**add("n4"), "peer": "tcp://\ud800:1"}, "not a membership change"),
+        (remove("\ud800"), "not a membership change"),
+        (change_to("n1", "\ud800"), "not a membership change"),
         ({"op": "\ud800"}, "ud800"),
         ({"op": "dance"}, "'dance'"),
-        ({"op": "set", "voters": "n1", "nodes": []}, "not a change"),
+        ({"op": "set", "voters": "n1", "nodes": []}, "not a membership change"),
     ],
     ids=str,
 )
@@ -289,7 +289,7 @@ def test_a_refusal_repeats_no_more_than_a_few_words_of_what_it_refuses():
 
 @pytest.mark.parametrize("data", [b"", b"[1]", b"{}", b"\xff", b'{"op": 5}', b"[" * 5000])
 def test_what_is_no_change_is_refused(data):
-    with pytest.raises(ChangeRefused, match="not a change"):
+    with pytest.raises(ChangeRefused, match="not a membership change"):
         parse_change(Membership(1, {"n1": Address("a", "b")}), data)
 
 

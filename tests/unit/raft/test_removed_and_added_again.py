@@ -149,7 +149,7 @@ def test_new_disk_is_a_new_node__who_was_away_while_another_was_replaced_under_i
     assert leader.id == "n2" and leader.raft.role is Role.LEADER
     assert index is not None and leader.raft.commit_index >= index
     assert members(cluster["n3"]).stores["n2"] == 222 and not cluster["n3"].raft.unknown_stores
-    assert not any("another data directory" in note for note in leader.notes), "n3 is behind, n2 is a member"
+    assert not any("different data directory" in note for note in leader.notes), "n3 is behind, n2 is a member"
 
 
 def test_new_disk_is_a_new_node__and_elects_it():
@@ -171,7 +171,7 @@ def test_wiped_disk_does_not_vote__a_member_that_was_wiped_counts_no_more():
     cluster.join("n4", 444)
     cluster.run(1_000)
     assert cluster["n4"].raft.log.last_index == 0 and role_of(cluster["n4"].raft) == "joining"
-    assert any("another data directory" in note for note in cluster["n4"].notes)
+    assert any("different data directory" in note for note in cluster["n4"].notes)
     cluster.deliver(Packet("n1", "n4", RequestVote(9, 0, 0, False, True), STORES["n1"]))
     cluster.settle()
     votes = [p.message for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteReply]

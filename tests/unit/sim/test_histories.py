@@ -138,7 +138,7 @@ def test_an_empty_node_does_not_take_a_vacant_seat(scene, caplog):
     scene.write()
     scene.start("n3")
     assert scene.settled_ids()[2] == 0
-    assert "n3 runs on an empty data directory" in caplog.text
+    assert "n3 has an empty data directory" in caplog.text
     scene.restore_on("n3")
     assert len(set(scene.settled_ids())) == 1
 

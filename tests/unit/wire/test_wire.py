@@ -276,9 +276,9 @@ def test_too_many_requests_in_a_frame():
 
 @pytest.mark.parametrize("item", [(1, 2), (1, 2, b"", 4), (-1, 2, b""), (1, "2", b""), (1, 2, "text"), (True, 2, b"")])
 def test_items_of_client_frames_are_checked(item):
-    with pytest.raises(WireError, match="wrong fields"):
+    with pytest.raises(WireError, match="invalid fields"):
         unpack_requests(msgpack.packb([CLIENT_VERSION, [item]]))
-    with pytest.raises(WireError, match="wrong fields"):
+    with pytest.raises(WireError, match="invalid fields"):
         unpack_replies(msgpack.packb([CLIENT_VERSION, 1, [item]]))
 
 

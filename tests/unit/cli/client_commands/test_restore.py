@@ -257,7 +257,7 @@ def test_force_proceeds_if_a_joint_configuration_needs_lost_voters(tmp_path, con
     log_of(tmp_path / "data", "n1", Membership(5, alone, {}, both, ("n1",)))
     result = force(config, "--yes")
     assert result.exit_code == 0 and started == ["n1"]
-    assert "members: n1; jointly with n1, n2" in result.stderr and "new cluster" in result.stderr
+    assert "members: n1; outgoing voters: n1, n2" in result.stderr and "new cluster" in result.stderr
 
 
 def test_force_does_nothing_for_a_sole_voter_with_learners(tmp_path, config, started):
