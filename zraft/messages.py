@@ -664,7 +664,7 @@ class Stalled(NamedTuple):
 
 
 class Credit(NamedTuple):
-    """Receiving mailbox -> sending mailbox: flow control credit for consumed messages (`bus.mailbox`).
+    """every actor's mailbox -> a sender's mailbox: flow control credit for consumed messages (`bus.mailbox`).
 
     Mailboxes handle it themselves, so an actor restart does not lose it.
     """

@@ -206,7 +206,7 @@ def test_mistyped_names_and_addresses_change_nothing(cluster, n4, free_address):
     assert n2.peer in refused(cluster, "n4", n2.peer, n4.endpoint)
     assert n4.endpoint in refused(cluster, "n4", n4.endpoint, n4.endpoint)
     assert "no node answers at" in refused(cluster, "n4", n4.endpoint, n4.peer), "the two were mixed up"
-    assert "n2 is a voting member already" in refused(cluster, "n2", n2.peer, n2.endpoint)
+    assert "n2 is already a voting member" in refused(cluster, "n2", n2.peer, n2.endpoint)
     assert "is n4, not n2" in refused(cluster, "n2", n4.peer, n4.endpoint)
     assert "is n4, not n5" in refused(cluster, "n5", n4.peer, n4.endpoint)
     for mistake in (("remove", "n7"), ("promote", "n2"), ("set", "n1,n7")):

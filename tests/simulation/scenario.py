@@ -1,66 +1,66 @@
-"""Runs scenario files: commands for a few nodes, and what happens then.
+"""Runs scenario files, which pair commands for a small cluster with the expected transcript.
 
-A file has comments (`#`), blank lines and blocks. A block has commands, a line `----`, and what happened, up to the
-next blank line. `run_scenario` runs the commands, and returns the file with what happens now.
+A file consists of comments (`#`), blank lines and blocks. A block has commands, a `----` line, and their output up to
+the next blank line. `run_scenario` executes the commands and returns the file with the actual output.
 
-In what happened, `2/1` is the entry at index 2, of term 1. `to disk` is a write that begins, `durable` one that is
-done; the messages under it waited for it. Heartbeats are told only where they matter.
+In the output, `2/1` is the entry at index 2 with term 1. `to disk` marks the start of a write and `durable` its
+completion; the messages below it were waiting for it. Heartbeats are hidden by default.
 
-Each method `do_...` of `Script` is a command. `quiet` before one leaves out what it would tell. A command that has no
-message, write or node to act on is an error.
+Each `Script.do_...` method is a command. The prefix `quiet` suppresses a command's output. A command with no message,
+write or node to act on is an error.
 
-    nodes n1 n2 n3                  the cluster: empty disks; every election timeout is 300 ms
+    nodes n1 n2 n3                  create the cluster, with empty disks and election timeouts of 300 ms
     given n1 log=1,1,2 term=3 vote=n2
-                                    n1 begins with this history: the terms of its entries, its term and vote
-    limit inflight 3                messages under way to a follower; or run-bytes, the size of a message;
-                                    or piece-bytes and window-bytes of a snapshot
-    timeout n1 200ms                the election timeout that n1 draws from now on
+                                    set n1's initial state: the terms of its entries, its term and its vote
+    limit inflight 3                limit the messages in flight; also run-bytes (message size),
+                                    and chunk-bytes and window-bytes (snapshot transfer)
+    timeout n1 200ms                set n1's election timeout
 
-    campaign n1                     n1's election timeout passes now
-    elect n1                        and n1 is elected, and all know of its first commit
-    propose n1 a b                  commands in one batch
-    read n1 r1                      a linearizable read; r1 is only its name
-    transfer n1 n3                  hand leadership to n3, or without a name to the best follower
+    campaign n1                     expire n1's election timeout
+    elect n1                        campaign, and run until all nodes know of n1's first commit
+    propose n1 a b                  propose commands in one batch
+    read n1 r1                      start a linearizable read named r1
+    transfer n1 n3                  transfer leadership to n3, or by default to the best follower
 
-    join n4                         a machine with an empty disk waits to be added; a second time: it replaces the first
-    change n1 add n4                n1 is asked for it: add, add-learner, remove, promote, or set n1 n3 n4
+    join n4                         start an empty node that waits to be added, replacing any node of that name
+    change n1 add n4                request a change from n1: add, add-learner, remove, promote, or set n1 n3 n4
 
-    stabilize                       deliver, write and apply until nothing is left to do; heartbeats need time
-    stabilize n1 n2                 only at these nodes, and only messages between them
-    advance 100ms                   time passes, 10 ms at a step, and everything is delivered
-    advance 100ms n1 n2             the other nodes do not run meanwhile
-    tick 50ms n1                    the clock moves on and n1 sees it (without names: all); nothing is delivered
+    stabilize                       deliver, write and apply until idle, without advancing time
+    stabilize n1 n2                 the same, only for these nodes and the messages between them
+    advance 100ms                   advance time in steps of 10 ms, stabilizing after each
+    advance 100ms n1 n2             the same, with the other nodes paused
+    tick 50ms n1                    advance time and tick n1 (default: all nodes), without delivering anything
 
-    deliver n1 n2 AppendEntries #1  of the messages under way: sender, receiver (* for any), kinds, and the
-                                    position among them; each may be left out. One batch for each receiver
-    drop n1 n2                      they are lost
-    double n1 n2                    each will arrive once more
-    hold n1 n2                      they are kept back
-    release n1 n2                   and are under way again
-    lose n1 n2 TimeoutNow           such messages are lost from now on (* for all receivers)
-    cut n1 n2                       the link is cut, both ways
-    cut-one-way n1 n2               what n1 sends to n2 is lost
-    isolate n1 n2                   these are cut off from all others, not from each other
-    heal                            all links work again
+    deliver n1 n2 AppendEntries #1  deliver messages, one batch per receiver; the optional filters are sender and
+                                    receiver (* for any), message types, and position
+    drop n1 n2                      drop the matching messages
+    double n1 n2                    duplicate them
+    hold n1 n2                      hold them back
+    release n1 n2                   put held messages back in flight
+    lose n1 n2 TimeoutNow           drop such messages from now on (* for all receivers)
+    cut n1 n2                       cut the link in both directions
+    cut-one-way n1 n2               cut the link from n1 to n2
+    isolate n1 n2                   partition these nodes from the others
+    heal                            restore all links
 
-    disk n1                         n1's disk finishes all that is queued; `disk n1 1`: the next write only
-    disks                           every disk does
-    disk n1 stall                   finishes nothing by itself any more; `resume`: does again; `full`, `space`
-    crash n1                        the process ends; what is queued for its disk is lost
-    restart n1                      begins again from its disk; `restart n1 1`: with only one entry in memory
-    wipe n1                         n1, which is down, gets an empty disk
-    restart-log-writer n1           only the actor that owns the disk dies, with its queue
-    snapshot n1                     n1's state machine takes one; durable when what is queued for it is done
-    files n1                        n1's snapshot_writer does what is queued for it: writes and reads
-    restart-snapshot-writer n1      it dies, with its queue and an unfinished snapshot
+    disk n1                         complete n1's queued writes; `disk n1 1` completes only the first
+    disks                           complete the queued writes of all nodes
+    disk n1 stall                   stall the disk until `resume`; likewise `full` until `space`
+    crash n1                        kill the node, losing its queued writes
+    restart n1                      restart it from its disk; `restart n1 1` loads only one entry into memory
+    wipe n1                         erase the disk of a stopped node
+    restart-log-writer n1           restart only the log writer, losing its queue
+    snapshot n1                     take a snapshot, which is durable once the snapshot writer has run
+    files n1                        run the snapshot writer's queued writes and reads
+    restart-snapshot-writer n1      restart the snapshot writer, losing its queue and any partial snapshot
 
-    status                          role, term, log, and how far it is durable, committed and applied
-    members                         the members by the log of each node, and what each node takes itself for
-    progress n1                     what the leader n1 knows of its followers
-    log n1                          its entries, and those on its disk if they differ
-    terms                           all logs as the paper draws them
-    under-way                       messages and writes
-    heartbeats on                   tell heartbeats, too; `off`: no more
+    status                          show role, term, and the last, durable, commit and applied indexes
+    members                         show each node's active configuration and its role in it
+    progress n1                     show the replication state of n1's followers
+    log n1                          show n1's entries, and those on disk if they differ
+    terms                           show all logs in the paper's notation
+    in-flight                       show pending messages and writes
+    heartbeats on                   show heartbeats; `off` hides them again
 """
 
 import json
@@ -69,14 +69,14 @@ from contextlib import ExitStack
 from unittest.mock import patch
 
 from tests.simulation.scenario_cluster import Scene
-from tests.simulation.scenario_words import (
+from tests.simulation.scenario_format import (
     KINDS,
-    said_entries,
-    said_members,
-    said_packet,
-    said_progress,
-    said_status,
-    said_write,
+    format_entries,
+    format_members,
+    format_packet,
+    format_progress,
+    format_status,
+    format_write,
 )
 from tests.unit.raft.cluster_harness import Node, Packet
 from zraft.errors import ImpossibleState
@@ -87,18 +87,20 @@ from zraft.raft.change import ChangeRefused, parse_change
 LIMITS = {
     "inflight": "zraft.raft.flow.MAX_INFLIGHT_MESSAGES",
     "run-bytes": "zraft.raft.log.MAX_RUN_BYTES",
-    "piece-bytes": "zraft.raft.progress.SNAPSHOT_PIECE_BYTES",
+    "chunk-bytes": "zraft.raft.progress.SNAPSHOT_PIECE_BYTES",
     "window-bytes": "zraft.raft.progress.SNAPSHOT_WINDOW_BYTES",
 }
 
 
 class ScriptError(Exception):
-    """A command that cannot be run: it is wrong, or the cluster is not in the state that it needs."""
+    """A command is invalid, or does not apply to the cluster's current state."""
 
 
 def run_scenario(text: str, check: bool = True) -> str:
-    """Return the scenario with what its commands do now. `check`: whether to check `cluster_invariants`. Raises
-    ScriptError, or AssertionError if an invariant is violated, with the number of the line."""
+    """Run a scenario and return it with the actual output. `check` enables `cluster_invariants`.
+
+    Raises ScriptError, or AssertionError for a violated invariant. Both include the line number.
+    """
     result: list[str] = []
     lines = text.splitlines()
     with ExitStack() as undo:
@@ -119,8 +121,8 @@ def run_scenario(text: str, check: bool = True) -> str:
                 except ScriptError as error:
                     raise ScriptError(f"line {position}, {line!r}: {error}") from None
                 except (AssertionError, ImpossibleState) as error:
-                    told = "\n".join(script.take_lines())
-                    raise AssertionError(f"line {position}, {line!r}: {error}\n{told}") from error
+                    transcript = "\n".join(script.take_lines())
+                    raise AssertionError(f"line {position}, {line!r}: {error}\n{transcript}") from error
     if script.take_lines():
         raise ScriptError("the last commands have no ---- under them")
     return "\n".join(result) + "\n"
@@ -133,7 +135,7 @@ class Script:
         self.undo = undo
         self.check = check
         self.scene: Scene | None = None
-        self.lives: dict[str, int] = {}  # how often each joining machine was given an empty disk
+        self.join_counts: dict[str, int] = {}  # how often each joining machine was given an empty disk
 
     def command(self, line: str) -> None:
         words = line.split()
@@ -211,8 +213,8 @@ class Script:
     # --- members
 
     def do_join(self, name: str) -> None:
-        lives = self.lives[name] = self.lives.get(name, 0) + 1
-        self.cluster.join(name, 100 * lives + int(name[1:]))
+        join_counts = self.join_counts[name] = self.join_counts.get(name, 0) + 1
+        self.cluster.join(name, 100 * join_counts + int(name[1:]))
 
     def do_change(self, name: str, op: str, *nodes: str) -> None:
         self.names(nodes)
@@ -237,7 +239,7 @@ class Script:
 
         refusal = self.cluster.input(self.node(name), begin)
         if refusal:
-            self.cluster.say(f"{name}: refuses, {refusal}")
+            self.cluster.record(f"{name}: refuses, {refusal}")
 
     # --- one node
 
@@ -254,16 +256,16 @@ class Script:
 
     def do_propose(self, name: str, *commands: str) -> None:
         if self.cluster.propose(self.node(name), *[command.encode() for command in commands]) is None:
-            self.cluster.say(f"{name}: refuses {', '.join(commands)}")
+            self.cluster.record(f"{name}: refuses {', '.join(commands)}")
 
     def do_read(self, name: str, context: str) -> None:
         if not self.cluster.read(self.node(name), context):
-            self.cluster.say(f"{name}: refuses read {context}")
+            self.cluster.record(f"{name}: refuses read {context}")
 
     def do_transfer(self, name: str, target: str = "") -> None:
         refusal = self.cluster.input(self.node(name), lambda raft: raft.transfer_leadership(target))
         if refusal:
-            self.cluster.say(f"{name}: refuses, {refusal}")
+            self.cluster.record(f"{name}: refuses, {refusal}")
 
     def do_crash(self, name: str) -> None:
         self.node(name).disk.queue.clear()
@@ -298,7 +300,7 @@ class Script:
     def do_wipe(self, name: str) -> None:
         node = self.node(name)
         if node.running:
-            raise ScriptError("it runs")
+            raise ScriptError("the node is still running")
         self.cluster.wipe(node)
 
     def do_disk(self, name: str, what: str = "all") -> None:
@@ -335,7 +337,7 @@ class Script:
         for number in (int(word[1:]) for word in rest if word.startswith("#")):
             found = found[number - 1 : number]
         if not found:
-            raise ScriptError("no such message is under way")
+            raise ScriptError("no such message is in flight")
         return found
 
     def do_deliver(self, *words: str) -> None:
@@ -345,7 +347,7 @@ class Script:
 
     def do_drop(self, *words: str) -> None:
         for packet in self.take(words):
-            self.cluster.say(f"{said_packet(packet)}  (lost)")
+            self.cluster.record(f"{format_packet(packet)}  (lost)")
 
     def take(self, words: tuple[str, ...]) -> list[Packet]:
         packets = self.chosen(self.cluster.network, words)
@@ -358,7 +360,7 @@ class Script:
 
     def do_hold(self, *words: str) -> None:
         for packet in self.take(words):
-            self.cluster.say(f"{said_packet(packet)}  (held back)")
+            self.cluster.record(f"{format_packet(packet)}  (held back)")
             self.cluster.held.append(packet)
 
     def do_release(self, *words: str) -> None:
@@ -389,16 +391,16 @@ class Script:
 
     def do_status(self, *names: str) -> None:
         for name in self.names(names) or tuple(self.cluster.nodes):
-            self.cluster.say(said_status(self.cluster[name]))
+            self.cluster.record(format_status(self.cluster[name]))
 
     def do_members(self, *names: str) -> None:
         for name in self.names(names) or tuple(self.cluster.nodes):
-            self.cluster.say(said_members(self.cluster[name]))
+            self.cluster.record(format_members(self.cluster[name]))
 
     def do_progress(self, name: str) -> None:
         leader = self.node(name).raft.leader
         for peer, progress in leader.progress.items() if leader else ():
-            self.cluster.say(said_progress(peer, progress))
+            self.cluster.record(format_progress(peer, progress))
 
     def do_log(self, *names: str) -> None:
         for name in self.names(names) or tuple(self.cluster.nodes):
@@ -407,22 +409,22 @@ class Script:
             entries = [node.entry(index) for index in range(base + 1, node.raft.log.last_index + 1)]
             after = f"after {base}/{node.raft.log.term(base)}: " if base else ""
             disk = node.disk.entries[base:]
-            self.cluster.say(f"{name}  {after}{said_entries(base + 1, entries)}{_on_disk(base + 1, entries, disk)}")
+            self.cluster.record(f"{name}  {after}{format_entries(base + 1, entries)}{_on_disk(base + 1, entries, disk)}")
 
     def do_terms(self, *names: str) -> None:
         for name in self.names(names) or tuple(self.cluster.nodes):
-            self.cluster.say(f"{name}  {' '.join(map(str, self.cluster[name].log_terms))}".rstrip())
+            self.cluster.record(f"{name}  {' '.join(map(str, self.cluster[name].log_terms))}".rstrip())
 
-    def do_under_way(self) -> None:
+    def do_in_flight(self) -> None:
         for packet in self.cluster.network:
-            self.cluster.say(said_packet(packet))
+            self.cluster.record(format_packet(packet))
         for node in self.cluster.nodes.values():
             for item in node.disk.queue:
-                self.cluster.say(f"{node.id}: to disk: {said_write(item)}")
+                self.cluster.record(f"{node.id}: to disk: {format_write(item)}")
 
 
 def _on_disk(first: int, entries: list[Entry], disk: list[Entry]) -> str:
-    return "" if entries == disk else f"  (on disk: {said_entries(first, disk)})"
+    return "" if entries == disk else f"  (on disk: {format_entries(first, disk)})"
 
 
 def _kinds(words: Iterable[str]) -> tuple[type, ...]:

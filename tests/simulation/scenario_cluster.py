@@ -1,4 +1,4 @@
-"""The cluster of the Raft core's tests (`cluster_harness`) with a line of text for everything that happens.
+"""A `cluster_harness` cluster that records a transcript of all events.
 
 As in the harness, nothing happens by itself. To keep the text simple, election timeouts are set by the script, a
 message is shown once (when it is sent, or lost), and heartbeats are shown only if the script asks for them.
@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
-from tests.simulation.scenario_words import HEARTBEATS, is_told, said_entries, said_message, said_packet, said_write
+from tests.simulation.scenario_format import HEARTBEATS, is_shown, format_entries, format_message, format_packet, format_write
 from tests.unit.raft.cluster_harness import Cluster, ModelDisk, Node, Packet
 from tests.unit.raft.model_disk import LogRead
 from zraft.raft import Output, Raft, Settings, Write
@@ -27,8 +27,10 @@ class Timeouts(Random):
 
 
 class Scene(Cluster):
-    """A cluster that describes what happens. `lines`: the text. `held`: messages that the script holds back.
-    `lost_kinds`: (sender, receiver, kinds)."""
+    """A cluster that records its events in `lines`.
+
+    `held` has the messages held back by the script, and `lost_kinds` the (sender, receiver, types) to drop.
+    """
 
     def __init__(self, size: int, check: bool = True) -> None:
         self.lines: list[str] = []
@@ -52,7 +54,7 @@ class Scene(Cluster):
         self.tick(node)
         return node
 
-    def say(self, line: str) -> None:
+    def record(self, line: str) -> None:
         if not self.quiet:
             self.lines.append(line)
 
@@ -62,40 +64,40 @@ class Scene(Cluster):
         was_running = node.running
         result = super().input(node, *inputs)
         if was_running and not node.running:
-            self.say(f"{node.id}: stops: {node.stop_reason.removeprefix(f'{node.id}: ')}")
+            self.record(f"{node.id}: stops: {node.stop_reason.removeprefix(f'{node.id}: ')}")
         return result
 
     def carry_out(self, node: Node, output: Output) -> None:
         for note in output.notes:
             if not note.startswith("members as of entry 1:"):  # these are the nodes named by the script
-                self.say(f"{node.id}: {note}")
-        self.say_commit(node)
+                self.record(f"{node.id}: {note}")
+        self.record_commit(node)
         for read_index, _, contexts in output.reads_ready:
-            self.say(f"{node.id}: confirms read {', '.join(contexts)} at index {read_index}")
+            self.record(f"{node.id}: confirms read {', '.join(contexts)} at index {read_index}")
         if output.reads_refused:
-            self.say(f"{node.id}: refuses read {', '.join(output.reads_refused)}")
-        if output.write and is_told(output.write) and (node.disk.stalled or not self.settling):
-            self.say(f"{node.id}: to disk: {said_write(output.write)}")
+            self.record(f"{node.id}: refuses read {', '.join(output.reads_refused)}")
+        if output.write and is_shown(output.write) and (node.disk.stalled or not self.settling):
+            self.record(f"{node.id}: to disk: {format_write(output.write)}")
         super().carry_out(node, output)
 
-    def say_commit(self, node: Node) -> None:
+    def record_commit(self, node: Node) -> None:
         raft, commit = self._commit.get(node.id, (node.raft, 0))
         if raft is not node.raft:
             commit = 0
         if node.raft.commit_index > commit:
-            self.say(f"{node.id}: commits up to {node.raft.commit_index}")
+            self.record(f"{node.id}: commits up to {node.raft.commit_index}")
         self._commit[node.id] = (node.raft, node.raft.commit_index)
 
     def send(self, node: Node, messages: Iterable[tuple[str, Any]]) -> None:
         for peer, message in messages:
             packet = Packet(node.id, peer, message)
-            under_way = len(self.network)
+            in_flight = len(self.network)
             super().send(node, [(peer, message)])
             if not self.nodes[peer].running:
-                del self.network[under_way:]
-            lost = len(self.network) == under_way
+                del self.network[in_flight:]
+            lost = len(self.network) == in_flight
             if self.heartbeats or type(message) not in HEARTBEATS:
-                self.say(said_packet(packet) + ("  (lost)" if lost else ""))
+                self.record(format_packet(packet) + ("  (lost)" if lost else ""))
 
     def is_lost(self, packet: Packet) -> bool:
         return any(
@@ -108,14 +110,14 @@ class Scene(Cluster):
             for packet in packets:
                 gone = (packet.sender, packet.receiver) in self.cut or not self.nodes[packet.receiver].running
                 end = "  (lost)" if gone else ""
-                self.say(f"{packet.receiver} <- {packet.sender}  {said_message(packet.message)}{end}")
+                self.record(f"{packet.receiver} <- {packet.sender}  {format_message(packet.message)}{end}")
         super().deliver(*packets)
 
     def complete(self, node: Node, count: int | None = None) -> None:
         for item in list(node.disk.queue)[:count]:
-            if is_told(item):
+            if is_shown(item):
                 done = "durable:" if isinstance(item, Write) else "has" if isinstance(item, LogRead) else "done:"
-                self.say(f"{node.id}: {done} {said_write(item)}")
+                self.record(f"{node.id}: {done} {format_write(item)}")
             super().complete(node, 1)
 
     def store(self, node: Node, count: int | None = None) -> None:
@@ -123,14 +125,14 @@ class Scene(Cluster):
             before = node.disk.saved().index
             super().store(node, 1)
             if node.disk.saved().index > before:
-                self.say(f"{node.id}: has the snapshot of {'{}/{}'.format(*node.disk.saved()[:2])}")
+                self.record(f"{node.id}: has the snapshot of {'{}/{}'.format(*node.disk.saved()[:2])}")
 
     def load(self, node: Node) -> None:
         super().load(node)
-        self.say(f"{node.id}: loads the snapshot of {'{}/{}'.format(*node.disk.saved()[:2])}")
+        self.record(f"{node.id}: loads the snapshot of {'{}/{}'.format(*node.disk.saved()[:2])}")
 
     def apply(self, node: Node) -> None:
-        self.say(f"{node.id}: applies {said_entries(*node.applying[0])}")
+        self.record(f"{node.id}: applies {format_entries(*node.applying[0])}")
         super().apply(node)
 
     def wipe(self, node: Node) -> None:
@@ -139,7 +141,7 @@ class Scene(Cluster):
         if self.invariants:
             self.invariants.wiped = node.id
 
-    # --- all of them
+    # --- the whole cluster
 
     def settle(self, *names: str) -> None:
         """Let these nodes (default: all) receive, write and apply in turn, until there is nothing left to do."""
@@ -168,10 +170,10 @@ class Scene(Cluster):
         return self.finish(node) or writes or files or bool(packets)
 
     def finish(self, node: Node) -> bool:
-        """Let consensus hear from its disk, and the state machine work. Return whether there was anything to do."""
+        """Deliver disk results to consensus and run the state machine. Return whether there was any work."""
         if node.running and node.must_load:
             self.load(node)
-        busy = bool(node.done or node.filed or node.stands)
+        busy = bool(node.done or node.snapshot_reports or node.applier_reports)
         self.notify(node)
         while node.running and node.applying:
             busy = True

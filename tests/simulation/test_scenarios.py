@@ -1,6 +1,6 @@
-"""The scenarios still do what their files say, and each of them changes if a fitting bug is planted.
+"""Each scenario matches its recorded transcript, and detects at least one injected bug.
 
-`ZRAFT_REWRITE_SCENARIOS=1` writes what happens now into the files; `git diff` then shows what has changed.
+Set `ZRAFT_REWRITE_SCENARIOS=1` to regenerate the transcripts, then review them with `git diff`.
 """
 
 import os
@@ -23,8 +23,8 @@ from zraft.sim.mutants import planted
 
 ROOT = Path(__file__).parents[2]
 
-FOLDER = Path(__file__).parent / "scenarios"
-FILES = sorted(FOLDER.glob("*.txt"))
+DIRECTORY = Path(__file__).parent / "scenarios"
+FILES = sorted(DIRECTORY.glob("*.txt"))
 
 MUTANTS = {
     "commit-old-term": "figure_8_overwritten",
@@ -65,8 +65,8 @@ MUTANTS = {
     "promotes-at-once": "learner_promotion",
 }
 
-# Scenario -> the bug that changes it, if there is no mutant for that.
-MISTAKES: dict[str, tuple[Any, str, Any]] = {
+# For scenarios without a mutant: a patch that must change the transcript.
+PATCHES: dict[str, tuple[Any, str, Any]] = {
     "candidate_waits_for_its_disk": (Node, "hard_state_durable", property(lambda self: True)),
     "figure_7": (RaftLog, "first_index_of_run", lambda self, index: index),
     "figure_8_committed": (Leader, "commit", lambda self: None),
@@ -96,7 +96,7 @@ MISTAKES: dict[str, tuple[Any, str, Any]] = {
         "on_install_snapshot",
         lambda node, leader, message: node.output.snapshot_pieces.append((leader, message)),
     ),
-    "snapshot_pieces_lost": (Progress, "snapshot_taken", lambda self, offset, now_ms: None),
+    "snapshot_chunks_lost": (Progress, "snapshot_taken", lambda self, offset, now_ms: None),
     "snapshot_succeed_via_app_resp": (
         Progress,
         "matched",
@@ -116,13 +116,13 @@ def test_scenario(file: Path) -> None:
     if os.environ.get("ZRAFT_REWRITE_SCENARIOS"):
         file.write_text(found)
     elif found != expected:
-        diff = unified_diff(expected.splitlines(), found.splitlines(), "expected", "happened", lineterm="")
-        pytest.fail("\n".join([f"{file.name} tells something else now:", *diff]), pytrace=False)
+        diff = unified_diff(expected.splitlines(), found.splitlines(), "expected", "actual", lineterm="")
+        pytest.fail("\n".join([f"{file.name} has changed:", *diff]), pytrace=False)
 
 
-def tells_the_same(name: str) -> bool:
-    """Return whether the transcript is unchanged. It has to show the bug alone, without the harness's invariants."""
-    text = (FOLDER / f"{name}.txt").read_text()
+def transcript_matches(name: str) -> bool:
+    """Whether the transcript is unchanged. Invariants are off, so the transcript alone must reveal the bug."""
+    text = (DIRECTORY / f"{name}.txt").read_text()
     try:
         return run_scenario(text, check=False) == text
     except (ScriptError, AssertionError):
@@ -131,24 +131,24 @@ def tells_the_same(name: str) -> bool:
 
 @pytest.mark.parametrize(("mutant", "scenario"), MUTANTS.items())
 def test_a_mutant_changes_the_scenario(mutant: str, scenario: str) -> None:
-    assert tells_the_same(scenario)
+    assert transcript_matches(scenario)
     with planted(mutant):
-        assert not tells_the_same(scenario)
+        assert not transcript_matches(scenario)
 
 
-@pytest.mark.parametrize("scenario", MISTAKES)
-def test_a_mistake_changes_the_scenario(scenario: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert tells_the_same(scenario)
-    monkeypatch.setattr(*MISTAKES[scenario])
-    assert not tells_the_same(scenario)
+@pytest.mark.parametrize("scenario", PATCHES)
+def test_a_patch_changes_the_scenario(scenario: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert transcript_matches(scenario)
+    monkeypatch.setattr(*PATCHES[scenario])
+    assert not transcript_matches(scenario)
 
 
-def test_every_scenario_has_a_mistake_that_changes_it() -> None:
-    assert {file.stem for file in FILES} == {*MUTANTS.values(), *MISTAKES}
+def test_every_scenario_detects_a_bug() -> None:
+    assert {file.stem for file in FILES} == {*MUTANTS.values(), *PATCHES}
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_a_scenario_begins_with_what_it_shows_and_why(file: Path) -> None:
+def test_a_scenario_starts_with_a_comment_that_cites_its_source(file: Path) -> None:
     introduction = file.read_text().split("\n\n")[0]
     assert all(line.startswith("#") for line in introduction.splitlines())
     words = introduction.replace("\n# ", " ")
@@ -171,18 +171,18 @@ def test_every_verb_is_described() -> None:
         ("nodes n1 n2\nfly n1\n----\n", "line 2, 'fly n1': there is no such verb"),
         ("nodes n1 n2\ncampaign n3\n----\n", "there is no node n3"),
         ("nodes n1 n2\ncampaign\n----\n", "wrong number of arguments"),
-        ("nodes n1 n2\ndeliver n1 n2\n----\n", "no such message is under way"),
+        ("nodes n1 n2\ndeliver n1 n2\n----\n", "no such message is in flight"),
         ("nodes n1 n2\ndisk n1\n----\n", "0 writes are queued"),
         ("nodes n1 n2\nadvance 10\n----\n", "times end in ms"),
         ("nodes n1 n2\ntimeout n1 20ms\n----\n", "election timeouts are 150 to 300 ms"),
         ("nodes n1 n2\nlose n1 n2 Append\n----\n", "there is no kind of message Append"),
         (
             "nodes n1 n2\nlimit speed 3\n----\n",
-            "there is no limit speed, only inflight, run-bytes, piece-bytes, window-bytes",
+            "there is no limit speed, only inflight, run-bytes, chunk-bytes, window-bytes",
         ),
         ("nodes n1 n2\ncampaign n1\n", "the last commands have no ----"),
     ],
 )
-def test_a_script_that_is_wrong_is_refused_in_words(text: str, complaint: str) -> None:
+def test_an_invalid_script_is_rejected_with_a_reason(text: str, complaint: str) -> None:
     with pytest.raises(ScriptError, match=re.escape(complaint)):
         run_scenario(text)

@@ -8,7 +8,7 @@ from zraft.enums import direct_members
 
 
 @direct_members
-class Colour(Enum):
+class Color(Enum):
     RED = "red"
     BLUE = "blue"
 
@@ -19,19 +19,19 @@ class Size(IntEnum):
     LARGE = 2
 
 
-def test_a_member_is_what_it_was():
-    assert Colour.RED is Colour("red") is Colour["RED"]
-    assert list(Colour) == [Colour.RED, Colour.BLUE]
-    assert (Colour.BLUE.name, Colour.BLUE.value) == ("BLUE", "blue")
+def test_members_keep_their_identity_name_and_value():
+    assert Color.RED is Color("red") is Color["RED"]
+    assert list(Color) == [Color.RED, Color.BLUE]
+    assert (Color.BLUE.name, Color.BLUE.value) == ("BLUE", "blue")
     assert Size.LARGE == 2
     assert Size.SMALL < Size.LARGE
 
 
 def test_a_member_is_an_attribute_of_its_class():
-    assert vars(Colour)["RED"] is Colour.RED
+    assert vars(Color)["RED"] is Color.RED
     assert vars(Size)["LARGE"] is Size.LARGE
 
 
 def test_no_member_can_be_replaced():
     with pytest.raises(AttributeError):
-        Colour.RED = Colour.BLUE
+        Color.RED = Color.BLUE

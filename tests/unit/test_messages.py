@@ -1,5 +1,4 @@
-"""The page of messages is complete: each class is in exactly one list, says who sends it to whom, and has plain
-data."""
+"""Every message class is registered exactly once, and documents its sender and receiver."""
 
 import inspect
 import re
@@ -17,7 +16,7 @@ CLASSES = [
 ACTORS = "log_writer|snapshot_writer|applier|election_timer|transport|consensus|frontend|supervisor|every actor|host"
 ACTORS += "|authenticator"
 NODES = "Candidate|Voter|Leader|Follower"
-PROGRAM = "the program|a host's thread"
+PROGRAM = "the program"
 
 
 def test_every_message_is_listed_once():
@@ -27,6 +26,6 @@ def test_every_message_is_listed_once():
 
 
 @pytest.mark.parametrize("cls", [*PEER_MESSAGES, *BUS_MESSAGES], ids=lambda cls: cls.__name__)
-def test_every_message_says_who_sends_it_to_whom(cls):
-    said = inspect.getdoc(cls) or ""
-    assert re.match(rf"({ACTORS}|{NODES}|{PROGRAM})\b.*->", said, re.DOTALL), said
+def test_every_message_documents_its_sender_and_receiver(cls):
+    doc = inspect.getdoc(cls) or ""
+    assert re.match(rf"({ACTORS}|{NODES}|{PROGRAM})\b.*->", doc, re.DOTALL), doc

@@ -15,7 +15,7 @@ from zraft.etcd.gateway import Gateway  # noqa: E402
 
 @contextmanager
 def serving(**options):
-    """A gateway on a port of loopback."""
+    """Run a gateway on a free loopback port."""
     gateway = Gateway(MemoryClient(), "127.0.0.1", 0, **options)
     loop = asyncio.new_event_loop()
     thread = Thread(target=loop.run_forever)
@@ -30,13 +30,13 @@ def serving(**options):
 
 @pytest.fixture(scope="session")
 def gateway():
-    """One for all tests."""
+    """A gateway shared by all tests."""
     with serving(gateways={"n2": "http://gateway.test:80"}, origins=["https://allowed.test"]) as gateway:
         yield gateway
 
 
 @pytest.fixture
 def new_gateway():
-    """One whose cluster has not been written to."""
+    """A gateway with an empty store."""
     with serving() as gateway:
         yield gateway

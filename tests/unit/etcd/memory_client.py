@@ -1,4 +1,4 @@
-"""An `AsyncClient` whose cluster is a state machine in this process: all but the network is as with real nodes."""
+"""An `AsyncClient` backed by an in-process state machine instead of the network."""
 
 import asyncio
 import math
@@ -65,11 +65,11 @@ class MemoryClient(AsyncClient):
         raise refusal(step, *result[:2]) or InvalidRequest(f"{step.name}: {result[1]}")
 
     def _running(self, *_):
-        """What watches ask."""
+        """Stand in for the connection that watches use."""
         return self
 
     def begin(self, question, deadline=math.inf):
-        """Answer when there is something to tell; a READ at once."""
+        """Answer a READ immediately, and a watch when it has changes."""
         future = asyncio.get_running_loop().create_future()
 
         async def answer():
@@ -81,7 +81,7 @@ class MemoryClient(AsyncClient):
                 if not future.done() and (error or batch.changes or question.kind == READ):
                     future.set_result((batch, error))
                 await asyncio.sleep(0.02)
-                self.machine.skip(self.machine.last_applied + 1, now_ms())  # leases end by themselves
+                self.machine.skip(self.machine.last_applied + 1, now_ms())  # lets leases expire
 
         task = asyncio.ensure_future(answer())
         future.add_done_callback(lambda _: task.cancel())
@@ -89,6 +89,6 @@ class MemoryClient(AsyncClient):
 
 
 def api_of(client):
-    """etcd's methods, in front of this client."""
+    """Return the etcd API backed by `client`."""
     store = Store(client)
     return Api(store, Members(store, 1, {}))

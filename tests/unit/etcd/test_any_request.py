@@ -1,4 +1,4 @@
-"""Whatever a request contains, it is answered, or refused with a reason."""
+"""Every randomly generated request gets a response or an error with a reason."""
 
 import asyncio
 import random
@@ -10,25 +10,25 @@ NUMBERS = (0, 0, 0, 1, 2, 3, 5, -1, 2**63 - 1, -(2**63), 2**32)
 TEXTS = (b"", b"\0", b"a", b"a", b"b", b"c", b"\xff" * 3, b"k" * 5000)
 
 
-def fill(message, chance, depth=0):
+def fill(message, rng, depth=0):
     for field in message.DESCRIPTOR.fields:
-        if chance.random() < 0.5 or (depth > 3 and field.type == field.TYPE_MESSAGE):
+        if rng.random() < 0.5 or (depth > 3 and field.type == field.TYPE_MESSAGE):
             continue
-        for _ in range(chance.randrange(3) if field.is_repeated else 1):
+        for _ in range(rng.randrange(3) if field.is_repeated else 1):
             if field.type == field.TYPE_MESSAGE:
                 part = getattr(message, field.name)
-                fill(part.add() if field.is_repeated else part, chance, depth + 1)
+                fill(part.add() if field.is_repeated else part, rng, depth + 1)
                 if not field.is_repeated:
                     part.SetInParent()
                 continue
             if field.type == field.TYPE_BYTES:
-                value = chance.choice(TEXTS)
+                value = rng.choice(TEXTS)
             elif field.type == field.TYPE_ENUM:
-                value = chance.choice([*(each.number for each in field.enum_type.values), 77])
+                value = rng.choice([*(each.number for each in field.enum_type.values), 77])
             elif field.type == field.TYPE_BOOL:
                 value = True
             else:
-                value = abs(chance.choice(NUMBERS)) if field.type == field.TYPE_UINT64 else chance.choice(NUMBERS)
+                value = abs(rng.choice(NUMBERS)) if field.type == field.TYPE_UINT64 else rng.choice(NUMBERS)
             if field.is_repeated:
                 getattr(message, field.name).append(value)
             else:
@@ -36,14 +36,14 @@ def fill(message, chance, depth=0):
 
 
 def test_any_request_is_answered_or_refused():
-    chance = random.Random(1)
+    rng = random.Random(1)
 
     async def ask():
         outcomes = {}
         for name, method in api_of(MemoryClient()).methods.items():
             for _ in range(0 if method.is_stream else 300):
                 request = method.request()
-                fill(request, chance)
+                fill(request, rng)
                 try:
                     answer = await method.answer(request)
                     assert type(answer) is method.response

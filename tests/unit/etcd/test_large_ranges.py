@@ -1,4 +1,4 @@
-"""Ranges that take several pages, while others write."""
+"""Paginated range reads with concurrent writes."""
 
 import asyncio
 
@@ -23,30 +23,30 @@ def small_pages(monkeypatch):
 
 
 class BusyClient(MemoryClient):
-    """After each page that is read, all keys are written, and what was before is forgotten if `forgets` says so."""
+    """Overwrites two keys after each page read, and compacts the history if the next flag in `compacts` is set."""
 
-    forgets = ()
+    compacts = ()
 
     async def _answer(self, step, *_):
         answer = await super()._answer(step)
-        if step.kind == READ and self.forgets:
-            forgets, *self.forgets = self.forgets
+        if step.kind == READ and self.compacts:
+            compacts, *self.compacts = self.compacts
             revision = await self.set(KEYS[0], b"new")
             await self.set(KEYS[-1], b"new")
-            if forgets:
+            if compacts:
                 await self.forget(revision + 1)
         return answer
 
 
-def ask(*forgets, revision=0, **fields):
-    """What is read, and the revision before."""
+def read_range(*compacts, revision=0, **fields):
+    """Read the range, and return the result and the revision before the read."""
 
     async def run():
         client = BusyClient()
         for key in KEYS:
             await client.set(key, b"old")
         before = await client.revision()
-        client.forgets = forgets
+        client.compacts = compacts
         request = RangeRequest(key=b"k", range_end=b"l", **fields)
         return await read(client, reading_of(request), revision and before), before
 
@@ -55,8 +55,8 @@ def ask(*forgets, revision=0, **fields):
 
 @pytest.mark.parametrize("limit", [0, 1, 3, 4, 9, 10, 11])
 @pytest.mark.parametrize("order", [RangeRequest.ASCEND, RangeRequest.DESCEND])
-def test_all_pages_are_of_the_same_revision(limit, order):
-    found, revision = ask(*[False] * 9, limit=limit, sort_order=order)
+def test_all_pages_have_the_same_revision(limit, order):
+    found, revision = read_range(*[False] * 9, limit=limit, sort_order=order)
     wanted = KEYS if order == RangeRequest.ASCEND else KEYS[::-1]
     assert [each.key for each in found] == wanted[: limit or None]
     assert {each.value for each in found} == {b"old"}
@@ -64,31 +64,31 @@ def test_all_pages_are_of_the_same_revision(limit, order):
 
 
 @pytest.mark.parametrize("page", range(4))
-def test_if_the_revision_is_forgotten_meanwhile_all_is_read_again(page):
-    found, revision = ask(*[False] * page, True)
+def test_a_read_restarts_if_its_revision_is_compacted(page):
+    found, revision = read_range(*[False] * page, True)
     assert [each.value for each in found] == [b"new"] + [b"old"] * 8 + [b"new"]
     assert found.revision == revision + 2 * (page + 1)
 
 
-def test_large_values_of_few_keys_are_of_the_same_revision_too(monkeypatch):
+def test_a_few_large_values_are_also_read_at_one_revision(monkeypatch):
     monkeypatch.setattr(ranges, "FEW_KEYS", 100)
     monkeypatch.setattr(ranges, "FEW_BYTES", 10)
-    found, _ = ask(True)
+    found, _ = read_range(True)
     assert [each.value for each in found] == [b"new"] + [b"old"] * 8 + [b"new"]
-    found, _ = ask(True, limit=1)
+    found, _ = read_range(True, limit=1)
     assert [each.value for each in found] == [b"old"], "a single one is read once"
 
 
-def test_where_each_revision_is_forgotten_too_soon_the_client_is_told():
+def test_a_read_fails_if_every_attempt_is_compacted():
     with pytest.raises(EtcdError, match="too large to read before its revision is compacted"):
-        ask(*[True] * 1000)
+        read_range(*[True] * 1000)
 
 
-def test_a_forgotten_revision_that_was_asked_for_is_an_error():
+def test_requesting_a_compacted_revision_is_an_error():
     with pytest.raises(RevisionCompacted):
-        ask(True, revision=True)
+        read_range(True, revision=True)
 
 
-def test_the_largest_revision_bounds_nothing():
-    found, _ = ask(max_mod_revision=2**63 - 1, max_create_revision=2**63 - 1)
+def test_the_maximum_revision_filters_nothing():
+    found, _ = read_range(max_mod_revision=2**63 - 1, max_create_revision=2**63 - 1)
     assert [entry.key for entry in found] == KEYS

@@ -1,4 +1,4 @@
-"""Transactions that read at an earlier revision, which fails."""
+"""Transactions that contain a failing read at an explicit revision."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""zraft-etcd: what it refuses, in one line."""
+"""The zraft-etcd command: options, startup errors and logging."""
 
 import asyncio
 import errno
@@ -40,7 +40,7 @@ def test_a_port_in_use_is_named():
     assert result.exit_code == 2
 
 
-def test_without_its_packages_it_says_what_to_install(monkeypatch):
+def test_missing_dependencies_produce_an_install_hint(monkeypatch):
     monkeypatch.setitem(sys.modules, "aiohttp", None)
     monkeypatch.delitem(sys.modules, "zraft.etcd.gateway", raising=False)
     result = CliRunner().invoke(cli, [], prog_name="zraft-etcd")
@@ -51,20 +51,20 @@ def test_without_its_packages_it_says_what_to_install(monkeypatch):
 
 @pytest.fixture
 def made(monkeypatch):
-    """With which options gateways are made. None runs."""
+    """Record the arguments of each Gateway without running it."""
     made = []
     monkeypatch.setattr(gateway, "Gateway", lambda *options: made.append(options))
     monkeypatch.setattr(gateway, "run", AsyncMock())
     return made
 
 
-def test_the_gateway_has_the_id_of_the_node_whose_configuration_it_is_given(tmp_path, made):
+def test_the_gateway_takes_its_node_id_from_the_config(tmp_path, made):
     write_configs(tmp_path, 8101)
     assert CliRunner().invoke(cli, ["-c", str(tmp_path / "n2.yaml")]).exit_code == 0
     assert made[0][-1] == "n2"
 
 
-def test_headers_name_the_node_beside_the_gateway():
+def test_headers_identify_the_gateways_node():
     async def header(*node):
         store = Store(MemoryClient(), *node)
         await store.ask(store.client.revision)
@@ -74,7 +74,7 @@ def test_headers_name_the_node_beside_the_gateway():
     assert asyncio.run(header()).member_id == number_of("n1"), "the first that answers"
 
 
-def test_too_many_open_files_are_logged_once_and_other_errors_as_ever(caplog):
+def test_only_too_many_open_files_errors_are_rate_limited(caplog):
     loop = Mock()
     loop.time.return_value = 1000.0
     on_error = gateway.LoopErrors()
@@ -85,7 +85,7 @@ def test_too_many_open_files_are_logged_once_and_other_errors_as_ever(caplog):
     loop.default_exception_handler.assert_called_once()
 
 
-def test_an_unknown_host_is_told_in_words(monkeypatch):
+def test_an_unknown_host_gives_a_one_line_error(monkeypatch):
     unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
     monkeypatch.setattr(gateway, "run", AsyncMock(side_effect=unknown))
     result = CliRunner().invoke(cli, ["--listen", "http://n1.test:2379"], prog_name="zraft-etcd")
@@ -93,7 +93,7 @@ def test_an_unknown_host_is_told_in_words(monkeypatch):
     assert result.exit_code == 2
 
 
-def test_all_ipv6_addresses_mean_those_of_ipv4_as_well(made):
+def test_the_ipv6_wildcard_also_listens_on_ipv4(made):
     for host in ("[::]", "[::1]", "0.0.0.0"):
         CliRunner().invoke(cli, ["--listen", f"http://{host}:2379"])
     assert [options[1] for options in made] == ["", "::1", "0.0.0.0"]

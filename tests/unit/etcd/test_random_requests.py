@@ -1,4 +1,4 @@
-"""Any sequence of requests has the answers that a real etcd gives."""
+"""Random request sequences get the same responses from the gateway as from a real etcd."""
 
 import random
 import shutil
@@ -20,8 +20,8 @@ LEASES = (0, 0, 0, 0, 1, 2, -3, 99)  # the last one is never granted
 REVISIONS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
 
 
-class Draw:
-    """Requests at random. revision: of the store."""
+class RequestGenerator:
+    """Generates random requests. `revision` tracks the store's revision."""
 
     def __init__(self, seed):
         self.random = random.Random(seed)
@@ -66,7 +66,7 @@ class Draw:
         return {**self.keys(), "target": field.split("_")[0].upper(), "result": result, field: draw()}
 
     def operations(self, depth):
-        # etcd does not see that a deletion up to b"\0" meets a put, nor one in a second nested transaction.
+        # etcd misses overlaps between a put and a delete that is unbounded or in a second nested transaction.
         ends = [end for end in ENDS if end != b"\0"]
         some = [
             {"request_put": self.put()},
@@ -103,12 +103,12 @@ class Draw:
 
 
 @contextmanager
-def etcd(folder):
+def etcd(directory):
     ports = PortReservation()
     clients, peers = (f"http://127.0.0.1:{ports.take()}" for _ in range(2))
     ports.close()
     options = {
-        "data-dir": folder,
+        "data-dir": directory,
         "listen-client-urls": clients,
         "advertise-client-urls": clients,
         "listen-peer-urls": peers,
@@ -124,39 +124,39 @@ def etcd(folder):
             process.terminate()
 
 
-def without_servers(answer):
-    """All but what differs from server to server. Of two errors either may come first."""
+def normalize(answer):
+    """Remove server-specific fields, and error details, since a request may have several errors."""
     if isinstance(answer, list):
-        return [without_servers(part) for part in answer]
+        return [normalize(part) for part in answer]
     if not isinstance(answer, dict):
         return answer
     if "message" in answer:
         return "an error"
     return {
-        name: without_servers(part)
+        name: normalize(part)
         for name, part in answer.items()
         if name not in ("cluster_id", "member_id", "raft_term")
     }
 
 
 def changes_since(server, revision):
-    """What a watch of all keys tells first."""
+    """Return the first responses of a watch on all keys from `revision`."""
     request = {"key": b"\0", "range_end": b"\0", "prev_kv": True, "start_revision": revision}
     watch = Stream(server.connect(None), "/v3/watch", encode({"create_request": request}))
     answers = watch.take(1000, within_s=2)
     watch.hang_up()
-    return without_servers(answers[1:])
+    return normalize(answers[1:])
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_answers_are_those_of_etcd(tmp_path, new_gateway, seed):
-    draw = Draw(seed)
+def test_responses_match_etcd(tmp_path, new_gateway, seed):
+    draw = RequestGenerator(seed)
     answered = 0
     with etcd(tmp_path) as url:
         servers = Probe(url), Probe(f"http://127.0.0.1:{new_gateway.port}")
         for _ in range(1500):
             path, request = draw.request()
-            theirs, ours = (without_servers(server.send(f"/v3/{path}", request).json) for server in servers)
+            theirs, ours = (normalize(server.send(f"/v3/{path}", request).json) for server in servers)
             assert ours == theirs, (path, request)
             if theirs != "an error":
                 answered += 1

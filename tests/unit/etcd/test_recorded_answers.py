@@ -1,4 +1,4 @@
-"""The gateway answers many small questions as a real etcd did."""
+"""The gateway's responses match those recorded from a real etcd."""
 
 from pathlib import Path
 
@@ -11,20 +11,20 @@ from tests.interop.etcd_probe import Probe
 ANSWERS = read_transcript((Path(etcd_cases.__file__).parent / "etcd-3.5.30-answers.txt").read_text())
 
 DIFFERENT = {
-    "general/status": "says nothing of the size of a database",
-    "odd/path /v3": "404 instead of a redirection to what is a 404",
+    "general/status": "the database size is not reported",
+    "odd/path /v3": "404 instead of a redirect to a 404",
 }
-"""Cases with another answer, and why."""
+"""Known differences, with their reasons."""
 
 
 @pytest.mark.parametrize("group", ["general", "range", "put", "delete", "compare", "txn", "compaction", "lease", "odd"])
-def test_answers_are_those_of_etcd(gateway, group):
+def test_responses_match_etcd(gateway, group):
     assert different_cases(gateway, group) == {title for title in DIFFERENT if title.startswith(f"{group}/")}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("group", ["expiry", "watch"])
-def test_answers_that_take_time_are_those_of_etcd(gateway, group):
+def test_time_dependent_responses_match_etcd(gateway, group):
     assert different_cases(gateway, group) == set()
 
 

@@ -21,7 +21,7 @@ def talk(gateway, conversation):
     return asyncio.run(run())
 
 
-def test_a_watch_tells_what_is_put(gateway):
+def test_a_watch_reports_puts(gateway):
     async def conversation(channel):
         put = UnaryUnaryMethod(channel, "/etcdserverpb.KV/Put", PutRequest, PutResponse)
         watch = StreamStreamMethod(channel, "/etcdserverpb.Watch/Watch", WatchRequest, WatchResponse)
@@ -29,17 +29,17 @@ def test_a_watch_tells_what_is_put(gateway):
             await stream.send_message(WatchRequest(create_request={"key": b"rpc/", "range_end": b"rpc0"}))
             created = await stream.recv_message()
             await put(PutRequest(key=b"rpc/a", value=b"1"))
-            told = await stream.recv_message()
+            update = await stream.recv_message()
             await stream.cancel()
-        return created, told
+        return created, update
 
-    created, told = talk(gateway, conversation)
+    created, update = talk(gateway, conversation)
     assert created.created
-    assert [(event.kv.key, event.kv.value) for event in told.events] == [(b"rpc/a", b"1")]
-    assert told.header.revision == told.events[0].kv.mod_revision == created.header.revision + 1
+    assert [(event.kv.key, event.kv.value) for event in update.events] == [(b"rpc/a", b"1")]
+    assert update.header.revision == update.events[0].kv.mod_revision == created.header.revision + 1
 
 
-def test_a_client_may_have_many_requests_under_way(gateway):
+def test_a_connection_supports_more_than_100_streams(gateway):
     async def conversation(channel):
         put = UnaryUnaryMethod(channel, "/etcdserverpb.KV/Put", PutRequest, PutResponse)
         watch = StreamStreamMethod(channel, "/etcdserverpb.Watch/Watch", WatchRequest, WatchResponse)
@@ -54,7 +54,7 @@ def test_a_client_may_have_many_requests_under_way(gateway):
     assert talk(gateway, conversation).header.revision
 
 
-def test_a_watch_says_how_far_it_is_when_only_other_keys_changed(gateway):
+def test_a_watch_reports_progress_when_only_other_keys_changed(gateway):
     async def conversation(channel):
         put = UnaryUnaryMethod(channel, "/etcdserverpb.KV/Put", PutRequest, PutResponse)
         watch = StreamStreamMethod(channel, "/etcdserverpb.Watch/Watch", WatchRequest, WatchResponse)
@@ -77,7 +77,7 @@ def test_a_watch_says_how_far_it_is_when_only_other_keys_changed(gateway):
     [
         ("KV/Range", RangeRequest(), Status.INVALID_ARGUMENT, "etcdserver: key is not provided"),
         ("KV/Range", RangeRequest(key=b"a", revision=10**9), Status.OUT_OF_RANGE, "future revision"),
-        ("Auth/AuthEnable", RangeRequest(), Status.UNIMPLEMENTED, "does not offer etcdserverpb.Auth/AuthEnable"),
+        ("Auth/AuthEnable", RangeRequest(), Status.UNIMPLEMENTED, "does not support etcdserverpb.Auth/AuthEnable"),
     ],
 )
 def test_errors_have_their_code_and_text(gateway, path, request_, status, text):
@@ -90,7 +90,7 @@ def test_errors_have_their_code_and_text(gateway, path, request_, status, text):
     assert text in raised.value.message
 
 
-def test_the_first_bytes_tell_who_takes_a_connection():
+def test_the_first_bytes_select_the_protocol():
     class Taker(asyncio.Protocol):
         def __init__(self, name):
             self.name = name
@@ -111,7 +111,7 @@ def test_the_first_bytes_tell_who_takes_a_connection():
         assert taken == [("http2" if b"RI *" in sent[-1] else "http1", b"".join(sent))]
 
 
-def test_what_protoc_made_fits_its_source():
+def test_generated_code_matches_the_proto_file():
     source = (Path(rpc_pb2.__file__).parent / "rpc.proto").read_text()
     written = {tuple(field) for field in re.findall(r"^ +(?:repeated )?[\w.]+ (\w+) = (\d+);", source, re.MULTILINE)}
     made = {

@@ -1,44 +1,36 @@
-"""What the recorded answers leave out of HTTP: health, members, other web sites, and what is not offered."""
+"""HTTP behavior not covered by the recorded responses: health, members, CORS and unsupported methods."""
 
 import asyncio
-import http.client
 import json
 from unittest.mock import AsyncMock
 
 import pytest
 
+from tests.unit.etcd.http_client import http_request
 from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.errors import Unavailable
 from zraft.etcd.members import Members
 from zraft.etcd.rpc_pb2 import StatusRequest
 
 
-def ask(gateway, path, body=None, **headers):
-    connection = http.client.HTTPConnection("127.0.0.1", gateway.port, timeout=10)
-    connection.request("GET" if body is None else "POST", path, body, {"Origin": headers["origin"]} if headers else {})
-    response = connection.getresponse()
-    text = response.read().decode()
-    connection.close()
-    is_json = response.getheader("Content-Type") == "application/json"
-    return response, json.loads(text) if is_json else text
 
 
 def test_version_is_made_of_numbers(gateway):
-    _, answer = ask(gateway, "/version")
+    _, answer = http_request(gateway, "/version")
     assert [int(part) for part in answer["etcdserver"].split(".")] >= [3, 4, 0]
 
 
-def test_health_says_that_the_cluster_does_not_answer(gateway, monkeypatch):
+def test_health_reports_an_unavailable_cluster(gateway, monkeypatch):
     async def fail(*_):
         raise Unavailable("no leader")
 
     monkeypatch.setattr(gateway._client, "_answer", fail)
-    response, answer = ask(gateway, "/health")
+    response, answer = http_request(gateway, "/health")
     assert (response.status, json.loads(answer)["health"]) == (503, "false")
 
 
 def test_members_are_the_gateways(gateway):
-    _, answer = ask(gateway, "/v3/cluster/member/list", b"{}")
+    _, answer = http_request(gateway, "/v3/cluster/member/list", b"{}")
     urls = {member["name"]: member["clientURLs"] for member in answer["members"]}
     port = gateway.port
     assert urls == {
@@ -46,11 +38,11 @@ def test_members_are_the_gateways(gateway):
         "n2": ["http://gateway.test:80"],
         "n3": [f"http://10.0.0.3:{port}"],
     }
-    _, status = ask(gateway, "/v3/maintenance/status", b"{}")
+    _, status = http_request(gateway, "/v3/maintenance/status", b"{}")
     assert status["leader"] in {member["ID"] for member in answer["members"]}
 
 
-def test_no_member_leads_where_no_leader_is_known():
+def test_status_reports_leader_0_if_there_is_no_leader():
     async def ask_status():
         client = MemoryClient()
         [report] = await client.status()
@@ -61,23 +53,23 @@ def test_no_member_leads_where_no_leader_is_known():
 
 
 @pytest.mark.parametrize(("origin", "status"), [("https://allowed.test", 200), ("https://other.test", 403)])
-def test_pages_of_other_web_sites_are_refused(gateway, origin, status):
-    response, _ = ask(gateway, "/v3/kv/range", b'{"key":"YQ=="}', origin=origin)
+def test_cors_rejects_unlisted_origins(gateway, origin, status):
+    response, _ = http_request(gateway, "/v3/kv/range", b'{"key":"YQ=="}', origin=origin)
     assert response.status == status
     assert response.getheader("Access-Control-Allow-Origin") == (origin if status == 200 else None)
 
 
 @pytest.mark.parametrize("path", ["lock/lock", "election/campaign", "auth/enable", "cluster/member/add"])
-def test_what_is_not_offered_says_so(gateway, path):
-    response, answer = ask(gateway, f"/v3/{path}", b"{}")
+def test_unsupported_methods_return_501(gateway, path):
+    response, answer = http_request(gateway, f"/v3/{path}", b"{}")
     assert (response.status, answer["code"]) == (501, 12)
     assert path in answer["message"]
 
 
-def test_what_is_no_base64_is_refused_at_any_depth(gateway):
+def test_invalid_base64_is_rejected_at_any_depth(gateway):
     put = {"requestPut": {"key": "YQ==", "value": "plain text"}}
     for path, body in (("put", put["requestPut"]), ("txn", {"success": [{"request_txn": {"success": [put]}}]})):
-        response, answer = ask(gateway, f"/v3/kv/{path}", json.dumps(body).encode())
+        response, answer = http_request(gateway, f"/v3/kv/{path}", json.dumps(body).encode())
         assert response.status == 400
         assert "base64, not 'plain text'" in answer["message"]
 
@@ -85,8 +77,8 @@ def test_what_is_no_base64_is_refused_at_any_depth(gateway):
 @pytest.mark.parametrize(
     ("path", "body"), [("range", b'{"sort_order":Infinity}'), ("txn", rb'{"success":[{"requestPut":"\ud800"}]}')]
 )
-def test_what_protobuf_does_not_expect_is_refused(gateway, path, body):
-    response, answer = ask(gateway, f"/v3/kv/{path}", body)
+def test_unexpected_protobuf_errors_return_400(gateway, path, body):
+    response, answer = http_request(gateway, f"/v3/kv/{path}", body)
     assert (response.status, answer["code"]) == (400, 3)
 
 

@@ -1,8 +1,7 @@
-"""Some Raft nodes, their disks and the network between them, all in the test's hands.
+"""A deterministic cluster of Raft nodes, whose disks, network and clock are driven by the test.
 
-Nothing happens by itself: messages lie in `Cluster.network` until they are delivered, writes in `ModelDisk.queue` (of
-snapshots in `ModelDisk.files`) until they are completed, and time is a number. `settle` and `run` do the usual thing
-for tests that do not care. After every step of a node the cluster's invariants are checked (`cluster_invariants`).
+Messages stay in `Cluster.network` until delivered, and writes in `ModelDisk.queue` (snapshots: `ModelDisk.files`) until
+completed. `settle` and `run` do this automatically. `cluster_invariants` is checked after every step.
 """
 
 from collections import deque
@@ -10,7 +9,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from tests.unit.raft.cluster_invariants import Invariants
-from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk, ReadPiece, SaveSnapshot, Snapshot, StorePiece
+from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk, ReadChunk, SaveSnapshot, Snapshot, StoreChunk
 from zraft.errors import NodeMustStop
 from zraft.messages import TO_WHO_ASKED, Entry, EntryKind
 from zraft.raft import Address, Durable, Membership, Raft, Role, Settings, Write
@@ -18,13 +17,12 @@ from zraft.raft.reconfiguration import append_config
 
 # Level 1, because there is no transport here that would announce the feature levels of peers.
 SETTINGS = Settings(election_timeout_ms=(150, 300), heartbeat_ms=50, snapshot_keep=0, bootstrap_level=1)
-LEAST, MOST = SETTINGS.election_timeout_ms
+MIN_TIMEOUT_MS, MAX_TIMEOUT_MS = SETTINGS.election_timeout_ms
 START_MS = 1_000_000  # the monotonic clock of a machine that has been up for a while
 
 
 class Packet(NamedTuple):
-    """A message on its way. store_id: of the sender's data directory; meant_for: of the one it takes the receiver's to
-    be (0: not said)."""
+    """A message in flight. `store_id` and `meant_for` are as in `Raft.step`."""
 
     sender: str
     receiver: str
@@ -42,10 +40,10 @@ class Node:
         self.initial = Membership(0, {voter: Address(f"tcp://{voter}:1", f"tcp://{voter}:2") for voter in voters})
         self.disk = ModelDisk()
         self.store_id = 0
-        self.done = deque()  # answers of the log_writer that consensus has not seen yet
-        self.filed = deque()  # and of the snapshot_writer
-        self.stands = deque()  # and of an applier that is new, or has loaded a snapshot
-        self.must_load = False  # the applier is told to load a snapshot, or does that first
+        self.done = deque()  # log_writer responses not yet delivered to consensus
+        self.snapshot_reports = deque()  # the same for the snapshot_writer
+        self.applier_reports = deque()  # the same for an applier that has restarted or loaded a snapshot
+        self.must_load = False  # the applier must load a snapshot next
         self.applied = []
         self.applying = deque()
         self.answers = []  # (read index, context)
@@ -57,31 +55,32 @@ class Node:
         self.begin()
 
     def begin(self, tail=None):
-        """Consensus begins, from what is on disk and what the state machine has applied."""
+        """Start consensus from the disk and the state machine's applied index."""
         disk = self.disk
         term, vote = disk.hard_state or (0, None)
-        applied = None if disk.snapshots else len(self.applied)  # it has to load one first, or to be asked
+        applied = None if disk.snapshots else len(self.applied)  # with a snapshot, the applier reports later
         fresh = disk.hard_state is None
         log, store_id = disk.log(tail), self.store_id
         durable = Durable(term, vote, log, fresh, applied, disk.saved(), disk.configs(), store_id)
         self.done.clear()
-        self.filed.clear()
-        self.stands.clear()
+        self.snapshot_reports.clear()
+        self.applier_reports.clear()
         self.applying.clear()
-        disk.files = deque(item for item in disk.files if isinstance(item, SaveSnapshot))  # the applier's go on
+        # the applier's writes survive
+        disk.files = deque(item for item in disk.files if isinstance(item, SaveSnapshot))
         self.incarnations += 1
         self.raft = Raft(self.id, self.initial, durable, SETTINGS, self.rng)
         if applied is None and not self.must_load:
-            self.stand()
+            self.report_applied()
 
-    def stand(self):
-        """The applier says what it holds. Only the answer to what it was asked last counts."""
+    def report_applied(self):
+        """Queue the applier's report of its position, replacing any earlier report."""
         applied, time_ms = len(self.applied), max((entry.time_ms for entry in self.applied), default=0)
-        self.stands.clear()
-        self.stands.append(lambda raft: raft.on_applier_restarted(applied, time_ms))
+        self.applier_reports.clear()
+        self.applier_reports.append(lambda raft: raft.on_applier_restarted(applied, time_ms))
 
     def entry(self, index):
-        """From memory or, if it was let go of, from disk; from a snapshot up to the log's base."""
+        """Return an entry from memory, the disk or a snapshot."""
         log = self.raft.log
         if index >= log.tail_first:
             return log.slice(index, index)[0]
@@ -91,12 +90,12 @@ class Node:
 
     @property
     def log_terms(self):
-        """From entry 1 on, whether it is in the log or in a snapshot."""
+        """The terms of all entries, including compacted ones."""
         return [self.entry(index).term for index in range(1, self.raft.log.last_index + 1)]
 
 
 class Cluster:
-    """Nodes n1..nN, `cut` links (directed), and what is under way."""
+    """Nodes n1..nN, the messages in flight between them, and the directed links that are `cut`."""
 
     def __init__(self, size, seed=0, check=True):
         self.rng = Random(seed)
@@ -115,7 +114,7 @@ class Cluster:
         return self.nodes[name]
 
     def join(self, name, store_id):
-        """A node with an empty disk, which waits to be added; in the place of one of that name, if there is one."""
+        """Start an empty node that waits to be added, replacing any node of that name."""
         node = self.nodes[name] = Node(name, [], Random(f"{store_id}/{name}"))
         node.store_id = store_id
         node.begin()
@@ -125,7 +124,7 @@ class Cluster:
     # --- one node
 
     def input(self, node, *inputs):
-        """Give a node a batch of inputs and do with its output what its actors would. Returns the last one's result."""
+        """Feed a node a batch of inputs, process its output, and return the last input's result."""
         if not node.running:
             return None
         result = None
@@ -148,15 +147,15 @@ class Cluster:
         if output.restore:
             assert not output.apply, f"{node.id}: entries for a state that is about to be replaced"
             node.applying.clear()
-            node.stands.clear()
+            node.applier_reports.clear()
             node.must_load = True
         node.applying.extend(output.apply)
         for read_index, _, contexts in output.reads_ready:
             node.answers += [(read_index, context) for context in contexts]
         node.refused += output.reads_refused
         node.disk.queue.extend(LogRead(*read) for read in output.log_reads)
-        node.disk.files.extend(StorePiece(*piece) for piece in output.snapshot_pieces)
-        node.disk.files.extend(ReadPiece(*read) for read in output.snapshot_reads)
+        node.disk.files.extend(StoreChunk(*piece) for piece in output.snapshot_pieces)
+        node.disk.files.extend(ReadChunk(*read) for read in output.snapshot_reads)
         if output.compact:
             if self.invariants:
                 self.invariants.on_compact(node, output.compact)
@@ -177,7 +176,7 @@ class Cluster:
                 self.network.append(packet)
 
     def deliver(self, *packets):
-        """To one receiver, in one batch. A packet need not come from the network; cut links swallow it."""
+        """Deliver packets to one receiver as a batch, unless the link is cut. They need not come from `network`."""
         taken = {id(packet) for packet in packets}
         self.network[:] = [packet for packet in self.network if id(packet) not in taken]
         arrived = [packet for packet in packets if (packet.sender, packet.receiver) not in self.cut]
@@ -188,8 +187,10 @@ class Cluster:
             self.input(self.nodes[arrived[0].receiver], *steps)
 
     def complete(self, node, count=None):
-        """The disk finishes the first `count` items of its queue (all by default); replies go out at once, consensus
-        hears of it by `notify`."""
+        """Complete the first `count` queued disk operations (default: all) and send their replies.
+
+        Consensus learns of the completions in `notify`.
+        """
         sequence = 0
         for _ in range(len(node.disk.queue) if count is None else count):
             item = node.disk.queue.popleft()
@@ -210,51 +211,51 @@ class Cluster:
             node.done.append(lambda raft: raft.on_appended(sequence))
 
     def take_snapshot(self, node):
-        """The applier takes one of what it has applied; when it is durable is the snapshot_writer's affair."""
+        """Queue a snapshot of the applied state. `store` makes it durable."""
         node.disk.files.append(SaveSnapshot(Snapshot.of(node.applied)))
 
     def store(self, node, count=None):
-        """The snapshot_writer does the first `count` things that it was asked for (all by default)."""
+        """Run the snapshot_writer's first `count` queued operations (default: all)."""
         disk = node.disk
         for _ in range(len(disk.files) if count is None else count):
             item = disk.files.popleft()
-            if isinstance(item, ReadPiece):
-                index, data, size = disk.read_piece(*item[1:])
+            if isinstance(item, ReadChunk):
+                index, data, size = disk.read_chunk(*item[1:])
                 read = (item.peer, index, item.offset, data, size)
-                node.filed.append(lambda raft, read=read: raft.on_snapshot_read(*read))
+                node.snapshot_reports.append(lambda raft, read=read: raft.on_snapshot_read(*read))
                 continue
-            if isinstance(item, StorePiece):
+            if isinstance(item, StoreChunk):
                 held = disk.store(item.piece)
                 if held is not None:
                     written = (item.leader, item.piece.last_included_index, held)
-                    node.filed.append(lambda raft, written=written: raft.on_snapshot_written(*written))
+                    node.snapshot_reports.append(lambda raft, written=written: raft.on_snapshot_written(*written))
                     continue
             else:
                 disk.save(item.snapshot)
             if self.invariants:
                 self.invariants.on_saved(node)
-            self.say_saved(node)
+            self.report_saved(node)
 
     def load(self, node):
-        """The applier loads the newest snapshot, if it goes further than its state."""
+        """Load the newest snapshot if it is ahead of the applier's state."""
         node.must_load = False
         node.applying.clear()
         newest = node.disk.snapshots[-1:]
         if newest and newest[0].index > len(node.applied):
             node.applied = list(newest[0].state)
-        node.stand()
+        node.report_applied()
 
     def notify(self, node):
-        """Consensus takes in what the log_writer, the snapshot_writer and the applier have to say."""
-        events = [*node.done, *node.filed, *node.stands]
+        """Deliver the pending responses of the log_writer, snapshot_writer and applier to consensus."""
+        events = [*node.done, *node.snapshot_reports, *node.applier_reports]
         node.done.clear()
-        node.filed.clear()
-        node.stands.clear()
+        node.snapshot_reports.clear()
+        node.applier_reports.clear()
         if events:
             self.input(node, *events)
 
     def apply(self, node):
-        """The state machine takes the next run of committed entries."""
+        """Apply the next run of committed entries."""
         first, entries = node.applying.popleft()
         if self.invariants:
             self.invariants.on_apply(node, first, entries)
@@ -263,18 +264,18 @@ class Cluster:
         self.input(node, lambda raft: raft.on_applied(last))
 
     def stop(self, node, written=0, torn_parts=0, filed=0):
-        """The process ends (SIGKILL, power cut): what is not durable is lost, the state machine too."""
+        """Crash the node, losing its state machine and everything that is not durable."""
         node.running = False
         node.disk.lose_files(filed)
         node.disk.lose_queue(written, torn_parts)
         node.done.clear()
-        node.filed.clear()
-        node.stands.clear()
+        node.snapshot_reports.clear()
+        node.applier_reports.clear()
         node.applying.clear()
         node.applied = []
 
     def start(self, node, tail=None):
-        """The applier loads its snapshot when the test lets it (`load`)."""
+        """Start the node. Its snapshot is loaded only when the test calls `load`."""
         node.running = True
         node.must_load = bool(node.disk.snapshots)
         try:
@@ -285,11 +286,10 @@ class Cluster:
         self.tick(node)
 
     def restart_consensus(self, node, written=0, torn_parts=0, tail=None):
-        """Consensus alone restarts. What the log_writer has not written yet is discarded; the snapshot_writer has
-        done what it was asked for before it answers."""
+        """Restart only consensus. Pending log writes are discarded, but pending snapshot chunks are stored."""
         node.disk.lose_queue(written, torn_parts)
         for item in node.disk.files:
-            if isinstance(item, StorePiece):
+            if isinstance(item, StoreChunk):
                 node.disk.store(item.piece)
         if self.invariants:
             self.invariants.on_saved(node)
@@ -301,7 +301,7 @@ class Cluster:
         self.start(self.nodes[name])
 
     def restart_log_writer(self, node, written=0, torn_parts=0):
-        """Consensus knows at once that it is gone; what is on disk it hears by `notify`."""
+        """Restart the log_writer. Consensus sees the failure now, and the recovered log in `notify`."""
         node.disk.lose_queue(written, torn_parts)
         node.done.clear()
         found = node.disk.log()
@@ -309,33 +309,33 @@ class Cluster:
         node.done.append(lambda raft: raft.on_log_writer_restarted(found))
 
     def restart_applier(self, node):
-        """The state is gone, but for a snapshot. Consensus hears by `notify` what the new one holds."""
+        """Restart the applier from the newest snapshot. Consensus learns its position in `notify`."""
         node.applying.clear()
-        node.stands.clear()
+        node.applier_reports.clear()
         node.applied = []
         self.input(node, lambda raft: raft.on_applier_lost())
         self.load(node)
 
     def restart_snapshot_writer(self, node, filed=0):
-        """What it was asked for is lost, the unfinished snapshot too; consensus hears by `notify` what it has."""
+        """Restart the snapshot_writer, losing its queue and any partial snapshot."""
         node.disk.lose_files(filed)
         if self.invariants:
             self.invariants.on_saved(node)
-        self.say_saved(node)
+        self.report_saved(node)
 
-    def say_saved(self, node):
-        """The snapshot_writer says which is the newest."""
+    def report_saved(self, node):
+        """Queue the snapshot_writer's report of the newest snapshot."""
         saved = node.disk.saved()
-        node.filed.append(lambda raft: raft.on_snapshot_saved(saved))
+        node.snapshot_reports.append(lambda raft: raft.on_snapshot_saved(saved))
 
     def tick(self, *nodes):
         for node in nodes or self.nodes.values():
             self.input(node, lambda raft: raft.tick(self.now_ms))
 
-    # --- all of them
+    # --- the whole cluster
 
     def settle(self):
-        """Complete, deliver and apply all that is under way, until nothing is."""
+        """Write, deliver and apply until the cluster is idle."""
         for _ in range(10_000):
             busy = False
             for node in self.nodes.values():
@@ -345,7 +345,7 @@ class Cluster:
                     self.store(node)
                 if node.running and node.must_load:
                     self.load(node)
-                busy = busy or bool(node.done or node.filed or node.stands)
+                busy = busy or bool(node.done or node.snapshot_reports or node.applier_reports)
                 self.notify(node)
                 while node.running and node.applying:
                     self.apply(node)
@@ -356,7 +356,7 @@ class Cluster:
         raise AssertionError("the cluster does not come to rest")
 
     def run(self, duration_ms, until=None, settle=True):
-        """Let time pass, 10 ms at a step. Returns whether `until` came true."""
+        """Advance time in steps of 10 ms. Stop early and return True once `until` holds."""
         end_ms = self.now_ms + duration_ms
         while self.now_ms < end_ms:
             self.now_ms += 10
@@ -368,11 +368,11 @@ class Cluster:
         return False
 
     def elect(self, name):
-        """Let this node's election timeout be the first to pass; no leader may be alive."""
+        """Elect a node by making its election timeout expire first. There must be no live leader."""
         node = self.nodes[name]
-        least = LEAST + SETTINGS.heartbeat_ms // 2  # so long do those who heard a leader stick to it
+        least = MIN_TIMEOUT_MS + SETTINGS.heartbeat_ms // 2  # how long leader stickiness lasts
         for raft in (other.raft for other in self.nodes.values() if other.raft.role is not Role.LEADER):
-            raft.election_deadline_ms = self.now_ms + least + 10 + (0 if raft is node.raft else 2 * MOST)
+            raft.election_deadline_ms = self.now_ms + least + 10 + (0 if raft is node.raft else 2 * MAX_TIMEOUT_MS)
         self.run(least + 20)
         assert node.raft.role is Role.LEADER, f"{name} is {node.raft.role.value}: {node.notes}"
         return node
@@ -381,11 +381,11 @@ class Cluster:
         return [node for node in self.nodes.values() if node.running and node.raft.role is Role.LEADER]
 
     def leader(self):
-        """The one of the newest term."""
+        """Return the leader with the highest term."""
         return max(self.leaders(), key=lambda node: node.raft.current_term)
 
     def isolate(self, *names):
-        """Cut these off from all others; among themselves they stay connected."""
+        """Partition these nodes from the others."""
         self.cut = {(a, b) for a in self.nodes for b in self.nodes if (a in names) != (b in names)}
 
     def connect_only(self, *links):
@@ -397,7 +397,7 @@ class Cluster:
         self.cut = set()
 
     def propose(self, node, *commands):
-        """Returns the index of the first, or None if refused. `settle` does the rest."""
+        """Propose commands, and return the index of the first, or None if rejected."""
         return self.input(node, lambda raft: raft.propose(commands))
 
     def read(self, node, context):
@@ -409,7 +409,7 @@ class Cluster:
         self.input(node, lambda raft: append_config(raft.leader, members))
 
     def write_log(self, name, terms, term, voted_for=None):
-        """Give a node this history, as the paper's figures do: one letter a term, entry 1 founds the cluster."""
+        """Give a node a log with one entry per item of `terms`. Entry 1 is the initial configuration."""
         node = self.nodes[name]
         node.disk.entries = log_of_terms(terms, node.initial)
         node.disk.hard_state = (term, voted_for)
@@ -417,8 +417,8 @@ class Cluster:
         self.tick(node)
 
 
-def led(size=3):
-    """n1 leads in term 1; all hold, and know as committed, the first entry."""
+def elected_cluster(size=3):
+    """Return a cluster that n1 leads in term 1, with the first entry committed on all nodes."""
     cluster = Cluster(size)
     cluster.elect("n1")
     cluster.run(200)
@@ -426,7 +426,7 @@ def led(size=3):
 
 
 def log_of_terms(terms, initial):
-    """Entries of these terms, the same for the same index and term."""
+    """Return entries with these terms, whose content depends only on index and term."""
     entries = []
     for index, term in enumerate(terms, 1):
         if index == 1:
@@ -434,3 +434,11 @@ def log_of_terms(terms, initial):
         else:
             entries.append(Entry(term, 10 * term, EntryKind.COMMAND, f"{index}:{term}".encode()))
     return entries
+
+
+def command(term, data=b"x"):
+    return Entry(term, 10_000, EntryKind.COMMAND, data)
+
+
+def messages_to(cluster, receiver):
+    return [packet.message for packet in cluster.network if packet.receiver == receiver]

@@ -1,18 +1,18 @@
-"""What must hold at every moment (paper, figure 3), checked by somebody who sees all nodes and all disks at once."""
+"""Raft's safety properties (paper, figure 3), checked with a global view of all nodes and disks."""
 
 from zraft.messages import AppendReply, EntryKind, Removed, RequestVote, VoteReply
 from zraft.raft import Membership, Role
 
 
 class Invariants:
-    """Raises AssertionError, with numbers, at the step that breaks one."""
+    """Raises AssertionError at the step that violates an invariant."""
 
     def __init__(self, nodes):
         self.nodes = nodes
-        self.leader_of = {}  # term -> who leads it
+        self.leader_of = {}  # term -> leader
         self.leader_logs = {}  # term -> terms of its leader's log when it was elected
         self.entries = {}  # (index, term) -> (entry, term of the one before)
-        self.votes = {}  # (voter, term) -> for whom
+        self.votes = {}  # (voter, term) -> candidate
         self.committed = []
         self.committed_in = []  # the term in which each was first known as committed
         self.wiped = None  # a node that lost its disk; what it held before counts as held
@@ -21,7 +21,7 @@ class Invariants:
         self._commit_seen = {}
 
     def after_step(self, node):
-        """A node took a batch of inputs in."""
+        """Check all invariants after a node has processed a batch of inputs."""
         raft = node.raft
         log = raft.log
         durable, unsent = log.durable_index, log.unsent_index
@@ -38,7 +38,7 @@ class Invariants:
         self.state_machine_safety(node)
 
     def election_safety(self, node):
-        """At most one leader a term; it was elected with all that is committed; it never steps back in its log."""
+        """Each term has at most one leader, which has all committed entries when elected."""
         term = node.raft.current_term
         assert self.leader_of.setdefault(term, node.id) == node.id, f"two leaders in term {term}"
         assert node.disk.hard_state == (term, node.id), f"{node.id} leads term {term}, on disk: {node.disk.hard_state}"
@@ -53,7 +53,7 @@ class Invariants:
         assert index <= len(terms) and terms[index - 1] == entry.term, f"leader of {term} lacks committed entry {index}"
 
     def log_matching(self, node):
-        """Same index and term: same entry, and the same one before it; so, by induction, the same all the way."""
+        """Entries with the same index and term are identical, and by induction so are all earlier entries."""
         log = node.raft.log
         seen = (node.incarnations, log.last_index, log.last_term)
         if self._log_seen.get(node.id) == seen:
@@ -73,7 +73,7 @@ class Invariants:
             before, time_ms = entry.term, entry.time_ms
 
     def state_machine_safety(self, node):
-        """What is committed stays, everywhere; it is durable on a majority when first known as committed."""
+        """Committed entries never change, and are durable on a majority when they commit."""
         commit, term = node.raft.commit_index, node.raft.current_term
         incarnations, checked = self._commit_seen.get(node.id, (0, 0))
         if incarnations != node.incarnations:
@@ -113,7 +113,7 @@ class Invariants:
         assert node.raft.membership == found[-1][1], f"{node.id}: members {node.raft.membership}, not {found[-1]}"
 
     def on_saved(self, node):
-        """A snapshot covers nothing but what is committed, and all of it up to its index (index-order)."""
+        """A snapshot contains exactly the committed entries up to its index (index-order)."""
         for snapshot in node.disk.snapshots[-1:]:
             assert snapshot.index <= len(self.committed), f"{node.id}: a snapshot of what is not committed: {snapshot}"
             assert list(snapshot.state) == self.committed[: snapshot.index], f"{node.id}: a snapshot of something else"
@@ -125,8 +125,10 @@ class Invariants:
         assert through <= len(node.applied), f"{node.id}: compacts to {through}, applied {len(node.applied)}"
 
     def durable_on_majority(self, node, index, entry):
-        """An entry that is first known as committed is on the disks of a majority (majorities-of-voters). The leader
-        counted the members before this step, in which it may have appended another configuration."""
+        """A newly committed entry is durable on a majority (majorities-of-voters).
+
+        The previous configuration also counts, because the leader may have appended a new one in the same step.
+        """
         holders = []
         for other in self.nodes.values():
             if other.id == self.wiped or other.disk.holds(index) == entry:
@@ -137,7 +139,7 @@ class Invariants:
         )
 
     def on_apply(self, node, first, entries):
-        """Applied in order, only what is committed and durable here, and not half-known."""
+        """Entries are applied in order, and only when committed and locally durable."""
         assert first == len(node.applied) + 1, f"{node.id} applies {first} after {len(node.applied)}"
         last = first + len(entries) - 1
         assert list(entries) == self.committed[first - 1 : last], f"{node.id} applies what is not committed: {first}.."

@@ -1,9 +1,9 @@
 import pytest
 
-from tests.unit.raft.cluster_harness import led
+from tests.unit.raft.cluster_harness import elected_cluster
 
 
 @pytest.fixture
 def cluster():
-    """Three nodes, of which n1 leads in term 1. All hold, and know as committed, the first entry."""
-    return led()
+    """Three nodes that n1 leads in term 1, with the first entry committed on all of them."""
+    return elected_cluster()

@@ -1,4 +1,4 @@
-"""What tests of changes of the members have in common: what is asked for, by whom, and what came of it."""
+"""Shared helpers for tests of membership changes."""
 
 import json
 
@@ -26,8 +26,8 @@ def change_to(*voters, new=()):
     return {"op": "set", "voters": list(voters), "nodes": {name: at(name) for name in new}}
 
 
-def led(size=3, *waiting):
-    """n1 leads; `waiting` wait to be added."""
+def elected_cluster(size=3, *waiting):
+    """Return a cluster led by n1, plus the nodes in `waiting`, which are ready to be added."""
     cluster = Cluster(size)
     for name, node in cluster.nodes.items():
         node.store_id = STORES[name]
@@ -41,7 +41,7 @@ def led(size=3, *waiting):
 
 
 def ask(cluster, change, stores=STORES, name="n1"):
-    """A leader is asked for a change. Returns the index of its first entry."""
+    """Request a change from node `name`, and return the index of its first entry."""
 
     def begin(raft):
         try:
@@ -61,19 +61,19 @@ def members(node):
 
 
 def done(cluster, *voters):
-    """Whether these are the voters, for the leader, and nothing is under way."""
+    """Whether a leader has committed exactly these voters, with no change in progress."""
     leaders = [node for node in cluster.leaders() if node.raft.config_index <= node.raft.commit_index]
     return any(set(members(node).voters) == set(voters) and not members(node).is_changing for node in leaders)
 
 
 def until(cluster, *voters, ms=5_000):
     assert cluster.run(ms, until=lambda: done(cluster, *voters)), [node.notes[-5:] for node in cluster.nodes.values()]
-    cluster.run(100)  # the others hear of it
+    cluster.run(100)  # let the followers learn of the commit
     return cluster.leader()
 
 
 def carry_out(cluster, change, *voters, stores=STORES):
-    """n1 is asked for a change after which these are the voters. Returns the leader."""
+    """Request a change from n1, wait until `voters` are the voters, and return the leader."""
     ask(cluster, change, stores)
     return until(cluster, *voters)
 

@@ -1,5 +1,4 @@
-"""What a node's log_writer, snapshot_writer and their disk do, in the test's hands: queues, in order; what is completed
-is durable."""
+"""A model of a node's log_writer, snapshot_writer and disk. Queued operations are durable once completed."""
 
 import json
 from collections import deque
@@ -13,7 +12,7 @@ LOCAL, RECEIVED = "local", "received"
 
 
 class LogRead(NamedTuple):
-    """consensus wants entries that are only on disk; reader as in Output.log_reads."""
+    """A request for entries that are only on disk. `reader` is as in `Output.log_reads`."""
 
     reader: str
     first: int
@@ -21,7 +20,7 @@ class LogRead(NamedTuple):
 
 
 class CompactLog(NamedTuple):
-    """consensus lets go of the entries up to through."""
+    """A request to discard the entries up to `through`."""
 
     through: int
 
@@ -36,38 +35,38 @@ class Snapshot(NamedTuple):
 
     @classmethod
     def of(cls, state):
-        """Of what is applied."""
+        """Create a snapshot of the applied entries."""
         config = [entry.data for entry in state if entry.kind == EntryKind.CONFIG][-1]
         return cls(len(state), state[-1].term, config, tuple(state))
 
     def encode(self):
-        """As the bytes of a file: the same state, the same bytes."""
+        """Encode deterministically as the contents of a file."""
         entries = [[term, time_ms, int(kind), data.hex()] for term, time_ms, kind, data in self.state]
         return json.dumps([self.index, self.term, self.config.hex(), entries]).encode()
 
     @classmethod
     def decode(cls, data):
-        """The reverse. Raises ValueError for a file that is not whole."""
+        """Decode a file. Raises ValueError if it is incomplete."""
         index, term, config, entries = json.loads(data)
         state = tuple(Entry(term, ms, EntryKind(kind), bytes.fromhex(text)) for term, ms, kind, text in entries)
         return cls(index, term, bytes.fromhex(config), state)
 
 
 class SaveSnapshot(NamedTuple):
-    """applier -> snapshot_writer: all of a snapshot that it took."""
+    """applier -> snapshot_writer: save a complete local snapshot."""
 
     snapshot: Snapshot
 
 
-class StorePiece(NamedTuple):
-    """consensus -> snapshot_writer: a piece from a leader."""
+class StoreChunk(NamedTuple):
+    """consensus -> snapshot_writer: store a chunk from the leader."""
 
     leader: str
     piece: InstallSnapshot
 
 
-class ReadPiece(NamedTuple):
-    """consensus -> snapshot_writer: a piece for a follower."""
+class ReadChunk(NamedTuple):
+    """consensus -> snapshot_writer: read a chunk for a follower."""
 
     peer: str
     index: int
@@ -76,15 +75,18 @@ class ReadPiece(NamedTuple):
 
 
 class Gone(NamedTuple):
-    """The place of an entry that was compacted, or that a snapshot stands for."""
+    """The placeholder for a compacted entry."""
 
 
 GONE = Gone()
 
 
 class ModelDisk:
-    """`entries`: entry 1 first, GONE where there is none any more: up to `base`. `snapshots`: the two newest that are
-    whole, ascending. `segment`: the log is compacted by multiples of so many entries."""
+    """A node's durable state and pending disk operations.
+
+    `entries` starts at index 1 and holds GONE up to `base`. `snapshots` has the two newest complete snapshots, oldest
+    first. The log is compacted in multiples of `segment` entries.
+    """
 
     def __init__(self):
         self.hard_state = None
@@ -94,13 +96,13 @@ class ModelDisk:
         self.queue = deque()
         self.snapshots = []
         self.files = deque()
-        self.unfinished = (0, 0, b"")  # (index, term, bytes so far) of the one from a leader
+        self.unfinished = (0, 0, b"")  # (index, term, data so far) of the snapshot being received
         self.stalled = False
 
     # --- the log
 
     def write(self, write, parts=None):
-        """Make durable: the hard state, the reset, all runs, or only the first `parts` of the runs (a torn tail)."""
+        """Persist a write, or only its first `parts` parts to simulate a torn write."""
         if write.hard_state is not None:
             self.hard_state = write.hard_state
         if write.reset is not None and parts != 0:
@@ -115,23 +117,23 @@ class ModelDisk:
             self.entries[first - 1 :] = entries
 
     def begin_after(self, index, term):
-        """The entries up to index are gone."""
+        """Discard the entries up to `index`."""
         self.base = (index, term)
         self.entries[:index] = [GONE] * index
 
     def compact(self, through):
-        """Whole segments go; the last entry of them is still there as the base."""
+        """Discard whole segments. Their last entry becomes the base."""
         through -= through % self.segment
         if through > self.base[0]:
             self.begin_after(through, self.entries[through - 1].term)
 
     def read(self, first):
-        """A few entries at a time, of any terms."""
+        """Read up to three entries, regardless of their terms."""
         assert first > self.base[0], f"entry {first} is asked for, the log on disk begins after {self.base[0]}"
         return self.entries[first - 1 : first + 2]
 
     def log(self, tail=None):
-        """As recovered from disk, the last `tail` entries (at least one; all by default) in memory."""
+        """Return the recovered log, with its last `tail` entries in memory (at least one; default: all)."""
         base = self.base[0]
         runs = []
         for index, entry in enumerate(self.entries[base:], base + 1):
@@ -148,7 +150,7 @@ class ModelDisk:
         return tuple((index, Membership.decode(data)) for index, data in found)
 
     def holds(self, index):
-        """The entry, in the log or in a snapshot."""
+        """Return the entry at `index` from a snapshot or the log, or None."""
         for snapshot in self.snapshots:
             if index <= snapshot.index:
                 return snapshot.state[index - 1]
@@ -157,7 +159,7 @@ class ModelDisk:
     # --- snapshots
 
     def saved(self):
-        """The newest."""
+        """Describe the newest snapshot."""
         if not self.snapshots:
             return SavedSnapshot()
         newest = self.snapshots[-1]
@@ -165,15 +167,14 @@ class ModelDisk:
         return SavedSnapshot(newest.index, newest.term, newest.config, len(newest.encode()), older_index)
 
     def save(self, snapshot):
-        """Make it durable, if it is newer than the newest. The two newest are kept."""
+        """Persist a snapshot if it is the newest so far, and keep the two newest."""
         if self.snapshots and snapshot.index <= self.snapshots[-1].index:
             return False
         self.snapshots = [*self.snapshots[-1:], snapshot]
         return True
 
     def store(self, piece):
-        """A piece from a leader, if it is the next one. Returns how much of it there is; None: it is saved, or not
-        needed."""
+        """Store a chunk if it is next in order. Return the bytes received, or None if complete or not needed."""
         _, index, term, offset, size, data = piece
         if self.snapshots and index <= self.snapshots[-1].index:
             return None
@@ -191,8 +192,8 @@ class ModelDisk:
                 return None
         return len(found)
 
-    def read_piece(self, index, offset, max_bytes):
-        """(index, data, size); (0, nothing, 0): there is no such snapshot."""
+    def read_chunk(self, index, offset, max_bytes):
+        """Return (index, data, size), or (0, b"", 0) if the snapshot does not exist."""
         for snapshot in self.snapshots:
             if snapshot.index == index:
                 data = snapshot.encode()
@@ -202,7 +203,7 @@ class ModelDisk:
     # --- crashes
 
     def lose_queue(self, written=0, torn_parts=0):
-        """The log_writer ends: of its queue the first `written` items reached the disk, and of the next a part."""
+        """Crash the log_writer after `written` queued items and `torn_parts` parts of the next."""
         for position, item in enumerate(self.queue):
             if isinstance(item, Write) and position <= written:
                 self.write(item, None if position < written else torn_parts)
@@ -213,11 +214,11 @@ class ModelDisk:
         self.queue.clear()
 
     def lose_files(self, written=0):
-        """The snapshot_writer ends: the first `written` items of its queue were done, what is not whole is gone."""
+        """Crash the snapshot_writer after `written` queued items, discarding any partial snapshot."""
         for item in list(self.files)[:written]:
             if isinstance(item, SaveSnapshot):
                 self.save(item.snapshot)
-            elif isinstance(item, StorePiece):
+            elif isinstance(item, StoreChunk):
                 self.store(item.piece)
         self.files.clear()
         self.unfinished = (0, 0, b"")

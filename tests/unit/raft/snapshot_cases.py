@@ -1,32 +1,34 @@
-"""Clusters in which somebody needs a snapshot."""
+"""Cluster setups in which a follower needs a snapshot."""
 
-from tests.unit.raft.cluster_harness import MOST, Cluster
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, Cluster
 from tests.unit.raft.model_disk import Snapshot
 from zraft.messages import Entry, EntryKind
 
 
 def snapshot(cluster, *names):
-    """Taken, and durable."""
+    """Take a durable snapshot on each of these nodes."""
     for name in names:
         cluster.take_snapshot(cluster[name])
     cluster.settle()
 
 
 def grow(cluster, *names):
-    """Three more entries, and a snapshot behind them, at these nodes."""
+    """Commit three entries, then take a snapshot on each of these nodes."""
     cluster.propose(cluster.leader(), b"x", b"y", b"z")
     cluster.run(60)  # so that followers know of the commit
     snapshot(cluster, *names)
 
 
 def left_behind(size=3):
-    """n1 leads; n3 holds the first entry only and is cut off; n1 and n2 begin their logs after entry 4, of 10; their
-    snapshots are of 4 and 7."""
+    """Return a cluster led by n1 in which n3 is partitioned and has only entry 1.
+
+    The other nodes have entries 5 to 10, and snapshots at 4 and 7.
+    """
     cluster = Cluster(size)
     cluster.elect("n1")
     cluster.run(200)
     cluster.isolate("n3")
-    cluster.run(MOST + 10)
+    cluster.run(MAX_TIMEOUT_MS + 10)
     for _ in range(2):
         grow(cluster, *[name for name in cluster.nodes if name != "n3"])
     cluster.propose(cluster["n1"], b"x", b"y", b"z")
@@ -37,7 +39,7 @@ def left_behind(size=3):
 
 
 def settled(cluster, within_ms=3_000):
-    """n3 has all that n1 has."""
+    """Heal the network, and check that n3 catches up with n1."""
     cluster.heal()
     want = cluster["n1"].applied
     assert cluster.run(within_ms, until=lambda: len(cluster["n3"].applied) >= len(want) and not cluster.network)
@@ -52,7 +54,7 @@ def follower(log):
 
 
 def saved_snapshot(node, index, term):
-    """It is on n2's disk."""
+    """Put a snapshot on the node's disk and return its description."""
     entries = [Entry(min(term, 1 + place // 2), 0, EntryKind.COMMAND, b"%d" % place) for place in range(index)]
     config = node.initial._replace(cluster_id=9).encode()
     node.disk.save(Snapshot(index, term, config, tuple(entries)))

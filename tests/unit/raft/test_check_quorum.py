@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import MOST, SETTINGS
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, SETTINGS
 from zraft.raft import Role
 
 
 @pytest.mark.parametrize("late_ms", [0, SETTINGS.heartbeat_ms // 2])
 def test_late_ticks_are_not_taken_for_a_pause(cluster, late_ms):
-    """Else a busy leader that reaches nobody would go on for as much longer."""
+    """Otherwise a busy, partitioned leader would step down late."""
     cluster.isolate("n1")
     raft = cluster["n1"].raft
     began_ms = last_ms = raft.now_ms
@@ -17,18 +17,18 @@ def test_late_ticks_are_not_taken_for_a_pause(cluster, late_ms):
         assert {peer: progress.last_contact_ms for peer, progress in raft.leader.progress.items()} == contacts
         last_ms += raft.tick_ms + late_ms
         raft.tick(last_ms)
-    assert last_ms - began_ms <= 2 * MOST
+    assert last_ms - began_ms <= 2 * MAX_TIMEOUT_MS
 
 
-def test_time_in_which_the_leaders_process_did_not_run_does_not_count_against_its_peers(cluster):
+def test_a_leaders_pause_does_not_count_against_its_peers(cluster):
     cluster.now_ms += 60_000
     cluster.tick(cluster["n1"])
     assert cluster["n1"].raft.role is Role.LEADER
     cluster.isolate("n1")
-    assert cluster.run(2 * MOST, until=lambda: cluster["n1"].raft.role is not Role.LEADER), "but only that time"
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not Role.LEADER), "but only that time"
 
 
-def test_a_follower_that_was_paused_does_not_campaign_before_it_has_listened(cluster):
+def test_a_pause_postpones_a_followers_election_timeout(cluster):
     node = cluster["n3"]
     left_ms = node.raft.election_deadline_ms - cluster.now_ms
     cluster.now_ms += 60_000
@@ -37,7 +37,7 @@ def test_a_follower_that_was_paused_does_not_campaign_before_it_has_listened(clu
     assert left_ms - SETTINGS.heartbeat_ms <= node.raft.election_deadline_ms - cluster.now_ms <= left_ms
 
 
-def test_a_write_under_way_while_the_process_was_paused_is_no_stalled_disk(cluster):
+def test_a_pause_during_a_write_is_not_a_disk_stall(cluster):
     cluster.propose(cluster["n1"], b"x")
     cluster.now_ms += 60_000
     cluster.tick(cluster["n1"])

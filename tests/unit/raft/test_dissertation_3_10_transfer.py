@@ -1,6 +1,6 @@
 """Dissertation, section 3.10: leadership transfer."""
 
-from tests.unit.raft.cluster_harness import SETTINGS, Packet, led
+from tests.unit.raft.cluster_harness import SETTINGS, Packet, elected_cluster
 from zraft.messages import RequestVote, TimeoutNow
 from zraft.raft import Role
 
@@ -16,7 +16,7 @@ def test_a_lost_timeout_now_is_repeated(cluster):
     assert cluster["n2"].raft.role is Role.LEADER
 
 
-def test_timeout_now_twice_or_late_deposes_nobody(cluster):
+def test_a_duplicate_or_late_timeout_now_is_ignored(cluster):
     transfer(cluster, "n2")
     cluster.settle()
     late = Packet("n1", "n2", TimeoutNow(1))
@@ -25,12 +25,12 @@ def test_timeout_now_twice_or_late_deposes_nobody(cluster):
     assert cluster["n2"].raft.role is Role.LEADER and cluster["n2"].raft.current_term == 2
 
 
-def test_what_cannot_be_done_is_refused_in_words(cluster):
+def test_an_invalid_transfer_is_rejected_with_a_reason(cluster):
     assert cluster.input(cluster["n2"], lambda raft: raft.transfer_leadership("n1")) == "not the leader"
     assert "n9 is not a voting member" in transfer(cluster, "n9") and "n2, n3" in transfer(cluster, "n9")
     assert transfer(cluster, "n1") == "", "it leads already"
     assert cluster["n1"].raft.leader.transferee is None
-    assert transfer(led(1)) == "there is no other voting member"
+    assert transfer(elected_cluster(1)) == "there is no other voting member"
 
 
 def test_a_target_with_a_stalled_disk_does_not_campaign(cluster):
@@ -39,9 +39,8 @@ def test_a_target_with_a_stalled_disk_does_not_campaign(cluster):
     assert cluster["n2"].raft.role is Role.FOLLOWER and cluster["n2"].raft.current_term == 1
 
 
-def test_the_elections_after_a_failed_transfer_are_ordinary_ones_again(cluster):
-    """Else a node that was asked once would, for ever after, be let past the others' loyalty to a living leader, and
-    raise the term without being able to win (no-campaign-in-vain)."""
+def test_elections_after_a_failed_transfer_use_pre_vote(cluster):
+    """Otherwise the target would keep bypassing leader stickiness and raising the term (no-campaign-in-vain)."""
     target = cluster["n2"]
     cluster.drop = lambda packet: type(packet.message) is RequestVote and packet.message.transfer
     cluster.deliver(Packet("n1", "n2", TimeoutNow(1)))
@@ -52,8 +51,8 @@ def test_the_elections_after_a_failed_transfer_are_ordinary_ones_again(cluster):
     assert asked[-1].pre_vote and not asked[-1].transfer
 
 
-def test_who_has_not_read_its_clock_yet_does_not_take_over(cluster):
-    """Its log's clock would begin at 0 and jump by the uptime of the machine: every session would end."""
+def test_a_node_does_not_take_over_before_its_first_tick(cluster):
+    """The log clock would jump by the machine's uptime and expire every session."""
     cluster["n3"].begin()
     cluster.deliver(Packet("n1", "n3", TimeoutNow(1)))
     cluster.settle()

@@ -1,6 +1,6 @@
 """Dissertation, section 6.4: read-only queries without the log (ReadIndex)."""
 
-from tests.unit.raft.cluster_harness import SETTINGS, Packet, led
+from tests.unit.raft.cluster_harness import SETTINGS, Packet, elected_cluster
 from zraft.messages import Heartbeat, HeartbeatReply
 from zraft.raft import Role
 from zraft.raft.read_index import ReadIndex
@@ -16,12 +16,12 @@ def test_all_reads_that_wait_share_one_round(cluster):
     assert len(rounds_sent(cluster)) == 1
     cluster.read(leader, "d")
     cluster.read(leader, "e")
-    assert len(rounds_sent(cluster)) == 1, "a round is under way: they wait for the next"
+    assert len(rounds_sent(cluster)) == 1, "a round is in progress: they wait for the next"
     cluster.settle()
     assert [context for _, context in leader.answers] == ["a", "b", "c", "d", "e"]
 
 
-def test_an_answer_of_an_older_round_or_term_does_not_count(cluster):
+def test_a_reply_from_an_older_round_or_term_does_not_count(cluster):
     leader = cluster["n1"]
     cluster.read(leader, "r")
     cluster.network.clear()
@@ -30,8 +30,8 @@ def test_an_answer_of_an_older_round_or_term_does_not_count(cluster):
     assert not leader.answers
 
 
-def test_an_answer_to_a_late_heartbeat_of_an_earlier_term_does_not_count():
-    """A follower that is in the new term already answers the old heartbeat in the new term, maybe before the read."""
+def test_a_reply_to_a_delayed_heartbeat_of_an_earlier_term_does_not_count():
+    """A follower replies to an old heartbeat with its current term, possibly before the read arrives."""
     earlier, later = ReadIndex(term=1), ReadIndex(term=2)
     for reads in (earlier, later):
         reads.add(["r"])
@@ -47,7 +47,7 @@ def test_a_lost_round_is_repeated_with_the_next_heartbeat(cluster):
     assert cluster["n1"].answers
 
 
-def test_a_follower_takes_no_read_and_a_deposed_leader_refuses_those_it_has(cluster):
+def test_followers_and_deposed_leaders_reject_reads(cluster):
     leader = cluster["n1"]
     assert cluster.read(cluster["n2"], "at a follower") is False
     cluster.isolate("n1")
@@ -66,6 +66,6 @@ def test_a_follower_takes_no_read_and_a_deposed_leader_refuses_those_it_has(clus
 
 
 def test_a_single_node_answers_at_once():
-    cluster = led(1)
+    cluster = elected_cluster(1)
     cluster.read(cluster["n1"], "r")
     assert cluster["n1"].answers == [(1, "r")]

@@ -1,16 +1,15 @@
-"""The feature level: commands of a newer version are logged behind an entry that makes them valid, and only when every
-member says that it knows them. Until then nodes of the older version can come back."""
+"""Feature levels and the log clock. A level is enabled only when every member has announced support for it."""
 
 import pytest
 
 from tests.unit.raft.cluster_harness import SETTINGS, Cluster
-from tests.unit.raft.membership_scenes import add, ask, carry_out, config_entries, led, members, remove, until
+from tests.unit.raft.membership_scenes import add, ask, carry_out, config_entries, elected_cluster, members, remove, until
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
 from zraft.raft.change import ChangeRefused
 
 
-def hear(cluster, level=2, *names):
-    """All nodes hear of these (else of all) that they know this level."""
+def announce(cluster, level=2, *names):
+    """Make all nodes believe that `names` (default: all) support `level`."""
     for node in cluster.nodes.values():
         node.raft.levels |= dict.fromkeys(names or cluster.nodes, level)
 
@@ -33,11 +32,11 @@ def kinds(node):
 
 @pytest.fixture
 def cluster():
-    return led(3)
+    return elected_cluster(3)
 
 
-def test_the_first_command_that_needs_it_goes_behind_an_entry_that_raises_the_level(cluster):
-    hear(cluster)
+def test_the_first_level_2_command_raises_the_level(cluster):
+    announce(cluster)
     last = cluster["n1"].raft.log.last_index
     assert propose(cluster, b"a", b"b") == last + 2
     assert propose(cluster, b"c") == last + 4
@@ -47,31 +46,31 @@ def test_the_first_command_that_needs_it_goes_behind_an_entry_that_raises_the_le
         assert members(node).level == 2 and members(node).voters.keys() == {"n1", "n2", "n3"}
 
 
-def test_nothing_is_logged_while_a_member_does_not_say_that_it_knows_it(cluster):
-    hear(cluster, 2, "n1", "n2")
+def test_nothing_is_appended_until_all_members_support_the_level(cluster):
+    announce(cluster, 2, "n1", "n2")
     last = cluster["n1"].raft.log.last_index
     refusal = propose(cluster, b"a")
     assert isinstance(refusal, ChangeRefused) and str(refusal).startswith(
         "n3 runs an older version or is not responding"
     )
     assert cluster["n1"].raft.log.last_index == last
-    hear(cluster, 2, "n3")
+    announce(cluster, 2, "n3")
     assert propose(cluster, b"a") == last + 2
 
 
-def test_a_learner_must_know_it_as_well():
-    cluster = led(3, "n4")
-    hear(cluster, 2, "n1", "n2", "n3")
+def test_learners_must_also_support_the_level():
+    cluster = elected_cluster(3, "n4")
+    announce(cluster, 2, "n1", "n2", "n3")
     ask(cluster, add("n4", learner=True))
     cluster.settle()
     assert str(propose(cluster, b"a")).startswith("n4 runs an older version")
 
 
-def test_it_is_raised_between_the_steps_of_a_change_and_stays_through_all_of_them():
-    cluster = led(3, "n4")
-    hear(cluster)
+def test_a_level_raised_during_a_membership_change_persists():
+    cluster = elected_cluster(3, "n4")
+    announce(cluster)
     ask(cluster, add("n4"))
-    assert propose(cluster, b"a") is None, "the change's entry has not committed yet; it is to be tried again"
+    assert propose(cluster, b"a") is None, "the change's entry has not committed yet; the caller must retry"
     cluster.settle()
     assert propose(cluster, b"a") is not None
     until(cluster, "n1", "n2", "n3", "n4")
@@ -80,13 +79,13 @@ def test_it_is_raised_between_the_steps_of_a_change_and_stays_through_all_of_the
     assert levels == sorted(levels) and levels[-1] == 2 and len(levels) > 4
 
 
-def test_who_does_not_know_it_is_sent_nothing_until_it_is_upgraded(cluster):
-    hear(cluster)
+def test_an_outdated_member_gets_no_entries_until_it_is_upgraded(cluster):
+    announce(cluster)
     cluster.stop(cluster["n3"])
     propose(cluster, b"a")
     cluster.settle()
     cluster.start(cluster["n3"])
-    hear(cluster, 1, "n3")
+    announce(cluster, 1, "n3")
     cluster.sent.clear()
     last = cluster["n3"].raft.log.last_index
     cluster.propose(cluster["n1"], b"b")
@@ -97,13 +96,13 @@ def test_who_does_not_know_it_is_sent_nothing_until_it_is_upgraded(cluster):
     assert cluster["n3"].raft.log.last_index == last
     said = [note for note in cluster["n1"].notes if "without feature level 2" in note]
     assert said == ["n3 runs an older version without feature level 2: not replicating to it"]
-    hear(cluster, 2, "n3")
+    announce(cluster, 2, "n3")
     cluster.run(200)
     assert kinds(cluster["n3"]) == kinds(cluster["n1"])
 
 
-def test_of_a_member_that_was_not_heard_yet_a_new_leader_says_nothing(cluster):
-    hear(cluster)
+def test_a_new_leader_does_not_log_a_silent_member_as_outdated(cluster):
+    announce(cluster)
     propose(cluster, b"a")
     cluster.settle()
     del cluster["n2"].raft.levels["n3"]
@@ -114,22 +113,22 @@ def test_of_a_member_that_was_not_heard_yet_a_new_leader_says_nothing(cluster):
     assert not [note for note in cluster["n2"].notes if "older version" in note]
 
 
-def test_a_new_leader_refuses_nothing_before_each_member_had_time_to_answer(cluster):
-    """Its first entry commits without n3, whose first answer says which level it knows."""
-    hear(cluster)
+def test_a_new_leader_waits_for_announcements_before_rejecting_commands(cluster):
+    """The leader's first entry commits before n3 has announced its level."""
+    announce(cluster)
     del cluster["n2"].raft.levels["n3"]
     cluster.drop = lambda packet: packet.sender == "n3"
     cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n2"))
     cluster.settle()
     leader = cluster["n2"].raft.leader
     assert leader is not None and leader.knows_commit_index
-    assert propose(cluster, b"a") is None, "it is to be tried again"
+    assert propose(cluster, b"a") is None, "the caller must retry"
     cluster.run(SETTINGS.election_timeout_ms[1] + SETTINGS.heartbeat_ms)
     assert str(propose(cluster, b"a")).startswith("n3 runs an older version or is not responding")
 
 
-def test_a_node_that_gets_an_entry_of_a_level_that_it_does_not_know_stops_in_words(cluster):
-    hear(cluster)
+def test_a_node_stops_on_an_unsupported_level(cluster):
+    announce(cluster)
     cluster["n3"].raft.settings = SETTINGS._replace(level=1)
     propose(cluster, b"a")
     cluster.settle()
@@ -143,8 +142,8 @@ def test_a_node_that_gets_an_entry_of_a_level_that_it_does_not_know_stops_in_wor
 def test_a_new_cluster_starts_at_the_highest_level_that_all_founders_support(oldest):
     cluster = Cluster(3)
     cluster["n1"].raft.settings = SETTINGS._replace(bootstrap_level=3)
-    hear(cluster, 3)
-    hear(cluster, oldest, "n3")
+    announce(cluster, 3)
+    announce(cluster, oldest, "n3")
     cluster.elect("n1")
     cluster.settle()
     assert [config.level for config in config_entries(cluster["n3"])] == [oldest]
@@ -155,7 +154,7 @@ def finalize(cluster):
 
 
 def test_level_3_is_reached_only_on_request_and_once(cluster):
-    hear(cluster, 3)
+    announce(cluster, 3)
     propose(cluster, b"a")
     cluster.run(1_000)
     assert members(cluster["n1"]).level == 2
@@ -166,11 +165,11 @@ def test_level_3_is_reached_only_on_request_and_once(cluster):
 
 
 def test_an_upgrade_is_not_finalized_while_a_member_is_old_or_down(cluster):
-    hear(cluster, 3)
-    hear(cluster, 2, "n2")
+    announce(cluster, 3)
+    announce(cluster, 2, "n2")
     with pytest.raises(ChangeRefused, match="n2 runs an older version"):
         finalize(cluster)
-    hear(cluster, 3)
+    announce(cluster, 3)
     cluster.stop(cluster["n3"])
     cluster.run(1_000)
     with pytest.raises(ChangeRefused, match="no response from n3"):
@@ -178,10 +177,10 @@ def test_an_upgrade_is_not_finalized_while_a_member_is_old_or_down(cluster):
     assert members(cluster["n1"]).level == 1
 
 
-# ---- leases end by the times of entries ---------------------------------------------------------------------------
+# ---- the log clock and lease expiry
 
 
-def test_a_leader_appends_an_empty_entry_when_a_lease_ends(cluster):
+def test_a_leader_appends_an_empty_entry_when_a_lease_expires(cluster):
     raft = cluster["n1"].raft
     last, ends_ms = raft.log.last_index, raft.leader.log_now_ms + 1_000
     for node in cluster.nodes.values():
@@ -193,7 +192,7 @@ def test_a_leader_appends_an_empty_entry_when_a_lease_ends(cluster):
     assert ends_ms <= cluster["n2"].entry(last + 1).time_ms <= ends_ms + SETTINGS.heartbeat_ms
 
 
-def test_time_in_which_the_leader_did_not_run_does_not_count(cluster):
+def test_the_log_clock_stops_while_the_leader_is_paused(cluster):
     raft = cluster["n1"].raft
     cluster.run(100)  # the clock of a new leader stands still at first
     before = raft.leader.log_now_ms
@@ -205,9 +204,9 @@ def test_time_in_which_the_leader_did_not_run_does_not_count(cluster):
     assert 1_900 <= raft.leader.log_now_ms - before <= 2_200
 
 
-def test_a_command_between_two_ticks_has_the_time_at_which_it_came(cluster):
-    """leases-last: with the time of the last tick, a lease would end before its holder expects it."""
-    hear(cluster)
+def test_a_command_between_ticks_is_stamped_with_its_arrival_time(cluster):
+    """leases-last: with the time of the last tick, a lease would expire before its holder expects it."""
+    announce(cluster)
     propose(cluster, b"first")
     cluster.run(1_000)
     raft = cluster["n1"].raft
@@ -221,7 +220,7 @@ def test_a_command_between_two_ticks_has_the_time_at_which_it_came(cluster):
 
 def test_the_clock_of_a_new_leader_is_not_ahead_if_its_tick_comes_late(cluster):
     """leases-last: n2 takes over after 70 ms without a tick, right after the last entry of n1."""
-    hear(cluster)
+    announce(cluster)
     propose(cluster, b"first")
     cluster.run(1_000)
     for node in cluster.nodes.values():

@@ -1,4 +1,4 @@
-"""The log as consensus sees it, against a plain list."""
+"""`RaftLog`, including a property test against a plain list."""
 
 import pytest
 from hypothesis import given
@@ -34,7 +34,7 @@ def test_terms_and_runs():
 
 
 @pytest.mark.parametrize("index", [-1, 3])
-def test_an_index_outside_is_a_programming_error_with_numbers(index):
+def test_an_index_out_of_range_raises_with_details(index):
     with pytest.raises(ImpossibleState, match=f"index={index}, base=0, last_index=2"):
         log_of(1, 1).term(index)
 
@@ -69,8 +69,8 @@ def test_the_same_slice_is_the_same_object_until_the_log_changes_there():
     assert [found.term for found in log.slice(2, 3)] == [3, 3]
 
 
-def test_a_truncation_outside_is_a_programming_error():
-    for log, first in ((log_of(1, 1), 0), (log_of(1, 1), 3), (behind(5, 2, 2), 5)):
+def test_truncation_out_of_range_raises():
+    for log, first in ((log_of(1, 1), 0), (log_of(1, 1), 3), (log_after(5, 2, 2), 5)):
         with pytest.raises(ImpossibleState, match="truncation"):
             log.truncate(first)
 
@@ -84,7 +84,7 @@ def test_the_logs_clock_is_not_turned_back_by_a_truncation():
     assert log.last_time_ms == 9
 
 
-def test_what_was_handed_to_the_disk_is_durable_when_its_write_is():
+def test_entries_become_durable_when_their_write_completes():
     log = log_of(1, 1)
     log.sent(1, 2)
     log.append([entry(1)])
@@ -96,7 +96,7 @@ def test_what_was_handed_to_the_disk_is_durable_when_its_write_is():
     assert log.durable_index == 3
 
 
-def test_only_durable_entries_leave_memory_and_a_part_at_once():
+def test_only_durable_entries_are_evicted_and_in_batches():
     log = log_of(*[1] * 10)
     each = log.tail_bytes // 10
     log.forget(10, keep_bytes=0)
@@ -110,7 +110,7 @@ def test_only_durable_entries_leave_memory_and_a_part_at_once():
     log.forget(6, keep_bytes=8 * each)
     assert (log.tail_first, log.tail_bytes) == (3, 8 * each)
     log.forget(6, keep_bytes=0)
-    assert log.tail_first == 7, "what may leave"
+    assert log.tail_first == 7, "eviction stops at the given index"
     log.forget(10, keep_bytes=0)
     assert log.tail_first == 9 and log.term(2) == 1
 
@@ -120,7 +120,7 @@ def test_a_restarted_log_writer_is_sent_what_its_disk_does_not_have():
     log.sent(1, 2)
     log.synced(1)
     log.sent(2, 4)
-    log.restart_writes(log_of(1, 1, 2))  # of the second write a part had reached the disk
+    log.restart_writes(log_of(1, 1, 2))  # part of the second write reached the disk
     assert (log.durable_index, log.unsent_index) == (3, 4)
     log.synced(2)
     assert log.durable_index == 3, "a late completion of an older incarnation's write proves nothing"
@@ -135,8 +135,8 @@ def test_durable_entries_that_are_gone_stop_the_node():
 # --- a log that does not begin at entry 1
 
 
-def behind(index, term, *terms):
-    """It begins after (index, term); all of it is durable and in memory."""
+def log_after(index, term, *terms):
+    """Return a durable in-memory log whose base is (index, term)."""
     runs = []
     for place, each in enumerate(terms, index + 1):
         if not runs or runs[-1][1] != each:
@@ -144,8 +144,8 @@ def behind(index, term, *terms):
     return RaftLog(runs, index + len(terms), [entry(each) for each in terms], (index, term))
 
 
-def test_of_the_base_the_term_is_known_and_of_what_is_before_it_nothing():
-    log = behind(5, 2, 2, 3, 3)
+def test_terms_are_known_only_from_the_base_on():
+    log = log_after(5, 2, 2, 3, 3)
     assert (log.base_index, log.last_index, log.last_term, log.tail_first, log.durable_index) == (5, 8, 3, 6, 8)
     assert [log.term(index) for index in (5, 6, 7, 8)] == [2, 2, 3, 3]
     assert log.has(5, 2) and not log.has(5, 1) and not log.has(4, 2) and not log.has(0, 0)
@@ -154,21 +154,21 @@ def test_of_the_base_the_term_is_known_and_of_what_is_before_it_nothing():
 
 
 def test_runs_begin_after_the_base():
-    log = behind(5, 2, 2, 3, 3)
+    log = log_after(5, 2, 2, 3, 3)
     assert [log.first_index_of_run(index) for index in (5, 6, 7, 8)] == [5, 5, 7, 7]
     assert [log.last_index_of_term(term) for term in (1, 2, 3, 4)] == [5, 6, 8, 8]
 
 
 @pytest.mark.parametrize("through", [1, 5])
-def test_compaction_outside_of_what_is_durable_is_a_programming_error(through):
-    log = behind(2, 1, 1, 1)
+def test_compaction_outside_the_durable_range_raises(through):
+    log = log_after(2, 1, 1, 1)
     log.append([entry(1)])
     with pytest.raises(ImpossibleState, match="compaction"):
         log.compact(through)
 
 
-def test_a_reset_drops_all_and_the_disk_is_to_be_told():
-    log = behind(0, 0, 1, 1, 1)
+def test_a_reset_discards_all_entries_and_must_be_written():
+    log = log_after(0, 0, 1, 1, 1)
     log.append([entry(1)] * 4)
     log.sent(1, 7)
     log.reset(5, 2)
@@ -176,7 +176,7 @@ def test_a_reset_drops_all_and_the_disk_is_to_be_told():
     assert (log.durable_index, log.unsent_index, log.tail_bytes, log.tail()) == (5, 6, 0, ())
     log.append([entry(3)] * 2)
     log.synced(1)
-    assert log.durable_index == 5, "the completion of what stood there before"
+    assert log.durable_index == 5, "that write was for discarded entries"
     log.sent(2, 7)
     log.synced(2)
     assert log.durable_index == 7
@@ -185,19 +185,19 @@ def test_a_reset_drops_all_and_the_disk_is_to_be_told():
 @pytest.mark.parametrize(
     ("disk", "durable", "told"),
     [
-        (lambda: log_of(1, 1, 1), 5, False),  # shorter: it was not told of the reset
+        (lambda: log_of(1, 1, 1), 5, False),  # shorter, and missed the reset
         (lambda: log_of(1, 1, 1, 1, 1, 1, 1, 1), 5, False),  # longer, but other entries
-        (lambda: behind(5, 2), 5, True),  # it was
-        (lambda: behind(5, 2, 3), 6, True),  # and of a part of what follows
-        (lambda: behind(5, 2, 3, 3), 7, True),
-        (lambda: behind(3, 2, 2, 2, 3, 4), 6, True),  # it begins before that, and agrees
+        (lambda: log_after(5, 2), 5, True),  # has the reset
+        (lambda: log_after(5, 2, 3), 6, True),  # has the reset and one later entry
+        (lambda: log_after(5, 2, 3, 3), 7, True),
+        (lambda: log_after(3, 2, 2, 2, 3, 4), 6, True),  # has an earlier base and matching entries
     ],
 )
-def test_a_restarted_log_writer_is_told_of_a_reset_that_its_disk_does_not_have(disk, durable, told):
+def test_a_reset_is_resent_if_the_restarted_log_writer_missed_it(disk, durable, told):
     log = log_of(1, 1, 1)
     log.reset(5, 2)
     log.append([entry(3), entry(3)])
-    log.reset_unsent = False  # it is on its way
+    log.reset_unsent = False  # the reset is in flight
     log.sent(1, 7)
     log.restart_writes(disk())
     assert (log.durable_index, log.unsent_index, log.reset_unsent) == (durable, durable + 1, not told)
@@ -205,8 +205,8 @@ def test_a_restarted_log_writer_is_told_of_a_reset_that_its_disk_does_not_have(d
     assert log.durable_index == durable
 
 
-def test_a_disk_that_has_not_compacted_yet_is_no_disk_to_reset():
-    log = behind(0, 0, 1, 1, 2, 2)
+def test_a_disk_that_has_not_compacted_yet_is_not_reset():
+    log = log_after(0, 0, 1, 1, 2, 2)
     log.compact(3)
     log.restart_writes(log_of(1, 1, 2, 2))
     assert not log.reset_unsent and log.durable_index == 4
@@ -214,14 +214,14 @@ def test_a_disk_that_has_not_compacted_yet_is_no_disk_to_reset():
 
 STEPS = st.lists(
     st.one_of(
-        st.tuples(st.just("append"), st.integers(0, 2), st.integers(1, 4)),  # raise the term by, how many
+        st.tuples(st.just("append"), st.integers(0, 2), st.integers(1, 4)),  # term increment, entry count
         st.tuples(st.just("truncate"), st.integers(0, 5)),
         st.tuples(st.just("send")),
         st.tuples(st.just("sync"), st.integers(1, 3)),
         st.tuples(st.just("forget"), st.integers(0, 1_000)),
         st.tuples(st.just("compact"), st.integers(0, 5)),
-        st.tuples(st.just("reset"), st.integers(1, 4)),  # so far beyond what is durable
-        st.tuples(st.just("restart"), st.integers(0, 3)),  # so many of the writes had reached the disk
+        st.tuples(st.just("reset"), st.integers(1, 4)),  # distance beyond the durable index
+        st.tuples(st.just("restart"), st.integers(0, 3)),  # the number of writes that reached the disk
     ),
     min_size=20,
     max_size=40,
@@ -229,7 +229,7 @@ STEPS = st.lists(
 
 
 class Model:
-    """Entries of a list from 1 on; those up to the base are only remembered by their terms. The disk: a list, too."""
+    """Models the log and the disk as lists from index 1. Up to the base, only the terms are meaningful."""
 
     def __init__(self):
         self.log = RaftLog([], 0, [])
@@ -316,20 +316,20 @@ class Model:
 
 
 @given(STEPS)
-def test_it_behaves_as_a_list_and_never_calls_durable_what_the_disk_does_not_hold(steps):
+def test_the_log_matches_a_list_and_never_overstates_durability(steps):
     model = Model()
     for number, (name, *arguments) in enumerate(steps):
         getattr(model, name)(number, *arguments)
         model.check()
 
 
-def test_index_before_so_many_bytes():
+def test_index_before_goes_back_at_least_the_given_size():
     log = RaftLog([], 0, [])
     quarter = bytes(MARK_BYTES // 4 - ENTRY_OVERHEAD_BYTES)
     for _ in range(40):
         log.append([entry(1, quarter)])
     assert [log.index_before(40, size * MARK_BYTES) for size in (0, 1, 3, 8, 9, 10, 99)] == [40, 36, 28, 8, 4, 0, 0]
-    assert log.index_before(38, MARK_BYTES) == 32, "at least so many bytes up to there"
+    assert log.index_before(38, MARK_BYTES) == 32, "rounded down to a mark"
     log.truncate(34)
     assert log.index_before(33, MARK_BYTES) == 28
     log.synced(0)

@@ -1,11 +1,11 @@
-"""A member whose log ends before what it had confirmed stops: its disk went back in time. One that lags does not."""
+"""A member that has lost acknowledged entries stops. One that merely lags does not."""
 
 from copy import deepcopy
 
 import pytest
 
 from tests.unit.raft.cluster_harness import Packet
-from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, led, remove, until
+from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, elected_cluster, remove, until
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, Heartbeat
 from zraft.raft.membership import Membership
@@ -18,8 +18,8 @@ def write(cluster, count):
     cluster.run(100)
 
 
-def put_back(cluster, name, count):
-    """The node writes so many more entries, and starts with a copy of its disk from before."""
+def roll_back(cluster, name, count):
+    """Write `count` entries, then restart the node from an earlier copy of its disk."""
     node = cluster[name]
     copy = deepcopy(node.disk)
     write(cluster, count)
@@ -35,12 +35,12 @@ def sent(cluster, kind, receiver):
 
 @pytest.fixture
 def cluster():
-    return led()
+    return elected_cluster()
 
 
-def test_a_member_that_lost_what_it_had_confirmed_stops_and_says_what_to_do(cluster):
+def test_a_member_that_lost_acknowledged_entries_stops_with_a_remedy(cluster):
     write(cluster, 3)
-    node = put_back(cluster, "n2", 1)
+    node = roll_back(cluster, "n2", 1)
     assert node.raft.log.last_index == 4
     cluster.run(100)
     assert not node.running
@@ -50,9 +50,9 @@ def test_a_member_that_lost_what_it_had_confirmed_stops_and_says_what_to_do(clus
     assert cluster["n3"].raft.commit_index == 6, "the others go on"
 
 
-def test_nobody_can_tell_after_the_leader_has_changed(cluster):
-    """What docs/OPERATIONS.md says. This node holds less than it confirmed, and catches up like one that was away."""
-    node = put_back(cluster, "n2", 5)
+def test_a_rollback_is_not_detected_after_a_leader_change(cluster):
+    """This limitation is documented in docs/OPERATIONS.md. The node catches up as if it had been offline."""
+    node = roll_back(cluster, "n2", 5)
     cluster.stop(cluster["n1"])
     cluster["n2"].raft.election_deadline_ms = cluster.now_ms + 10_000
     assert cluster.run(3_000, until=cluster.leaders)
@@ -60,10 +60,10 @@ def test_nobody_can_tell_after_the_leader_has_changed(cluster):
     assert node.running and node.applied == cluster["n3"].applied
 
 
-def test_a_leader_does_not_ask_again_and_again_who_lost_its_log_and_does_not_stop(cluster, monkeypatch):
-    """As a node of an earlier version."""
+def test_a_leader_does_not_flood_a_rolled_back_follower(cluster, monkeypatch):
+    """The follower keeps running, as nodes of earlier versions do."""
     monkeypatch.setattr("zraft.raft.follower.on_log_lost", lambda *_: None)
-    node = put_back(cluster, "n2", 5)
+    node = roll_back(cluster, "n2", 5)
     cluster["n1"].notes.clear()
     before = len(sent(cluster, AppendEntries, "n2"))
     write(cluster, 1)
@@ -73,7 +73,7 @@ def test_a_leader_does_not_ask_again_and_again_who_lost_its_log_and_does_not_sto
     assert len(cluster["n1"].notes) <= 1, cluster["n1"].notes
 
 
-# ---- who must not stop -----------------------------------------------------------------------------------------------
+# ---- nodes that must keep running
 
 
 def test_a_member_that_was_away_catches_up(cluster):
@@ -86,7 +86,7 @@ def test_a_member_that_was_away_catches_up(cluster):
     assert cluster["n2"].running and cluster["n2"].applied == cluster["n1"].applied
 
 
-def test_a_member_that_lost_what_it_had_not_confirmed_catches_up(cluster):
+def test_a_member_that_lost_unacknowledged_entries_catches_up(cluster):
     cluster["n2"].disk.stalled = True
     write(cluster, 5)
     assert cluster["n2"].raft.log.last_index == 6 and len(cluster["n2"].disk.entries) == 1
@@ -97,9 +97,9 @@ def test_a_member_that_lost_what_it_had_not_confirmed_catches_up(cluster):
     assert cluster["n2"].running and cluster["n2"].applied == cluster["n1"].applied
 
 
-def test_a_member_whose_entries_a_new_leader_removes_follows_it():
-    """They were confirmed to the leader before, and never committed."""
-    cluster = led(5)
+def test_a_member_keeps_running_when_a_new_leader_truncates_its_log():
+    """The truncated entries were acknowledged to the previous leader, but never committed."""
+    cluster = elected_cluster(5)
     cluster.isolate("n1", "n2")
     cluster.propose(cluster["n1"], *[b"never committed"] * 20)
     cluster.settle()
@@ -115,7 +115,7 @@ def test_a_member_whose_entries_a_new_leader_removes_follows_it():
 
 
 def test_a_member_that_joined_with_a_snapshot_stays():
-    cluster = led(3, "n4")
+    cluster = elected_cluster(3, "n4")
     write(cluster, 10)
     for _ in range(2):
         cluster.take_snapshot(cluster["n1"])
@@ -128,7 +128,7 @@ def test_a_member_that_joined_with_a_snapshot_stays():
 
 
 def added_again(cluster):
-    """n3, removed and added with an empty disk, and the last heartbeat to what it was before."""
+    """Replace n3 with an empty node. Return it and the last heartbeat sent to its predecessor."""
     write(cluster, 10)
     late = sent(cluster, Heartbeat, "n3")[-1].message
     assert late.leader_commit == 11
@@ -142,9 +142,8 @@ def added_again(cluster):
 
 
 @pytest.mark.parametrize("held", [0, 1, 5, 11, 12, 13])
-def test_a_late_heartbeat_for_what_a_member_was_before_it_was_added_again_stops_nobody(cluster, held):
-    """However much the new member holds by then, and even if the frame names its new data directory: who sends it
-    looks that up when it leaves."""
+def test_a_delayed_heartbeat_for_its_predecessor_does_not_stop_a_member(cluster, held):
+    """The frame may even carry the new store id, because the transport looks it up at send time."""
     node, late = added_again(cluster)
     entries = tuple(cluster["n1"].entry(index) for index in range(1, held + 1))
     cluster.deliver(Packet("n1", "n3", AppendEntries(1, 0, 0, 0, entries), STORES["n1"], 333))
@@ -159,14 +158,14 @@ def test_a_member_added_again_that_loses_its_log_stops(cluster):
     node, _ = added_again(cluster)
     until(cluster, "n1", "n2", "n3")
     assert Membership.decode(cluster["n1"].entry(node.raft.config_index).data).stores["n3"] == 333
-    put_back(cluster, "n3", 3)
+    roll_back(cluster, "n3", 3)
     cluster.run(100)
     assert not node.running
 
 
-def test_a_member_that_is_put_back_to_when_it_waited_to_be_added_says_what_may_have_happened():
-    """Its log does not tell that it was a member; it goes on waiting."""
-    cluster = led(3, "n4")
+def test_a_member_rolled_back_to_before_it_joined_logs_a_warning():
+    """Its log has no record of its membership, so it keeps waiting to be added."""
+    cluster = elected_cluster(3, "n4")
     copy = deepcopy(cluster["n4"].disk)
     carry_out(cluster, add("n4"), "n1", "n2", "n3", "n4")
     node = cluster["n4"]

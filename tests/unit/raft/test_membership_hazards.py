@@ -1,19 +1,18 @@
-"""Changes of the members that go wrong elsewhere: two nodes of one name, and changes that would stop the cluster."""
+"""Hazards of membership changes: reused node names, and changes that would lose the quorum."""
 
 import pytest
 
 from tests.unit.raft.cluster_harness import Packet
-from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, change_to, led, members, remove, until
+from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, change_to, elected_cluster, members, remove, until
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, HeartbeatReply, Removed, RequestVote, VoteReply
 from zraft.raft import Membership, Role
 from zraft.raft.change import ChangeRefused
 
 
-def test_new_disk_is_a_new_node__nor_does_an_entry_that_still_names_the_former_life_mislead_the_answers():
-    """n5 knows of the removal, not of the addition; since it was restarted it does not know what is committed, so the
-    entries before the removal count as well (seed 2078)."""
-    cluster = led(5)
+def test_new_disk_is_a_new_node__an_old_configuration_does_not_misdirect_replies():
+    """n5 has n2's removal but not its addition. A restart resets its commit index, so older configurations count."""
+    cluster = elected_cluster(5)
     carry_out(cluster, remove("n2"), "n1", "n3", "n4", "n5")
     cluster.run(300)
     cluster.isolate("n5")
@@ -32,8 +31,8 @@ def test_new_disk_is_a_new_node__nor_does_an_entry_that_still_names_the_former_l
     assert not cluster["n5"].raft.unknown_stores
 
 
-def test_new_disk_is_a_new_node__what_was_decided_for_a_former_life_is_not_said_to_the_present_one():
-    cluster = led()
+def test_new_disk_is_a_new_node__deferred_replies_to_a_predecessor_are_dropped():
+    cluster = elected_cluster()
     raft = cluster["n3"].raft
     raft.step("n2", RequestVote(9, 99, 9, False, True), STORES["n2"])
     raft.step("n2", Heartbeat(9, 0, 1), 222)
@@ -43,8 +42,8 @@ def test_new_disk_is_a_new_node__what_was_decided_for_a_former_life_is_not_said_
     assert raft.unknown_stores == {"n2": 222}
 
 
-def test_new_disk_is_a_new_node__nor_what_could_have_left_at_once():
-    cluster = led()
+def test_new_disk_is_a_new_node__immediate_replies_to_a_predecessor_are_dropped():
+    cluster = elected_cluster()
     raft = cluster["n3"].raft
     late = RequestVote(raft.current_term - 1, 9, 1, False, True)
     raft.step("n2", late, STORES["n2"])
@@ -52,37 +51,37 @@ def test_new_disk_is_a_new_node__nor_what_could_have_left_at_once():
     assert [type(message) for _, message in raft.take_output().messages] == [VoteReply]
 
 
-def test_no_campaign_in_vain__a_former_life_that_comes_back_is_told_though_its_name_is_a_members():
-    """n2 was replaced under its name while its machine was away; that is on again, and knows of nothing."""
-    cluster = led()
+def test_no_campaign_in_vain__a_replaced_node_is_notified_although_its_name_is_reused():
+    """n2 was replaced while its machine was down. The old machine returns, unaware of that."""
+    cluster = elected_cluster()
     log = cluster["n2"].raft.log
     last = (log.last_index, log.last_term)
     carry_out(cluster, remove("n2"), "n1", "n3")
     cluster.join("n2", 222)
     carry_out(cluster, add("n2"), "n1", "n2", "n3", stores={"n2": 222})
     for store in (STORES["n2"], 222):
-        said = len(cluster.sent)
+        sent_before = len(cluster.sent)
         cluster.deliver(Packet("n2", "n1", RequestVote(cluster["n1"].raft.current_term + 1, *last, True, False), store))
-        told = [packet.meant_for for packet in cluster.sent[said:] if type(packet.message) is Removed]
+        told = [packet.meant_for for packet in cluster.sent[sent_before:] if type(packet.message) is Removed]
         assert told == ([store] if store == STORES["n2"] else [])
 
 
-def test_no_campaign_in_vain__nobody_tells_a_present_life_whose_addition_is_not_here_yet():
-    cluster = led(5)
+def test_no_campaign_in_vain__a_lagging_node_does_not_send_removed_to_a_new_member():
+    cluster = elected_cluster(5)
     cluster.isolate("n5")
     carry_out(cluster, remove("n2"), "n1", "n3", "n4", "n5")
     cluster.join("n2", 222)
     cluster.isolate("n5")
     carry_out(cluster, add("n2"), "n1", "n2", "n3", "n4", "n5", stores={"n2": 222})
-    log, said = cluster["n2"].raft.log, len(cluster.sent)
+    log, sent_before = cluster["n2"].raft.log, len(cluster.sent)
     assert members(cluster["n5"]).stores["n2"] == STORES["n2"]
     cluster.heal()
     cluster.deliver(Packet("n2", "n5", RequestVote(9, log.last_index, log.last_term, True, False), 222))
-    assert not [packet for packet in cluster.sent[said:] if type(packet.message) is Removed]
+    assert not [packet for packet in cluster.sent[sent_before:] if type(packet.message) is Removed]
 
 
-def test_a_change_after_which_too_few_would_answer_is_refused():
-    cluster = led()
+def test_a_change_that_would_lose_the_quorum_is_rejected():
+    cluster = elected_cluster()
     cluster.stop(cluster["n3"])
     cluster.run(500)
     with pytest.raises(ChangeRefused, match="no response from n3"):
@@ -91,8 +90,8 @@ def test_a_change_after_which_too_few_would_answer_is_refused():
     carry_out(cluster, remove("n3"), "n1", "n2")
 
 
-def test_who_has_not_answered_a_new_leader_yet_does_not_count_as_one_who_does():
-    cluster = led()
+def test_a_peer_counts_as_unresponsive_until_it_answers_the_new_leader():
+    cluster = elected_cluster()
     cluster.stop(cluster["n3"])
     cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n2"))
     assert cluster.run(500, until=lambda: (leader := cluster["n2"].raft.leader) and leader.knows_commit_index)
@@ -101,8 +100,8 @@ def test_who_has_not_answered_a_new_leader_yet_does_not_count_as_one_who_does():
 
 
 def silenced():
-    """n3 and n4 are to be the voters; n3 is down by the time that n4 has caught up."""
-    cluster = led(3, "n4")
+    """Start a change to voters n3 and n4, and stop n3 before n4 has caught up."""
+    cluster = elected_cluster(3, "n4")
     cluster.isolate("n4")
     ask(cluster, change_to("n3", "n4", new=("n4",)))
     cluster.stop(cluster["n3"])
@@ -113,14 +112,14 @@ def silenced():
     return cluster
 
 
-def test_a_change_waits_for_voters_that_went_silent_and_goes_on_when_they_are_back():
+def test_a_change_waits_for_unresponsive_voters_and_then_resumes():
     cluster = silenced()
     assert not members(cluster["n1"]).outgoing
     cluster.restart("n3")
     until(cluster, "n3", "n4")
 
 
-def test_a_change_that_waits_for_voters_is_given_up_by_setting_the_present_ones():
+def test_setting_the_current_voters_cancels_a_waiting_change():
     cluster = silenced()
     with pytest.raises(ChangeRefused, match="another change is in progress"):
         ask(cluster, remove("n3"))
@@ -129,8 +128,8 @@ def test_a_change_that_waits_for_voters_is_given_up_by_setting_the_present_ones(
 
 
 def removed_alone():
-    """n1 leads, and only its own log holds the entry that removes it, of which n2 alone decides."""
-    cluster = led(2)
+    """Return a cluster in which only the leader n1 has the entry that makes n2 the sole voter."""
+    cluster = elected_cluster(2)
 
     def is_final(packet):
         entries = packet.message.entries if type(packet.message) is AppendEntries else ()
@@ -145,15 +144,15 @@ def removed_alone():
     return cluster
 
 
-def test_who_is_removed_by_an_entry_that_only_it_holds_campaigns_to_commit_it():
-    """Dissertation 4.2.2: nobody else can be elected, as it has the longest log."""
+def test_a_node_campaigns_to_commit_its_own_removal():
+    """Dissertation 4.2.2: it has the longest log, so no other node can be elected."""
     cluster = removed_alone()
     cluster.restart("n1")
     until(cluster, "n2")
     assert cluster.leaders() == [cluster["n2"]]
 
 
-def test_who_campaigned_although_it_was_removed_is_told_when_that_has_committed():
+def test_a_removed_node_stops_campaigning_once_its_removal_commits():
     cluster = removed_alone()
     cluster.restart("n1")
     until(cluster, "n2")
@@ -161,20 +160,20 @@ def test_who_campaigned_although_it_was_removed_is_told_when_that_has_committed(
     cluster.run(1_000)
     cluster.heal()
     cluster.run(1_000)
-    term, said = cluster["n2"].raft.current_term, len(cluster.sent)
+    term, sent_before = cluster["n2"].raft.current_term, len(cluster.sent)
     cluster.run(2_000)
     assert role_of(cluster["n1"].raft) == "removed"
-    assert not [packet for packet in cluster.sent[said:] if packet.sender == "n1"]
+    assert not [packet for packet in cluster.sent[sent_before:] if packet.sender == "n1"]
     assert cluster["n2"].raft.current_term == term
 
 
-def test_and_if_it_holds_the_entry_that_removed_it_but_does_not_know_that_it_has_committed():
+def test_a_removed_node_with_an_outdated_commit_index_is_notified():
     cluster = removed_alone()
     cluster.restart("n1")
     until(cluster, "n2")
     cluster.restart("n1")
     cluster.run(1_000)
-    raft, said = cluster["n1"].raft, len(cluster.sent)
+    raft, sent_before = cluster["n1"].raft, len(cluster.sent)
     assert raft.commit_index < raft.config_index == raft.removed_at
     cluster.run(2_000)
-    assert not [packet for packet in cluster.sent[said:] if packet.sender == "n1"]
+    assert not [packet for packet in cluster.sent[sent_before:] if packet.sender == "n1"]

@@ -1,4 +1,4 @@
-"""What consensus is told to do: a batch that changed nothing is told so without looking at every part of it."""
+"""`Output.is_empty` considers every field."""
 
 from dataclasses import fields
 
@@ -10,13 +10,13 @@ SOMETHING = {int: 1, list: ["something"], type(None): "a write"}
 
 
 @pytest.mark.parametrize("name", [field.name for field in fields(Output)])
-def test_no_part_of_an_output_is_overlooked(name):
+def test_any_field_makes_an_output_nonempty(name):
     output = Output()
     something = SOMETHING[type(getattr(output, name))]
     setattr(output, name, something)
     assert not output.is_empty()
 
 
-def test_an_output_without_anything_is_empty():
+def test_the_default_output_is_empty():
     assert Output().is_empty()
     assert NOTHING.is_empty()

@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import LEAST, MOST, SETTINGS, Cluster, Packet
+from tests.unit.raft.cluster_harness import MIN_TIMEOUT_MS, MAX_TIMEOUT_MS, SETTINGS, Cluster, Packet
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, RequestVote, VoteReply
 from zraft.raft import Role
 
 
-def founded(size=3):
+def bootstrapped(size=3):
     """All nodes hold the first entry, in term 1, and none leads."""
     cluster = Cluster(size)
     for name in cluster.nodes:
@@ -17,7 +17,7 @@ def founded(size=3):
 
 @pytest.fixture
 def cluster():
-    return founded()
+    return bootstrapped()
 
 
 @pytest.fixture
@@ -25,14 +25,14 @@ def candidate(cluster):
     """n1, whose requests for votes are lost."""
     node = cluster["n1"]
     cluster.drop = lambda packet: type(packet.message) is RequestVote and not packet.message.pre_vote
-    assert cluster.run(2 * MOST, until=lambda: node.raft.role is Role.CANDIDATE)
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: node.raft.role is Role.CANDIDATE)
     return node
 
 
 def test_a_follower_begins_an_election_if_it_receives_no_communication_over_the_election_timeout(cluster):
-    cluster.run(LEAST - 10, settle=False)
+    cluster.run(MIN_TIMEOUT_MS - 10, settle=False)
     assert not cluster.sent
-    cluster.run(MOST - LEAST + 10, settle=False)
+    cluster.run(MAX_TIMEOUT_MS - MIN_TIMEOUT_MS + 10, settle=False)
     assert {packet.sender for packet in cluster.sent} == set(cluster.nodes)
 
 
@@ -41,7 +41,7 @@ def test_election_timeouts_are_chosen_randomly_from_a_fixed_interval():
     for seed in range(60):
         raft = Cluster(3, seed)["n1"].raft
         seen.add(raft.election_deadline_ms - raft.now_ms)
-    assert min(seen) >= LEAST and max(seen) <= MOST
+    assert min(seen) >= MIN_TIMEOUT_MS and max(seen) <= MAX_TIMEOUT_MS
     assert len(seen) > 30
 
 
@@ -55,7 +55,7 @@ def test_a_leader_sends_heartbeats_periodically_and_so_prevents_new_elections(cl
 
 
 @pytest.mark.parametrize("reply", [VoteReply(1, True, False), VoteReply(2, False, False), VoteReply(2, True, True)])
-def test_a_vote_of_an_older_term_a_refusal_and_a_pre_vote_do_not_elect(cluster, candidate, reply):
+def test_stale_votes_rejections_and_pre_votes_do_not_elect(cluster, candidate, reply):
     cluster.deliver(Packet("n2", "n1", reply), Packet("n3", "n1", reply))
     assert candidate.raft.role is Role.CANDIDATE and candidate.raft.current_term == 2
 
@@ -74,7 +74,7 @@ def test_a_candidate_refuses_the_leader_of_an_older_term_and_stays_candidate(clu
     assert (reply.term, reply.success) == (2, False)
 
 
-def test_the_first_leader_founds_the_cluster_with_an_id_and_its_members():
+def test_the_first_leader_logs_the_cluster_id_and_members():
     cluster = Cluster(3)
     leader = cluster.elect("n2")
     cluster.run(200)
@@ -85,7 +85,7 @@ def test_the_first_leader_founds_the_cluster_with_an_id_and_its_members():
     assert all(set(node.raft.membership.voters) == {"n1", "n2", "n3"} for node in cluster.nodes.values())
 
 
-def test_a_reply_from_a_stranger_and_a_message_from_oneself_are_ignored(cluster):
+def test_replies_from_nonmembers_and_messages_from_self_are_ignored(cluster):
     cluster.deliver(Packet("stranger", "n1", VoteReply(9, False, False)))
     cluster.deliver(Packet("n1", "n1", RequestVote(9, 9, 9, False, True)))
     assert cluster["n1"].raft.current_term == 1 and not cluster.network

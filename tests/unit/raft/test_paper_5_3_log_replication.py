@@ -1,6 +1,6 @@
 """Paper, section 5.3: log replication. The figures are in tests/simulation/scenarios."""
 
-from tests.unit.raft.cluster_harness import Cluster, Packet, led, log_of_terms
+from tests.unit.raft.cluster_harness import Cluster, Packet, elected_cluster, log_of_terms
 from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, Heartbeat
 from zraft.raft import Role
 
@@ -9,13 +9,13 @@ def appends(cluster, to):
     return [p.message for p in cluster.network if p.receiver == to and type(p.message) is AppendEntries]
 
 
-def test_what_one_input_batch_proposes_goes_out_in_one_message_and_one_write(cluster):
+def test_proposals_in_one_batch_share_a_message_and_a_write(cluster):
     cluster.input(cluster["n1"], lambda raft: raft.propose([b"a", b"b"]), lambda raft: raft.propose([b"c"]))
     assert [len(message.entries) for message in appends(cluster, "n2")] == [3]
     assert len(cluster["n1"].disk.queue) == 1
 
 
-def test_an_answer_waits_for_no_later_write_if_its_own_has_completed_by_the_end_of_the_batch(cluster):
+def test_a_reply_is_sent_immediately_if_its_write_completes_in_the_same_batch(cluster):
     cluster.propose(cluster["n1"], b"x")
     [message] = appends(cluster, "n2")
     follower = cluster["n2"]
@@ -26,9 +26,9 @@ def test_an_answer_waits_for_no_later_write_if_its_own_has_completed_by_the_end_
     assert [type(packet.message) for packet in cluster.network] == [AppendReply]
 
 
-def test_a_follower_that_lags_is_fed_although_the_log_writer_dies_while_it_reads(monkeypatch):
+def test_a_lagging_follower_catches_up_if_the_log_writer_dies_during_a_read(monkeypatch):
     monkeypatch.setattr("zraft.raft.applying.KEEP_TAIL_BYTES", 0)
-    cluster = led()
+    cluster = elected_cluster()
     cluster.isolate("n3")
     for _ in range(20):
         cluster.propose(cluster["n1"], b"x")
@@ -43,7 +43,7 @@ def test_a_follower_that_lags_is_fed_although_the_log_writer_dies_while_it_reads
     assert cluster.run(1_000, until=lambda: cluster["n3"].applied == leader.applied)
 
 
-def test_what_was_read_from_disk_is_applied_only_as_far_as_it_is_committed(cluster, monkeypatch):
+def test_entries_read_from_disk_are_applied_only_up_to_the_commit_index(cluster, monkeypatch):
     node = cluster["n1"]
     monkeypatch.setattr("zraft.raft.applying.KEEP_TAIL_BYTES", 0)
     cluster.propose(node, b"a", b"b")
@@ -59,7 +59,7 @@ def test_what_was_read_from_disk_is_applied_only_as_far_as_it_is_committed(clust
     assert [(first, list(run)) for first, run in node.applying] == [(2, committed)]
 
 
-def test_what_was_read_from_disk_for_a_peer_is_not_sent_if_it_was_replaced_meanwhile(cluster):
+def test_entries_read_from_disk_are_not_sent_if_they_were_overwritten(cluster):
     cluster.network.clear()
     node = cluster["n1"]
     progress = node.raft.leader.progress["n2"]
@@ -69,7 +69,7 @@ def test_what_was_read_from_disk_for_a_peer_is_not_sent_if_it_was_replaced_meanw
     assert not progress.reading
 
 
-def test_what_the_disk_has_read_for_a_peer_means_nothing_to_a_node_that_does_not_lead_it(cluster):
+def test_disk_reads_for_a_peer_that_is_not_a_follower_are_ignored(cluster):
     for name, peer in (("n2", "n3"), ("n1", "n9")):
         cluster.input(cluster[name], lambda raft, peer=peer: raft.on_log_read(peer, 1, []))
         cluster.input(cluster[name], lambda raft, peer=peer: raft.on_snapshot_read(peer, 1, 0, b"x", 1))
@@ -82,22 +82,22 @@ def test_on_a_slow_link_messages_are_smaller(cluster):
     assert [len(appends(cluster, name)[0].entries) for name in ("n2", "n3")] == [5, 50]
 
 
-def test_a_new_state_machine_gets_everything_though_its_predecessor_died_with_a_full_queue(monkeypatch):
+def test_an_applier_that_dies_with_a_full_queue_gets_all_entries_after_restart(monkeypatch):
     monkeypatch.setattr("zraft.raft.log.MAX_RUN_BYTES", 1)
     monkeypatch.setattr("zraft.raft.applying.MAX_APPLYING_RUNS", 4)
-    cluster = led(1)
+    cluster = elected_cluster(1)
     node = cluster["n1"]
     cluster.propose(node, *[b"%d" % number for number in range(9)])
     cluster.complete(node)
     cluster.notify(node)
-    assert len(node.applying) == 4, "no more runs under way than that"
+    assert len(node.applying) == 4, "the window is full"
     cluster.restart_applier(node)
-    assert not node.applying, "nothing is handed on before it has said what it holds"
+    assert not node.applying, "delivery waits for the applier's report"
     cluster.settle()
     assert len(node.applied) == 10
 
 
-def test_at_a_start_the_latest_members_in_the_log_are_in_force_however_long_its_tail(monkeypatch):
+def test_startup_finds_the_latest_configuration_in_a_long_tail(monkeypatch):
     monkeypatch.setattr("zraft.raft.log.MAX_RUN_BYTES", 1)
     cluster = Cluster(3)
     cluster.write_log("n1", [1, 1, 1], term=1)
@@ -108,7 +108,7 @@ def test_at_a_start_the_latest_members_in_the_log_are_in_force_however_long_its_
     assert list(node.raft.membership.voters) == ["n1", "n2"]
 
 
-def test_the_logs_clock_never_goes_back_and_stands_still_without_a_leader(cluster):
+def test_the_log_clock_is_monotonic_and_stops_without_a_leader(cluster):
     cluster.propose(cluster["n1"], b"a")
     cluster.run(500)
     cluster.propose(cluster["n1"], b"b")
@@ -125,7 +125,7 @@ def test_the_logs_clock_never_goes_back_and_stands_still_without_a_leader(cluste
     assert leader.entry(4).time_ms == second
 
 
-def test_a_leader_takes_no_commands_while_its_memory_is_full(cluster, monkeypatch):
+def test_a_leader_rejects_commands_while_its_tail_is_full(cluster, monkeypatch):
     cluster["n1"].disk.stalled = True
     monkeypatch.setattr("zraft.raft.raft.MAX_TAIL_BYTES", 1_000)
     while cluster.propose(cluster["n1"], bytes(200)):
@@ -134,7 +134,7 @@ def test_a_leader_takes_no_commands_while_its_memory_is_full(cluster, monkeypatc
     cluster["n1"].disk.stalled = False
 
 
-def test_a_follower_whose_memory_is_full_takes_no_more_and_still_answers_heartbeats(cluster, monkeypatch):
+def test_a_follower_with_a_full_tail_drops_entries_but_answers_heartbeats(cluster, monkeypatch):
     monkeypatch.setattr("zraft.raft.follower.MAX_TAIL_BYTES", 100)
     before = cluster["n2"].raft.log.last_index
     entry = log_of_terms([1, 1], cluster["n1"].initial)[1]
@@ -144,8 +144,8 @@ def test_a_follower_whose_memory_is_full_takes_no_more_and_still_answers_heartbe
     assert cluster.network
 
 
-def test_a_restarted_consensus_goes_on_from_what_its_state_machine_has_applied():
-    """Not the process dies but one actor. It follows, and does not lead the term that it found."""
+def test_a_restarted_consensus_resumes_from_the_applied_index():
+    """Only the actor restarts. It comes back as a follower, even though it led the current term."""
     cluster = Cluster(3)
     leader = cluster.elect("n1")
     cluster.propose(leader, b"x")

@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import SETTINGS, Cluster, led
+from tests.unit.raft.cluster_harness import SETTINGS, Cluster, elected_cluster
 from tests.unit.raft.snapshot_cases import follower, grow, left_behind
 from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries
 
 
 def test_compaction_keeps_entries_after_the_older_snapshot():
-    cluster = led(1)
+    cluster = elected_cluster(1)
     node = cluster["n1"]
     seen = []
     for _ in range(3):
@@ -19,7 +19,7 @@ def test_compaction_keeps_entries_after_the_older_snapshot():
 
 
 def test_compaction_keeps_some_entries_for_followers_that_lag():
-    cluster = led(1)
+    cluster = elected_cluster(1)
     node = cluster["n1"]
     node.raft.settings = SETTINGS._replace(snapshot_keep=8)
     for snapshot_index, base_index in ((4, 0), (7, 0), (10, 2), (13, 5)):
@@ -28,7 +28,7 @@ def test_compaction_keeps_some_entries_for_followers_that_lag():
 
 
 def test_compaction_keeps_fewer_entries_if_they_are_batches():
-    cluster = led(1)
+    cluster = elected_cluster(1)
     raft = cluster["n1"].raft
     raft.settings = SETTINGS._replace(snapshot_keep=100)
     for compactable, expected in ((0, 0), (2, 2), (3, 3), (2, 3), (9, 9), (99, 16)):
@@ -39,7 +39,7 @@ def test_compaction_keeps_fewer_entries_if_they_are_batches():
 
 def test_compaction_waits_for_a_restarted_applier():
     """The applier may have loaded an older snapshot than those saved since."""
-    cluster = led(1)
+    cluster = elected_cluster(1)
     node = cluster["n1"]
     for _ in range(2):
         grow(cluster, "n1")
@@ -51,7 +51,7 @@ def test_compaction_waits_for_a_restarted_applier():
     cluster.store(node)
     cluster.notify(node)
     assert (node.raft.snapshot.index, node.raft.log.base_index) == (10, 4)
-    node.stand()
+    node.report_applied()
     cluster.run(2 * SETTINGS.heartbeat_ms)
     assert node.raft.log.base_index == 7
 
@@ -59,7 +59,7 @@ def test_compaction_waits_for_a_restarted_applier():
 def test_log_retention_is_also_limited_in_bytes(monkeypatch):
     monkeypatch.setattr("zraft.raft.log.MARK_BYTES", 1)  # each append has a mark
     for name, settings in (("MAX_KEPT_BYTES", SETTINGS._replace(snapshot_keep=100)), ("MAX_HELD_BYTES", SETTINGS)):
-        cluster = led()
+        cluster = elected_cluster()
         raft = cluster["n1"].raft
         raft.settings = settings
         if name == "MAX_HELD_BYTES":
@@ -75,7 +75,7 @@ def test_log_retention_is_also_limited_in_bytes(monkeypatch):
 @pytest.mark.parametrize(("held", "base"), [(100, 1), (5, 8), (0, 10)])
 def test_log_retention_for_an_active_follower_is_limited(held, base, monkeypatch):
     monkeypatch.setattr("zraft.raft.snapshots.MAX_HELD_ENTRIES", held)
-    cluster = led()
+    cluster = elected_cluster()
     cluster.drop = lambda packet: (
         packet.receiver == "n3" and type(packet.message) is AppendEntries and bool(packet.message.entries)
     )
@@ -90,7 +90,7 @@ def test_log_retention_for_an_active_follower_is_limited(held, base, monkeypatch
 
 @pytest.mark.parametrize("is_away", [False, True])
 def test_idle_leader_compacts_once_a_follower_catches_up_or_stays_down(is_away):
-    cluster = led()
+    cluster = elected_cluster()
     raft = cluster["n1"].raft
     cluster.drop = lambda packet: packet.receiver == "n3" and (is_away or type(packet.message) is AppendEntries)
     for _ in range(3):
@@ -105,7 +105,7 @@ def test_idle_leader_compacts_once_a_follower_catches_up_or_stays_down(is_away):
 
 
 def test_an_older_snapshot_that_was_found_damaged_is_not_relied_on():
-    cluster = led(1)
+    cluster = elected_cluster(1)
     raft = cluster["n1"].raft
     raft.settings = SETTINGS._replace(snapshot_keep=100)
     for _ in range(3):

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import SETTINGS, Cluster, Packet
-from tests.unit.raft.model_disk import StorePiece
+from tests.unit.raft.model_disk import StoreChunk
 from tests.unit.raft.snapshot_cases import follower, grow, left_behind, saved_snapshot, settled
 from zraft.messages import (
     AppendEntries,
@@ -21,17 +21,17 @@ from zraft.raft.progress import ProgressState
 
 
 @pytest.fixture(autouse=True)
-def small_pieces(monkeypatch):
+def small_chunks(monkeypatch):
     monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_PIECE_BYTES", 100)
     monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_WINDOW_BYTES", 300)
 
 
-def pieces(cluster, to="n3"):
+def chunks(cluster, to="n3"):
     return [p for p in cluster.network if p.receiver == to and type(p.message) is InstallSnapshot]
 
 
-def first_pieces(cluster):
-    """All links work again; up to the moment when the first pieces are on their way to n3."""
+def first_chunks(cluster):
+    """Heal the network, run until the first chunks are in flight to n3, and return them."""
     cluster.heal()
     for _ in range(200):
         cluster.now_ms += 5
@@ -43,8 +43,8 @@ def first_pieces(cluster):
                 cluster.complete(node)
                 cluster.store(node)
                 cluster.notify(node)
-            if pieces(cluster):
-                return pieces(cluster)
+            if chunks(cluster):
+                return chunks(cluster)
     raise AssertionError("no snapshot is sent")
 
 
@@ -53,8 +53,8 @@ def cluster():
     return left_behind()
 
 
-def test_what_was_read_from_disk_is_not_sent_if_the_log_was_compacted_meanwhile(cluster):
-    """The follower could not be reached for an election timeout, so that nothing was kept for it."""
+def test_entries_read_from_disk_are_not_sent_after_compaction(cluster):
+    """The follower was unreachable for an election timeout, so no entries were retained for it."""
     node = cluster["n1"]
     progress = node.raft.leader.progress["n3"]
     progress.probe()
@@ -64,8 +64,8 @@ def test_what_was_read_from_disk_is_not_sent_if_the_log_was_compacted_meanwhile(
     assert not progress.reading and progress.state is ProgressState.SNAPSHOT
 
 
-def test_snapshot_names_members__members_in_a_log_that_the_snapshot_replaced_are_not_in_force_after_a_restart():
-    """A snapshot of 3, of term 2, and a log of five entries of term 1, of which the last is a CONFIG."""
+def test_snapshot_names_members__restart_ignores_configurations_in_a_replaced_log():
+    """The snapshot is at index 3, term 2. The log has five entries of term 1, ending with a CONFIG."""
     node = Cluster(3)["n1"]
     former = node.initial._replace(cluster_id=5)
     entries = [Entry(1, 0, EntryKind.COMMAND, b"4"), Entry(1, 0, EntryKind.CONFIG, former.encode())]
@@ -76,10 +76,8 @@ def test_snapshot_names_members__members_in_a_log_that_the_snapshot_replaced_are
     assert raft.membership.cluster_id == 7
 
 
-def test_a_restore_that_has_become_needless_is_not_asked_for(cluster):
-    """The applier restarted and loaded the leader's snapshot by itself, before consensus had asked it to; both
-    pieces of news come in one batch. Asked all the same, it would say once more where it stands, and be handed the
-    same entries twice."""
+def test_a_restore_is_skipped_if_the_applier_already_loaded_the_snapshot(cluster):
+    """Both events arrive in one batch. A second restore would make the applier receive the same entries twice."""
     node = cluster["n3"]
     cluster.input(node, lambda raft: raft.on_applier_lost())
     newest = cluster["n1"].disk.saved()
@@ -93,9 +91,9 @@ def test_a_restore_that_has_become_needless_is_not_asked_for(cluster):
     assert not output.restore and node.raft.applying.is_ready and node.raft.applying.handed_index == 7
 
 
-def test_a_snapshot_that_is_gone_is_replaced_by_the_newest_once(cluster):
-    """Each piece of the window that was asked for is answered with: gone."""
-    first_pieces(cluster)
+def test_a_transfer_of_a_deleted_snapshot_restarts_only_once(cluster):
+    """Every outstanding chunk read reports that the snapshot is gone."""
+    first_chunks(cluster)
     cluster.isolate("n3")
     leader = cluster["n1"]
     progress = leader.raft.leader.progress["n3"]
@@ -112,14 +110,14 @@ def test_a_snapshot_that_is_gone_is_replaced_by_the_newest_once(cluster):
     assert len(leader.disk.files) == 3, "the window, once"
     sent = len(cluster.sent)
     cluster.input(leader, lambda raft: raft.on_snapshot_read("n3", 7, 0, b"late", 9))
-    assert len(cluster.sent) == sent, "a piece of the former one"
+    assert len(cluster.sent) == sent, "a chunk of the old snapshot is not sent"
 
 
 # --- the transfer
 
 
 @pytest.mark.parametrize("lost", range(4))
-def test_a_piece_that_is_lost_is_sent_again(cluster, lost):
+def test_a_lost_chunk_is_resent(cluster, lost):
     seen = []
 
     def drop(packet):
@@ -135,9 +133,9 @@ def test_a_piece_that_is_lost_is_sent_again(cluster, lost):
     )
 
 
-def test_match_is_not_moved_by_what_a_follower_has_of_a_snapshot(cluster):
-    """Nor is anything by a reply to an older transfer, or of a snapshot that is not sent."""
-    first_pieces(cluster)
+def test_chunk_acknowledgments_do_not_advance_match_index(cluster):
+    """Replies about other snapshots are ignored entirely."""
+    first_chunks(cluster)
     progress = cluster["n1"].raft.leader.progress["n3"]
     size = progress.snapshot_size
     for index, offset in ((4, size), (9, size), (7, size)):
@@ -148,8 +146,8 @@ def test_match_is_not_moved_by_what_a_follower_has_of_a_snapshot(cluster):
     assert progress.match_index == 7 and progress.state is ProgressState.REPLICATE
 
 
-def test_a_leader_that_takes_newer_snapshots_meanwhile_goes_on_with_the_one_it_sends(cluster):
-    for packet in first_pieces(cluster):
+def test_new_snapshots_do_not_interrupt_a_transfer(cluster):
+    for packet in first_chunks(cluster):
         cluster.deliver(packet)
     leader = cluster["n1"]
     cluster.cut = {("n1", "n3"), ("n3", "n1")}
@@ -159,11 +157,11 @@ def test_a_leader_that_takes_newer_snapshots_meanwhile_goes_on_with_the_one_it_s
     assert leader.raft.snapshot.index == 16 and leader.raft.leader.progress["n3"].snapshot_index == 7
     assert leader.raft.log.base_index == 7, "what follows the snapshot that is being sent is kept"
     settled(cluster)
-    assert cluster["n3"].raft.snapshot.index == 16, "that of 7 was gone, and another begun"
+    assert cluster["n3"].raft.snapshot.index == 16, "snapshot 7 was deleted, so the transfer restarted"
 
 
 def test_a_deposed_leaders_snapshot_is_refused_with_the_new_term(cluster):
-    found = first_pieces(cluster)
+    found = first_chunks(cluster)
     node = cluster["n3"]
     cluster.deliver(Packet("n2", "n3", AppendEntries(5, 1, 1, 1, ())))
     cluster.complete(node)
@@ -173,9 +171,9 @@ def test_a_deposed_leaders_snapshot_is_refused_with_the_new_term(cluster):
     assert not node.disk.files and [p.message for p in cluster.network] == [InstallSnapshotReply(5, 7, 0)]
 
 
-def test_a_snapshot_of_a_deposed_leader_that_is_saved_late_counts_all_the_same(cluster):
-    """What it covers is committed, whoever sent it. The present leader is told how far that is."""
-    first_pieces(cluster)
+def test_a_deposed_leaders_snapshot_is_installed_if_already_saved(cluster):
+    """A snapshot covers only committed entries, whoever sent it. The acknowledgment goes to the current leader."""
+    first_chunks(cluster)
     node = cluster["n3"]
     node.disk.save(cluster["n1"].disk.snapshots[-1])
     cluster.deliver(Packet("n2", "n3", AppendEntries(5, 1, 1, 1, ())))
@@ -188,8 +186,8 @@ def test_a_snapshot_of_a_deposed_leader_that_is_saved_late_counts_all_the_same(c
     assert [(p.receiver, p.message.at_index, p.message.term) for p in replies] == [("n2", 7, 5)]
 
 
-def test_what_the_writer_took_of_a_deposed_leaders_snapshot_is_told_to_nobody(cluster):
-    first_pieces(cluster)
+def test_chunks_from_a_deposed_leader_are_not_acknowledged(cluster):
+    first_chunks(cluster)
     node = cluster["n3"]
     cluster.network.clear()
     cluster.input(node, lambda raft: raft.on_snapshot_written("n2", 7, 100))
@@ -198,24 +196,24 @@ def test_what_the_writer_took_of_a_deposed_leaders_snapshot_is_told_to_nobody(cl
     assert [p.message for p in cluster.network] == [InstallSnapshotReply(1, 7, 100)]
 
 
-# --- what a follower makes of one
+# --- installation on the follower
 
 
 def install(index, term):
     return Packet("n1", "n2", InstallSnapshot(3, index, term, 0, 5, b"bytes"))
 
 
-def test_one_whose_last_entry_the_log_holds_is_not_needed_and_commits_it():
+def test_a_snapshot_within_the_log_only_advances_the_commit_index():
     cluster, node = follower([1, 1, 2, 2])
     cluster.deliver(install(3, 2))
     assert not node.disk.files and node.raft.commit_index == 3 and node.raft.log.last_index == 4
     assert [p.message for p in cluster.network] == [AppendReply(3, True, 3, 0, 0)]
 
 
-def test_one_that_goes_beyond_the_log_replaces_it():
+def test_a_snapshot_beyond_the_log_replaces_it():
     cluster, node = follower([1, 1, 2])
     cluster.deliver(install(5, 2))
-    assert [type(item) for item in node.disk.files] == [StorePiece] and not cluster.network
+    assert [type(item) for item in node.disk.files] == [StoreChunk] and not cluster.network
     cluster.input(node, lambda raft: raft.on_snapshot_saved(saved_snapshot(node, 5, 2)))
     log = node.raft.log
     assert (log.base_index, log.last_index, log.last_term, node.raft.commit_index) == (5, 5, 2, 5)
@@ -223,7 +221,7 @@ def test_one_that_goes_beyond_the_log_replaces_it():
     assert [p.message for p in cluster.network] == [AppendReply(3, True, 5, 0, 0)]
 
 
-def test_one_that_was_covered_by_the_log_when_it_was_saved_drops_nothing():
+def test_a_snapshot_overtaken_by_the_log_discards_nothing():
     cluster, node = follower([1, 1, 2])
     cluster.deliver(install(5, 2))
     entries = (
@@ -239,7 +237,7 @@ def test_one_that_was_covered_by_the_log_when_it_was_saved_drops_nothing():
     assert replies == [3], "only what is durable"
 
 
-def test_append_entries_that_begin_before_the_base_are_taken_from_the_base_on():
+def test_append_entries_skips_entries_before_the_base():
     cluster, node = follower([1, 1, 2])
     cluster.input(node, lambda raft: raft.on_snapshot_saved(saved_snapshot(node, 5, 2)))
     entries = tuple(Entry(2, 90, EntryKind.COMMAND, b"%d" % index) for index in range(3, 8))
@@ -261,7 +259,7 @@ def test_append_entries_that_begin_before_the_base_are_taken_from_the_base_on():
     assert [node.raft.log.slice(index, index)[0] for index in (6, 7)] == list(entries[3:])
 
 
-def test_votes_compare_the_end_of_an_empty_log_behind_a_snapshot():
+def test_elections_use_the_snapshot_position_if_the_log_is_empty():
     cluster, node = follower([1, 1, 2])
     cluster.input(node, lambda raft: raft.on_snapshot_saved(saved_snapshot(node, 5, 2)))
     node.raft.last_leader_contact_ms = None
@@ -279,7 +277,7 @@ def test_votes_compare_the_end_of_an_empty_log_behind_a_snapshot():
     assert {(message.last_log_index, message.last_log_term) for message in asked} == {(5, 2)}
 
 
-def test_a_node_that_loads_its_state_neither_campaigns_nor_takes_leadership_over():
+def test_a_node_does_not_campaign_while_loading_a_snapshot():
     cluster, node = follower([1, 1, 2])
     cluster.input(node, lambda raft: raft.on_snapshot_saved(saved_snapshot(node, 5, 2)))
     node.raft.election_deadline_ms = cluster.now_ms
@@ -287,8 +285,8 @@ def test_a_node_that_loads_its_state_neither_campaigns_nor_takes_leadership_over
     assert node.raft.role is Role.FOLLOWER
 
 
-def test_the_state_is_asked_for_again_when_the_applier_stands_before_the_logs_base(cluster):
-    """It had not been told, or its answer is that of an earlier incarnation."""
+def test_a_restore_is_requested_again_if_the_applier_is_behind_the_base(cluster):
+    """The applier missed the first request, or the report is from an earlier incarnation."""
     settled(cluster)
     node = cluster["n3"]
     assert not node.must_load

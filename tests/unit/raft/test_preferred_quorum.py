@@ -1,6 +1,6 @@
-"""Which followers a leader asks and sends entries first."""
+"""Selection of the preferred quorum, and its use for reads and batched replication."""
 
-from tests.unit.raft.cluster_harness import SETTINGS, Cluster, led
+from tests.unit.raft.cluster_harness import SETTINGS, Cluster, elected_cluster
 from zraft.messages import AppendEntries, Heartbeat
 from zraft.raft import Address, Membership, Role
 from zraft.raft.preferred_quorum import SLOWER_TIMES, PreferredQuorum
@@ -10,31 +10,31 @@ THREE, FIVE = (Membership(1, {f"n{n}": Address(f"c{n}", f"p{n}") for n in range(
 
 
 def after_answers(quorum, *answers, members=THREE, held=1):
-    """The fast quorum once these followers have answered a heartbeat, in this order."""
+    """Return the preferred quorum once these followers have answered a heartbeat, in this order."""
     for peer in answers:
         quorum.on_answer(peer, held, quorum.heartbeat_round)
     quorum.on_heartbeat("n1", members, quorum.heartbeat_round + 1, 1)
     return quorum.members
 
 
-# ---- who is quick --------------------------------------------------------------------------------------------------
+# ---- selection
 
 
-def test_the_first_to_answer_that_are_a_quorum_with_the_leader_are_the_fast_quorum():
+def test_the_first_followers_to_form_a_quorum_are_preferred():
     assert after_answers(PreferredQuorum(50, 1), "n3", "n2") == ("n3",)
     assert after_answers(PreferredQuorum(50, 1), "n4", "n2", "n5", "n3", members=FIVE) == ("n4", "n2")
 
 
-def test_it_is_unknown_if_no_quorum_answered():
+def test_no_follower_is_preferred_until_a_quorum_replies():
     assert after_answers(PreferredQuorum(50, 1), "n4", members=FIVE) == ()
 
 
-def test_a_learner_is_none_of_it():
+def test_a_learner_is_never_preferred():
     learning = THREE._replace(voters={name: THREE.voters[name] for name in ("n1", "n2")}, learners=THREE.voters)
     assert after_answers(PreferredQuorum(50, 1), "n3", "n2", members=learning) == ("n2",)
 
 
-def test_others_replace_it_when_they_were_quicker_a_few_times_in_a_row():
+def test_consistently_faster_followers_become_preferred():
     quorum = PreferredQuorum(50, 1)
     after_answers(quorum, "n3", "n2")
     for _ in range(2):
@@ -46,7 +46,7 @@ def test_others_replace_it_when_they_were_quicker_a_few_times_in_a_row():
     assert quorum.members == ("n2",)
 
 
-def test_others_replace_it_at_once_when_it_did_not_answer():
+def test_an_unresponsive_follower_is_replaced_immediately():
     quorum = PreferredQuorum(50, 1)
     after_answers(quorum, "n3", "n2")
     assert after_answers(quorum, "n2") == ("n2",)
@@ -64,7 +64,7 @@ def test_an_answer_to_an_older_heartbeat_or_without_all_entries_does_not_count()
 
 def with_fast_n3():
     """n1 leads, and n3 answers first."""
-    cluster = led()
+    cluster = elected_cluster()
     cluster["n1"].raft.leader.preferred_quorum.members = ("n3",)
     return cluster
 
@@ -73,7 +73,7 @@ def asked(cluster):
     return {packet.receiver for packet in cluster.network if type(packet.message) is Heartbeat}
 
 
-def test_a_round_of_reads_asks_the_fast_quorum_alone():
+def test_a_read_round_goes_only_to_the_preferred_quorum():
     cluster = with_fast_n3()
     cluster.read(cluster["n1"], "r")
     assert asked(cluster) == {"n3"}
@@ -81,7 +81,7 @@ def test_a_round_of_reads_asks_the_fast_quorum_alone():
     assert cluster["n1"].answers
 
 
-def test_with_other_members_all_are_asked():
+def test_a_read_round_is_broadcast_after_a_membership_change():
     cluster = with_fast_n3()
     cluster.reconfigure(cluster["n1"], cluster["n1"].raft.membership.voters)
     cluster.network.clear()
@@ -89,7 +89,7 @@ def test_with_other_members_all_are_asked():
     assert asked(cluster) == {"n2", "n3"}
 
 
-def test_if_the_fast_quorum_is_silent_all_are_asked_soon_and_then_another_is_the_fast_quorum():
+def test_a_read_round_is_broadcast_if_the_preferred_quorum_is_silent():
     cluster = with_fast_n3()
     leader = cluster["n1"]
     cluster.isolate("n3")
@@ -104,7 +104,7 @@ def test_if_the_fast_quorum_is_silent_all_are_asked_soon_and_then_another_is_the
     assert leader.raft.leader.preferred_quorum.members == ("n2",)
 
 
-def test_the_clock_is_looked_at_often_only_while_there_are_reads():
+def test_the_tick_interval_is_short_only_during_reads():
     cluster = with_fast_n3()
     raft = cluster["n1"].raft
     assert raft.tick_ms == SETTINGS.heartbeat_ms
@@ -115,11 +115,11 @@ def test_the_clock_is_looked_at_often_only_while_there_are_reads():
     assert raft.tick_ms == SETTINGS.heartbeat_ms
 
 
-# ---- entries that follow each other closely ------------------------------------------------------------------------
+# ---- batched replication
 
 
 def write(cluster, count=1):
-    """One after the other, each when the one before is committed, and that within `EACH_MS`."""
+    """Commit `count` writes serially, one every `EACH_MS`."""
     leader = cluster.leader()
     for _ in range(count):
         cluster.propose(leader, b"x")
@@ -140,7 +140,7 @@ def in_series(size=3):
 
 
 def appends(cluster):
-    """Receiver -> how many entries each message brought it. Forgets them."""
+    """Return the entry count of each AppendEntries by receiver, and clear the record."""
     sent = {}
     for packet in cluster.sent:
         if type(packet.message) is AppendEntries:
@@ -149,19 +149,19 @@ def appends(cluster):
     return sent
 
 
-def test_batched_followers_get_together_what_the_fast_quorum_got_one_by_one():
+def test_other_followers_get_entries_in_batches():
     cluster, _, quorum = in_series()
-    (quick,), (other,) = quorum.members, quorum.batched
+    (preferred,), (other,) = quorum.members, quorum.batched
     cluster.sent.clear()
     count = SETTINGS.heartbeat_ms // EACH_MS
     write(cluster, count)
     sent = appends(cluster)
-    assert sent[quick] == [1] * count
+    assert sent[preferred] == [1] * count
     assert len(sent[other]) <= SETTINGS.heartbeat_ms // quorum.delay_ms + 1
     assert sum(sent[other]) >= count - quorum.delay_ms // EACH_MS
 
 
-def test_a_write_now_and_then_goes_to_all_at_once():
+def test_an_occasional_write_goes_to_all_followers_immediately():
     cluster, leader, _ = in_series()
     cluster.run(2 * SETTINGS.heartbeat_ms)
     cluster.sent.clear()
@@ -170,10 +170,10 @@ def test_a_write_now_and_then_goes_to_all_at_once():
     assert leader.raft.tick_ms == SETTINGS.heartbeat_ms
 
 
-def test_if_the_fast_quorum_fails_a_write_takes_a_little_longer_and_then_it_is_another():
+def test_a_failed_preferred_follower_delays_writes_briefly_and_is_replaced():
     cluster, leader, quorum = in_series()
-    (quick,), (other,) = quorum.members, quorum.batched
-    cluster.isolate(quick)
+    (preferred,), (other,) = quorum.members, quorum.batched
+    cluster.isolate(preferred)
     last = cluster.propose(leader, b"x")
     began_ms = cluster.now_ms
     cluster.settle()
@@ -187,8 +187,8 @@ def test_if_the_fast_quorum_fails_a_write_takes_a_little_longer_and_then_it_is_a
     assert quorum.members == (other,)
 
 
-def test_a_follower_that_answers_first_but_stores_last_is_not_quick():
-    """A follower with a slow disk: its heartbeats come at once, what it holds durably comes late."""
+def test_a_follower_with_a_slow_disk_is_not_preferred():
+    """It answers heartbeats first, but acknowledges entries last."""
     cluster, leader, quorum = in_series()
     slow = quorum.members[0]
     for _ in range((SLOWER_TIMES + 2) * SETTINGS.heartbeat_ms // EACH_MS):

@@ -1,4 +1,4 @@
-"""What the leader knows of a follower."""
+"""`Progress`: probing, pipelining and snapshot transfer to one follower."""
 
 import pytest
 from hypothesis import given
@@ -14,7 +14,7 @@ def replicating(match=5, last=5):
     return progress
 
 
-def test_it_begins_with_a_probe_after_the_leaders_last_entry():
+def test_probing_starts_after_the_leaders_last_entry():
     progress = Progress(7, now_ms=0)
     assert (progress.state, progress.next_index, progress.match_index) == (ProgressState.PROBE, 8, 0)
 
@@ -56,7 +56,7 @@ def test_nothing_is_sent_while_entries_are_read_from_disk():
 
 
 @pytest.mark.parametrize(("refused", "retry", "next_index"), [(7, 6, 6), (7, 3, 4), (7, 99, 7)])
-def test_a_refused_probe_goes_back_but_never_to_what_is_known_to_match(refused, retry, next_index):
+def test_a_rejection_lowers_next_index_but_not_to_match_index(refused, retry, next_index):
     progress = Progress(7, now_ms=0)
     progress.match_index = 3
     progress.sent(7, 0, 0)
@@ -85,14 +85,14 @@ def test_a_refusal_in_the_pipeline_goes_back_to_probing():
     assert progress.next_index == 8 and progress.state is ProgressState.REPLICATE
 
 
-def test_an_answer_to_something_older_does_not_have_a_probe_sent_twice():
+def test_a_stale_acknowledgment_does_not_resend_a_probe():
     progress = Progress(7, now_ms=0)
     progress.sent(9, 20, 0)
     progress.matched(7, 0)
     assert (progress.state, progress.next_index) == (ProgressState.REPLICATE, 10)
 
 
-def test_a_follower_is_asked_what_arrived_when_it_had_no_answer_for_three_heartbeats():
+def test_a_follower_is_probed_after_three_heartbeats_without_progress():
     progress = replicating()
     assert not progress.is_overdue(1_000, 50), "nothing was on its way"
     progress.sent(6, 10, 1_000)
@@ -101,13 +101,13 @@ def test_a_follower_is_asked_what_arrived_when_it_had_no_answer_for_three_heartb
     progress.matched(6, 1_150)
     assert not progress.is_overdue(1_299, 50), "there was progress meanwhile"
     assert progress.is_overdue(1_300, 50)
-    assert progress.sent_index == 7, "it is asked for all that was sent"
-    assert (progress.state, progress.next_index) == (ProgressState.REPLICATE, 8), "and sent nothing again"
+    assert progress.sent_index == 7, "the probe covers all that was sent"
+    assert (progress.state, progress.next_index) == (ProgressState.REPLICATE, 8), "nothing is resent yet"
     assert progress.rejected(7, 7)
-    assert (progress.state, progress.next_index) == (ProgressState.PROBE, 7), "before it says what it lacks"
+    assert (progress.state, progress.next_index) == (ProgressState.PROBE, 7), "the rejection triggers a resend"
 
 
-def test_a_question_about_a_probe_is_about_its_entries_too():
+def test_an_overdue_probe_covers_the_entries_sent_with_it():
     progress = Progress(7, now_ms=0)
     progress.sent(9, 20, 0)
     assert progress.sent_index == 9 and progress.is_overdue(25, 50)
@@ -115,7 +115,7 @@ def test_a_question_about_a_probe_is_about_its_entries_too():
     assert progress.may_send() and progress.next_index == 8, "but is sent again"
 
 
-def test_questions_are_asked_ever_less_often():
+def test_probes_back_off_exponentially():
     progress = Progress(7, now_ms=0)
     progress.sent(7, 0, 0)
     asked = [now_ms for now_ms in range(0, 1_500, 25) if progress.is_overdue(now_ms, 50)]
@@ -127,84 +127,84 @@ def test_questions_are_asked_ever_less_often():
 # --- state SNAPSHOT
 
 
-def sending(pieces=20, match=3):
-    """A snapshot of 50, of so many pieces; the window is of eight."""
+def sending(chunks=20, match=3):
+    """Start sending the snapshot at index 50, with a window of eight chunks."""
     progress = replicating(match)
-    progress.begin_snapshot(50, 2, pieces * SNAPSHOT_PIECE_BYTES - 1, 0)
+    progress.begin_snapshot(50, 2, chunks * SNAPSHOT_PIECE_BYTES - 1, 0)
     progress.flow.window_bytes = MAX_WINDOW_BYTES
     return progress
 
 
-def pieces(progress, now_ms=0):
-    """Those that may go now, by number."""
+def chunks(progress, now_ms=0):
+    """Return the numbers of the chunks that may be sent now."""
     found = []
-    while (piece := progress.next_piece(now_ms)) is not None:
-        found.append(piece[0] // SNAPSHOT_PIECE_BYTES)
+    while (chunk := progress.next_piece(now_ms)) is not None:
+        found.append(chunk[0] // SNAPSHOT_PIECE_BYTES)
     return found
 
 
-def test_while_a_snapshot_is_sent_no_entries_are():
+def test_no_entries_are_sent_during_a_snapshot_transfer():
     progress = sending()
     assert progress.state is ProgressState.SNAPSHOT and not progress.may_send()
     assert not progress.rejected(3, 1) and progress.state is ProgressState.SNAPSHOT
     progress.matched(10, 0)
-    assert (progress.match_index, progress.state) == (10, ProgressState.SNAPSHOT), "late news of entries"
+    assert (progress.match_index, progress.state) == (10, ProgressState.SNAPSHOT), "a delayed acknowledgment"
 
 
-def test_pieces_go_as_the_window_allows():
+def test_chunks_are_limited_by_the_window():
     progress = sending(10)
-    assert pieces(progress) == list(range(8)) and pieces(progress) == []
+    assert chunks(progress) == list(range(8)) and chunks(progress) == []
     progress.snapshot_taken(SNAPSHOT_PIECE_BYTES, 1)
-    assert pieces(progress) == [8]
+    assert chunks(progress) == [8]
     progress.snapshot_taken(SNAPSHOT_PIECE_BYTES, 1)
-    assert pieces(progress) == [], "the same news"
+    assert chunks(progress) == [], "a duplicate acknowledgment"
     progress.snapshot_taken(3 * SNAPSHOT_PIECE_BYTES, 1)
-    assert pieces(progress) == [9], "there are no more"
+    assert chunks(progress) == [9], "there are no more"
     assert progress.match_index == 3
 
 
 def test_a_transfer_that_is_resumed_skips_what_the_follower_has():
     progress = sending(20)
-    assert pieces(progress) == list(range(8))
+    assert chunks(progress) == list(range(8))
     progress.snapshot_taken(12 * SNAPSHOT_PIECE_BYTES, 1)
-    assert pieces(progress) == list(range(12, 20))
+    assert chunks(progress) == list(range(12, 20))
 
 
-def test_of_an_unknown_link_little_is_asked():
+def test_a_transfer_starts_with_a_small_window():
     progress = sending(20)
     progress.flow.window_bytes = FIRST_WINDOW_BYTES
-    assert pieces(progress) == [0, 1]
+    assert chunks(progress) == [0, 1]
     progress.snapshot_taken(2 * SNAPSHOT_PIECE_BYTES, 1)
     progress.flow.window_bytes = SNAPSHOT_PIECE_BYTES
     half = SNAPSHOT_PIECE_BYTES // 2
-    assert progress.next_piece(1) == (4 * half, half), "and on a slow one the pieces are smaller"
+    assert progress.next_piece(1) == (4 * half, half), "a slow link gets smaller chunks"
     assert progress.next_piece(1) == (5 * half, half)
     assert progress.next_piece(1) is None
 
 
-def test_a_follower_that_lost_it_gets_it_from_the_beginning_once_it_was_asked():
+def test_a_lost_partial_snapshot_is_resent_only_after_a_probe():
     progress = sending(20)
-    pieces(progress)
+    chunks(progress)
     progress.snapshot_taken(0, 1)
-    assert pieces(progress) == [], "the first piece was lost: that is a matter of time"
+    assert chunks(progress) == [], "a lost first chunk waits for the timeout"
     progress.snapshot_taken(2 * SNAPSHOT_PIECE_BYTES, 1)
-    assert pieces(progress) == [8, 9]
+    assert chunks(progress) == [8, 9]
     progress.snapshot_taken(0, 1)
     progress.snapshot_taken(0, 1)
-    assert pieces(progress) == [], "its disk may be full, and is not fuller at once"
+    assert chunks(progress) == [], "its disk may be full, so an immediate retry is pointless"
     assert progress.is_overdue(1 + 3 * 50, 50)
-    assert pieces(progress) == [], "there is no answer yet"
+    assert chunks(progress) == [], "there is no answer yet"
     progress.snapshot_taken(0, 200)
-    assert pieces(progress) == list(range(8))
+    assert chunks(progress) == list(range(8))
 
 
-def test_a_transfer_that_fails_again_and_again_goes_on_ever_less_often():
-    """There is room for the first pieces and never for the rest."""
+def test_a_repeatedly_failing_transfer_backs_off():
+    """The follower's disk has room for only the first chunks."""
     progress = sending(20)
     sent = now_ms = 0
     while now_ms < 20_000:
         now_ms += 10
-        taken = pieces(progress)
+        taken = chunks(progress)
         sent += len(taken)
         if taken:
             progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, now_ms)
@@ -214,44 +214,44 @@ def test_a_transfer_that_fails_again_and_again_goes_on_ever_less_often():
     assert 20 <= sent <= 200, sent
 
 
-def test_of_a_snapshot_that_is_not_heard_of_only_what_was_lost_goes_again():
+def test_only_lost_chunks_are_resent():
     progress = sending(20)
-    pieces(progress)
+    chunks(progress)
     progress.snapshot_taken(2 * SNAPSHOT_PIECE_BYTES, 100)
-    assert pieces(progress) == [8, 9]
+    assert chunks(progress) == [8, 9]
     assert not progress.is_overdue(249, 50)
     assert progress.is_overdue(250, 50)
     progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, 300)
-    assert pieces(progress) == [10, 11, 12], "the others were on their way"
+    assert chunks(progress) == [10, 11, 12], "the others were on their way"
     progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, 310)
-    assert pieces(progress) == [], "an answer to the question, which is answered already"
+    assert chunks(progress) == [], "the probe was already resolved"
     assert progress.is_overdue(450, 50)
     progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, 460)
-    assert pieces(progress) == list(range(5, 13)), "what came before the question has not come"
+    assert chunks(progress) == list(range(5, 13)), "the chunks before the probe were lost"
 
 
-def test_a_snapshot_that_is_all_there_is_asked_about_until_its_being_saved_is_heard():
+def test_a_fully_sent_snapshot_is_probed_until_it_is_durable():
     progress = sending(3)
-    pieces(progress)
+    chunks(progress)
     progress.snapshot_taken(progress.snapshot_size, 0)
-    assert pieces(progress) == []
+    assert chunks(progress) == []
     assert progress.is_overdue(150, 50)
     assert progress.snapshot_next == progress.snapshot_size
     progress.matched(49, 200)
     assert progress.state is ProgressState.SNAPSHOT
     progress.matched(50, 200)
     assert (progress.state, progress.match_index, progress.next_index) == (ProgressState.REPLICATE, 50, 51)
-    assert progress.may_send() and pieces(progress) == []
+    assert progress.may_send() and chunks(progress) == []
 
 
-def test_a_newer_snapshot_begins_from_its_first_piece_and_with_new_patience():
+def test_a_newer_snapshot_resets_the_offset_and_the_backoff():
     progress = sending(20)
-    pieces(progress)
+    chunks(progress)
     assert progress.is_overdue(150, 50)
     progress.begin_snapshot(70, 2, 2 * SNAPSHOT_PIECE_BYTES, 400)
-    assert pieces(progress) == [0, 1]
+    assert chunks(progress) == [0, 1]
     progress.snapshot_taken(0, 500)
-    assert pieces(progress) == []
+    assert chunks(progress) == []
     assert not progress.is_overdue(549, 50)
     assert progress.is_overdue(550, 50)
 
@@ -287,9 +287,9 @@ def test_match_never_goes_back_and_stays_below_next(inputs):
         elif name == "overdue":
             progress.is_overdue(99_999, 50)
         if progress.state is ProgressState.SNAPSHOT:
-            piece = progress.next_piece(0)
+            chunk = progress.next_piece(0)
             assert 0 <= progress.snapshot_acked <= progress.snapshot_size >= progress.snapshot_next
-            assert piece is None or piece[0] < progress.snapshot_acked + SNAPSHOT_WINDOW_BYTES
+            assert chunk is None or chunk[0] < progress.snapshot_acked + SNAPSHOT_WINDOW_BYTES
             assert progress.match_index < progress.snapshot_index
         assert before <= progress.match_index < progress.next_index
         before = progress.match_index

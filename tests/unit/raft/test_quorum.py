@@ -18,7 +18,7 @@ def test_majorities_of_voters__quorum_index_is_the_largest_index_that_a_majority
 
 
 @given(VOTERS, st.lists(st.tuples(st.sampled_from(NAMES), st.integers(1, 9)), max_size=30))
-def test_majorities_of_voters__it_never_goes_back_under_growing_match_indices(voters, updates):
+def test_majorities_of_voters__quorum_index_is_monotonic(voters, updates):
     match = {}
     before = 0
     for node, by in updates:
@@ -34,7 +34,7 @@ def test_two_quorums_always_share_a_node(voters, one, other):
         assert one & other & set(voters)
 
 
-def test_who_is_no_voter_does_not_count_and_twice_counts_once():
+def test_nonvoters_and_duplicates_do_not_count():
     assert not is_quorum(["a", "b", "c"], ["a", "x", "y"])
     assert not is_quorum(["a", "b", "c"], ["a", "a", "a"])
     assert is_quorum(["a", "b", "c"], ["a", "c"])
@@ -42,5 +42,5 @@ def test_who_is_no_voter_does_not_count_and_twice_counts_once():
     assert not is_quorum([], ["a"])
 
 
-def test_no_voters_hold_nothing():
+def test_quorum_index_is_0_without_voters():
     assert quorum_index([], {"a": 9}) == 0

@@ -1,4 +1,4 @@
-"""Members come and go while the cluster serves (paper 6; dissertation 4): own-commit-first, one-change-at-a-time,
+"""Online membership changes (paper 6; dissertation 4): own-commit-first, one-change-at-a-time,
 majorities-of-voters, learner-before-voter."""
 
 import json
@@ -14,7 +14,7 @@ from tests.unit.raft.membership_scenes import (
     carry_out,
     change_to,
     done,
-    led,
+    elected_cluster,
     members,
     remove,
     until,
@@ -24,15 +24,15 @@ from zraft.raft import Address, Membership, Role
 from zraft.raft.change import ChangeRefused, parse_change
 from zraft.raft.progress import Progress
 
-# ---- what a change is made of --------------------------------------------------------------------------------------
+# ---- the steps of a change
 
 
-def test_the_founders_know_each_others_data_directories_from_the_first_election_on():
-    assert members(led()["n2"]).stores == {name: STORES[name] for name in ("n1", "n2", "n3")}
+def test_the_first_election_records_all_store_ids():
+    assert members(elected_cluster()["n2"]).stores == {name: STORES[name] for name in ("n1", "n2", "n3")}
 
 
-def test_learner_before_voter__who_does_not_catch_up_does_not_become_a_voter():
-    cluster = led(3, "n4")
+def test_learner_before_voter__a_lagging_learner_is_not_promoted():
+    cluster = elected_cluster(3, "n4")
     cluster.isolate("n4")
     ask(cluster, add("n4"))
     cluster.run(3_000)
@@ -43,8 +43,8 @@ def test_learner_before_voter__who_does_not_catch_up_does_not_become_a_voter():
     until(cluster, "n1", "n2", "n3", "n4")
 
 
-def test_learner_before_voter__who_caught_up_once_and_fell_silent_does_not_become_a_voter():
-    cluster = led(3, "n4")
+def test_learner_before_voter__an_unresponsive_learner_is_not_promoted():
+    cluster = elected_cluster(3, "n4")
     ask(cluster, add("n4", learner=True))
     cluster.run(1_000)
     cluster.isolate("n4")
@@ -54,8 +54,8 @@ def test_learner_before_voter__who_caught_up_once_and_fell_silent_does_not_becom
     assert "n4" not in members(cluster["n1"]).electorate
 
 
-def test_learner_before_voter__close_is_whose_last_round_was_short_and_whose_present_one_is():
-    """Each round ends with what was in the log when it began, as dissertation 4.2.1 has it."""
+def test_learner_before_voter__promotion_requires_short_catch_up_rounds():
+    """Each round covers the entries that existed when it started (dissertation 4.2.1)."""
     progress = Progress(1_000, 0)
 
     def holds(match_index, last_index, now_ms):
@@ -72,8 +72,8 @@ def test_learner_before_voter__close_is_whose_last_round_was_short_and_whose_pre
     assert not holds(2_199, 9_000, 701), "but the third does"
 
 
-def test_an_addition_that_cannot_end_is_cancelled_by_removing_the_learner():
-    cluster = led(3, "n4")
+def test_removing_the_learner_cancels_a_stuck_addition():
+    cluster = elected_cluster(3, "n4")
     cluster.isolate("n4")
     ask(cluster, add("n4"))
     cluster.settle()
@@ -83,8 +83,8 @@ def test_an_addition_that_cannot_end_is_cancelled_by_removing_the_learner():
     assert "n4" not in members(cluster["n1"]).stores
 
 
-def test_who_stays_keeps_its_progress_and_who_leaves_is_forgotten():
-    cluster = led(3, "n4")
+def test_progress_is_kept_only_for_remaining_members():
+    cluster = elected_cluster(3, "n4")
     before = cluster["n1"].raft.leader.progress["n2"]
     carry_out(cluster, change_to("n1", "n2", "n4", new=("n4",)), "n1", "n2", "n4")
     assert cluster["n1"].raft.leader.progress["n2"] is before and set(cluster["n1"].raft.leader.progress) == {
@@ -95,14 +95,14 @@ def test_who_stays_keeps_its_progress_and_who_leaves_is_forgotten():
 
 
 def test_a_removed_leader_whose_successor_does_not_take_over_steps_down():
-    cluster = led()
+    cluster = elected_cluster()
     cluster.drop = lambda packet: type(packet.message).__name__ == "TimeoutNow"
     ask(cluster, remove("n1"))
     assert cluster.run(2_000, until=lambda: any(node.id != "n1" for node in cluster.leaders()))
     assert done(cluster, "n2", "n3") and cluster["n1"].raft.role is Role.FOLLOWER
 
 
-def test_setting_the_present_voters_gives_a_change_up_but_not_a_joint_one():
+def test_setting_the_current_voters_cancels_a_change_unless_it_is_joint():
     wanted = json.dumps(change_to("n1", "n2")).encode()
     two, three = ({f"n{n}": Address(f"c{n}", f"p{n}") for n in range(1, count + 1)} for count in (2, 3))
     assert parse_change(Membership(1, two, {"n3": three["n3"]}, {}, ("n1", "n2", "n3")), wanted).cancels
@@ -110,15 +110,15 @@ def test_setting_the_present_voters_gives_a_change_up_but_not_a_joint_one():
 
 
 def test_a_cluster_of_one_grows_and_a_cluster_of_two_shrinks_to_one():
-    cluster = led(1, "n2")
+    cluster = elected_cluster(1, "n2")
     carry_out(cluster, add("n2"), "n1", "n2")
     assert carry_out(cluster, remove("n1"), "n2").id == "n2"
 
 
 @pytest.mark.parametrize("step", range(12))
-def test_whoever_leads_goes_on_where_the_last_leader_stopped(step):
-    """The leader dies after so many deliveries of a change from three members to three others."""
-    cluster = led(3, "n4", "n5", "n6")
+def test_a_new_leader_resumes_the_change(step):
+    """The leader crashes at various points while two of three voters are being replaced."""
+    cluster = elected_cluster(3, "n4", "n5", "n6")
     ask(cluster, change_to("n4", "n5", "n3", new=("n4", "n5")))
     cluster.run(30 * step, settle=True)
     victim = cluster.leader()
@@ -134,8 +134,8 @@ def test_whoever_leads_goes_on_where_the_last_leader_stopped(step):
 
 
 def joint_cluster():
-    """n1 leads n1, n2, n3 jointly with n3, n4, n5. All have the entry; no answer has reached n1."""
-    cluster = led(3, "n4", "n5")
+    """Return a cluster in the uncommitted joint configuration from n1, n2, n3 to n3, n4, n5, led by n1."""
+    cluster = elected_cluster(3, "n4", "n5")
     for name in ("n4", "n5"):
         ask(cluster, add(name, learner=True))
         cluster.run(500)
@@ -149,7 +149,7 @@ def joint_cluster():
 
 
 @pytest.mark.parametrize(("reached", "commits"), [(("n2",), False), (("n4", "n5"), False), (("n2", "n4", "n5"), True)])
-def test_majorities_of_voters__a_joint_configuration_needs_both(reached, commits):
+def test_majorities_of_voters__a_joint_commit_needs_both_majorities(reached, commits):
     cluster = joint_cluster()
     cluster.isolate("n1", *reached)
     index = cluster["n1"].raft.config_index
@@ -158,7 +158,7 @@ def test_majorities_of_voters__a_joint_configuration_needs_both(reached, commits
 
 
 @pytest.mark.parametrize(("voting", "wins"), [(("n2",), False), (("n4", "n5"), False), (("n2", "n4"), True)])
-def test_majorities_of_voters__so_does_an_election(voting, wins):
+def test_majorities_of_voters__a_joint_election_needs_both_majorities(voting, wins):
     cluster = joint_cluster()
     cluster.stop(cluster["n1"])
     cluster.isolate("n3", *voting)
@@ -166,7 +166,7 @@ def test_majorities_of_voters__so_does_an_election(voting, wins):
     assert any(node.running for node in cluster.leaders()) is wins
 
 
-def test_majorities_of_voters__a_read_round_too():
+def test_majorities_of_voters__a_joint_read_needs_both_majorities():
     cluster = joint_cluster()
     cluster.isolate("n1", "n2")
     cluster.read(cluster["n1"], "r")
@@ -174,9 +174,9 @@ def test_majorities_of_voters__a_read_round_too():
     assert not cluster["n1"].answers
 
 
-def test_reads_that_wait_for_who_leaves_are_answered_when_the_leader_is_alone():
-    """Nobody is left then who could answer the round."""
-    cluster = led(2)
+def test_pending_reads_complete_when_the_leader_becomes_the_only_voter():
+    """No follower remains to acknowledge the round."""
+    cluster = elected_cluster(2)
     cluster.drop = lambda packet: type(packet.message) is HeartbeatReply
     ask(cluster, remove("n2"))
     assert cluster.read(cluster["n1"], "r")
@@ -184,7 +184,7 @@ def test_reads_that_wait_for_who_leaves_are_answered_when_the_leader_is_alone():
     assert [context for _, context in cluster["n1"].answers] == ["r"]
 
 
-def test_a_leader_that_reaches_a_majority_of_one_half_alone_steps_down():
+def test_a_leader_with_only_one_of_two_majorities_steps_down():
     cluster = joint_cluster()
     cluster.isolate("n1", "n2")
     cluster.run(2 * SETTINGS.election_timeout_ms[1])
@@ -195,7 +195,7 @@ def test_a_leader_that_reaches_a_majority_of_one_half_alone_steps_down():
 
 
 def test_own_commit_first__no_change_before_the_leaders_own_first_entry_has_committed():
-    cluster = led()
+    cluster = elected_cluster()
     cluster.stop(cluster["n1"])
     cluster.drop = lambda packet: type(packet.message) is AppendReply
     cluster.elect("n3")
@@ -204,8 +204,8 @@ def test_own_commit_first__no_change_before_the_leaders_own_first_entry_has_comm
         ask(cluster, remove("n1"), name="n3")
 
 
-def test_one_change_at_a_time__one_change_at_a_time():
-    cluster = led(3, "n4", "n5")
+def test_one_change_at_a_time__a_concurrent_change_is_rejected():
+    cluster = elected_cluster(3, "n4", "n5")
     cluster.isolate("n1")
     ask(cluster, add("n4"))
     with pytest.raises(ChangeRefused, match="in progress"):
@@ -217,8 +217,8 @@ def test_one_change_at_a_time__one_change_at_a_time():
         ask(cluster, add("n5"), name=cluster.leader().id)
 
 
-def test_one_change_at_a_time__a_change_that_is_truncated_leaves_the_members_of_before():
-    cluster = led(3, "n4")
+def test_one_change_at_a_time__truncation_restores_the_previous_members():
+    cluster = elected_cluster(3, "n4")
     before = members(cluster["n1"])
     cluster.isolate("n1", "n4")
     ask(cluster, add("n4"))
@@ -231,7 +231,7 @@ def test_one_change_at_a_time__a_change_that_is_truncated_leaves_the_members_of_
 
 
 def test_of_two_changes_on_either_side_of_a_partition_one_wins():
-    cluster = led(5, "n6")
+    cluster = elected_cluster(5, "n6")
     cluster.isolate("n1", "n2", "n6")
     ask(cluster, remove("n5"))
     assert cluster.run(2_000, until=lambda: any(node.id in ("n3", "n4", "n5") for node in cluster.leaders()))
@@ -243,13 +243,13 @@ def test_of_two_changes_on_either_side_of_a_partition_one_wins():
     until(cluster, "n1", "n3", "n4", "n5")
 
 
-# ---- what is refused -----------------------------------------------------------------------------------------------
+# ---- invalid requests
 
 
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        (add("n2"), "n2 is a voting member already"),
+        (add("n2"), "n2 is already a voting member"),
         (remove("n9"), "n9 is not a member"),
         ({"op": "promote", "id": "n9"}, "add it first"),
         ({"op": "promote", "id": "n2"}, "already a voter"),
@@ -258,8 +258,8 @@ def test_of_two_changes_on_either_side_of_a_partition_one_wins():
         (change_to("n1", "n7"), "the addresses of n7 are unknown"),
         (change_to("n1", new=("n7",)), "not among the new voters"),
         (change_to("n1", "n2", new=("n2",)), "cannot change the addresses"),
-        ({**add("n4"), "peer": "tcp://n2:2"}, "tcp://n2:2 is the peer address of n2"),
-        ({**add("n4"), "peer": "tcp://n4:1"}, "tcp://n4:1 is the client address of n4"),
+        ({**add("n4"), "peer": "tcp://n2:2"}, "tcp://n2:2 is already the peer address of n2"),
+        ({**add("n4"), "peer": "tcp://n4:1"}, "tcp://n4:1 is already the client address of n4"),
         ({**remove("n2"), "if_silent": True}, "operation remove has no field 'if_silent'"),
         ({**add("n4"), "learner": "true"}, "not a membership change"),
         ({"op": "add", "id": "n4"}, "not a membership change"),
@@ -273,28 +273,28 @@ def test_of_two_changes_on_either_side_of_a_partition_one_wins():
     ],
     ids=str,
 )
-def test_a_change_that_makes_no_sense_is_refused_in_words_and_nothing_is_logged(change, why):
-    cluster = led()
+def test_an_invalid_change_is_rejected_with_a_reason_and_appends_nothing(change, why):
+    cluster = elected_cluster()
     before = cluster["n1"].raft.log.last_index
     with pytest.raises(ChangeRefused, match=why):
         ask(cluster, change)
     assert cluster["n1"].raft.log.last_index == before
 
 
-def test_a_refusal_repeats_no_more_than_a_few_words_of_what_it_refuses():
+def test_an_error_message_abbreviates_long_input():
     with pytest.raises(ChangeRefused, match="knows: 'xxx") as refusal:
         parse_change(Membership(1, {"n1": Address("a", "b")}), json.dumps({"op": "x" * 900_000}).encode())
     assert len(str(refusal.value)) < 200
 
 
 @pytest.mark.parametrize("data", [b"", b"[1]", b"{}", b"\xff", b'{"op": 5}', b"[" * 5000])
-def test_what_is_no_change_is_refused(data):
+def test_a_malformed_request_is_rejected(data):
     with pytest.raises(ChangeRefused, match="not a membership change"):
         parse_change(Membership(1, {"n1": Address("a", "b")}), data)
 
 
 def test_only_voters_are_handed_leadership():
-    cluster = led(3, "n4")
+    cluster = elected_cluster(3, "n4")
     ask(cluster, add("n4", learner=True))
     cluster.run(500)
     assert "not a voting member" in cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n4"))

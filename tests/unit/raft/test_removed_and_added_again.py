@@ -6,18 +6,18 @@ learners-answer-candidates."""
 import pytest
 
 from tests.unit.raft.cluster_harness import Node, Packet
-from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, led, members, remove, until
+from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, elected_cluster, members, remove, until
 from zraft.actors.consensus.status import role_of
 from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries, AppendReply, Heartbeat, Removed, RequestVote, VoteReply
 from zraft.raft import Role
 
-# ---- who was removed -----------------------------------------------------------------------------------------------
+# ---- removed nodes
 
 
 @pytest.fixture
 def cluster():
-    return led()
+    return elected_cluster()
 
 
 def test_no_campaign_in_vain__a_removed_node_is_told_and_changes_no_term(cluster):
@@ -40,36 +40,36 @@ def test_no_campaign_in_vain__a_removed_node_that_is_not_told_changes_no_term_ei
     assert {node.raft.current_term for node in cluster.nodes.values()} == {term}
 
 
-def told(cluster, candidate, last_log_index):
-    """Whether n2 tells a candidate whose log ends there, in the present term, that it was removed."""
+def is_notified(cluster, candidate, last_log_index):
+    """Whether n2 sends Removed to a candidate whose log ends at this index in the current term."""
     before = len(cluster.sent)
     term = cluster["n2"].raft.current_term
     cluster.deliver(Packet(candidate, "n2", RequestVote(term + 1, last_log_index, term, True, False)))
     return any(type(packet.message) is Removed for packet in cluster.sent[before:])
 
 
-def test_nobody_is_told_of_a_removal_that_has_not_committed(cluster):
+def test_an_uncommitted_removal_is_not_announced(cluster):
     cluster.drop = lambda packet: type(packet.message) is AppendReply and "n3" not in members(cluster["n1"]).members
     ask(cluster, remove("n3"))
     cluster.settle()
     raft = cluster["n2"].raft
     assert "n3" not in members(cluster["n2"]).members and raft.commit_index < raft.config_index
-    assert not told(cluster, "n3", 1)
+    assert not is_notified(cluster, "n3", 1)
     cluster.drop = lambda packet: False
     until(cluster, "n1", "n2")
-    assert raft.commit_index >= raft.config_index and told(cluster, "n3", 1)
+    assert raft.commit_index >= raft.config_index and is_notified(cluster, "n3", 1)
 
 
-def test_nor_who_may_have_been_added_by_an_entry_that_is_not_here_yet(cluster):
+def test_a_candidate_with_unknown_later_entries_is_not_sent_removed(cluster):
     index = cluster["n2"].raft.config_index
     cluster.run(100)
     assert cluster["n2"].raft.commit_index >= index
-    assert [told(cluster, "n4", last) for last in (index - 1, index, index + 5)] == [True, True, False]
+    assert [is_notified(cluster, "n4", last) for last in (index - 1, index, index + 5)] == [True, True, False]
 
 
-def test_a_removed_node_is_told_even_if_it_began_a_change_of_its_own_in_vain():
-    """As the leader of a minority: that entry stands further on in its log than the one that removed it."""
-    cluster = led(5)
+def test_a_removed_node_is_notified_despite_its_own_uncommitted_change():
+    """As a minority leader, it appended a configuration at a higher index than the one that removed it."""
+    cluster = elected_cluster(5)
     cluster.isolate("n1", "n2")
     cluster.propose(cluster["n1"], *[b"never committed"] * 20)
     ask(cluster, remove("n5"))
@@ -83,7 +83,7 @@ def test_a_removed_node_is_told_even_if_it_began_a_change_of_its_own_in_vain():
     assert cluster["n1"].raft.config_index > leader.raft.config_index and role_of(cluster["n1"].raft) == "removed"
 
 
-def test_a_late_word_of_a_removal_does_not_reach_who_was_added_again_since(cluster):
+def test_a_member_ignores_a_stale_removal_notice(cluster):
     raft = cluster["n3"].raft
     cluster.deliver(Packet("n2", "n3", Removed(10**6, 1)))
     assert not raft.removed_at, "it has a leader: it is a member"
@@ -106,7 +106,7 @@ def test_a_late_word_of_a_removal_does_not_reach_who_was_added_again_since(clust
 # ---- another data directory ----------------------------------------------------------------------------------------
 
 
-def test_new_disk_is_a_new_node__acknowledgements_of_a_former_life_do_not_count(cluster):
+def test_new_disk_is_a_new_node__a_predecessors_acknowledgments_do_not_count(cluster):
     cluster.propose(cluster["n1"], b"x")
     cluster.settle()
     late = Packet("n3", "n1", AppendReply(1, True, cluster["n1"].raft.log.last_index, 0, 0), STORES["n3"])
@@ -126,8 +126,8 @@ def test_new_disk_is_a_new_node__acknowledgements_of_a_former_life_do_not_count(
 
 
 def away_while_n2_was_replaced():
-    """Of n1..n4, n3 knows n2 as it was before it was removed, wiped and added again."""
-    cluster = led(3, "n4")
+    """Return a four-node cluster in which n3 has missed that n2 was removed, wiped and added again."""
+    cluster = elected_cluster(3, "n4")
     carry_out(cluster, add("n4"), "n1", "n2", "n3", "n4")
     cluster.isolate("n3")
     carry_out(cluster, remove("n2"), "n1", "n3", "n4")
@@ -137,7 +137,7 @@ def away_while_n2_was_replaced():
     return cluster
 
 
-def test_new_disk_is_a_new_node__who_was_away_while_another_was_replaced_under_its_name_follows_it():
+def test_new_disk_is_a_new_node__a_lagging_node_follows_the_replacement():
     cluster = away_while_n2_was_replaced()
     cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n2"))
     cluster.run(300)
@@ -152,7 +152,7 @@ def test_new_disk_is_a_new_node__who_was_away_while_another_was_replaced_under_i
     assert not any("different data directory" in note for note in leader.notes), "n3 is behind, n2 is a member"
 
 
-def test_new_disk_is_a_new_node__and_elects_it():
+def test_new_disk_is_a_new_node__a_lagging_node_votes_for_the_replacement():
     cluster = away_while_n2_was_replaced()
     cluster.stop(cluster["n1"])
     cluster.heal()
@@ -162,9 +162,9 @@ def test_new_disk_is_a_new_node__and_elects_it():
     assert members(cluster["n3"]).stores["n2"] == 222
 
 
-def test_wiped_disk_does_not_vote__a_member_that_was_wiped_counts_no_more():
-    """It was added, so it waits to be added again: it may neither vote nor acknowledge for what it was."""
-    cluster = led(3, "n4")
+def test_wiped_disk_does_not_vote__a_wiped_member_no_longer_counts():
+    """A node that joined later waits to be added again. It must not vote or acknowledge as its predecessor."""
+    cluster = elected_cluster(3, "n4")
     carry_out(cluster, add("n4"), "n1", "n2", "n3", "n4")
     assert cluster.invariants
     cluster.invariants.wiped = "n4"
@@ -179,14 +179,14 @@ def test_wiped_disk_does_not_vote__a_member_that_was_wiped_counts_no_more():
     cluster.deliver(Packet("n4", "n1", VoteReply(cluster["n1"].raft.current_term, True, False), 444))
 
 
-def test_wiped_disk_does_not_vote__a_founder_that_was_wiped_stops(cluster):
+def test_wiped_disk_does_not_vote__a_wiped_initial_member_stops(cluster):
     raft = Node("n3", ["n1", "n2", "n3"], cluster.rng).raft
     raft.store_id = 333
     with pytest.raises(NodeMustStop, match="data was lost"):
         raft.step("n1", Heartbeat(1, 0, 0), STORES["n1"], STORES["n3"])
 
 
-def test_a_node_that_is_added_again_and_reads_in_the_log_that_it_was_a_voter_is_none_by_that(cluster):
+def test_a_replacement_does_not_inherit_its_predecessors_vote_from_the_log(cluster):
     carry_out(cluster, remove("n3"), "n1", "n2")
     node = cluster.join("n3", 333)
     initial = cluster["n1"].entry(1)
@@ -198,8 +198,8 @@ def test_a_node_that_is_added_again_and_reads_in_the_log_that_it_was_a_voter_is_
 
 
 def test_learners_answer_candidates__a_learner_that_is_asked_to_vote_answers():
-    """The candidate may know that it was promoted; it does not yet."""
-    cluster = led(3, "n4")
+    """The candidate may know of a promotion that the learner has not seen yet."""
+    cluster = elected_cluster(3, "n4")
     ask(cluster, add("n4", learner=True))
     cluster.run(500)
     term, log = cluster["n4"].raft.current_term, cluster["n4"].raft.log
@@ -209,8 +209,8 @@ def test_learners_answer_candidates__a_learner_that_is_asked_to_vote_answers():
     assert [p.message.granted for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteReply] == [True]
 
 
-def test_wiped_disk_does_not_vote__who_waits_to_be_added_votes_for_nobody():
-    cluster = led(3, "n4")
+def test_wiped_disk_does_not_vote__a_joining_node_grants_no_votes():
+    cluster = elected_cluster(3, "n4")
     cluster.deliver(Packet("n1", "n4", RequestVote(5, 9, 1, False, True), STORES["n1"], STORES["n4"]))
     cluster.settle()
     assert [p.message.granted for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteReply] == [False]

@@ -1,13 +1,11 @@
-"""One test or more for each rule of docs/SAFETY.md that the core can break, by name."""
+"""Tests for the rules in docs/SAFETY.md that the Raft core enforces. Each test name starts with its rule."""
 
 import pytest
 
-from tests.unit.raft.cluster_harness import MOST, SETTINGS, Cluster, ModelDisk, Packet, led
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, SETTINGS, Cluster, ModelDisk, Packet, command, elected_cluster, messages_to
 from zraft.messages import (
     AppendEntries,
     AppendReply,
-    Entry,
-    EntryKind,
     Heartbeat,
     HeartbeatReply,
     RequestVote,
@@ -17,12 +15,6 @@ from zraft.messages import (
 from zraft.raft import Role
 
 
-def command(term, data=b"x"):
-    return Entry(term, 10_000, EntryKind.COMMAND, data)
-
-
-def to(cluster, receiver):
-    return [packet.message for packet in cluster.network if packet.receiver == receiver]
 
 
 def test_commit_own_term__only_entries_of_the_current_term_commit_by_counting():
@@ -69,7 +61,7 @@ def test_truncate_only_on_conflict__a_late_shorter_append_removes_nothing(cluste
     assert cluster["n2"].disk.entries == cluster["n1"].disk.entries
 
 
-def test_truncate_only_on_conflict__only_the_conflicting_suffix_goes():
+def test_truncate_only_on_conflict__only_the_conflicting_suffix_is_removed():
     cluster = Cluster(3)
     cluster.write_log("n2", [1, 1, 1, 1, 1], term=1)
     kept = list(cluster["n2"].disk.entries[:3])
@@ -80,8 +72,8 @@ def test_truncate_only_on_conflict__only_the_conflicting_suffix_goes():
     assert cluster["n2"].disk.entries == [*kept, command(2)]
 
 
-def test_truncate_only_on_conflict__an_append_that_agrees_but_ends_earlier_commits_no_further_than_it_proves():
-    """The follower's own entries after it may be others than those the leader has committed there."""
+def test_truncate_only_on_conflict__an_append_commits_only_the_prefix_it_matches():
+    """The follower's later entries may differ from those that the leader has committed."""
     cluster = Cluster(3, check=False)
     cluster.write_log("n2", [1, 2, 2, 2], term=3)
     node = cluster["n2"]
@@ -89,7 +81,7 @@ def test_truncate_only_on_conflict__an_append_that_agrees_but_ends_earlier_commi
     assert node.raft.commit_index == 1
 
 
-def test_truncate_only_on_conflict__a_heartbeat_tells_no_commit_beyond_what_the_follower_is_known_to_hold(cluster):
+def test_truncate_only_on_conflict__a_heartbeat_commits_only_up_to_match_index(cluster):
     cluster.drop = lambda packet: packet.receiver == "n3" and type(packet.message) is AppendEntries
     cluster.propose(cluster["n1"], b"x")
     cluster.run(100)
@@ -103,10 +95,10 @@ def test_durable_before_said__a_vote_is_granted_only_when_it_is_durable(cluster)
     cluster.deliver(Packet("n2", "n3", RequestVote(2, 1, 1, False, False)))
     assert not cluster.network and node.disk.queue[0].hard_state == (2, "n2") and node.raft.leader_id is None
     cluster.complete(node)
-    assert to(cluster, "n2") == [VoteReply(2, True, False)]
+    assert messages_to(cluster, "n2") == [VoteReply(2, True, False)]
     cluster.restart("n3")
     cluster.deliver(Packet("n1", "n3", RequestVote(2, 1, 1, False, False)))
-    assert to(cluster, "n1") == [VoteReply(2, False, False)], "and it is given once"
+    assert messages_to(cluster, "n1") == [VoteReply(2, False, False)], "and it is given once"
 
 
 def test_durable_before_said__a_candidate_asks_and_counts_itself_only_when_its_own_vote_is_durable(cluster):
@@ -128,23 +120,23 @@ def test_durable_before_said__no_answer_carries_a_term_that_is_not_durable(clust
     cluster.deliver(Packet("n1", "n3", Heartbeat(1, 0, 1)))
     assert not cluster.network
     cluster.complete(node)
-    assert [(m.term, type(m)) for m in to(cluster, "n2")] == [(5, HeartbeatReply)] * 2
-    assert to(cluster, "n1") == [HeartbeatReply(5, 1)]
+    assert [(m.term, type(m)) for m in messages_to(cluster, "n2")] == [(5, HeartbeatReply)] * 2
+    assert messages_to(cluster, "n1") == [HeartbeatReply(5, 1)]
 
 
 def test_durable_before_said__an_entry_is_acknowledged_only_when_it_is_durable(cluster):
     node = cluster["n2"]
     append = Packet("n1", "n2", AppendEntries(1, 1, 1, 1, (command(1),)))
     cluster.deliver(append)
-    cluster.deliver(append)  # once more while the first write is under way
+    cluster.deliver(append)  # a duplicate while the first write is in progress
     assert not cluster.network and node.raft.log.last_index == 2
     cluster.complete(node, 1)
-    assert to(cluster, "n1") == [AppendReply(1, True, 2, 0, 0)]
+    assert messages_to(cluster, "n1") == [AppendReply(1, True, 2, 0, 0)]
     cluster.complete(node)
-    assert to(cluster, "n1") == [AppendReply(1, True, 2, 0, 0)] * 2
+    assert messages_to(cluster, "n1") == [AppendReply(1, True, 2, 0, 0)] * 2
 
 
-def test_durable_before_said__what_a_killed_log_writer_had_not_written_is_written_again_term_and_vote_too(cluster):
+def test_durable_before_said__lost_entries_term_and_vote_are_rewritten(cluster):
     node = cluster["n3"]
     node.raft.last_leader_contact_ms = None
     cluster.deliver(Packet("n2", "n3", RequestVote(2, 1, 1, False, False)))
@@ -157,10 +149,10 @@ def test_durable_before_said__what_a_killed_log_writer_had_not_written_is_writte
     assert not cluster.network
     cluster.complete(node)
     assert node.disk.hard_state == (2, "n2") and node.disk.entries[1:] == [command(2)]
-    assert to(cluster, "n2") == [HeartbeatReply(2, 1)]
+    assert messages_to(cluster, "n2") == [HeartbeatReply(2, 1)]
 
 
-def test_overwritten_append_proves_nothing__no_newer_entry_becomes_durable_by_it(cluster):
+def test_overwritten_append_proves_nothing__its_completion_does_not_cover_newer_entries(cluster):
     """Entry 3 of term 1 is on its way to disk; entry 3 of term 2 replaces it; then the first write completes."""
     node = cluster["n2"]
     log = node.raft.log
@@ -170,10 +162,10 @@ def test_overwritten_append_proves_nothing__no_newer_entry_becomes_durable_by_it
     cluster.complete(node, 1)
     cluster.notify(node)
     assert log.durable_index == 2
-    assert not to(cluster, "n3"), "nothing of term 2 is durable"
+    assert not messages_to(cluster, "n3"), "nothing of term 2 is durable"
     cluster.complete(node)
     cluster.notify(node)
-    assert log.durable_index == 4 and to(cluster, "n3") == [AppendReply(2, True, 4, 0, 0)]
+    assert log.durable_index == 4 and messages_to(cluster, "n3") == [AppendReply(2, True, 4, 0, 0)]
 
 
 def test_overwritten_append_proves_nothing__a_leader_counts_no_acknowledgement_of_an_older_term(cluster):
@@ -185,7 +177,7 @@ def test_overwritten_append_proves_nothing__a_leader_counts_no_acknowledgement_o
 
 
 def test_leader_counts_synced_entries__a_single_voter_commits_only_after_its_fsync():
-    cluster = led(1)
+    cluster = elected_cluster(1)
     node = cluster["n1"]
     last = cluster.propose(node, b"x")
     assert node.raft.commit_index == last - 1 and not node.applying
@@ -197,7 +189,7 @@ def test_leader_counts_synced_entries__a_single_voter_commits_only_after_its_fsy
 
 def test_check_quorum__cloudflare_2020_one_link_of_three_is_cut_and_the_leader_stays(cluster):
     cluster.cut = {("n1", "n3"), ("n3", "n1")}
-    cluster.run(20 * MOST)
+    cluster.run(20 * MAX_TIMEOUT_MS)
     assert cluster["n1"].raft.role is Role.LEADER and cluster["n1"].raft.current_term == 1
     last = cluster.propose(cluster["n1"], b"x")
     cluster.run(100)
@@ -206,20 +198,20 @@ def test_check_quorum__cloudflare_2020_one_link_of_three_is_cut_and_the_leader_s
 
 def test_check_quorum__omnipaxos_quorum_loss_only_the_hub_reaches_a_majority_and_takes_over():
     """Five nodes, every link is cut but those of n3; the leader n1 steps down, and n3 is the only one that can win."""
-    cluster = led(5)
+    cluster = elected_cluster(5)
     cluster.connect_only(("n3", "n1"), ("n3", "n2"), ("n3", "n4"), ("n3", "n5"))
-    assert cluster.run(2 * MOST, until=lambda: cluster["n1"].raft.role is not Role.LEADER)
-    assert cluster.run(10 * MOST, until=lambda: cluster["n3"].raft.role is Role.LEADER)
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not Role.LEADER)
+    assert cluster.run(10 * MAX_TIMEOUT_MS, until=lambda: cluster["n3"].raft.role is Role.LEADER)
     term = cluster["n3"].raft.current_term
     last = cluster.propose(cluster["n3"], b"x")
-    cluster.run(20 * MOST)
+    cluster.run(20 * MAX_TIMEOUT_MS)
     assert cluster["n3"].raft.commit_index >= last
     assert cluster["n3"].raft.role is Role.LEADER and cluster["n3"].raft.current_term == term, "and it stays"
 
 
 def test_check_quorum__omnipaxos_chained_the_ends_of_a_chain_do_not_depose_each_others_leader(cluster):
     cluster.connect_only(("n1", "n2"), ("n2", "n3"))
-    cluster.run(20 * MOST)
+    cluster.run(20 * MAX_TIMEOUT_MS)
     assert [node.id for node in cluster.leaders()] == ["n1"] and cluster["n2"].raft.current_term == 1
 
 
@@ -228,11 +220,11 @@ def test_no_leader_without_disk__a_leader_whose_disk_stalls_gives_leadership_up_
     leader.disk.stalled = True
     cluster.propose(leader, b"x")
     applied = len(leader.applied)
-    assert cluster.run(SETTINGS.disk_stall_ms + 2 * MOST, until=lambda: leader.raft.role is not Role.LEADER)
+    assert cluster.run(SETTINGS.disk_stall_ms + 2 * MAX_TIMEOUT_MS, until=lambda: leader.raft.role is not Role.LEADER)
     assert len(leader.applied) == applied
-    cluster.run(MOST)
-    assert any(node.id != "n1" for node in cluster.leaders()), "and its heir was told to hurry"
-    cluster.run(5 * MOST)
+    cluster.run(MAX_TIMEOUT_MS)
+    assert any(node.id != "n1" for node in cluster.leaders()), "a successor was sent TimeoutNow"
+    cluster.run(5 * MAX_TIMEOUT_MS)
     assert leader.raft.role is not Role.LEADER and len(leader.applied) == applied
     leader.disk.stalled = False
     cluster.run(500)
@@ -247,31 +239,31 @@ def test_no_leader_without_disk__a_full_disk_ends_leadership_at_once_and_candida
     assert cluster.propose(leader, b"x") is None
     cluster.stop(cluster["n2"])
     cluster.stop(cluster["n3"])
-    cluster.run(5 * MOST)
+    cluster.run(5 * MAX_TIMEOUT_MS)
     assert leader.raft.role is Role.FOLLOWER and leader.raft.current_term == 1
     leader.disk.stalled = False
     cluster.input(leader, lambda raft: raft.on_disk_full(False))
-    cluster.run(MOST)
+    cluster.run(MAX_TIMEOUT_MS)
     assert leader.raft.role is Role.PRE_CANDIDATE
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_no_campaign_in_vain__half_of_the_nodes_or_fewer_neither_lead_nor_raise_a_term(size):
-    cluster = led(size)
+    cluster = elected_cluster(size)
     for name in list(cluster.nodes)[size // 2 :]:
         cluster.stop(cluster[name])
-    cluster.run(30 * MOST)
+    cluster.run(30 * MAX_TIMEOUT_MS)
     assert not cluster.leaders() and {node.raft.current_term for node in cluster.nodes.values()} == {1}
 
 
-def test_no_campaign_in_vain__a_node_that_is_no_member_never_campaigns(cluster):
+def test_no_campaign_in_vain__a_nonmember_never_campaigns(cluster):
     node = cluster["n3"]
     members = node.raft.membership
     others = {name: at for name, at in members.voters.items() if name != "n3"}
-    cluster.invariants = None  # no entry says so
+    cluster.invariants = None  # this configuration is not in the log
     node.raft.configs.append((node.raft.log.last_index, members._replace(voters=others)))
     cluster.isolate("n3")
-    cluster.run(10 * MOST)
+    cluster.run(10 * MAX_TIMEOUT_MS)
     assert node.raft.role is Role.FOLLOWER and node.raft.current_term == 1
     cluster.deliver(Packet("n1", "n3", TimeoutNow(1)))
     assert node.raft.role is Role.FOLLOWER
@@ -354,10 +346,10 @@ def test_wiped_disk_does_not_vote__a_node_without_hard_state_stops_when_a_peer_s
 def test_wiped_disk_does_not_vote__the_first_election_is_unanimous():
     cluster = Cluster(3)
     cluster.isolate("n3")
-    cluster.run(20 * MOST)
+    cluster.run(20 * MAX_TIMEOUT_MS)
     assert not cluster.leaders()
     cluster.heal()
-    assert cluster.run(10 * MOST, until=cluster.leaders)
+    assert cluster.run(10 * MAX_TIMEOUT_MS, until=cluster.leaders)
     assert all(node.disk.hard_state[1] == cluster.leader().id for node in cluster.nodes.values())
 
 
@@ -372,12 +364,12 @@ def test_wiped_disk_does_not_vote__a_wiped_node_that_hears_only_of_a_term_remain
     assert cluster["n3"].disk.hard_state == (2, "n1")
     cluster.isolate("n1")
     wipe(cluster, "n3")
-    cluster["n2"].raft.election_deadline_ms = cluster.now_ms + 10 * MOST
-    cluster.run(2 * MOST)
+    cluster["n2"].raft.election_deadline_ms = cluster.now_ms + 10 * MAX_TIMEOUT_MS
+    cluster.run(2 * MAX_TIMEOUT_MS)
     asked = [p for p in cluster.sent if p.sender == "n3" and type(p.message) is RequestVote and p.receiver == "n2"]
     assert asked and cluster["n3"].raft.fresh and cluster["n3"].disk.hard_state is None
     cluster["n2"].raft.election_deadline_ms = cluster.now_ms
-    cluster.run(2 * MOST)
+    cluster.run(2 * MAX_TIMEOUT_MS)
     assert not cluster["n3"].running
     assert [node.id for node in cluster.leaders()] in ([], ["n1"])
 
@@ -405,6 +397,6 @@ def test_wiped_disk_does_not_vote__the_first_election_succeeds_though_some_are_a
     cluster.settle()
     cluster.heal()
     assert cluster["n1"].disk.hard_state == (1, "n1")
-    assert cluster.run(10 * MOST, until=cluster.leaders)
+    assert cluster.run(10 * MAX_TIMEOUT_MS, until=cluster.leaders)
     cluster.run(200)
     assert all(node.raft.commit_index == 1 for node in cluster.nodes.values())

@@ -2,9 +2,8 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import MOST, Packet, led
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, Packet, command, elected_cluster, messages_to
 from tests.unit.raft.model_disk import Snapshot
-from tests.unit.raft.test_safety_rules import command, to
 from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, InstallSnapshot
 from zraft.raft import Address, Role
 
@@ -14,11 +13,13 @@ def moved(cluster, number):
 
 
 def with_snapshots(members=False):
-    """n3 was away from the first entry on; n1 and n2 have snapshots of 4 and 7 or (members) one entry more, which is a
-    CONFIG."""
-    cluster = led()
+    """Return a cluster in which n3 has only entry 1, and the others have snapshots at 4 and 7.
+
+    With `members`, an additional CONFIG entry moves the snapshots to 5 and 8.
+    """
+    cluster = elected_cluster()
     cluster.isolate("n3")
-    cluster.run(MOST + 10)
+    cluster.run(MAX_TIMEOUT_MS + 10)
     if members:
         cluster.reconfigure(cluster["n1"], moved(cluster, 99))
     for _ in range(2):
@@ -30,7 +31,7 @@ def with_snapshots(members=False):
     return cluster
 
 
-def test_one_change_at_a_time__04_a_truncated_members_entry_behind_a_snapshot_restores_the_snapshots_members():
+def test_one_change_at_a_time__truncation_restores_the_snapshots_members():
     cluster = with_snapshots(members=True)
     cluster.heal()
     cluster.run(1_000)
@@ -45,7 +46,7 @@ def test_one_change_at_a_time__04_a_truncated_members_entry_behind_a_snapshot_re
     assert node.raft.membership.voters == moved(cluster, 99) and node.raft.configs[0][0] == 8
 
 
-def test_snapshot_names_members__a_snapshot_brings_the_members_that_it_covers():
+def test_snapshot_names_members__installing_a_snapshot_updates_the_members():
     cluster = with_snapshots(members=True)
     assert cluster["n3"].raft.membership.voters != moved(cluster, 99)
     cluster.heal()
@@ -61,8 +62,8 @@ def test_no_snapshot_of_the_past__a_snapshot_at_or_below_the_commit_index_is_ign
     before = (node.raft.log.last_index, node.raft.commit_index, node.raft.log.base_index)
     for index in (2, 4, node.raft.commit_index):
         cluster.deliver(Packet("n1", "n2", InstallSnapshot(1, index, 1, 0, 9, b"something")))
-        assert to(cluster, "n1") == [AppendReply(1, True, node.raft.commit_index, 0, 0)], (
-            "no loop: it says how far it is"
+        assert messages_to(cluster, "n1") == [AppendReply(1, True, node.raft.commit_index, 0, 0)], (
+            "it reports its position, so the leader stops sending"
         )
         cluster.network.clear()
     assert not node.disk.files and not node.must_load
@@ -81,7 +82,7 @@ def test_no_snapshot_of_the_past__a_snapshot_that_is_saved_when_more_is_committe
 
 
 def test_no_snapshot_of_the_past__a_snapshot_that_conflicts_with_the_log_drops_all_of_it(cluster):
-    """n3 led alone and has more entries than the snapshot; none of them is committed, and all of them go."""
+    """As a partitioned leader, n3 appended uncommitted entries beyond the snapshot's index."""
     old = cluster["n3"]
     cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n3"))
     cluster.run(200)
@@ -90,10 +91,10 @@ def test_no_snapshot_of_the_past__a_snapshot_that_conflicts_with_the_log_drops_a
     cluster.propose(old, *[b"alone"] * 20)
     cluster.complete(old)
     cluster.notify(old)
-    cluster.run(4 * MOST, until=lambda: any(node.id != "n3" for node in cluster.leaders()))
+    cluster.run(4 * MAX_TIMEOUT_MS, until=lambda: any(node.id != "n3" for node in cluster.leaders()))
     for _ in range(2):
         cluster.propose(cluster.leader(), b"x", b"y")
-        cluster.run(MOST + 10)
+        cluster.run(MAX_TIMEOUT_MS + 10)
         for name in ("n1", "n2"):
             cluster.take_snapshot(cluster[name])
         cluster.settle()
@@ -110,8 +111,7 @@ def test_no_snapshot_of_the_past__a_snapshot_that_conflicts_with_the_log_drops_a
 @pytest.mark.parametrize("filed", range(4))
 @pytest.mark.parametrize("told", [False, True])
 def test_snapshot_survives_a_crash__a_crash_at_each_step_of_installing_a_snapshot(written, filed, told, monkeypatch):
-    """Pieces on their way to the disk, some of them or all there, consensus told of it or not, its log begun anew on
-    disk or not, the state loaded or not."""
+    """Varies how many chunks are stored, whether consensus is notified, and whether the log reset is durable."""
     monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_PIECE_BYTES", 400)
     cluster = with_snapshots()
     node = cluster["n3"]
@@ -186,8 +186,8 @@ def test_snapshot_survives_a_crash__a_crash_while_a_snapshot_is_taken_leaves_the
     assert node.applied == cluster["n1"].applied
 
 
-def test_index_order__nothing_that_the_applier_has_not_applied_leaves_the_log(cluster):
-    """Both snapshots came from elsewhere, while the log held what they cover and the applier was behind."""
+def test_index_order__unapplied_entries_are_not_compacted(cluster):
+    """Both snapshots were received while the log already had their entries and the applier was behind."""
     node = cluster["n3"]
     first = cluster.propose(cluster["n1"], *[b"%d" % number for number in range(6)])
     cluster.run(100)

@@ -1,4 +1,4 @@
-"""`zraft.wire`: what is packed comes back equal, and whatever comes over TCP either fits or raises WireError."""
+"""`zraft.wire`: valid messages round-trip, and malformed input raises only WireError."""
 
 from typing import get_type_hints
 
@@ -59,7 +59,7 @@ VALUES = st.recursive(
 )
 
 
-# ---- what is packed comes back -------------------------------------------------------------------------------------
+# ---- round trips
 
 
 @pytest.mark.parametrize("cls", BUS_MESSAGES, ids=lambda cls: cls.__name__)
@@ -94,8 +94,8 @@ def test_peer_frame_round_trip(frame):
         assert unpack_peer_frame(pack_peer_frame(in_parts)) == in_parts
 
 
-def test_what_a_later_version_adds_at_the_end_is_left_out():
-    """So that nodes of two versions understand each other while one after the other is renewed."""
+def test_unknown_trailing_fields_are_ignored():
+    """This keeps nodes of different versions compatible during a rolling upgrade."""
     frame = PeerFrame(1, "n1", 2, "tcp://a", "n2", 3, (b"x",))
     assert unpack_peer_frame(msgpack.packb([PEER_VERSION, *frame, "new"])) == frame
     heartbeat = Heartbeat(3, 4, 5)
@@ -120,7 +120,7 @@ def test_terms_round_trip(cluster, store, term, stores, result):
     assert condition.holds(statement) == (store in stores)
 
 
-def test_a_node_that_cannot_say_fulfils_no_condition():
+def test_an_unknown_or_malformed_term_satisfies_no_condition():
     assert unpack_statement(b"") is None
     assert not Condition(1, 1, (0, 1)).holds(None)
     for fields in ([0, 1, 1], [1, 0, 1], [1, 1, 0], [1, 1], [1, 1, True], [1, 1, "1"], [1, 1, 1.0]):
@@ -134,9 +134,9 @@ def test_a_node_that_cannot_say_fulfils_no_condition():
 
 @quick
 @given(NUMBERS, ITEMS)
-def test_client_frames_round_trip(life, items):
+def test_client_frames_round_trip(epoch, items):
     assert unpack_requests(pack_requests(items)) == items
-    assert unpack_replies(pack_replies(life, items)) == ReplyFrame(life, items)
+    assert unpack_replies(pack_replies(epoch, items)) == ReplyFrame(epoch, items)
 
 
 @quick
@@ -145,7 +145,7 @@ def test_entries_round_trip(entries):
     assert unpack_entries(pack_entries(entries)) == entries
 
 
-def test_the_cache_encodes_the_same_run_once_and_another_run_anew():
+def test_the_cache_encodes_each_run_once():
     cache = EntriesCache()
     run, equal_run = (Entry(1, 2, 1, b"x"),), (Entry(1, 2, 1, b"x"),)
     other = (Entry(1, 2, 1, b"y"),)
@@ -157,7 +157,7 @@ def test_the_cache_encodes_the_same_run_once_and_another_run_anew():
     assert cache.pack(()) == pack_entries(())
 
 
-# ---- what does not fit ---------------------------------------------------------------------------------------------
+# ---- malformed input
 
 DECODERS = {
     "peer": unpack_peer,
@@ -172,7 +172,7 @@ DECODERS = {
 
 
 def try_decode(decode, frame):
-    """Whether it fits. Anything but WireError gets through and fails the test."""
+    """Return whether the frame decodes. Any exception other than WireError fails the test."""
     try:
         decode(frame)
     except WireError as error:
@@ -192,7 +192,7 @@ def test_random_bytes(decode, frame):
 @thorough
 @given(value=VALUES, first=st.none() | st.integers(0, len(PEER_MESSAGES)))
 def test_random_values(decode, value, first):
-    """Right msgpack with anything in it, often behind a right tag or version."""
+    """Arbitrary valid msgpack, often after a valid tag or version."""
     fields = [first, *value] if first is not None and isinstance(value, list) else value
     try_decode(decode, msgpack.packb(fields))
 
@@ -215,7 +215,7 @@ def test_damaged_frames(data, items):
 
 
 def check_damaged(data, decode, frame):
-    """Cut short or followed by more, it is refused; with a byte changed it may fit, but raises nothing else."""
+    """Truncated and extended frames are rejected. A frame with a changed byte decodes or raises WireError."""
     cut = data.draw(st.integers(0, len(frame) - 1))
     assert not try_decode(decode, frame[:cut])
     assert not try_decode(decode, frame + b"\0")
@@ -226,16 +226,16 @@ def check_damaged(data, decode, frame):
 @pytest.mark.parametrize("cls", PEER_MESSAGES, ids=lambda cls: cls.__name__)
 def test_each_field_of_a_peer_message_is_checked(cls):
     tag = PEER_MESSAGES.index(cls)
-    right = [{int: 1, bool: True, str: "a"}.get(hint, b"\x90") for hint in get_type_hints(cls).values()]
-    assert unpack_peer(msgpack.packb([tag, *right]))
-    for position, value in enumerate(right):
+    valid = [{int: 1, bool: True, str: "a"}.get(hint, b"\x90") for hint in get_type_hints(cls).values()]
+    assert unpack_peer(msgpack.packb([tag, *valid]))
+    for position, value in enumerate(valid):
         wrong_values = [b"\x90" if type(value) is str else "text", None, 1.5, [], 2 if type(value) is bool else True]
         for wrong in [*wrong_values, *([-1] if type(value) is int else [])]:
-            fields = [*right[:position], wrong, *right[position + 1 :]]
+            fields = [*valid[:position], wrong, *valid[position + 1 :]]
             with pytest.raises(WireError, match=cls.__name__):
                 unpack_peer(msgpack.packb([tag, *fields]))
     with pytest.raises(WireError, match=cls.__name__):
-        unpack_peer(msgpack.packb([tag, *right[:-1]]))
+        unpack_peer(msgpack.packb([tag, *valid[:-1]]))
 
 
 @pytest.mark.parametrize("entry", [(1, 2, 1), (1, 2, 1, "x"), (-1, 2, 1, b""), (1, -2, 1, b""), (True, 2, 1, b""), 7])
@@ -247,11 +247,11 @@ def test_entries_from_a_peer_are_checked(entry):
 
 @pytest.mark.parametrize("tag", [-1, len(PEER_MESSAGES), True, "1", None])
 def test_unknown_peer_messages(tag):
-    with pytest.raises(WireError, match="knows"):
+    with pytest.raises(WireError, match="unknown message type"):
         unpack_peer(msgpack.packb([tag, 1]))
 
 
-def test_other_versions_are_refused_by_name():
+def test_version_errors_name_both_versions():
     with pytest.raises(WireError, match=f"version 9 .*speaks {CLIENT_VERSION}"):
         unpack_requests(msgpack.packb([9, "whatever that version says"]))
     with pytest.raises(WireError, match=f"version 9 .*speaks {CLIENT_VERSION}"):
@@ -260,7 +260,7 @@ def test_other_versions_are_refused_by_name():
         unpack_peer_frame(msgpack.packb([9, 1, 2]))
 
 
-def test_too_large_frames_are_refused_before_they_are_opened():
+def test_oversized_frames_are_rejected_before_decoding():
     frame = bytes(MAX_FRAME_BYTES + 1)
     for decode in (unpack_requests, unpack_replies, unpack_peer_frame):
         with pytest.raises(WireError, match=f"frame of {len(frame)} bytes"):
@@ -282,7 +282,7 @@ def test_items_of_client_frames_are_checked(item):
         unpack_replies(msgpack.packb([CLIENT_VERSION, 1, [item]]))
 
 
-def test_no_declared_size_is_believed():
+def test_declared_sizes_are_not_trusted():
     """A few bytes that announce four billion elements are refused at once."""
     for head in (b"\xdd", b"\xdf", b"\xc6", b"\xdb"):
         for decode in DECODERS.values():

@@ -1,4 +1,4 @@
-"""No request waits for another one that takes long."""
+"""Slow requests do not block other requests."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ from threading import Event
 import pytest
 
 from tests.unit.etcd.memory_client import MemoryClient, api_of
-from tests.unit.etcd.test_web import ask
+from tests.unit.etcd.http_client import http_request
 from zraft.errors import Unavailable
 from zraft.etcd import api, errors, web
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest
@@ -16,7 +16,7 @@ from zraft.etcd.store import Store
 
 
 @pytest.mark.parametrize(("place", "name"), [(web, "write"), (web, "dump"), (api, "range_response")])
-def test_a_large_answer_is_made_while_others_are_answered(gateway, monkeypatch, place, name):
+def test_building_a_large_response_does_not_block_other_requests(gateway, monkeypatch, place, name):
     make = getattr(place, name)
     others_are_answered = Event()
 
@@ -26,19 +26,19 @@ def test_a_large_answer_is_made_while_others_are_answered(gateway, monkeypatch, 
         return make(*args)
 
     for key in ("bGFyZ2Ux", "bGFyZ2Uy"):  # large1, large2
-        ask(gateway, "/v3/kv/put", json.dumps({"key": key, "value": "AAAA" * 20_000}).encode())
+        http_request(gateway, "/v3/kv/put", json.dumps({"key": key, "value": "AAAA" * 20_000}).encode())
     monkeypatch.setattr(place, name, make_slowly)
     monkeypatch.setattr(api, "MANY_KEYS", 1)
     with ThreadPoolExecutor() as pool:
-        large = pool.submit(ask, gateway, "/v3/kv/range", b'{"key":"bGFyZ2U=","range_end":"bGFyZ2Y="}')
-        _, answer = ask(gateway, "/v3/kv/range", b'{"key":"YQ=="}')
+        large = pool.submit(http_request, gateway, "/v3/kv/range", b'{"key":"bGFyZ2U=","range_end":"bGFyZ2Y="}')
+        _, answer = http_request(gateway, "/v3/kv/range", b'{"key":"YQ=="}')
         others_are_answered.set()
         assert "header" in answer
         assert large.result()[1]["count"] == "2"
 
 
-class Together:
-    """Lets callers go on when there are so many at the same time."""
+class Barrier:
+    """Blocks callers until `count` of them are waiting."""
 
     def __init__(self, count):
         self.count = count
@@ -51,15 +51,15 @@ class Together:
         await asyncio.wait_for(self.is_complete.wait(), 10)
 
 
-def test_a_stream_renews_many_leases_at_a_time_and_answers_in_order():
+def test_a_stream_renews_leases_concurrently_and_responds_in_order():
     async def run():
         client = MemoryClient()
         for lease in (1, 2, 3):
             await client.grant_lease(9, lease)
-        together, renew = Together(4), client.renew_lease
+        barrier, renew = Barrier(4), client.renew_lease
 
         async def renew_lease(lease):
-            await together.wait()
+            await barrier.wait()
             return await renew(lease)
 
         async def requests():
@@ -73,13 +73,13 @@ def test_a_stream_renews_many_leases_at_a_time_and_answers_in_order():
     assert asyncio.run(run()) == [(3, 9), (1, 9), (77, 0), (2, 9)]
 
 
-def test_what_is_asked_before_the_cluster_answers_fails_together():
+def test_requests_during_initialization_fail_concurrently():
     async def run():
         client = MemoryClient()
-        together = Together(3)
+        barrier = Barrier(3)
 
         async def status():
-            await together.wait()
+            await barrier.wait()
             raise Unavailable("no node answers")
 
         client.status = status

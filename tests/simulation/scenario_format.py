@@ -1,4 +1,4 @@
-"""The texts in a scenario's transcript: positions as index/term, one line for each message and event."""
+"""Formatting for scenario transcripts: one line per message or event, with log positions as index/term."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -34,8 +34,8 @@ KINDS = {
 }  # fmt: skip
 
 
-def said_entry(index: int, entry: Entry) -> str:
-    """Return index/term and the purpose of an entry. Entries that the script gave a node have no purpose."""
+def format_entry(index: int, entry: Entry) -> str:
+    """Format an entry as index/term and its content. Entries created by `given` show no content."""
     place = f"{index}/{entry.term}"
     if entry.kind == EntryKind.NOOP:
         return f"{place} no-op"
@@ -45,11 +45,11 @@ def said_entry(index: int, entry: Entry) -> str:
     return place if text == f"{index}:{entry.term}" else f"{place} '{text}'"
 
 
-def said_entries(first: int, entries: Sequence[Entry]) -> str:
-    """Return all entries. Of more than three in a row with the same term, only the first and the last are shown."""
+def format_entries(first: int, entries: Sequence[Entry]) -> str:
+    """Format entries, abbreviating runs of more than three in the same term."""
     parts = []
     for start, run in _runs(entries):
-        names = [said_entry(first + start + offset, entry) for offset, entry in enumerate(run)]
+        names = [format_entry(first + start + offset, entry) for offset, entry in enumerate(run)]
         parts += names if len(names) <= 3 else [f"{names[0]} .. {names[-1]}"]
     return ", ".join(parts) or "nothing"
 
@@ -62,7 +62,7 @@ def _runs(entries: Sequence[Entry]) -> Iterator[tuple[int, Sequence[Entry]]]:
             start = position
 
 
-def said_message(message: Any) -> str:
+def format_message(message: Any) -> str:
     """Return a message between nodes with all its fields."""
     kind = type(message)
     if kind is Removed:
@@ -76,7 +76,7 @@ def said_message(message: Any) -> str:
     if kind is VoteReply:
         return f"{text}, {'granted' if message.granted else 'refused'}"
     if kind is AppendEntries:
-        entries = said_entries(message.prev_log_index + 1, message.entries)
+        entries = format_entries(message.prev_log_index + 1, message.entries)
         after = f"after {message.prev_log_index}/{message.prev_log_term}"
         return f"{text}, {after}: {entries}; commit {message.leader_commit}"
     if kind is AppendReply:
@@ -100,18 +100,18 @@ def said_message(message: Any) -> str:
     return text
 
 
-def said_packet(packet: Packet) -> str:
+def format_packet(packet: Packet) -> str:
     """Return a message with sender and receiver."""
-    return f"{packet.sender} -> {packet.receiver}  {said_message(packet.message)}"
+    return f"{packet.sender} -> {packet.receiver}  {format_message(packet.message)}"
 
 
-def is_told(item: Write | LogRead | CompactLog) -> bool:
+def is_shown(item: Write | LogRead | CompactLog) -> bool:
     """Return whether to show the item: a write without term, vote or entries only delays replies."""
     return not isinstance(item, Write) or bool(item.hard_state or item.runs or item.reset)
 
 
-def said_write(item: Write | LogRead | CompactLog) -> str:
-    """Return what the disk is to do: write term, vote and entries, then release replies; or read or compact entries."""
+def format_write(item: Write | LogRead | CompactLog) -> str:
+    """Format a disk operation: a write, a read or a compaction."""
     if isinstance(item, LogRead):
         return f"read entries from {item.first} on for {item.reader or 'the state machine'}"
     if isinstance(item, CompactLog):
@@ -122,12 +122,12 @@ def said_write(item: Write | LogRead | CompactLog) -> str:
         parts.append(f"term {term}, {f'vote for {vote}' if vote else 'no vote'}")
     if item.reset:
         parts.append("the log begins after {}/{}".format(*item.reset))
-    parts += [said_entries(first, entries) for first, entries in item.runs]
+    parts += [format_entries(first, entries) for first, entries in item.runs]
     return "; ".join(parts) or "only replies"
 
 
-def said_status(node: Node) -> str:
-    """Return a node's role and term, and how far its log reaches, is durable, committed and applied."""
+def format_status(node: Node) -> str:
+    """Format a node's role, its term, and its last, durable, commit and applied indexes."""
     raft = node.raft
     if not node.running:
         return f"{node.id}  stopped"
@@ -136,17 +136,17 @@ def said_status(node: Node) -> str:
         role = f"follows {raft.leader_id or 'nobody'}"
     log = f"log {raft.log.last_index}/{raft.log.last_term}, durable {raft.log.durable_index}"
     text = f"{node.id}  {role}, term {raft.current_term}, {log}, commit {raft.commit_index}"
-    return f"{text}, applied {raft.applying.applied_index}{said_snapshots(node.disk)}"
+    return f"{text}, applied {raft.applying.applied_index}{format_snapshots(node.disk)}"
 
 
-def said_members(node: Node) -> str:
-    """Return the members by this node's log, the entry that names them, and the role of this node."""
+def format_members(node: Node) -> str:
+    """Format a node's role, its active configuration and that configuration's index."""
     raft = node.raft
     committed = "" if raft.config_index <= raft.commit_index else ", not committed as far as it knows"
     return f"{node.id}  {role_of(raft)}; by entry {raft.config_index}{committed}: {raft.membership.describe()}"
 
 
-def said_snapshots(disk: ModelDisk) -> str:
+def format_snapshots(disk: ModelDisk) -> str:
     """Return the snapshots on disk, and the index after which the log there begins."""
     if not disk.snapshots:
         return ""
@@ -154,13 +154,13 @@ def said_snapshots(disk: ModelDisk) -> str:
     return f", snapshots {names}, log on disk after {disk.base[0]}"
 
 
-def said_progress(peer: str, progress: Progress) -> str:
+def format_progress(peer: str, progress: Progress) -> str:
     """Return what a leader knows about a follower."""
     text = f"{peer}  {progress.state.value}, match {progress.match_index}, next {progress.next_index}"
     if progress.state is ProgressState.PROBE:
-        return text + (", a probe is under way" if progress.flow else "")
+        return text + (", a probe is in flight" if progress.flow else "")
     if progress.state is ProgressState.SNAPSHOT:
         return (
             f"{text}, of {progress.snapshot_index} it has {progress.snapshot_acked} of {progress.snapshot_size} bytes"
         )
-    return f"{text}, {len(progress.flow)} under way{'' if progress.may_send() else ': window full'}"
+    return f"{text}, {len(progress.flow)} in flight{'' if progress.may_send() else ': window full'}"

@@ -1,4 +1,4 @@
-"""What Raft hands to a log_writer or applier that has restarted, and what not."""
+"""Raft's behavior when the log_writer or the applier restarts."""
 
 from random import Random
 
@@ -21,20 +21,20 @@ def follower():
     return raft
 
 
-def test_what_was_read_for_a_dead_applier_is_not_handed_to_its_successor():
+def test_entries_read_for_a_dead_applier_are_not_delivered_to_its_successor():
     raft = follower()
     raft.on_log_read("", 1, ENTRIES[:7])
     raft.on_applier_lost()  # in the same batch
     assert raft.take_output().apply == []
     raft.on_log_read("", 1, ENTRIES[:7])
-    assert raft.take_output().apply == [], "before it has said where it stands"
+    assert raft.take_output().apply == [], "it has not reported its position yet"
     raft.on_applier_restarted(0, 0)
     assert raft.take_output().log_reads == [("", 1, MAX_APPLY_BYTES)]
     raft.on_log_read("", 1, ENTRIES[:7])
     assert [(first, len(run)) for first, run in raft.take_output().apply] == [(1, 7), (8, 3)]
 
 
-def test_nothing_is_written_before_a_new_log_writer_has_said_what_is_durable():
+def test_writes_wait_until_the_log_writer_has_recovered():
     raft = follower()
     raft.on_log_writer_lost()
     raft.step("n2", Heartbeat(2, 10, 1))
@@ -45,7 +45,7 @@ def test_nothing_is_written_before_a_new_log_writer_has_said_what_is_durable():
     assert [type(message).__name__ for _, message in write.replies] == ["HeartbeatReply"]
 
 
-def test_many_small_entries_read_from_disk_are_handed_on_in_runs_that_a_message_can_hold():
+def test_entries_read_from_disk_are_applied_in_runs_that_fit_a_message():
     count = 30_000
     small = [Entry(1, 0, EntryKind.COMMAND, b"")] * count
     raft = Raft("n1", MEMBERS, Durable(1, None, RaftLog([(1, 1)], count, small[-5:]), False), Settings(), Random(1))
@@ -59,7 +59,7 @@ def test_many_small_entries_read_from_disk_are_handed_on_in_runs_that_a_message_
     assert sum(len(run) for _, run in runs) == count
 
 
-def test_what_was_read_for_a_lagging_peer_is_sent_in_messages_that_it_can_decode():
+def test_entries_read_for_a_lagging_peer_fit_its_decoding_limits():
     raft = leader(RaftLog([(1, 1)], 30_000, [Entry(1, 0, EntryKind.COMMAND, b"")] * 5))
     raft.step("n2", AppendReply(2, False, 30_000, 0, 1))
     assert ("n2", 1) in [read[:2] for read in raft.take_output().log_reads]
@@ -68,11 +68,11 @@ def test_what_was_read_for_a_lagging_peer_is_sent_in_messages_that_it_can_decode
     assert unpack_peer(pack_peer(message, EntriesCache())) == message and len(message.entries) > 1_000
 
 
-def test_a_leader_whose_log_writer_does_not_come_back_gives_leadership_up():
+def test_a_leader_steps_down_if_its_log_writer_does_not_recover():
     raft = leader(RaftLog([(1, 1)], 10, ENTRIES[7:]))
     write = raft.sequence
     raft.on_appended(write)
-    raft.on_log_writer_lost()  # with nothing on its way
+    raft.on_log_writer_lost()  # with no write in progress
     for now_ms in range(1_000, 4_000, 40):
         raft.tick(now_ms)
         for peer in ("n2", "n3"):
@@ -82,7 +82,7 @@ def test_a_leader_whose_log_writer_does_not_come_back_gives_leadership_up():
 
 
 def leader(log):
-    """n1, elected in term 2 at 300 ms or so, with its first entry on its way to the disk."""
+    """Return n1 as the new leader of term 2, at about 300 ms."""
     raft = Raft("n1", MEMBERS, Durable(1, None, log, False), Settings(), Random(1))
     for now_ms in range(10, 400, 40):
         raft.tick(now_ms)

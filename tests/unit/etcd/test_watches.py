@@ -26,8 +26,8 @@ class Call:
         await asyncio.Event().wait()
 
 
-def test_a_watch_that_needs_a_leader_ends_without_one(monkeypatch):
-    monkeypatch.setattr(watches, "SILENCE_S", 0.1)  # `MemoryClient` tells a watch nothing while there are no changes
+def test_a_watch_that_requires_a_leader_fails_without_one(monkeypatch):
+    monkeypatch.setattr(watches, "SILENCE_S", 0.1)  # `MemoryClient` does not answer idle watches
 
     def wait(metadata, seconds):
         watch = Rpc(api_of(MemoryClient())).__mapping__()["/etcdserverpb.Watch/Watch"]
@@ -41,7 +41,7 @@ def test_a_watch_that_needs_a_leader_ends_without_one(monkeypatch):
 
 
 class LateWatch:
-    """It has told all up to revision 5. Whoever asks how far it is hears revision 7, and the next time 9."""
+    """A watch at revision 5 whose progress responses lag: the first reports revision 7, the second 9."""
 
     revision = 5
 
@@ -58,7 +58,7 @@ class LateWatch:
 
 
 def ask_for_progress(watch, count):
-    """The first answers to a stream whose watch is this one, while the cluster is at revision 9."""
+    """Request progress while the cluster is at revision 9, and return the stream's first `count` responses."""
 
     async def requests():
         yield WatchRequest(create_request={"key": b"a"})
@@ -75,13 +75,13 @@ def ask_for_progress(watch, count):
     return asyncio.run(asyncio.wait_for(run(), 10))
 
 
-def test_progress_is_asked_for_again_if_an_older_answer_was_on_its_way():
+def test_progress_is_requested_again_after_a_stale_response():
     created, progress = ask_for_progress(LateWatch(), 2)
     assert created.created
     assert (progress.watch_id, progress.header.revision) == (watches.NO_WATCH, 9)
 
 
-def test_a_stream_ends_if_one_of_its_watches_cannot_go_on():
+def test_a_stream_fails_if_one_of_its_watches_fails():
     watch = LateWatch()
     watch.next_batch = AsyncMock(side_effect=RuntimeError("a mistake"))
     with pytest.raises(RuntimeError, match="a mistake"):
