@@ -711,7 +711,7 @@ PEER_MESSAGES = (
 # Replies count only if they come from a member.
 PEER_REPLIES = (VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
 # These are addressed to the requester's store id, even if the configuration lists a different one.
-TO_WHO_ASKED = (*PEER_REPLIES, Removed)
+ADDRESSED_TO_REQUESTER = (*PEER_REPLIES, Removed)
 
 BUS_MESSAGES = (
     Recover, Recovered, Append, Appended, ReadLog, LogRead, CompactLog, SaveClusterId, DiskFull, Apply, Expect, ReadAt,

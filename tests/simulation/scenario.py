@@ -409,7 +409,9 @@ class Script:
             entries = [node.entry(index) for index in range(base + 1, node.raft.log.last_index + 1)]
             after = f"after {base}/{node.raft.log.term(base)}: " if base else ""
             disk = node.disk.entries[base:]
-            self.cluster.record(f"{name}  {after}{format_entries(base + 1, entries)}{_on_disk(base + 1, entries, disk)}")
+            self.cluster.record(
+                f"{name}  {after}{format_entries(base + 1, entries)}{_on_disk(base + 1, entries, disk)}"
+            )
 
     def do_terms(self, *names: str) -> None:
         for name in self.names(names) or tuple(self.cluster.nodes):

@@ -8,7 +8,14 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
-from tests.simulation.scenario_format import HEARTBEATS, is_shown, format_entries, format_message, format_packet, format_write
+from tests.simulation.scenario_format import (
+    HEARTBEATS,
+    format_entries,
+    format_message,
+    format_packet,
+    format_write,
+    is_shown,
+)
 from tests.unit.raft.cluster_harness import Cluster, ModelDisk, Node, Packet
 from tests.unit.raft.model_disk import LogRead
 from zraft.raft import Output, Raft, Settings, Write

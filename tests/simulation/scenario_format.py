@@ -22,7 +22,7 @@ from zraft.messages import (
 )
 from zraft.raft import Membership, Role, Write
 from zraft.raft.progress import Progress, ProgressState
-from zraft.raft.read_index import ROUNDS_IN_A_TERM
+from zraft.raft.read_index import ROUNDS_PER_TERM
 
 HEARTBEATS = (Heartbeat, HeartbeatReply)
 KINDS = {
@@ -89,9 +89,9 @@ def format_message(message: Any) -> str:
             )
         return f"{text}, refused after {message.at_index}: its log ends at {message.conflict_index - 1}"
     if kind is Heartbeat:
-        return f"{text}, commit {message.leader_commit}, round {message.round % ROUNDS_IN_A_TERM}"
+        return f"{text}, commit {message.leader_commit}, round {message.round % ROUNDS_PER_TERM}"
     if kind is HeartbeatReply:
-        return f"{text}, round {message.round % ROUNDS_IN_A_TERM}"
+        return f"{text}, round {message.round % ROUNDS_PER_TERM}"
     if kind is InstallSnapshot:
         size = f"bytes {message.offset} to {message.offset + len(message.data)} of {message.size}"
         return f"{text}, of {message.last_included_index}/{message.last_included_term}: {size}"

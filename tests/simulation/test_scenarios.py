@@ -82,7 +82,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
     "one_way_link": (Leader, "silence", lambda self: ""),
     "partial_partition": (Node, "is_sticky", lambda self: False),
     "probe_and_replicate": (Progress, "probe", lambda self: None),
-    "removed_node_is_told": (identity, "tell_if_removed", lambda node, candidate, request: False),
+    "removed_node_is_told": (identity, "notify_if_removed", lambda node, candidate, request: False),
     "replicate_after_snapshot": (
         snapshots,
         "compact",
@@ -96,7 +96,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
         "on_install_snapshot",
         lambda node, leader, message: node.output.snapshot_pieces.append((leader, message)),
     ),
-    "snapshot_chunks_lost": (Progress, "snapshot_taken", lambda self, offset, now_ms: None),
+    "snapshot_chunks_lost": (Progress, "on_chunk_acked", lambda self, offset, now_ms: None),
     "snapshot_succeed_via_app_resp": (
         Progress,
         "matched",

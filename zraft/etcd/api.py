@@ -10,12 +10,12 @@ from google.protobuf.message import Message
 from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
-from zraft.etcd.concurrency import answer_each, compute
+from zraft.etcd.concurrency import compute, handle_concurrently
 from zraft.etcd.members import Members
-from zraft.etcd.ranges import range_response, read, reading_of
+from zraft.etcd.ranges import range_arguments, range_response, read
 from zraft.etcd.store import Store, translated
 from zraft.etcd.transactions import (
-    OldReads,
+    HistoricalReads,
     check,
     check_put,
     delete_of,
@@ -35,7 +35,7 @@ MAX_REQUEST_BYTES = 2 * 1024 * 1024
 MANY_KEYS = 1000
 """A response with more keys takes milliseconds to build, so it is built in a thread."""
 
-LEAST_TTL_S, MOST_TTL_S = 2, 9_000_000_000
+MIN_TTL_S, MAX_TTL_S = 2, 9_000_000_000
 
 
 class Method(NamedTuple):
@@ -104,7 +104,7 @@ class Api:
     # ---- keys ----------------------------------------------------------------------------------------------------
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        found = await self._ask(read, self._client, reading_of(request), max(0, request.revision))
+        found = await self._ask(read, self._client, range_arguments(request), max(0, request.revision))
         header = self._header(found.revision)
         return await compute(len(found) > MANY_KEYS, range_response, request, found, header)
 
@@ -127,12 +127,12 @@ class Api:
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
         check(request)
-        old_reads = OldReads(lambda old: self._ask(read, self._client, reading_of(old), old.revision))
+        old_reads = HistoricalReads(lambda old: self._ask(read, self._client, range_arguments(old), old.revision))
         parts = await parts_of(request, old_reads)
         try:
             done = await self._ask(self._client.txn, *parts)
         except errors.EtcdError as error:
-            raise old_reads.meant_by(error) from None
+            raise old_reads.original_error(error) from None
         response = txn_response(done)
         response.header.CopyFrom(self._header(done.revision))
         fill_revisions(response.responses, done.revision)
@@ -142,24 +142,26 @@ class Api:
         """Compact the history before a revision."""
         if request.revision <= 0:
             raise errors.Compacted()
-        return pb.CompactionResponse(header=self._header(await self._ask(self._client.forget, request.revision)))
+        return pb.CompactionResponse(
+            header=self._header(await self._ask(self._client.compact_history, request.revision))
+        )
 
     def watch(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
-        return WatchStream(self._store, needs_leader).handlers(requests)
+        return WatchStream(self._store, needs_leader).responses(requests)
 
     # ---- leases --------------------------------------------------------------------------------------------------
 
     async def grant(self, request: pb.LeaseGrantRequest) -> pb.LeaseGrantResponse:
-        if request.TTL > MOST_TTL_S:
+        if request.TTL > MAX_TTL_S:
             raise errors.EtcdError(errors.Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-        lease = await self._ask(self._client.grant_lease, max(LEAST_TTL_S, request.TTL), request.ID)
+        lease = await self._ask(self._client.grant_lease, max(MIN_TTL_S, request.TTL), request.ID)
         return pb.LeaseGrantResponse(header=self._header(lease.revision), ID=lease.id, TTL=int(lease.ttl))
 
     async def revoke(self, request: pb.LeaseRevokeRequest) -> pb.LeaseRevokeResponse:
         return pb.LeaseRevokeResponse(header=self._header(await self._ask(self._client.revoke_lease, request.ID)))
 
     def keep_alive(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
-        return answer_each(requests, self._renew)  # without a leader these fail anyway
+        return handle_concurrently(requests, self._renew)  # without a leader these fail anyway
 
     async def _renew(self, request: pb.LeaseKeepAliveRequest) -> pb.LeaseKeepAliveResponse:
         try:
@@ -205,7 +207,7 @@ class Api:
         response.header.CopyFrom(self._header(revision))
         return response
 
-    async def illness(self) -> str:
+    async def health_error(self) -> str:
         """Return the error of a test read, or "" if the cluster is healthy."""
         try:
             await self._ask(self._client.revision)

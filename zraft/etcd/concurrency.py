@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
-MOST_AT_ONCE = 1024
+MAX_CONCURRENT_REQUESTS = 1024
 """The number of requests that one stream may have in progress."""
 
 P = ParamSpec("P")
@@ -19,12 +19,12 @@ async def compute(is_long: bool, function: Callable[P, Response], *args: P.args,
     return await asyncio.to_thread(function, *args, **kwargs) if is_long else function(*args, **kwargs)
 
 
-async def answer_each(
+async def handle_concurrently(
     requests: AsyncIterator[Request], answer: Callable[[Request], Coroutine[Any, Any, Response]]
 ) -> AsyncIterator[Response]:
     """Handle requests concurrently, and yield the responses in request order."""
     pending: asyncio.Queue[asyncio.Task[Any]] = asyncio.Queue()
-    slots = asyncio.Semaphore(MOST_AT_ONCE)
+    slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
     async def begin() -> None:
         async for request in requests:

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from zraft.etcd.errors import EtcdError, no_answer
 from zraft.etcd.rpc_pb2 import Member, StatusResponse
-from zraft.etcd.store import Store, number_of
+from zraft.etcd.store import Store, member_id_of
 
 REFRESH_S = 5.0
 """How long the list is cached. It is refreshed in the background, because that takes a second if a node is down."""
@@ -48,7 +48,7 @@ class Members:
         self._fetched_at = asyncio.get_running_loop().time()
         self._known = [
             Member(
-                ID=number_of(member["id"]),
+                ID=member_id_of(member["id"]),
                 name=member["id"],
                 peerURLs=[member["peer"]],
                 clientURLs=[self._gateway_url(member["id"], member["client"])],
@@ -73,7 +73,7 @@ class Members:
         # Prefer the leader, then the most up-to-date node.
         report = max(known, key=lambda each: (each["role"] == "leader", each["term"], each["last_applied"]))
         return StatusResponse(
-            leader=number_of(report["leader"]) if report["leader"] else 0,
+            leader=member_id_of(report["leader"]) if report["leader"] else 0,
             raftIndex=report["commit_index"],
             raftTerm=report["term"],
             raftAppliedIndex=report["last_applied"],

@@ -40,7 +40,7 @@ class Reading(NamedTuple):
     options: dict[str, Any]
 
 
-def reading_of(request: RangeRequest) -> Reading:
+def range_arguments(request: RangeRequest) -> Reading:
     """Convert a range request to arguments for zraft's `range`. Raises `EtcdError`.
 
     zraft cannot sort by value, so in that case the whole range is read and `range_response` sorts it.

@@ -69,7 +69,9 @@ class Rpc:
             for path, method in self._api.methods.items()
         }
         names = [f"{service}/{name}" for service, names in UNSUPPORTED.items() for name in names.split()]
-        return offered | {f"/{name}": Handler(_unimplemented(name), Cardinality.UNARY_UNARY, Empty, Empty) for name in names}
+        return offered | {
+            f"/{name}": Handler(_unimplemented(name), Cardinality.UNARY_UNARY, Empty, Empty) for name in names
+        }
 
 
 def _unimplemented(name: str) -> Callable[[Stream[Any, Any]], Awaitable[None]]:

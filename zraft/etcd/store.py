@@ -72,7 +72,7 @@ def translated(error: ZraftError) -> EtcdError:
     return next((make() for part, make in _REFUSALS.items() if part in text), errors.invalid(f"zraft: {text}"))
 
 
-def number_of(name: str) -> int:
+def member_id_of(name: str) -> int:
     """Derive a numeric etcd member id from a node id."""
     return int.from_bytes(blake2b(name.encode(), digest_size=8).digest(), "big") or 1
 
@@ -118,7 +118,7 @@ class Store:
             if not revision:
                 raise
         self._newest = max(revision, self._newest)
-        self._ids = int(known[0]["cluster_id"], 16), number_of(self._node or known[0]["node"])
+        self._ids = int(known[0]["cluster_id"], 16), member_id_of(self._node or known[0]["node"])
 
     def _log(self, error: ZraftError) -> None:
         """Log why the cluster is unavailable, since clients see only a timeout. Repeats are logged once a minute."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from zraft import Entries, txn
 from zraft.etcd import errors
-from zraft.etcd.ranges import key_value, keys_of, range_response, reading_of
+from zraft.etcd.ranges import key_value, keys_of, range_arguments, range_response
 from zraft.etcd.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -46,7 +46,7 @@ _OPERATORS: dict[int, Callable[[Any, Any], Any]] = {
 }
 
 
-class OldReads:
+class HistoricalReads:
     """Prefetches a transaction's reads at past revisions, using the function `read`.
 
     zraft transactions can read only the current state. History is immutable, so reading it beforehand is equivalent.
@@ -73,7 +73,7 @@ class OldReads:
             return txn.put(key, b"", lease=lease)
         return Operation(txn.range(Keys(b"", b""), limit=0).fields, lambda result, revision: _range(request, found))
 
-    def meant_by(self, error: errors.EtcdError) -> errors.EtcdError:
+    def original_error(self, error: errors.EtcdError) -> errors.EtcdError:
         """Return the original read error if a placeholder put caused `error`, otherwise `error` itself."""
         text = str(error.__cause__)
         return next((original for lease, original in self._errors.items() if f"lease {lease} " in text), error)
@@ -111,7 +111,7 @@ def check_put(request: PutRequest) -> None:
 
 
 async def parts_of(
-    request: TxnRequest, old_reads: OldReads
+    request: TxnRequest, old_reads: HistoricalReads
 ) -> tuple[list[Comparison], list[Operation], list[Operation]]:
     """Convert a request to arguments for zraft's `txn`. The results are `ResponseOp`s without revisions."""
     return (
@@ -133,7 +133,7 @@ def _comparison(compare: Compare) -> Comparison:
     return comparison
 
 
-async def _operation(request: RequestOp, old_reads: OldReads) -> Operation:
+async def _operation(request: RequestOp, old_reads: HistoricalReads) -> Operation:
     kind = request.WhichOneof("request")
     if kind == "request_put":
         return _map_result(put_of(request.request_put), lambda old: ResponseOp(response_put=put_response(old)))
@@ -148,7 +148,7 @@ async def _operation(request: RequestOp, old_reads: OldReads) -> Operation:
     read = request.request_range
     if read.revision > 0:
         return await old_reads.operation(read)
-    keys, limit, options = reading_of(read)
+    keys, limit, options = range_arguments(read)
     return _map_result(txn.range(keys, limit=limit, **options), lambda found: _range(read, found))
 
 

@@ -49,7 +49,7 @@ class WatchStream:
         self._next_id = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def answers(self, requests: AsyncIterator[WatchRequest]) -> AsyncIterator[WatchResponse]:
+    async def responses(self, requests: AsyncIterator[WatchRequest]) -> AsyncIterator[WatchResponse]:
         """Yield responses until the request stream ends. Raises `EtcdError`."""
         self._start(self._read, requests)
         try:

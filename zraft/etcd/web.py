@@ -108,7 +108,7 @@ class Web:
         return await _stream(request, method, list(read_all(text, method.request)), headers)
 
     async def _health(self, headers: dict[str, str]) -> web.Response:
-        reason = await self._api.illness()
+        reason = await self._api.health_error()
         fields = {"health": "false" if reason else "true", "reason": reason}
         return web.Response(
             body=dump(fields),

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections import deque
 
 LEAST_WINDOW_BYTES = 16 * 1024
-FIRST_WINDOW_BYTES = 256 * 1024
+INITIAL_WINDOW_BYTES = 256 * 1024
 MAX_WINDOW_BYTES = 8 * 1024 * 1024
 MAX_INFLIGHT_MESSAGES = 64
 MAX_QUEUED_MS = 100  # the tolerated queuing delay, on top of the minimum round-trip time
-REMEMBER_MS = 10_000  # links change, so the minimum round-trip time covers only the last two periods
+RTT_PERIOD_MS = 10_000  # links change, so the minimum round-trip time covers only the last two periods
 
 
 class Flow:
@@ -26,7 +26,7 @@ class Flow:
     __slots__ = ("_bytes", "_messages", "_min_rtt_ms", "_narrowed_ms", "_period_began_ms", "window_bytes")
 
     def __init__(self) -> None:
-        self.window_bytes = FIRST_WINDOW_BYTES
+        self.window_bytes = INITIAL_WINDOW_BYTES
         self._messages: deque[tuple[int, int, int]] = deque()  # (end, bytes, when it was sent)
         self._bytes = 0
         self._min_rtt_ms: list[int] = []  # the minimum round-trip times of this period and the previous one
@@ -71,7 +71,7 @@ class Flow:
 
     def _adapt(self, size_bytes: int, sent_ms: int, now_ms: int) -> None:
         rtt_ms = now_ms - sent_ms
-        if not self._min_rtt_ms or now_ms - self._period_began_ms >= REMEMBER_MS:
+        if not self._min_rtt_ms or now_ms - self._period_began_ms >= RTT_PERIOD_MS:
             self._period_began_ms = now_ms
             self._min_rtt_ms = [rtt_ms, *self._min_rtt_ms[:1]]
             self.window_bytes = max(LEAST_WINDOW_BYTES, self.window_bytes // 2)  # drain the queue to measure again

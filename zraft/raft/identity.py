@@ -43,12 +43,12 @@ def admits(node: Node, sender: str, message: Any, store_id: int, meant_for: int)
         if not (sender in membership.members and (membership.is_store(sender, store_id) or membership.is_provisional)):
             return False  # new-disk-is-a-new-node
     elif store_id and (node.unknown_stores or store_id != membership.stores.get(sender)):
-        hear_store(node, sender, store_id)
+        record_store_id(node, sender, store_id)
     if node.fresh and node.id in membership.voters:
         if sender not in membership.voters:
             return False
         stop_if_wiped(node, sender, message)
-    return type(message) is not RequestVote or not tell_if_removed(node, sender, message)
+    return type(message) is not RequestVote or not notify_if_removed(node, sender, message)
 
 
 def is_founding_election(node: Node, message: Any) -> bool:
@@ -118,7 +118,7 @@ def on_log_lost(node: Node, leader: str, confirmed: int) -> None:
         node.note(f"{what}. If its data was lost or replaced by an older copy, {remedy}")
 
 
-def hear_store(node: Node, peer: str, store_id: int) -> None:
+def record_store_id(node: Node, peer: str, store_id: int) -> None:
     """Record the store id in a peer's request, so that replies are addressed to it.
 
     The peer may have been removed, wiped and added again by entries that this node lacks. Unsent replies to its
@@ -134,7 +134,7 @@ def hear_store(node: Node, peer: str, store_id: int) -> None:
         del node.unknown_stores[peer]
 
 
-def tell_if_removed(node: Node, candidate: str, request: RequestVote) -> bool:
+def notify_if_removed(node: Node, candidate: str, request: RequestVote) -> bool:
     """Send Removed to a candidate that the committed configuration excludes. Return whether it was sent.
 
     This includes an earlier node with a current member's name, whose old disk may have been put back into use.

@@ -43,7 +43,7 @@ class Settings(NamedTuple):
         return self.heartbeat_ms + self.heartbeat_ms // 2
 
     @property
-    def long_away_ms(self) -> int:
+    def log_retention_ms(self) -> int:
         """How long the log is retained for an unresponsive follower. It is long enough to cover a restart."""
         return 10 * self.election_timeout_ms[1]
 

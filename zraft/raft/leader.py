@@ -126,12 +126,12 @@ class Leader:
                 self.maybe_send_timeout_now()
         elif isinstance(reply, HeartbeatReply):
             if progress.is_overdue(node.now_ms, node.settings.heartbeat_ms):
-                replication.ask_what_arrived(node, peer, progress)
+                replication.send_probe(node, peer, progress)
             self.preferred_quorum.on_answer(peer, progress.match_index, reply.round)
             self.read_index.on_acknowledged(peer, reply.round)
             self.finish_read_round()
         elif progress.state is ProgressState.SNAPSHOT and reply.last_included_index == progress.snapshot_index:
-            progress.snapshot_taken(reply.offset, node.now_ms)
+            progress.on_chunk_acked(reply.offset, node.now_ms)
 
     # --- reads
 
@@ -141,7 +141,7 @@ class Leader:
         if not reads.waiting or reads.confirming or not self.knows_commit_index:
             return
         reads.begin_round(node.id, node.commit_index)
-        for peer in self.preferred_quorum.asked_for_reads(self.progress, node.now_ms):
+        for peer in self.preferred_quorum.read_recipients(self.progress, node.now_ms):
             replication.send_heartbeat(node, peer, self.progress[peer], reads.round)
         self.finish_read_round()
 
@@ -167,7 +167,7 @@ class Leader:
             self.send_heartbeats()
             self.maybe_send_timeout_now()
             # Followers that held back compaction may have caught up or timed out.
-            snapshots.compact(node, self.progress.values(), node.settings.long_away_ms)
+            snapshots.compact(node, self.progress.values(), node.settings.log_retention_ms)
         elif self.read_index.confirming and self.preferred_quorum.is_late(node.now_ms):
             self.send_heartbeats()
         # Leases expire by the timestamps of entries, and the next leader continues from the last one.
@@ -181,7 +181,7 @@ class Leader:
 
     def send_heartbeats(self) -> None:
         """Broadcast a heartbeat, which also repeats any ReadIndex round in progress."""
-        self.preferred_quorum.is_asked_alone = False
+        self.preferred_quorum.is_preferred_only = False
         for peer, progress in self.progress.items():
             replication.send_heartbeat(self.node, peer, progress, self.read_index.round)
 

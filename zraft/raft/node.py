@@ -8,7 +8,7 @@ from typing import Any
 
 from zraft.errors import NodeMustStop
 from zraft.levels import LEVEL_1
-from zraft.messages import TO_WHO_ASKED, Entry, EntryKind
+from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind
 from zraft.raft.applying import Applying
 from zraft.raft.interface import Durable, Output, Role, Settings, Write
 from zraft.raft.membership import Membership
@@ -210,7 +210,7 @@ class Node:
     def drop_replies_to(self, peer: str) -> None:
         """Discard unsent replies to a peer."""
         for messages in (self.output.messages, self._replies):
-            messages[:] = [each for each in messages if each[0] != peer or type(each[1]) not in TO_WHO_ASKED]
+            messages[:] = [each for each in messages if each[0] != peer or type(each[1]) not in ADDRESSED_TO_REQUESTER]
 
     def take_write(self) -> Write | None:
         """Return the next write, if any: the term and vote, new entries, and the replies that depend on them."""

@@ -15,10 +15,10 @@ from collections.abc import Collection, Iterable
 
 from zraft.raft.membership import Membership
 
-DELAYS_IN_A_HEARTBEAT = 5
-SERIES_ENTRIES = 2 * DELAYS_IN_A_HEARTBEAT
+DELAYS_PER_HEARTBEAT = 5
+SERIES_ENTRIES = 2 * DELAYS_PER_HEARTBEAT
 """With fewer entries between two heartbeats, batching would save next to nothing."""
-SLOWER_TIMES = 4
+SWITCH_AFTER_HEARTBEATS = 4
 """How many consecutive heartbeats other followers must answer first to replace the preferred quorum. Switching has a
 cost, because followers respond faster when they are kept busy.
 """
@@ -31,7 +31,7 @@ class PreferredQuorum:
     """
 
     def __init__(self, heartbeat_ms: int, last_index: int) -> None:
-        self.delay_ms = max(1, heartbeat_ms // DELAYS_IN_A_HEARTBEAT)
+        self.delay_ms = max(1, heartbeat_ms // DELAYS_PER_HEARTBEAT)
         self.members: tuple[str, ...] = ()  # The preferred followers; empty until measured.
         self.batched: tuple[str, ...] = ()  # The followers that get new entries after the delay.
         self.batched_index = last_index  # They are sent the entries up to here.
@@ -41,14 +41,14 @@ class PreferredQuorum:
         self._answered: list[str] = []  # The followers that have acknowledged it, in order of arrival.
         self._slower_times = 0  # How many heartbeats in a row others have answered first.
         self._asked_ms = -2 * heartbeat_ms  # When a ReadIndex round was last sent only to the preferred quorum.
-        self.is_asked_alone = False  # Whether there has been no broadcast since then.
+        self.is_preferred_only = False  # Whether there has been no broadcast since then.
 
     def on_heartbeat(self, leader: str, membership: Membership, round_number: int, last_index: int) -> None:
         """Choose the preferred quorum from the replies to the previous heartbeat, and start a new measurement."""
         fastest = self._first_quorum(leader, membership)
         before = set(self.members)
         is_slower = bool(before) and before != set(fastest) and before <= set(self._answered)
-        if is_slower and self._slower_times < SLOWER_TIMES - 1:
+        if is_slower and self._slower_times < SWITCH_AFTER_HEARTBEATS - 1:
             self._slower_times += 1
         else:
             self._slower_times = 0
@@ -70,16 +70,16 @@ class PreferredQuorum:
         if match_index >= self._index and round_number in (None, self.heartbeat_round) and peer not in self._answered:
             self._answered.append(peer)
 
-    def asked_for_reads(self, followers: Collection[str], now_ms: int) -> Iterable[str]:
+    def read_recipients(self, followers: Collection[str], now_ms: int) -> Iterable[str]:
         """Return the recipients of a new ReadIndex round."""
         if not self.members:
             return followers
-        self.is_asked_alone, self._asked_ms = True, now_ms
+        self.is_preferred_only, self._asked_ms = True, now_ms
         return self.members
 
     def is_late(self, now_ms: int) -> bool:
         """Whether the preferred quorum is overdue, so that the ReadIndex round must be broadcast."""
-        return self.is_asked_alone and now_ms - self._asked_ms >= 2 * self.delay_ms
+        return self.is_preferred_only and now_ms - self._asked_ms >= 2 * self.delay_ms
 
     def tick_ms(self, now_ms: int) -> int:
         """Return the leader's tick interval, which is shorter while it must flush batches or detect late rounds."""

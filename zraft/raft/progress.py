@@ -11,7 +11,7 @@ from enum import Enum
 from zraft.enums import direct_members
 from zraft.raft.flow import Flow
 
-ALWAYS_SENT_BYTES = 512 * 1024  # may be in flight on any link; new writes must wait for these entries anyway
+MIN_INFLIGHT_BYTES = 512 * 1024  # may be in flight on any link; new writes must wait for these entries anyway
 SNAPSHOT_PIECE_BYTES = 128 * 1024  # the maximum snapshot chunk per message
 SNAPSHOT_WINDOW_BYTES = 8 * SNAPSHOT_PIECE_BYTES
 
@@ -39,7 +39,7 @@ class Progress:
         self.next_index = last_index + 1  # The next entry to send.
         self.last_contact_ms = now_ms
         self.last_progress_ms = now_ms  # When match_index last grew, or when nothing was in flight.
-        self.questions = 0  # The number of probes sent since the last progress.
+        self.probe_count = 0  # The number of probes sent since the last progress.
         self.reading = False  # Whether entries for it are being read from disk.
         self.flow = Flow()
         # The snapshot that is being sent in state SNAPSHOT.
@@ -49,7 +49,7 @@ class Progress:
         self.snapshot_next = 0  # The offset of the next chunk.
         self.snapshot_acked = 0  # The follower has the bytes before this offset.
         self.snapshot_best = 0  # The highest offset acknowledged. A restart discards a partial snapshot.
-        self.snapshot_asked = False  # Whether a probe is outstanding, so that the next reply shows what was lost.
+        self.snapshot_probed = False  # Whether a probe is outstanding, so that the next reply shows what was lost.
         # A learner catches up in rounds (dissertation 4.2.1).
         self.round_end = last_index  # The current round ends when the learner holds this entry.
         self.round_began_ms = now_ms
@@ -66,7 +66,7 @@ class Progress:
             return False
         if self.state is ProgressState.PROBE:
             return not self.flow
-        return self.flow.has_room(ALWAYS_SENT_BYTES)
+        return self.flow.has_room(MIN_INFLIGHT_BYTES)
 
     def sent(self, last_index: int, size_bytes: int, now_ms: int) -> None:
         """Record that entries up to `last_index` were sent."""
@@ -81,7 +81,7 @@ class Progress:
         if index > self.match_index:
             self.match_index = index
             self.last_progress_ms = now_ms
-            self.questions = 0
+            self.probe_count = 0
         if self.state is ProgressState.SNAPSHOT:
             if index < self.snapshot_index:
                 self.next_index = max(self.next_index, index + 1)
@@ -121,7 +121,7 @@ class Progress:
             self.last_round_ms = now_ms - self.round_began_ms
             self.round_end, self.round_began_ms = last_index, now_ms
 
-    def is_close(self, now_ms: int, election_timeout_ms: int) -> bool:
+    def is_caught_up(self, now_ms: int, election_timeout_ms: int) -> bool:
         """Whether this learner has caught up enough to be promoted (learner-before-voter).
 
         Its previous round, its current round and the time since its last reply must each be within an election timeout.
@@ -136,11 +136,11 @@ class Progress:
         self.state = ProgressState.SNAPSHOT
         self.snapshot_index, self.snapshot_term, self.snapshot_size = index, term, size
         self.snapshot_next = self.snapshot_acked = self.snapshot_best = 0
-        self.snapshot_asked = False
+        self.snapshot_probed = False
         self.last_progress_ms = now_ms
-        self.questions = 0
+        self.probe_count = 0
 
-    def next_piece(self, now_ms: int) -> tuple[int, int] | None:
+    def next_chunk(self, now_ms: int) -> tuple[int, int] | None:
         """Mark the next snapshot chunk as sent and return (offset, maximum size), or None if none may be sent now."""
         offset = self.snapshot_next
         has_room = offset < self.snapshot_acked + SNAPSHOT_WINDOW_BYTES and self.flow.has_room()
@@ -151,7 +151,7 @@ class Progress:
         self.flow.sent(self.snapshot_next, self.snapshot_next - offset, now_ms)
         return offset, max_bytes
 
-    def snapshot_taken(self, offset: int, now_ms: int) -> None:
+    def on_chunk_acked(self, offset: int, now_ms: int) -> None:
         """Record that the follower has the snapshot up to `offset`.
 
         An offset that shows no progress counts only in reply to a probe. Sending then resumes there, which may be at 0,
@@ -161,13 +161,13 @@ class Progress:
             self.last_progress_ms = now_ms
             self.snapshot_acked = min(offset, self.snapshot_size)
             self.snapshot_next = max(self.snapshot_next, self.snapshot_acked)
-            self.snapshot_asked = False
+            self.snapshot_probed = False
             self.flow.answered(offset, now_ms)
             if offset > self.snapshot_best:
                 self.snapshot_best = offset
-                self.questions = 0
-        elif self.snapshot_asked:
-            self.snapshot_asked = False
+                self.probe_count = 0
+        elif self.snapshot_probed:
+            self.snapshot_probed = False
             self.snapshot_next = self.snapshot_acked = offset
             self.flow.clear()
 
@@ -177,12 +177,12 @@ class Progress:
         Probes back off exponentially, because the follower may just have a slow disk or link.
         """
         is_snapshot = self.state is ProgressState.SNAPSHOT
-        is_first = self.state is ProgressState.REPLICATE and not self.questions
+        is_first = self.state is ProgressState.REPLICATE and not self.probe_count
         timeout_ms = 3 * heartbeat_ms if is_snapshot or is_first else heartbeat_ms // 2
         is_waiting = is_snapshot or bool(self.flow)
-        if not is_waiting or now_ms - self.last_progress_ms < timeout_ms << min(self.questions, 4):
+        if not is_waiting or now_ms - self.last_progress_ms < timeout_ms << min(self.probe_count, 4):
             return False
-        self.questions += 1
+        self.probe_count += 1
         self.last_progress_ms = now_ms
-        self.snapshot_asked = is_snapshot
+        self.snapshot_probed = is_snapshot
         return True

@@ -7,7 +7,7 @@ from typing import Any
 
 from zraft.raft.membership import Membership
 
-ROUNDS_IN_A_TERM = 2**40
+ROUNDS_PER_TERM = 2**40
 
 
 class ReadIndex:
@@ -21,7 +21,7 @@ class ReadIndex:
     def __init__(self, term: int) -> None:
         # The number of the latest round, which followers echo. It includes the term, because followers also answer
         # delayed heartbeats of earlier terms with the current term, and those replies must not count.
-        self.round = term * ROUNDS_IN_A_TERM % 2**63
+        self.round = term * ROUNDS_PER_TERM % 2**63
         self.index = 0  # The commit index when the current round started.
         self.confirming: list[Any] = []  # The reads of the current round; empty for a plain heartbeat.
         self.waiting: list[Any] = []  # The reads queued for the next round.

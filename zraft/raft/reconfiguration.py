@@ -35,7 +35,7 @@ def change_members(leader: Leader, change: Change, stores: Mapping[str, int]) ->
     if refusal:
         raise ChangeRefused(refusal)
     step = first_step(leader.node.membership, change, stores)
-    silent = too_many_silent(leader, step.target, change.joining)
+    silent = missing_for_quorum(leader, step.target, change.joining)
     if silent:
         raise ChangeRefused(
             f"the new configuration ({', '.join(step.target)}) would have no quorum: no response from "
@@ -44,7 +44,7 @@ def change_members(leader: Leader, change: Change, stores: Mapping[str, int]) ->
     return append_config(leader, step)
 
 
-def too_many_silent(leader: Leader, voters: Collection[str], joining: Collection[str] = ()) -> list[str]:
+def missing_for_quorum(leader: Leader, voters: Collection[str], joining: Collection[str] = ()) -> list[str]:
     """Return the unresponsive nodes among `voters` if the rest are not a quorum, otherwise an empty list.
 
     Changing to such voters would make the cluster unavailable. Nodes in `joining` have just responded.
@@ -69,14 +69,14 @@ def advance(leader: Leader) -> None:
         leader.settled_config = node.configs[-1]
         return
     step = next_step(membership, close_learners(leader))
-    if step is not None and not (step.outgoing and too_many_silent(leader, step.voters)):
+    if step is not None and not (step.outgoing and missing_for_quorum(leader, step.voters)):
         append_config(leader, step)
 
 
 def close_learners(leader: Leader) -> set[str]:
     """Return the learners that have caught up enough to be promoted (learner-before-voter)."""
     node, timeout_ms = leader.node, leader.node.settings.election_timeout_ms[0]
-    return {peer for peer in node.membership.learners if leader.progress[peer].is_close(node.now_ms, timeout_ms)}
+    return {peer for peer in node.membership.learners if leader.progress[peer].is_caught_up(node.now_ms, timeout_ms)}
 
 
 def append_config(leader: Leader, membership: Membership) -> int:

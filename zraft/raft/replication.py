@@ -26,7 +26,7 @@ def send_missing(node: Node, peer: str, progress: Progress) -> None:
             node.note(f"{peer} needs entry {first}, which is compacted: sending a snapshot")
             begin_snapshot(node, progress)
     if progress.state is ProgressState.SNAPSHOT:
-        while (chunk := progress.next_piece(node.now_ms)) is not None:
+        while (chunk := progress.next_chunk(node.now_ms)) is not None:
             node.output.snapshot_reads.append((peer, progress.snapshot_index, *chunk))
 
 
@@ -80,7 +80,7 @@ def on_append_reply(node: Node, peer: str, progress: Progress, reply: AppendRepl
         node.note(f"{peer} rejected entries after {reply.at_index}: retrying from {progress.next_index}")
 
 
-def ask_what_arrived(node: Node, peer: str, progress: Progress) -> None:
+def send_probe(node: Node, peer: str, progress: Progress) -> None:
     """Probe a follower whose acknowledgment is overdue.
 
     The probe is the next message in sequence without a payload. If data was lost, the reply says where to resume.

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, get_type_hints
 
 from zraft.levels import LEVEL_1
-from zraft.messages import PEER_MESSAGES, TO_WHO_ASKED, AppendEntries, Entry, InstallSnapshot
+from zraft.messages import ADDRESSED_TO_REQUESTER, PEER_MESSAGES, AppendEntries, Entry, InstallSnapshot
 from zraft.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
 
 PEER_VERSION = 2  # version 1 has no batches, and only state format 1
@@ -106,7 +106,11 @@ class EntriesCache:
             return tuple([(peer, 0, pack_peer(message, self)) for peer, message in messages])
         return tuple(
             [
-                (peer, unknown_stores.get(peer, 0) if type(message) in TO_WHO_ASKED else 0, pack_peer(message, self))
+                (
+                    peer,
+                    unknown_stores.get(peer, 0) if type(message) in ADDRESSED_TO_REQUESTER else 0,
+                    pack_peer(message, self),
+                )
                 for peer, message in messages
             ]
         )

@@ -7,8 +7,8 @@ from threading import Event
 
 import pytest
 
-from tests.unit.etcd.memory_client import MemoryClient, api_of
 from tests.unit.etcd.http_client import http_request
+from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.errors import Unavailable
 from zraft.etcd import api, errors, web
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest

@@ -10,7 +10,7 @@ from zraft.client.requests import READ
 from zraft.errors import RevisionCompacted
 from zraft.etcd import ranges
 from zraft.etcd.errors import EtcdError
-from zraft.etcd.ranges import read, reading_of
+from zraft.etcd.ranges import range_arguments, read
 from zraft.etcd.rpc_pb2 import RangeRequest
 
 KEYS = [b"k%d" % number for number in range(10)]
@@ -34,7 +34,7 @@ class BusyClient(MemoryClient):
             revision = await self.set(KEYS[0], b"new")
             await self.set(KEYS[-1], b"new")
             if compacts:
-                await self.forget(revision + 1)
+                await self.compact_history(revision + 1)
         return answer
 
 
@@ -48,7 +48,7 @@ def read_range(*compacts, revision=0, **fields):
         before = await client.revision()
         client.compacts = compacts
         request = RangeRequest(key=b"k", range_end=b"l", **fields)
-        return await read(client, reading_of(request), revision and before), before
+        return await read(client, range_arguments(request), revision and before), before
 
     return asyncio.run(run())
 

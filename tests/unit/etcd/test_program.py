@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from tests.unit.etcd.memory_client import MemoryClient
 from zraft.cli.etcd import cli
 from zraft.etcd import gateway
-from zraft.etcd.store import Store, number_of
+from zraft.etcd.store import Store, member_id_of
 from zraft.local.configs import write_configs
 
 
@@ -70,8 +70,8 @@ def test_headers_identify_the_gateways_node():
         await store.ask(store.client.revision)
         return store.header()
 
-    assert asyncio.run(header("n2")).member_id == number_of("n2")
-    assert asyncio.run(header()).member_id == number_of("n1"), "the first that answers"
+    assert asyncio.run(header("n2")).member_id == member_id_of("n2")
+    assert asyncio.run(header()).member_id == member_id_of("n1"), "the first that answers"
 
 
 def test_only_too_many_open_files_errors_are_rate_limited(caplog):
@@ -80,7 +80,9 @@ def test_only_too_many_open_files_errors_are_rate_limited(caplog):
     on_error = gateway.LoopErrors()
     for _ in range(100):
         on_error(loop, {"exception": OSError(errno.EMFILE, "Too many open files")})
-    assert caplog.messages == ["too many open files: new clients wait until others disconnect; raise the limit (ulimit -n)"]
+    assert caplog.messages == [
+        "too many open files: new clients wait until others disconnect; raise the limit (ulimit -n)"
+    ]
     on_error(loop, {"exception": OSError(errno.EPIPE, "Broken pipe")})
     loop.default_exception_handler.assert_called_once()
 

@@ -133,9 +133,7 @@ def normalize(answer):
     if "message" in answer:
         return "an error"
     return {
-        name: normalize(part)
-        for name, part in answer.items()
-        if name not in ("cluster_id", "member_id", "raft_term")
+        name: normalize(part) for name, part in answer.items() if name not in ("cluster_id", "member_id", "raft_term")
     }
 
 

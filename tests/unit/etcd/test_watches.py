@@ -69,8 +69,8 @@ def ask_for_progress(watch, count):
         client = MemoryClient()
         client.revision = AsyncMock(return_value=9)
         client.watch = AsyncMock(return_value=watch)
-        answers = watches.WatchStream(Store(client), False).answers(requests())
-        return [await anext(answers) for _ in range(count)]
+        responses = watches.WatchStream(Store(client), False).responses(requests())
+        return [await anext(responses) for _ in range(count)]
 
     return asyncio.run(asyncio.wait_for(run(), 10))
 

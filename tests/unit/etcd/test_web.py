@@ -13,8 +13,6 @@ from zraft.etcd.members import Members
 from zraft.etcd.rpc_pb2 import StatusRequest
 
 
-
-
 def test_version_is_made_of_numbers(gateway):
     _, answer = http_request(gateway, "/version")
     assert [int(part) for part in answer["etcdserver"].split(".")] >= [3, 4, 0]

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from tests.unit.raft.cluster_invariants import Invariants
 from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk, ReadChunk, SaveSnapshot, Snapshot, StoreChunk
 from zraft.errors import NodeMustStop
-from zraft.messages import TO_WHO_ASKED, Entry, EntryKind
+from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind
 from zraft.raft import Address, Durable, Membership, Raft, Role, Settings, Write
 from zraft.raft.reconfiguration import append_config
 
@@ -166,7 +166,7 @@ class Cluster:
         for peer, message in messages:
             configs = [config for config in node.raft.configs_in_doubt() if peer in config.members]
             meant_for = configs[-1].stores.get(peer, 0) if configs else 0  # as consensus tells transport
-            if type(message) in TO_WHO_ASKED:
+            if type(message) in ADDRESSED_TO_REQUESTER:
                 meant_for = node.raft.unknown_stores.get(peer, meant_for)
             packet = Packet(node.id, peer, message, node.store_id, meant_for)
             if self.invariants:

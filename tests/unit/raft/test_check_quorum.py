@@ -25,7 +25,9 @@ def test_a_leaders_pause_does_not_count_against_its_peers(cluster):
     cluster.tick(cluster["n1"])
     assert cluster["n1"].raft.role is Role.LEADER
     cluster.isolate("n1")
-    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not Role.LEADER), "but only that time"
+    assert cluster.run(2 * MAX_TIMEOUT_MS, until=lambda: cluster["n1"].raft.role is not Role.LEADER), (
+        "but only that time"
+    )
 
 
 def test_a_pause_postpones_a_followers_election_timeout(cluster):

@@ -1,6 +1,6 @@
 """Dissertation, sections 9.6 and 4.2.3: pre-vote and leader stickiness."""
 
-from tests.unit.raft.cluster_harness import MIN_TIMEOUT_MS, MAX_TIMEOUT_MS, Packet
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, Packet
 from zraft.messages import RequestVote, VoteReply
 from zraft.raft import Role
 

@@ -3,7 +3,16 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import SETTINGS, Cluster
-from tests.unit.raft.membership_scenes import add, ask, carry_out, config_entries, elected_cluster, members, remove, until
+from tests.unit.raft.membership_scenes import (
+    add,
+    ask,
+    carry_out,
+    config_entries,
+    elected_cluster,
+    members,
+    remove,
+    until,
+)
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
 from zraft.raft.change import ChangeRefused
 

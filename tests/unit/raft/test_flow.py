@@ -4,7 +4,7 @@ from collections import deque
 
 import pytest
 
-from zraft.raft.flow import FIRST_WINDOW_BYTES, LEAST_WINDOW_BYTES, MAX_WINDOW_BYTES, Flow
+from zraft.raft.flow import INITIAL_WINDOW_BYTES, LEAST_WINDOW_BYTES, MAX_WINDOW_BYTES, Flow
 
 TICK_MS = 50  # the resolution of a leader's clock
 
@@ -58,7 +58,7 @@ def test_light_traffic_does_not_change_the_window():
     for number in range(1, 100_000):
         flow.sent(number, 200, 10 * number)
         flow.answered(number, 10 * number + number % 500)
-    assert flow.window_bytes == FIRST_WINDOW_BYTES
+    assert flow.window_bytes == INITIAL_WINDOW_BYTES
 
 
 def test_a_message_larger_than_the_window_is_sent_alone():

@@ -3,7 +3,17 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import Packet
-from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, change_to, elected_cluster, members, remove, until
+from tests.unit.raft.membership_scenes import (
+    STORES,
+    add,
+    ask,
+    carry_out,
+    change_to,
+    elected_cluster,
+    members,
+    remove,
+    until,
+)
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, HeartbeatReply, Removed, RequestVote, VoteReply
 from zraft.raft import Membership, Role

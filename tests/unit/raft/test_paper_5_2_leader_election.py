@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import MIN_TIMEOUT_MS, MAX_TIMEOUT_MS, SETTINGS, Cluster, Packet
+from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, SETTINGS, Cluster, Packet
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, RequestVote, VoteReply
 from zraft.raft import Role
 

@@ -3,7 +3,7 @@
 from tests.unit.raft.cluster_harness import SETTINGS, Cluster, elected_cluster
 from zraft.messages import AppendEntries, Heartbeat
 from zraft.raft import Address, Membership, Role
-from zraft.raft.preferred_quorum import SLOWER_TIMES, PreferredQuorum
+from zraft.raft.preferred_quorum import SWITCH_AFTER_HEARTBEATS, PreferredQuorum
 
 EACH_MS = 2  # from one write to the next
 THREE, FIVE = (Membership(1, {f"n{n}": Address(f"c{n}", f"p{n}") for n in range(1, size + 1)}) for size in (3, 5))
@@ -38,10 +38,10 @@ def test_consistently_faster_followers_become_preferred():
     quorum = PreferredQuorum(50, 1)
     after_answers(quorum, "n3", "n2")
     for _ in range(2):
-        for _ in range(SLOWER_TIMES - 1):
+        for _ in range(SWITCH_AFTER_HEARTBEATS - 1):
             assert after_answers(quorum, "n2", "n3") == ("n3",)
         assert after_answers(quorum, "n3", "n2") == ("n3",)
-    for _ in range(SLOWER_TIMES):
+    for _ in range(SWITCH_AFTER_HEARTBEATS):
         after_answers(quorum, "n2", "n3")
     assert quorum.members == ("n2",)
 
@@ -191,7 +191,7 @@ def test_a_follower_with_a_slow_disk_is_not_preferred():
     """It answers heartbeats first, but acknowledges entries last."""
     cluster, leader, quorum = in_series()
     slow = quorum.members[0]
-    for _ in range((SLOWER_TIMES + 2) * SETTINGS.heartbeat_ms // EACH_MS):
+    for _ in range((SWITCH_AFTER_HEARTBEATS + 2) * SETTINGS.heartbeat_ms // EACH_MS):
         cluster.propose(leader, b"x")
         cluster[slow].disk.stalled = True
         cluster.settle()

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zraft.raft.flow import FIRST_WINDOW_BYTES, MAX_INFLIGHT_MESSAGES, MAX_WINDOW_BYTES
+from zraft.raft.flow import INITIAL_WINDOW_BYTES, MAX_INFLIGHT_MESSAGES, MAX_WINDOW_BYTES
 from zraft.raft.progress import SNAPSHOT_PIECE_BYTES, SNAPSHOT_WINDOW_BYTES, Progress, ProgressState
 
 
@@ -38,8 +38,8 @@ def test_an_acknowledged_probe_opens_the_pipeline():
 
 
 def test_the_window_is_bounded_in_bytes(monkeypatch):
-    monkeypatch.setattr("zraft.raft.flow.FIRST_WINDOW_BYTES", 200)
-    monkeypatch.setattr("zraft.raft.progress.ALWAYS_SENT_BYTES", 0)
+    monkeypatch.setattr("zraft.raft.flow.INITIAL_WINDOW_BYTES", 200)
+    monkeypatch.setattr("zraft.raft.progress.MIN_INFLIGHT_BYTES", 0)
     progress = replicating()
     progress.sent(6, 99, 0)
     assert progress.may_send()
@@ -121,7 +121,7 @@ def test_probes_back_off_exponentially():
     asked = [now_ms for now_ms in range(0, 1_500, 25) if progress.is_overdue(now_ms, 50)]
     assert [after - before for before, after in zip([0, *asked], asked, strict=False)] == [25, 50, 100, 200, 400, 400]
     progress.matched(7, 1_500)
-    assert progress.questions == 0
+    assert progress.probe_count == 0
 
 
 # --- state SNAPSHOT
@@ -138,7 +138,7 @@ def sending(chunks=20, match=3):
 def chunks(progress, now_ms=0):
     """Return the numbers of the chunks that may be sent now."""
     found = []
-    while (chunk := progress.next_piece(now_ms)) is not None:
+    while (chunk := progress.next_chunk(now_ms)) is not None:
         found.append(chunk[0] // SNAPSHOT_PIECE_BYTES)
     return found
 
@@ -154,11 +154,11 @@ def test_no_entries_are_sent_during_a_snapshot_transfer():
 def test_chunks_are_limited_by_the_window():
     progress = sending(10)
     assert chunks(progress) == list(range(8)) and chunks(progress) == []
-    progress.snapshot_taken(SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(SNAPSHOT_PIECE_BYTES, 1)
     assert chunks(progress) == [8]
-    progress.snapshot_taken(SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(SNAPSHOT_PIECE_BYTES, 1)
     assert chunks(progress) == [], "a duplicate acknowledgment"
-    progress.snapshot_taken(3 * SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(3 * SNAPSHOT_PIECE_BYTES, 1)
     assert chunks(progress) == [9], "there are no more"
     assert progress.match_index == 3
 
@@ -166,35 +166,35 @@ def test_chunks_are_limited_by_the_window():
 def test_a_transfer_that_is_resumed_skips_what_the_follower_has():
     progress = sending(20)
     assert chunks(progress) == list(range(8))
-    progress.snapshot_taken(12 * SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(12 * SNAPSHOT_PIECE_BYTES, 1)
     assert chunks(progress) == list(range(12, 20))
 
 
 def test_a_transfer_starts_with_a_small_window():
     progress = sending(20)
-    progress.flow.window_bytes = FIRST_WINDOW_BYTES
+    progress.flow.window_bytes = INITIAL_WINDOW_BYTES
     assert chunks(progress) == [0, 1]
-    progress.snapshot_taken(2 * SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(2 * SNAPSHOT_PIECE_BYTES, 1)
     progress.flow.window_bytes = SNAPSHOT_PIECE_BYTES
     half = SNAPSHOT_PIECE_BYTES // 2
-    assert progress.next_piece(1) == (4 * half, half), "a slow link gets smaller chunks"
-    assert progress.next_piece(1) == (5 * half, half)
-    assert progress.next_piece(1) is None
+    assert progress.next_chunk(1) == (4 * half, half), "a slow link gets smaller chunks"
+    assert progress.next_chunk(1) == (5 * half, half)
+    assert progress.next_chunk(1) is None
 
 
 def test_a_lost_partial_snapshot_is_resent_only_after_a_probe():
     progress = sending(20)
     chunks(progress)
-    progress.snapshot_taken(0, 1)
+    progress.on_chunk_acked(0, 1)
     assert chunks(progress) == [], "a lost first chunk waits for the timeout"
-    progress.snapshot_taken(2 * SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(2 * SNAPSHOT_PIECE_BYTES, 1)
     assert chunks(progress) == [8, 9]
-    progress.snapshot_taken(0, 1)
-    progress.snapshot_taken(0, 1)
+    progress.on_chunk_acked(0, 1)
+    progress.on_chunk_acked(0, 1)
     assert chunks(progress) == [], "its disk may be full, so an immediate retry is pointless"
     assert progress.is_overdue(1 + 3 * 50, 50)
     assert chunks(progress) == [], "there is no answer yet"
-    progress.snapshot_taken(0, 200)
+    progress.on_chunk_acked(0, 200)
     assert chunks(progress) == list(range(8))
 
 
@@ -207,33 +207,33 @@ def test_a_repeatedly_failing_transfer_backs_off():
         taken = chunks(progress)
         sent += len(taken)
         if taken:
-            progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, now_ms)
-            progress.snapshot_taken(0, now_ms)
+            progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, now_ms)
+            progress.on_chunk_acked(0, now_ms)
         if progress.is_overdue(now_ms, 50):
-            progress.snapshot_taken(0, now_ms)
+            progress.on_chunk_acked(0, now_ms)
     assert 20 <= sent <= 200, sent
 
 
 def test_only_lost_chunks_are_resent():
     progress = sending(20)
     chunks(progress)
-    progress.snapshot_taken(2 * SNAPSHOT_PIECE_BYTES, 100)
+    progress.on_chunk_acked(2 * SNAPSHOT_PIECE_BYTES, 100)
     assert chunks(progress) == [8, 9]
     assert not progress.is_overdue(249, 50)
     assert progress.is_overdue(250, 50)
-    progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, 300)
+    progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, 300)
     assert chunks(progress) == [10, 11, 12], "the others were on their way"
-    progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, 310)
+    progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, 310)
     assert chunks(progress) == [], "the probe was already resolved"
     assert progress.is_overdue(450, 50)
-    progress.snapshot_taken(5 * SNAPSHOT_PIECE_BYTES, 460)
+    progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, 460)
     assert chunks(progress) == list(range(5, 13)), "the chunks before the probe were lost"
 
 
 def test_a_fully_sent_snapshot_is_probed_until_it_is_durable():
     progress = sending(3)
     chunks(progress)
-    progress.snapshot_taken(progress.snapshot_size, 0)
+    progress.on_chunk_acked(progress.snapshot_size, 0)
     assert chunks(progress) == []
     assert progress.is_overdue(150, 50)
     assert progress.snapshot_next == progress.snapshot_size
@@ -250,7 +250,7 @@ def test_a_newer_snapshot_resets_the_offset_and_the_backoff():
     assert progress.is_overdue(150, 50)
     progress.begin_snapshot(70, 2, 2 * SNAPSHOT_PIECE_BYTES, 400)
     assert chunks(progress) == [0, 1]
-    progress.snapshot_taken(0, 500)
+    progress.on_chunk_acked(0, 500)
     assert chunks(progress) == []
     assert not progress.is_overdue(549, 50)
     assert progress.is_overdue(550, 50)
@@ -283,11 +283,11 @@ def test_match_never_goes_back_and_stays_below_next(inputs):
         elif name == "snapshot":
             progress.begin_snapshot(progress.match_index + arguments[0], 1, arguments[1], 0)
         elif name == "taken" and progress.state is ProgressState.SNAPSHOT:
-            progress.snapshot_taken(arguments[0], 0)
+            progress.on_chunk_acked(arguments[0], 0)
         elif name == "overdue":
             progress.is_overdue(99_999, 50)
         if progress.state is ProgressState.SNAPSHOT:
-            chunk = progress.next_piece(0)
+            chunk = progress.next_chunk(0)
             assert 0 <= progress.snapshot_acked <= progress.snapshot_size >= progress.snapshot_next
             assert chunk is None or chunk[0] < progress.snapshot_acked + SNAPSHOT_WINDOW_BYTES
             assert progress.match_index < progress.snapshot_index

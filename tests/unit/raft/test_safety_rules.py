@@ -2,7 +2,16 @@
 
 import pytest
 
-from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, SETTINGS, Cluster, ModelDisk, Packet, command, elected_cluster, messages_to
+from tests.unit.raft.cluster_harness import (
+    MAX_TIMEOUT_MS,
+    SETTINGS,
+    Cluster,
+    ModelDisk,
+    Packet,
+    command,
+    elected_cluster,
+    messages_to,
+)
 from zraft.messages import (
     AppendEntries,
     AppendReply,
@@ -13,8 +22,6 @@ from zraft.messages import (
     VoteReply,
 )
 from zraft.raft import Role
-
-
 
 
 def test_commit_own_term__only_entries_of_the_current_term_commit_by_counting():
