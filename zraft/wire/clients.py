@@ -196,7 +196,7 @@ def _client_fields(frame: bytes, length: int) -> tuple[Any, ...]:
     if type(fields) is not tuple or not fields:
         raise WireError("not a client frame")
     if fields[0] != CLIENT_VERSION:
-        raise WireError(f"unsupported protocol version {str(fields[0])[:20]} (this side speaks {CLIENT_VERSION})")
+        raise WireError(f"unsupported protocol version {repr(fields[0])[:20]} (this side speaks {CLIENT_VERSION})")
     if len(fields) != length or type(fields[-1]) is not tuple:
         raise WireError("a client frame with invalid fields")
     for item in fields[-1]:

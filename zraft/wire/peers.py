@@ -200,7 +200,7 @@ def unpack_peer_frame(frame: bytes) -> PeerFrame:
     if type(fields) is not tuple or not fields:
         raise WireError("not a peer frame")
     if fields[0] != PEER_VERSION:
-        raise WireError(f"unsupported protocol version {str(fields[0])[:20]} (this node speaks {PEER_VERSION})")
+        raise WireError(f"unsupported protocol version {repr(fields[0])[:20]} (this node speaks {PEER_VERSION})")
     # Versions that support only level 1 omit this field.
     level = fields[len(_FRAME_TYPES)] if len(fields) > len(_FRAME_TYPES) else LEVEL_1
     part = fields[len(_FRAME_TYPES) + 1] if len(fields) > len(_FRAME_TYPES) + 1 else ()

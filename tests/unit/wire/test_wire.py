@@ -294,3 +294,8 @@ def test_a_vote_is_not_taken_for_an_append():
     cache = EntriesCache()
     assert type(unpack_peer(pack_peer(RequestVote(1, 2, 3, True, False), cache))) is RequestVote
     assert type(unpack_peer(pack_peer(AppendReply(1, True, 2, 3, 4), cache))) is AppendReply
+
+
+@pytest.mark.parametrize("decode", [unpack_requests, unpack_replies, unpack_peer_frame])
+def test_a_version_error_stays_on_one_line(decode):
+    assert not try_decode(decode, msgpack.packb(["\n"]))
