@@ -6,8 +6,7 @@ from typing import Any
 
 from zraft.raft.leader import Leader
 from zraft.sim.mutants.mutant import instead_of, mutant
-from zraft.statemachine import machine
-from zraft.statemachine import txn_executor as transaction
+from zraft.statemachine import machine, txn_executor
 from zraft.statemachine.command_handlers import EFFECTS
 from zraft.statemachine.command_schema import Op
 from zraft.statemachine.history import ChangeBatch, History
@@ -16,7 +15,7 @@ from zraft.statemachine.write_set import WriteSet
 
 
 @mutant("comparison-sees-own-writes", "all-or-nothing", needs=("accounts",))
-@instead_of(transaction._Execution, "run")
+@instead_of(txn_executor._Execution, "run")
 def _comparison_sees_own_writes(original: Any, self: Any, nested: Any) -> Any:
     """Lets nested comparisons see the transaction's own writes."""
     holds = all(self._writes.holds(comparison, self._capacity) for comparison in nested.comparisons)
@@ -24,7 +23,7 @@ def _comparison_sees_own_writes(original: Any, self: Any, nested: Any) -> Any:
 
 
 @mutant("range-keeps-a-key", "all-or-nothing", needs=("accounts",))
-@instead_of(transaction._Execution, "_delete")
+@instead_of(txn_executor._Execution, "_delete")
 def _range_keeps_a_key(original: Any, self: Any, start: bytes, end: bytes | None, previous: bool) -> Any:
     """Deletes all keys of a range but the last."""
     return original(self, start, max(self._writes.keys(start, end), default=end), previous)
