@@ -6,7 +6,7 @@ import logging
 from collections.abc import Mapping, Sequence
 
 from zraft.auth.connection import address_of, key_of
-from zraft.auth.roles import NEEDED, Role
+from zraft.auth.roles import REQUIRED_ROLE, Role
 from zraft.wire import KINDS_WITHOUT_EFFECT, ReplyStatus, RequestKind
 
 LOG_EVERY_MS = 1_000
@@ -60,7 +60,7 @@ class Access:
         allowed, refusals = [], []
         for request in requests:
             request_id, kind, _ = request
-            if role >= NEEDED.get(kind, Role.ADMIN):
+            if role >= REQUIRED_ROLE.get(kind, Role.ADMIN):
                 allowed.append(request)
             elif kind != RequestKind.CLUSTER:
                 refusals.append((request_id, int(ReplyStatus.FORBIDDEN), self._denial(name, role, kind)))
@@ -71,7 +71,7 @@ class Access:
     def withdraw(self, connection: bytes, kind: int) -> tuple[int, bytes] | None:
         """Return the response for a pending request that is no longer authorized, or None if it still is."""
         name, role = (self._clients or {}).get(key_of(connection), ("", 0))
-        if role >= NEEDED.get(kind, Role.ADMIN):
+        if role >= REQUIRED_ROLE.get(kind, Role.ADMIN):
             return None
         if kind in KINDS_WITHOUT_EFFECT:
             return ReplyStatus.FORBIDDEN, self._denial(name, role, kind)
@@ -80,7 +80,6 @@ class Access:
     def _denial(self, name: str, role: int, kind: int) -> bytes:
         if not role:
             return _UNKNOWN_KEY.encode()
+        required = REQUIRED_ROLE.get(kind, Role.ADMIN)
         # The etcd gateway, including released versions, matches on "this needs the role".
-        return (
-            f"this needs the role {NEEDED.get(kind, Role.ADMIN).word}; {name} has the role {Role(role).word}".encode()
-        )
+        return f"this needs the role {required.word}; {name} has the role {Role(role).word}".encode()

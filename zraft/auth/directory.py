@@ -14,15 +14,15 @@ from zraft.auth.files import (
     EXPECTED_NAME,
     KEY_SUFFIX,
     NAME,
-    Client,
+    AccessEntry,
     Clients,
     parse_clients,
     read_text,
     render_client,
     render_clients,
     without_client,
-    write_client_key,
     write_cluster_key,
+    write_credentials,
     write_file,
 )
 from zraft.auth.redaction import redact
@@ -68,9 +68,9 @@ def add(directory: Path, name: str, role: Role) -> Path:
         if path.exists() or name in (client.name for client in clients.by_key.values()):
             raise ConfigError(f"{name} already has credentials: choose another name, or remove it first")
         pair = new_pair()
-        write_client_key(path, name, pair, clients.cluster)
+        write_credentials(path, name, pair, clients.cluster)
         text = read_text(directory / CLIENTS_FILE)
-        line = render_client(pair.public, Client(name, role))
+        line = render_client(pair.public, AccessEntry(name, role))
         _write_clients(directory, text + "\n" * (not text.endswith("\n")) + line)
         return path
 
@@ -105,8 +105,8 @@ def _write_all(directory: Path, roles: dict[str, Role]) -> None:
     pairs = {name: new_pair() for name in roles}
     write_cluster_key(directory, cluster)
     for name, pair in pairs.items():
-        write_client_key(key_path(directory, name), name, pair, cluster.public)
-    by_key = {pair.public: Client(name, roles[name]) for name, pair in pairs.items()}
+        write_credentials(key_path(directory, name), name, pair, cluster.public)
+    by_key = {pair.public: AccessEntry(name, roles[name]) for name, pair in pairs.items()}
     _write_clients(directory, render_clients(Clients(cluster.public, by_key)))
 
 

@@ -34,7 +34,7 @@ _CLUSTER_TEXT = """\
 # The secret key shared by all nodes. Anyone with this file can act as a node: keep it on the nodes' hosts only.
 node-secret {secret}
 """
-_KEY_TEXT = """\
+_CREDENTIALS_TEXT = """\
 # The credentials of {name}. Anyone with this file can act as {name}: keep it secret.
 name {name}
 secret {secret}
@@ -49,7 +49,7 @@ cluster {cluster}
 log = logging.getLogger(__name__)
 
 
-class Client(NamedTuple):
+class AccessEntry(NamedTuple):
     name: str
     role: Role
 
@@ -59,7 +59,7 @@ class Clients:
     """The parsed access list. `cluster` is the nodes' public key, and `by_key` maps public keys to clients."""
 
     cluster: str
-    by_key: Mapping[str, Client]
+    by_key: Mapping[str, AccessEntry]
 
     def fingerprint(self) -> str:
         """Return a short hash of the public keys, names and roles, independent of their order."""
@@ -67,7 +67,7 @@ class Clients:
         return hashlib.sha256("\n".join([self.cluster, *lines]).encode()).hexdigest()[:12]
 
 
-def render_client(key: str, client: Client) -> str:
+def render_client(key: str, client: AccessEntry) -> str:
     return f"{client.name} {client.role.word} {key}\n"
 
 
@@ -128,7 +128,7 @@ def read_client_key(path: Path) -> ClientSecurity:
 def parse_clients(text: str, path: Path) -> Clients:
     """Parse an access list. `path` is used only in error messages."""
     cluster = ""
-    by_key: dict[str, Client] = {}
+    by_key: dict[str, AccessEntry] = {}
     names = set()
     for number, words in _lines(text):
         where = f"{path}:{number}"
@@ -149,7 +149,7 @@ def parse_clients(text: str, path: Path) -> Clients:
         if key in by_key or key == cluster:
             raise ConfigError(f"{where}: the public key of {name} is listed twice")
         names.add(name)
-        by_key[key] = Client(name, ROLES[role])
+        by_key[key] = AccessEntry(name, ROLES[role])
     if not cluster:
         raise ConfigError(f"{path}: the file is empty; expected an access list from `zraft-cli auth init`")
     return Clients(cluster, by_key)
@@ -177,8 +177,8 @@ def write_cluster_key(directory: Path, pair: KeyPair) -> None:
     write_file(directory / CLUSTER_FILE, _CLUSTER_TEXT.format(secret=pair.secret), is_secret=True)
 
 
-def write_client_key(path: Path, name: str, pair: KeyPair, cluster: str) -> None:
-    write_file(path, _KEY_TEXT.format(name=name, secret=pair.secret, cluster=cluster), is_secret=True)
+def write_credentials(path: Path, name: str, pair: KeyPair, cluster: str) -> None:
+    write_file(path, _CREDENTIALS_TEXT.format(name=name, secret=pair.secret, cluster=cluster), is_secret=True)
 
 
 def warn_if_open(path: Path) -> None:

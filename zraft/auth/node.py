@@ -11,7 +11,7 @@ from zraft.auth.files import (
     CLIENTS_FILE,
     CLUSTER_FILE,
     KEY_SUFFIX,
-    Client,
+    AccessEntry,
     Clients,
     parse_clients,
     read_cluster_key,
@@ -24,7 +24,7 @@ from zraft.net.curve import ClientSecurity, ServerSecurity
 log = logging.getLogger(__name__)
 
 
-class SocketKeys(NamedTuple):
+class SocketSecurity(NamedTuple):
     """CURVE settings for the client port, the peer port and outgoing connections. None disables encryption."""
 
     clients: ServerSecurity | None = None
@@ -49,7 +49,7 @@ class NodeKeys:
         self.clients = self._parse(self._text)
         self.trouble = ""
 
-    def warn_of_others(self) -> None:
+    def warn_of_client_credentials(self) -> None:
         """Warn about client credentials in the auth directory, which operators often copy to the nodes whole."""
         directory = self._path.parent
         others = sorted(path.name for path in directory.glob(f"*{KEY_SUFFIX}") if path.name != CLUSTER_FILE)
@@ -84,9 +84,9 @@ class NodeKeys:
         log.info("reloaded the access list %s: %d clients", self._path, len(self.clients.by_key))
         return True
 
-    def known(self) -> dict[str, Client]:
+    def known(self) -> dict[str, AccessEntry]:
         """Return the clients by public key. The nodes are included, because the JSON gateway connects as a client."""
-        return {**self.clients.by_key, self._pair.public: Client("a node of this cluster", Role.WRITE)}
+        return {**self.clients.by_key, self._pair.public: AccessEntry("a node of this cluster", Role.WRITE)}
 
     def may_connect(self, key: str, domain: str) -> bool:
         """Return whether this public key may connect to the port that `domain` identifies."""
@@ -94,10 +94,10 @@ class NodeKeys:
             return key == self._pair.public
         return domain == CLIENTS_DOMAIN and (key == self._pair.public or key in self.clients.by_key)
 
-    def for_sockets(self) -> SocketKeys:
+    def for_sockets(self) -> SocketSecurity:
         own = self._pair
         clients, peers = ServerSecurity(own, CLIENTS_DOMAIN), ServerSecurity(own, PEERS_DOMAIN)
-        return SocketKeys(clients, peers, ClientSecurity(own, own.public))
+        return SocketSecurity(clients, peers, ClientSecurity(own, own.public))
 
     def _parse(self, text: str) -> Clients:
         clients = parse_clients(text, self._path)

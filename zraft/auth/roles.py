@@ -24,7 +24,7 @@ ROLES: Mapping[str, Role] = {role.word: role for role in Role}
 
 _READ = {*KINDS_WITHOUT_EFFECT, RequestKind.CLUSTER}
 _WRITE = {RequestKind.WRITE, RequestKind.COMMAND}
-NEEDED: Mapping[int, Role] = {
+REQUIRED_ROLE: Mapping[int, Role] = {
     kind: Role.READ if kind in _READ else Role.WRITE if kind in _WRITE else Role.ADMIN for kind in RequestKind
 }
 """The minimum role for each request kind. Unknown kinds require Role.ADMIN."""

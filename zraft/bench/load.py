@@ -27,7 +27,7 @@ from zraft.errors import ZraftError
 from zraft.profiling.histogram import Histogram
 
 KEY_PREFIX = b"bench/"
-ANSWER_SECONDS = 5.0
+TIMEOUT_SECONDS = 5.0
 """The timeout of each operation."""
 FILL_IN_FLIGHT = 256
 
@@ -157,7 +157,7 @@ class Load:
         self._measured_from = start + self.plan.warm_up_s
         self._end = self._measured_from + self.plan.duration_s
         if self.plan.watches:
-            self._core.submit(requests.get_at_revision(b""), start + ANSWER_SECONDS, self._begin_watching)
+            self._core.submit(requests.get_at_revision(b""), start + TIMEOUT_SECONDS, self._begin_watching)
 
     def _begin_watching(self, response: Any, error: ZraftError | None) -> None:
         if error is not None:
@@ -185,7 +185,7 @@ class Load:
         """Send the requests that are due, and return the deadline for the next call."""
         plan = self.plan
         if now >= self._end and not plan.rate:
-            return now + ANSWER_SECONDS
+            return now + TIMEOUT_SECONDS
         if not plan.rate:
             while self._open < plan.in_flight:
                 self._submit(now)
@@ -195,7 +195,7 @@ class Load:
             self._next += 1
             self._submit(due)
             due = self._due()
-        return due if due < self._end else now + ANSWER_SECONDS
+        return due if due < self._end else now + TIMEOUT_SECONDS
 
     def _due(self) -> float:
         # Clients take turns, so that their requests are spread evenly.
@@ -214,7 +214,7 @@ class Load:
         else:
             kind, request = "get", requests.get_value(key)
         self._open += 1
-        self._core.submit(request, self._clock() + ANSWER_SECONDS, partial(self._on_done, kind, due))
+        self._core.submit(request, self._clock() + TIMEOUT_SECONDS, partial(self._on_done, kind, due))
 
     def _on_done(self, kind: str, due: float, value: Any, error: ZraftError | None) -> None:
         now = self._clock()

@@ -30,11 +30,11 @@ def render(measured: Measured, threads: Mapping[str, str]) -> str:
     for kind, histogram in found.items():
         named = f" of a {kind}" if len(found) > 1 else ""
         metrics += [
-            (report.shown_us(histogram.quantile_us(share)), f"{name}{named}")
+            (report.format_us(histogram.quantile_us(share)), f"{name}{named}")
             for name, share in QUANTILES.items()
             if name in ("p50", "p99", "p99.9")
         ]
-        metrics.append((report.shown_us(histogram.max_us), f"longest{named}"))
+        metrics.append((report.format_us(histogram.max_us), f"longest{named}"))
     notes = "".join(f'<p class="note">{escape(text)}</p>' for text in report.remarks(measured))
     caption = "Latency of the operations completed in each second, on a logarithmic scale."
     body = [

@@ -12,7 +12,7 @@ from zraft.chaos.statistics import Second
 from zraft.profiling.histogram import QUANTILES, Histogram
 
 
-def shown_us(duration_us: float) -> str:
+def format_us(duration_us: float) -> str:
     """Format a duration with three significant digits and a unit."""
     if duration_us < 999.5:
         return f"{duration_us:.0f} us"
@@ -55,8 +55,8 @@ def latency_lines(measured: Measured) -> list[str]:
     total = sum(histogram.count for histogram in found.values())
     for kind, histogram in found.items():
         per_s = measured.ops_per_s * histogram.count / total
-        cells = [shown_us(histogram.quantile_us(share)) for share in QUANTILES.values()]
-        rows.append([kind, f"{per_s:,.0f}", *cells, shown_us(histogram.max_us)])
+        cells = [format_us(histogram.quantile_us(share)) for share in QUANTILES.values()]
+        rows.append([kind, f"{per_s:,.0f}", *cells, format_us(histogram.max_us)])
     if not found:
         return ["no operations completed during the measurement"]
     return align_right(rows)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from zraft.bench.report import align_right, shown_us
+from zraft.bench.report import align_right, format_us
 from zraft.bench.run import Measured
 from zraft.profiling.histogram import Histogram
 
@@ -68,7 +68,7 @@ def lines_of(times: StageTimes, measured: Measured) -> list[str]:
         rows.append([label, *_cells(histogram), f"{share:.0%}", f"{'#' * round(BAR * share):<{BAR}}  {description}"])
     outside = max(0.0, total - node.mean_us())
     share = outside / total if total else 0.0
-    rows.append([CLIENT, shown_us(outside), "", "", f"{share:.0%}", "#" * round(BAR * share)])
+    rows.append([CLIENT, format_us(outside), "", "", f"{share:.0%}", "#" * round(BAR * share)])
     rows.append(["all, in the node", *_cells(node), "", ""])
     rows.append(["all, for the client", *_cells(measured.outcome.latencies["put"]), "", ""])
     lines = align_right([row[:-1] for row in rows])
@@ -87,7 +87,7 @@ def lines_of(times: StageTimes, measured: Measured) -> list[str]:
 
 
 def _cells(histogram: Histogram) -> list[str]:
-    return [shown_us(us) for us in (histogram.mean_us(), histogram.quantile_us(0.5), histogram.quantile_us(0.99))]
+    return [format_us(us) for us in (histogram.mean_us(), histogram.quantile_us(0.5), histogram.quantile_us(0.99))]
 
 
 def as_json(times: StageTimes) -> dict[str, Any]:

@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from zraft.bench.load import ANSWER_SECONDS, FILL_IN_FLIGHT, Load, Outcome, Plan
+from zraft.bench.load import FILL_IN_FLIGHT, TIMEOUT_SECONDS, Load, Outcome, Plan
 from zraft.client.credentials import find_key
 from zraft.client.polling import ExactPolling
 from zraft.client.protocol.core import ClientCore
@@ -52,7 +52,7 @@ class Worker:
         while (pending or request is not None) and not failed:
             while request is not None and pending < in_flight:
                 pending += 1
-                self.core.submit(request, time.monotonic() + 2 * ANSWER_SECONDS, on_done)
+                self.core.submit(request, time.monotonic() + 2 * TIMEOUT_SECONDS, on_done)
                 request = next(wanted, None)
             self.turn(time.monotonic() + 1)
         if failed:

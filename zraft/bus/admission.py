@@ -39,7 +39,7 @@ class Admission:
 
     Args:
         limit: The number of connections to serve, oldest first. Those passed to `serve_last` have the lowest priority.
-        on_without_key: Called with the IP address ("" if unknown) of each client whose credentials are missing or
+        on_auth_failure: Called with the IP address ("" if unknown) of each client whose credentials are missing or
             belong to another cluster.
         what: The name of the port in the configuration, for log messages.
     """

@@ -19,7 +19,7 @@ from zraft.auth.access import RefusalLog
 from zraft.auth.connection import connection_of, identity_of
 from zraft.bus.admission import Admission
 from zraft.bus.poller import is_readable
-from zraft.net.dealer import LOOK_SECONDS, Dealer
+from zraft.net.dealer import CHECK_SECONDS, Dealer
 from zraft.net.listening import PortInUse, bind_address
 from zraft.net.options import Security, set_options
 from zraft.wire import MAX_FRAME_BYTES
@@ -222,7 +222,7 @@ class PeerPort:
         self.may_have_frames = True
         self._addresses: dict[str, str] = {}  # peer -> where to connect
         self._dealers: dict[tuple[str, bool], Dealer] = {}  # (peer, whether bulky) -> the socket
-        self._look_at = 0.0
+        self._check_at = 0.0
         self._link_errors: dict[str, str] = {}  # peer -> last logged connection error
 
     @property
@@ -239,11 +239,11 @@ class PeerPort:
         return [frame for _, frame in frames]
 
     def _maintain_links(self) -> None:
-        if time.monotonic() >= self._look_at:
-            self._look_at = time.monotonic() + LOOK_SECONDS
+        if time.monotonic() >= self._check_at:
+            self._check_at = time.monotonic() + CHECK_SECONDS
             self._open_links()
             for (peer, is_bulky), dealer in self._dealers.items():
-                dealer.look_after()
+                dealer.maintain()
                 if not is_bulky:
                     self._log_link_error(peer, dealer)
 

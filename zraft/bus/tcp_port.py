@@ -17,7 +17,7 @@ from zraft.net.listening import PortInUse, bind_address
 
 READ_BYTES = 64 * 1024
 MAX_CONNECTIONS = 256
-MAX_PARTING = 16
+MAX_LINGERING = 16
 """The maximum number of connections that linger after the response, waiting for the client to close them."""
 MAX_IGNORED_BYTES = 16 * 1024 * 1024
 """The maximum input to discard from a lingering connection before closing it."""
@@ -212,7 +212,7 @@ class TcpPort:
         self._accept_more(True)
         connection.close_when_sent = False  # so that `_wait_for` waits for what the other end sends
         self._wait_for(connection, number)
-        if len(self._lingering) > MAX_PARTING:
+        if len(self._lingering) > MAX_LINGERING:
             self._drop(next(iter(self._lingering)))
 
     def _discard_input(self, number: int) -> None:

@@ -37,14 +37,14 @@ class Connections:
         """Request a scan of the descriptors, because there is a new connection."""
         _table.is_outdated = True
 
-    def are_swallowed(self) -> bool:
+    def are_black_holed(self) -> bool:
         """Return whether the network silently drops all packets on one of the connections.
 
         This happens after a suspend, a network change or a firewall timeout. Slow links do not trigger it, because
         Linux adapts retransmissions to the latency.
         """
         peer = _table.peer(self._address)
-        return peer is not None and peer.is_swallowed()
+        return peer is not None and peer.is_black_holed()
 
 
 class _Throttle:
@@ -71,7 +71,7 @@ class _Peer:
         self._retransmitting: list[int] = []
         self._throttle = _Throttle()
 
-    def is_swallowed(self) -> bool:
+    def is_black_holed(self) -> bool:
         self._throttle.run_if_due(self._inspect)
         # Only the candidates are cached: a cached result would also cut the connection that replaced a dead one.
         return any(

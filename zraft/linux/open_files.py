@@ -6,13 +6,13 @@ import resource
 from contextlib import suppress
 from typing import NamedTuple
 
-OWN_FILES = 144
+RESERVED_FILES = 144
 """Descriptors reserved for the log, snapshots, actor mailboxes and outgoing peer connections."""
-LEAST_PEERS = 18
+MIN_PEER_CONNECTIONS = 18
 """The minimum peer connection limit: two for each other member of a nine-node cluster and for one joining node."""
 
 
-class MostConnections(NamedTuple):
+class ConnectionLimits(NamedTuple):
     """The connection limit of each port. A few more connections are accepted so that they can receive an error."""
 
     clients: int
@@ -30,10 +30,10 @@ def raise_limit() -> int:
     return (1 << 20) if soft == resource.RLIM_INFINITY else soft
 
 
-def share_out(limit: int) -> MostConnections:
+def connection_limits(limit: int) -> ConnectionLimits:
     """Divide the open file limit so that no port can starve the node or another port."""
-    free = limit - OWN_FILES
-    peers = max(LEAST_PEERS, free // 16)
+    free = limit - RESERVED_FILES
+    peers = max(MIN_PEER_CONNECTIONS, free // 16)
     tcp = min(256, max(1, free // 24))
     clients = min(free * 3 // 4, (free - peers - 2 * tcp) * 6 // 7)  # leaves room for rejected connections
-    return MostConnections(max(1, clients), peers, tcp)
+    return ConnectionLimits(max(1, clients), peers, tcp)

@@ -14,10 +14,10 @@ from zraft.net.handshakes import Handshakes
 from zraft.net.lookup import Lookup
 from zraft.net.options import Security, set_options
 
-LOOK_SECONDS = 1.0  # between connection checks
+CHECK_SECONDS = 1.0  # between connection checks
 LOOKUP_SECONDS = 10.0  # between DNS lookups while connected
 REOPEN_SECONDS = 60.0  # reconnect after this downtime; libzmq stops retrying after a protocol error
-REOPEN_WITH_KEY_SECONDS = 3.0  # shorter for authenticated clients, to detect rotated credentials
+AUTH_REOPEN_SECONDS = 3.0  # shorter for authenticated clients, to detect rotated credentials
 
 
 class Dealer:
@@ -28,7 +28,7 @@ class Dealer:
 
     Args:
         send_queue: The send queue limit, in frames.
-        hears: Whether responses are expected, which is true for clients and false for peer links.
+        is_client: Whether responses are expected, which is true for clients and false for peer links.
         security: The credentials to connect with, or None for no authentication.
 
     Raises:
@@ -40,13 +40,13 @@ class Dealer:
         context: zmq.Context[Any],
         endpoint: str,
         send_queue: int,
-        hears: bool = True,
+        is_client: bool = True,
         security: Security | None = None,
     ) -> None:
         self.endpoint = endpoint
         is_named = parse_ip(split_endpoint(endpoint)[0]) is None
         self._lookup = Lookup(endpoint) if is_named else None
-        self._hears = hears
+        self._is_client = is_client
         self._context = context
         self._security = security
         self._handshakes: Handshakes | None = None
@@ -54,28 +54,28 @@ class Dealer:
         self._is_connected = False  # at the last check
         self._is_cut = False  # see `take_cut`
         self._connections: Connections | None = None  # only clients detect black holes
-        self._look_at = self._lookup_at = self._worked_at = 0.0
+        self._check_at = self._lookup_at = self._worked_at = 0.0
         self.socket: zmq.Socket[bytes] = context.socket(zmq.DEALER)
         try:
             set_options(self.socket, send_queue, security)
             self.socket.setsockopt(zmq.IMMEDIATE, 1)
-            self.look_after()
+            self.maintain()
         except zmq.ZMQError:
             self.close()
             raise
 
     def send(self, frame: bytes) -> bool:
         """Queue a frame, reconnecting after `disconnect`. Return False if not connected or the queue is full."""
-        if time.monotonic() >= self._look_at and self.look_after():
+        if time.monotonic() >= self._check_at and self.maintain():
             return False
         try:
             self.socket.send(frame, zmq.NOBLOCK)
         except zmq.Again:
-            self.look_after()
+            self.maintain()
             return False
         return True
 
-    def look_after(self) -> bool:
+    def maintain(self) -> bool:
         """Reconnect if the address has changed or the connection is stuck. Cheap enough to call often.
 
         Returns True after reconnecting. Do not send right then: the old connection briefly accepts frames and loses
@@ -86,9 +86,9 @@ class Dealer:
         if is_new:
             self._connect(address)
         now = time.monotonic()
-        if now < self._look_at:
+        if now < self._check_at:
             return is_new
-        self._look_at = now + LOOK_SECONDS
+        self._check_at = now + CHECK_SECONDS
         events = int(self.socket.getsockopt(zmq.EVENTS))
         was_connected, is_connected = self._is_connected, bool(events & zmq.POLLOUT)
         self._is_connected = is_connected
@@ -101,10 +101,10 @@ class Dealer:
             self._lookup_at = now + LOOKUP_SECONDS
             self._lookup.begin(is_connected)
         # When a local node is down, the kernel can pick its port as our source port, connecting the socket to itself.
-        is_self_connected = events & zmq.POLLIN and not self._hears
-        is_swallowed = is_connected and self._connections is not None and self._connections.are_swallowed()
-        self._is_cut = self._is_cut or is_swallowed
-        if is_self_connected or is_swallowed or self._has_to_reopen(now):
+        is_self_connected = events & zmq.POLLIN and not self._is_client
+        is_black_holed = is_connected and self._connections is not None and self._connections.are_black_holed()
+        self._is_cut = self._is_cut or is_black_holed
+        if is_self_connected or is_black_holed or self._has_to_reopen(now):
             self._connect(address, self.trouble())
             return True
         return is_new
@@ -130,15 +130,15 @@ class Dealer:
         """Return whether to reconnect, because libzmq may have stopped retrying or credentials may have changed."""
         if self.trouble() and self._handshakes is not None and self._handshakes.is_over:
             return True
-        is_authenticated_client = self._security is not None and self._hears
-        return now - self._worked_at > (REOPEN_WITH_KEY_SECONDS if is_authenticated_client else REOPEN_SECONDS)
+        is_authenticated_client = self._security is not None and self._is_client
+        return now - self._worked_at > (AUTH_REOPEN_SECONDS if is_authenticated_client else REOPEN_SECONDS)
 
     def _on_connected(self) -> None:
         """Reset handshake monitoring. Clients without credentials stop it, which saves two descriptors."""
         before = self._handshakes
         if before is None:
             return
-        if self._security is None and self._hears:
+        if self._security is None and self._is_client:
             self._watch(None)
         elif before.counts or before.trouble:
             self._watch(False)
@@ -171,7 +171,7 @@ class Dealer:
             self.socket.connect(address)
             self._address = address
             self._is_connected = False
-            self._connections = Connections(*split_endpoint(address)) if self._hears else None
+            self._connections = Connections(*split_endpoint(address)) if self._is_client else None
 
     def close(self) -> None:
         self._watch(None)

@@ -14,11 +14,11 @@ from zraft.errors import ZraftError
 from zraft.net.addresses import EVERYWHERE, join_endpoint, split_endpoint
 from zraft.net.lookup import accepts, find_addresses
 
-PATIENCE_SECONDS = 10.0  # how long to wait for a port that an outgoing connection occupies
+BIND_TIMEOUT_SECONDS = 10.0  # how long to wait for a port that an outgoing connection occupies
 RETRY_SECONDS = 0.1
-LOOK_AGAIN_SECONDS = 1.0  # for an address that this machine does not have yet
+ADDRESS_POLL_SECONDS = 1.0  # for an address that this machine does not have yet
 HINT = "if this address is forwarded to the node, set a local listen address under `bind`"
-OWN_MACHINE = "127.0.1.1"
+DEBIAN_HOST_ADDRESS = "127.0.1.1"
 """The address that Debian's /etc/hosts assigns to the local host name. Other hosts resolve that name differently."""
 
 log = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ def wait_for_addresses(addresses: Iterable[str]) -> None:
             if not has_logged:
                 log.warning("%s is not a local address yet (%s): waiting for it; %s", address, failure, HINT)
                 has_logged = True
-            time.sleep(LOOK_AGAIN_SECONDS)
+            time.sleep(ADDRESS_POLL_SECONDS)
 
 
 def _why_not_local(address: str) -> str:
@@ -81,7 +81,7 @@ def _endpoints(address: str) -> list[str]:
     if host in EVERYWHERE or not address.startswith("tcp://"):
         return [address]
     found = find_addresses(address)
-    if host != OWN_MACHINE and found == [join_endpoint(OWN_MACHINE, port)]:
+    if host != DEBIAN_HOST_ADDRESS and found == [join_endpoint(DEBIAN_HOST_ADDRESS, port)]:
         log.info("%s resolves to %s only locally: listening on all interfaces (override with `bind`)", host, found[0])
         return [join_endpoint("*", port)]
     return found
@@ -89,7 +89,7 @@ def _endpoints(address: str) -> list[str]:
 
 def _bind_with_retry(bind: Callable[[str], None], endpoint: str, what: str) -> None:
     """Bind, retrying while the port is the ephemeral port of an outgoing connection, possibly one to this node."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + BIND_TIMEOUT_SECONDS
     has_logged = False
     while True:
         try:

@@ -11,11 +11,11 @@ import time
 from datetime import datetime
 from typing import ClassVar, TextIO
 
-FREE_LINES = 5
+BURST_LINES = 5
 """The number of similar lines logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_S."""
 FIRST_PAUSE_S = 10.0
-LONGEST_PAUSE_S = 3600.0
-MOST_KINDS = 1000
+MAX_PAUSE_S = 3600.0
+MAX_KINDS = 1000
 
 _NUMBER = re.compile(r"\d+")
 
@@ -70,19 +70,19 @@ class RepeatFilter(logging.Filter):
         if record.levelno <= logging.DEBUG:
             return True
         now_s = time.monotonic()
-        if len(self._kinds) > MOST_KINDS:
+        if len(self._kinds) > MAX_KINDS:
             self._kinds.clear()
         kind = self._kinds.setdefault((record.name, _NUMBER.sub("", record.getMessage())), RepeatState())
         if now_s >= kind.next_s + 2 * kind.pause_s:  # reset after a quiet period
             kind.count, kind.pause_s = 0, FIRST_PAUSE_S
         kind.count += 1
-        if kind.count <= FREE_LINES:
+        if kind.count <= BURST_LINES:
             kind.next_s = now_s + kind.pause_s
         elif now_s < kind.next_s:
             kind.suppressed += 1
             return False
         else:
-            kind.pause_s = min(2 * kind.pause_s, LONGEST_PAUSE_S)
+            kind.pause_s = min(2 * kind.pause_s, MAX_PAUSE_S)
             kind.next_s = now_s + kind.pause_s
         if kind.suppressed:
             record.msg, record.args = f"{record.getMessage()} ({kind.suppressed} similar lines suppressed)", ()
@@ -108,7 +108,7 @@ def is_journal(stream: TextIO) -> bool:
     return os.environ.get("JOURNAL_STREAM") == f"{file.st_dev}:{file.st_ino}"
 
 
-def begin_log(node: str, level: str, as_json: bool = False) -> None:
+def configure_logging(node: str, level: str, as_json: bool = False) -> None:
     """Configure logging to stderr at `level` and above, as text or JSON."""
     handler = (JournalHandler if is_journal(sys.stderr) else logging.StreamHandler)(sys.stderr)
     text = Formatter(f"%(asctime)s %(levelname)-7s {node} %(name)s: %(message)s")

@@ -21,7 +21,7 @@ import zmq
 from zraft import __version__
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.assembly import Classes, Parts, actor_specs
-from zraft.auth.node import NodeKeys, SocketKeys
+from zraft.auth.node import NodeKeys, SocketSecurity
 from zraft.bus.actor import ActorSpec
 from zraft.bus.mailbox import Outbox
 from zraft.bus.ports import CLIENT_BACKLOG, CLIENT_HWM, ClusterPort, PeerPort, RouterPort
@@ -33,14 +33,14 @@ from zraft.bus.zap_port import ZapPort
 from zraft.config import Config
 from zraft.errors import ZraftError
 from zraft.linux.allocator import release_large_blocks
-from zraft.linux.open_files import OWN_FILES, raise_limit, share_out
+from zraft.linux.open_files import RESERVED_FILES, connection_limits, raise_limit
 from zraft.linux.service_manager import find_notifier
 from zraft.linux.time_slices import short_time_slices
 from zraft.messages import HostDied, StartActor, StopRequest
 from zraft.net.addresses import EVERYWHERE, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
 from zraft.node.devices import Devices
-from zraft.node.logs import begin_log
+from zraft.node.logs import configure_logging
 from zraft.offline import settle
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import Disk, SnapshotStore, WriteAheadLog
@@ -119,7 +119,7 @@ def _load_auth(config: Config) -> NodeKeys | None:
         return None
     keys = NodeKeys(config.auth_dir)
     if not (is_loopback(config.bind_client) and is_loopback(config.bind_peer)):
-        keys.warn_of_others()
+        keys.warn_of_client_credentials()
     return keys
 
 
@@ -179,13 +179,13 @@ class Node:
         members = {node: Address(at.client, at.peer) for node, at in config.cluster.items()}
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
         files = raise_limit()
-        if files < OWN_FILES:
-            why = f"the open file limit is {files}, but a node needs {OWN_FILES}"
+        if files < RESERVED_FILES:
+            why = f"the open file limit is {files}, but a node needs {RESERVED_FILES}"
             raise ZraftError(f"{why}: raise the limit (ulimit -n, or LimitNOFILE in systemd)")
-        limits = share_out(files)
+        limits = connection_limits(files)
         keys = _load_auth(config)
         zap = None if keys is None else ZapPort(context)
-        security = SocketKeys() if keys is None else keys.for_sockets()
+        security = SocketSecurity() if keys is None else keys.for_sockets()
         clients = RouterPort(
             context, config.bind_client, "client", CLIENT_HWM, CLIENT_BACKLOG, limits.clients, security.clients
         )
@@ -283,7 +283,7 @@ def run(config: Config, log_level: str = "info") -> int:
     Raises ZraftError with a one-line message for problems that an operator can fix, such as a port or data directory in
     use, or a corrupt log.
     """
-    begin_log(config.node, log_level, config.log == "json")
+    configure_logging(config.node, log_level, config.log == "json")
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     release_large_blocks()
     try:

@@ -6,7 +6,7 @@ import pytest
 
 from zraft.auth.access import Access
 from zraft.auth.connection import address_of, connection_of, identity_of, key_of, user_id
-from zraft.auth.roles import NEEDED, Role
+from zraft.auth.roles import REQUIRED_ROLE, Role
 from zraft.wire import ReplyStatus, RequestKind
 
 IDENTITY = b"\0abcd"
@@ -30,7 +30,7 @@ def access():
 
 def test_every_kind_of_request_has_a_role():
     """A new request kind must be assigned a role here."""
-    kinds = {role: {kind.name for kind, needed in NEEDED.items() if needed == role} for role in Role}
+    kinds = {role: {kind.name for kind, needed in REQUIRED_ROLE.items() if needed == role} for role in Role}
     assert kinds == {
         Role.READ: {"READ", "READ_IN_TERM", "READ_HERE", "TERM", "WATCH", "PING", "ENDPOINTS", "STATUS", "CLUSTER"},
         Role.WRITE: {"WRITE", "COMMAND"},
@@ -52,13 +52,15 @@ def test_a_client_cannot_choose_its_identity(identity):
 @pytest.mark.parametrize("role", Role)
 def test_each_role_is_authorized_for_exactly_its_request_kinds(access, role, kind):
     allowed, refusals = access.sort(connection(role), [(7, int(kind), b"body")], 0)
-    if role >= NEEDED[kind]:
+    if role >= REQUIRED_ROLE[kind]:
         assert (allowed, refusals) == (((7, kind, b"body"),), [])
     else:
         assert allowed == ()
         ((request_id, status, text),) = refusals
         assert (request_id, status) == (7, ReplyStatus.FORBIDDEN)
-        assert text.decode() == f"this needs the role {NEEDED[kind].word}; my {role.word} has the role {role.word}"
+        assert (
+            text.decode() == f"this needs the role {REQUIRED_ROLE[kind].word}; my {role.word} has the role {role.word}"
+        )
 
 
 def test_an_unknown_request_kind_requires_admin(access):

@@ -87,9 +87,9 @@ def test_a_node_does_not_start_with_mismatched_files(auth_dir, tmp_path):
 
 
 def test_client_credentials_in_the_auth_dir_log_a_warning(auth_dir, caplog):
-    NodeKeys(auth_dir).warn_of_others()
+    NodeKeys(auth_dir).warn_of_client_credentials()
     assert "also holds admin.key: nodes do not need client credentials" in caplog.text
     (auth_dir / "admin.key").unlink()
     caplog.clear()
-    NodeKeys(auth_dir).warn_of_others()
+    NodeKeys(auth_dir).warn_of_client_credentials()
     assert not caplog.records

@@ -9,7 +9,7 @@ import yaml
 from zmq.utils import z85
 
 from zraft.auth import directory
-from zraft.auth.files import read_client_key, read_cluster_key, write_client_key, write_cluster_key
+from zraft.auth.files import read_client_key, read_cluster_key, write_cluster_key, write_credentials
 from zraft.auth.node import NodeKeys
 from zraft.auth.redaction import REDACTED, redact
 from zraft.auth.roles import Role
@@ -25,7 +25,7 @@ CONFIG = {"node": "n1", "data_dir": "data", "cluster": {"n1": {"client": "127.0.
 def contents(request, tmp_path):
     pair = pair_of(SECRET)
     write_cluster_key(tmp_path, pair)
-    write_client_key(tmp_path / "web.key", "web", pair, pair.public)
+    write_credentials(tmp_path / "web.key", "web", pair, pair.public)
     client, cluster = ((tmp_path / name).read_text() for name in ("web.key", "cluster.key"))
     return {"client": client, "cluster": cluster, "one line": " ".join(client.split()), "key only": SECRET}[
         request.param

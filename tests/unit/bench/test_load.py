@@ -2,7 +2,7 @@
 
 import json
 
-from zraft.bench.load import ANSWER_SECONDS, Load, Outcome, Plan, key_of
+from zraft.bench.load import TIMEOUT_SECONDS, Load, Outcome, Plan, key_of
 from zraft.cli.bench import MAX_KEYS
 from zraft.errors import OutcomeUnknown
 
@@ -21,7 +21,7 @@ class FakeStore:
         self.most_open = 0
 
     def submit(self, request, deadline, on_done):
-        assert deadline == self.now + ANSWER_SECONDS
+        assert deadline == self.now + TIMEOUT_SECONDS
         self.requests.append(request)
         self.open.append((self.served_at(self.now), on_done))
         self.most_open = max(self.most_open, len(self.open))

@@ -33,7 +33,7 @@ def measured(clients=(0.5, 0.5), others=0.0):
     [(0, "0 us"), (999, "999 us"), (1_000, "1.00 ms"), (12_340, "12.3 ms"), (999_400, "999 ms"), (1_500_000, "1.50 s")],
 )
 def test_durations_have_three_digits_and_a_unit(duration_us, shown):
-    assert report.shown_us(duration_us) == shown
+    assert report.format_us(duration_us) == shown
 
 
 def test_the_text_report_has_latency_and_cpu_tables():

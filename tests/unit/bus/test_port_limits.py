@@ -13,7 +13,7 @@ import zmq
 from tests.unit.bus.host_bench import take_frames
 from tests.unit.eventually import eventually
 from zraft.bus.ports import PeerPort
-from zraft.linux.open_files import OWN_FILES, share_out
+from zraft.linux.open_files import RESERVED_FILES, connection_limits
 from zraft.wire.clients import pack_requests
 from zraft.wire.peers import PeerFrame, pack_peer_frame
 
@@ -82,7 +82,7 @@ from zraft.bus.ports import ClusterPort, PeerPort
 from zraft.net import dealer
 
 dealer.REOPEN_SECONDS = 0.0  # reopen disconnected links at every check
-dealer.LOOK_SECONDS = 0.0
+dealer.CHECK_SECONDS = 0.0
 context = zmq.Context()
 listener = context.socket(zmq.ROUTER)
 there = f"tcp://127.0.0.1:{listener.bind_to_random_port('tcp://127.0.0.1')}"
@@ -104,7 +104,7 @@ for file in files:
 give_up = time.monotonic() + 20
 while not (port.send("n3", b"x") and cluster.send(there, b"x")):
     assert time.monotonic() < give_up
-    port._look_at = 0.0
+    port._check_at = 0.0
     port.drain(1)
     time.sleep(0.01)
 os._exit(0)
@@ -119,9 +119,9 @@ def test_links_open_once_descriptors_are_available():
 
 @pytest.mark.parametrize("limit", [256, 1024, 4096, 1 << 20])
 def test_all_ports_together_leave_files_for_the_node_itself(limit):
-    clients, peers, tcp = share_out(limit)
+    clients, peers, tcp = connection_limits(limit)
     refused = min(64, 1 + clients // 8) + min(64, 1 + peers // 8)  # connected until they get the error
-    assert clients + peers + refused + 2 * tcp + OWN_FILES <= limit
+    assert clients + peers + refused + 2 * tcp + RESERVED_FILES <= limit
     assert peers >= 2 * 8, "each other member of a cluster of nine has two connections"
 
 

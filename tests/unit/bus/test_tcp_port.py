@@ -197,7 +197,7 @@ def test_a_response_arrives_while_the_client_is_still_sending(bench):
 
 
 def test_lingering_connections_are_limited_in_number_and_input(bench, monkeypatch):
-    monkeypatch.setattr(tcp_port, "MAX_PARTING", 2)
+    monkeypatch.setattr(tcp_port, "MAX_LINGERING", 2)
     monkeypatch.setattr(tcp_port, "MAX_IGNORED_BYTES", 1000)
     for number in (1, 2, 3):
         bench.connect().sendall(b"question")

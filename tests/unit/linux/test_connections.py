@@ -32,22 +32,22 @@ def ends(monkeypatch):
 def stays(connections):
     for _ in range(25):
         time.sleep(0.1)
-        assert not connections.are_swallowed()
+        assert not connections.are_black_holed()
 
 
 def test_a_black_hole_is_detected_after_two_seconds(ends):
     client, other, connections = ends
     client.sendall(b"arrives")
-    assert not connections.are_swallowed()
+    assert not connections.are_black_holed()
     other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
     client.sendall(b"vanishes")
     begun = time.monotonic()
-    while not connections.are_swallowed():
+    while not connections.are_black_holed():
         assert time.monotonic() < begun + 10
         time.sleep(0.01)
     assert time.monotonic() > begun + 1.9
     client.close()
-    assert not connections.are_swallowed(), "the descriptor may be another file's now"
+    assert not connections.are_black_holed(), "the descriptor may be another file's now"
 
 
 def test_sockets_of_other_libraries_stay_blocking(ends):
@@ -55,7 +55,7 @@ def test_sockets_of_other_libraries_stay_blocking(ends):
     client, other, connections = ends
     socket.setdefaulttimeout(5)
     try:
-        assert not connections.are_swallowed()
+        assert not connections.are_black_holed()
     finally:
         socket.setdefaulttimeout(None)
     assert os.get_blocking(client.fileno()) and os.get_blocking(other.fileno())
@@ -86,17 +86,17 @@ def test_clients_share_one_scan_and_one_inspection(ends, monkeypatch):
     for _ in range(400):
         connections = Connections(host, str(port))
         connections.find()
-        assert not connections.are_swallowed()
+        assert not connections.are_black_holed()
     assert 0 < opened.call_count < 2 * len(os.listdir("/proc/self/fd"))
 
 
 def test_a_connection_made_right_after_a_scan_is_found_by_the_next(ends):
-    assert not ends[2].are_swallowed()
+    assert not ends[2].are_black_holed()
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
         connections = Connections("127.0.0.1", str(server.getsockname()[1]))
         connections.find()
         with server.accept()[0] as other:
             other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
             client.sendall(b"vanishes")
-            eventually(connections.are_swallowed)
-    assert not ends[2].are_swallowed()
+            eventually(connections.are_black_holed)
+    assert not ends[2].are_black_holed()

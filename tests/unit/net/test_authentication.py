@@ -46,7 +46,7 @@ class Server:
 
 @pytest.fixture
 def make(monkeypatch):
-    monkeypatch.setattr(module, "LOOK_SECONDS", 0.1)
+    monkeypatch.setattr(module, "CHECK_SECONDS", 0.1)
     context, made = zmq.Context(), []
 
     def make_one(kind, *args):
@@ -109,7 +109,7 @@ def test_other_clients_are_rejected_with_a_reason(make, listening, key, trouble)
 
 
 def test_a_rejected_node_logs_the_reason_without_incoming_traffic(make, monkeypatch, caplog):
-    monkeypatch.setattr(ports, "LOOK_SECONDS", 0.1)
+    monkeypatch.setattr(ports, "CHECK_SECONDS", 0.1)
     server = make(Server, LISTENING)
     port = make(PeerPort, "tcp://127.0.0.1:*")
     port.set_peers({"n2": server.endpoint})
@@ -167,7 +167,7 @@ def test_frames_from_a_client_that_chose_its_identity_are_dropped(make):
 
 def test_a_client_reports_rotated_cluster_credentials(make, monkeypatch):
     """Failed handshakes are not counted while the client is idle."""
-    monkeypatch.setattr(module, "REOPEN_WITH_KEY_SECONDS", 0.3)
+    monkeypatch.setattr(module, "AUTH_REOPEN_SECONDS", 0.3)
     first = make(Server, LISTENING)
     dealer = make(Dealer, first.endpoint, 10, True, KNOWN)
     assert exchange(first, dealer)[1] == b"hello"

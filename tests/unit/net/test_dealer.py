@@ -36,7 +36,7 @@ def look_up(host, port, *rest):
 @pytest.fixture(autouse=True)
 def names(monkeypatch):
     monkeypatch.setattr(_socket, "getaddrinfo", look_up)
-    monkeypatch.setattr(module, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(module, "CHECK_SECONDS", 0.02)
     silence.set()
     yield
     NAMES.clear()
@@ -61,7 +61,7 @@ def test_a_name_resolves_to_the_address_with_a_listener(context):
 
 def test_the_address_of_a_hung_process_is_skipped(context, monkeypatch):
     """The kernel still accepts its connections until the backlog is full."""
-    monkeypatch.setattr(module, "LOOK_SECONDS", 0.5)
+    monkeypatch.setattr(module, "CHECK_SECONDS", 0.5)
     router, port = listen(context, "127.0.0.1")
     with socket.create_server(("127.0.0.2", port)):
         NAMES["nodes.test"] = ["127.0.0.2", "127.0.0.1"]
@@ -104,7 +104,7 @@ def test_an_unresolvable_name_is_reported(context, monkeypatch):
     eventually(lambda: dealer.trouble() == "cannot be resolved: no name server")
     silence.clear()
     monkeypatch.setattr(lookup, "SLOW_SECONDS", 0.0)
-    eventually(lambda: dealer.look_after() or dealer.trouble() == "cannot be resolved: the DNS lookup timed out")
+    eventually(lambda: dealer.maintain() or dealer.trouble() == "cannot be resolved: the DNS lookup timed out")
     silence.set()
     router, port = listen(context, "127.0.0.1")
     NAMES["n2.test"] = ["127.0.0.1"]
@@ -144,7 +144,7 @@ def test_an_ip_address_needs_no_thread(context, monkeypatch):
 def test_a_self_connection_is_closed(context):
     """It shows as input on a socket that expects none."""
     router, port = listen(context, "127.0.0.1")
-    dealer = Dealer(context, f"tcp://127.0.0.1:{port}", 10, hears=False)
+    dealer = Dealer(context, f"tcp://127.0.0.1:{port}", 10, is_client=False)
     eventually(lambda: dealer.send(b"1"))
     connection, frame = router.recv_multipart()
     router.send_multipart([connection, frame])
@@ -158,7 +158,7 @@ def test_a_black_holed_connection_is_reopened(context, monkeypatch):
     eventually(lambda: dealer.send(b"1"))
     connection, _ = router.recv_multipart()
     swallowed = [True]
-    monkeypatch.setattr(Connections, "are_swallowed", lambda _: bool(swallowed and swallowed.pop()))
+    monkeypatch.setattr(Connections, "are_black_holed", lambda _: bool(swallowed and swallowed.pop()))
     eventually(lambda: dealer.send(b"2") and router.recv_multipart()[0] != connection)
 
 

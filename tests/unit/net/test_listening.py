@@ -64,7 +64,7 @@ def test_a_non_local_address_is_rejected():
 
 def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, monkeypatch, caplog):
     """After a power failure, the DNS and DHCP servers are restarting too."""
-    monkeypatch.setattr(listening, "LOOK_AGAIN_SECONDS", 0.01)
+    monkeypatch.setattr(listening, "ADDRESS_POLL_SECONDS", 0.01)
     wait_for_addresses(["tcp://*:7101", "tcp://[::]:7101", "tcp://both.test:7101", "tcp://127.0.0.1:7101"])
     assert caplog.text == ""
     waiting = threading.Thread(target=wait_for_addresses, args=(["tcp://late.test:7101"],), daemon=True)
@@ -86,12 +86,12 @@ def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
         connection = socket.create_connection(server.getsockname())
         address = f"tcp://127.0.0.1:{connection.getsockname()[1]}"
-        monkeypatch.setattr(listening, "PATIENCE_SECONDS", 0.2)
+        monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 0.2)
         with pytest.raises(
             PortInUse, match=f"json address {address} is in use by an outgoing connection: choose a port"
         ):
             TcpPort(address)
-        monkeypatch.setattr(listening, "PATIENCE_SECONDS", 20)
+        monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 20)
         # A reset frees the port immediately.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         threading.Timer(0.3, connection.close).start()
@@ -105,4 +105,4 @@ def test_bind_fails_immediately_if_the_port_has_a_listener():
         begun = time.monotonic()
         with pytest.raises(PortInUse, match="is in use: is this node running already?"):
             TcpPort(f"tcp://*:{server.getsockname()[1]}")
-        assert time.monotonic() - begun < listening.PATIENCE_SECONDS / 2
+        assert time.monotonic() - begun < listening.BIND_TIMEOUT_SECONDS / 2

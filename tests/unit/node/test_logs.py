@@ -30,7 +30,7 @@ def test_repeated_lines_are_suppressed_and_counted(clock):
         if keep(line):
             kept.append(line.getMessage())
         clock[0] += 0.25
-    assert len(kept) < logs.FREE_LINES + 10
+    assert len(kept) < logs.BURST_LINES + 10
     assert kept[0] == "asks for pre-votes for term 0"
     assert re.fullmatch(r"asks for pre-votes for term \d+ \(\d+ similar lines suppressed\)", kept[-1])
     assert keep(record("another line")) and keep(record("asks for pre-votes for term 1", logging.DEBUG))
@@ -38,9 +38,9 @@ def test_repeated_lines_are_suppressed_and_counted(clock):
 
 def test_the_rate_limit_resets_after_a_quiet_period(clock):
     keep = logs.RepeatFilter().filter
-    assert [keep(record("n1 leads")) for _ in range(logs.FREE_LINES + 1)] == [True] * logs.FREE_LINES + [False]
+    assert [keep(record("n1 leads")) for _ in range(logs.BURST_LINES + 1)] == [True] * logs.BURST_LINES + [False]
     clock[0] += 10 * logs.FIRST_PAUSE_S
-    assert all(keep(record("n2 leads")) for _ in range(logs.FREE_LINES))
+    assert all(keep(record("n2 leads")) for _ in range(logs.BURST_LINES))
 
 
 def test_times_have_their_zone():
