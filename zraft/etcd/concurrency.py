@@ -11,7 +11,7 @@ MAX_CONCURRENT_REQUESTS = 1024
 
 P = ParamSpec("P")
 Request = TypeVar("Request")
-Response = TypeVar("Answer")
+Response = TypeVar("Response")
 
 
 async def compute(is_long: bool, function: Callable[P, Response], *args: P.args, **kwargs: P.kwargs) -> Response:
