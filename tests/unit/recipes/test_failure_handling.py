@@ -152,7 +152,7 @@ def test_a_canceled_acquire_with_an_unknown_outcome_leaves_no_key(node, other):
     async def run():
         async with zraft.AsyncClient([node.endpoint]) as client:
             lock = AsyncLock(client, "a")
-            with pytest.raises(TimeoutError):
+            with pytest.raises(asyncio.TimeoutError):
                 await asyncio.wait_for(lock.acquire(), 0.2)
             node.intercept = lambda item: None
             assert other.range("a/") == []
@@ -195,7 +195,7 @@ async def test_a_canceled_take_releases_its_claim(node, other):
         queue = AsyncQueue(client, "jobs")
         await queue.put("1")
         node.intercept = dropping_responses(node)
-        with pytest.raises(TimeoutError):
+        with pytest.raises(asyncio.TimeoutError):
             await asyncio.wait_for(queue.take(), 0.2)
         node.intercept = lambda item: None
         taken = Queue(other, "jobs").take(timeout=5.0)
