@@ -31,7 +31,7 @@ class SteadyWorker(Worker):
     async def run(self):
         async with AsyncClient(self._endpoints, TIMEOUT_SECONDS) as client:
             while not self._stopping:
-                await self._one(client)
+                await self._run_operation(client)
                 await asyncio.sleep(self._rng.uniform(0.0, THINK_SECONDS))
             tally = self._keys.tally(self.number)
             for key in (*self._keys.shared, *self._keys.counters, tally):
