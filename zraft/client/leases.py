@@ -222,7 +222,7 @@ class HeldLease:
 
     def _check_process(self) -> None:
         if self._pid != os.getpid():
-            raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the parent process")
+            raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the parent of this forked process")
 
     def __repr__(self) -> str:
         return f"<lease {self.id}, {'lost' if self.lost else 'held'}>"

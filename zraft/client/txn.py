@@ -11,7 +11,7 @@ from zraft.client.leases import LeaseId, checked_ttl, lease_id
 from zraft.client.requests import Data, KeyValue, Request, checked_bound, checked_key, checked_value, command
 from zraft.client.values import Entries, key_value
 from zraft.errors import InvalidRequest
-from zraft.statemachine import txn_schema as operations
+from zraft.statemachine import txn_schema
 from zraft.statemachine.codec import Op, prefix_end
 from zraft.statemachine.limits import MAX_INTEGER, MIN_SIGNED
 from zraft.statemachine.txn_schema import Field, Operator, fields_of_transaction
@@ -27,7 +27,7 @@ class Comparison:
 
     __slots__ = ("condition", "keys")
 
-    def __init__(self, keys: Keys, condition: operations.Condition) -> None:
+    def __init__(self, keys: Keys, condition: txn_schema.Condition) -> None:
         self.keys = keys
         self.condition = condition
 
@@ -77,7 +77,7 @@ class Attribute(Generic[T]):
         converted = self._convert(operand)
         if isinstance(converted, int) and not MIN_SIGNED <= converted <= MAX_INTEGER:  # no frame can carry it
             raise InvalidRequest(f"a numeric attribute must be compared with an int from {MIN_SIGNED} to {MAX_INTEGER}")
-        return Comparison(self._keys, operations.Condition(self.field, int(operator), converted))
+        return Comparison(self._keys, txn_schema.Condition(self.field, int(operator), converted))
 
 
 def _integer(number: int) -> int:
@@ -198,7 +198,7 @@ class Operation(NamedTuple):
         fences: The positions of the comparisons that check a fence.
     """
 
-    fields: operations.Put | operations.Delete | operations.Read | operations.Transaction
+    fields: txn_schema.Put | txn_schema.Delete | txn_schema.Read | txn_schema.Transaction
     convert: Callable[[Sequence[Any], int], Any]
     fences: tuple[int, ...] = ()
 
@@ -250,7 +250,7 @@ def put(
         InvalidRequest: The key or value is too large, `ttl` is out of range, or both `lease` and `ttl` are given.
     """
     given = None if value is None else checked_value(value)
-    fields = operations.Put(checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous))
+    fields = txn_schema.Put(checked_key(key), given, checked_expiry("put", lease, ttl), bool(previous))
     return Operation(fields, lambda result, revision: None if result[0] is None else key_value(result[0]))
 
 
@@ -273,7 +273,7 @@ def delete(keys: Data | Keys, *, previous: bool = False) -> Operation:
     def convert(result: Sequence[Any], revision: int) -> int | list[KeyValue]:
         return list(map(key_value, result[1])) if previous else int(result[0])
 
-    return Operation(operations.Delete(keys.start, keys.end, previous), convert)
+    return Operation(txn_schema.Delete(keys.start, keys.end, previous), convert)
 
 
 def get(name: Data) -> Operation:
@@ -293,7 +293,7 @@ def get(name: Data) -> Operation:
     def convert(result: Sequence[Any], revision: int) -> bytes | None:
         return result[0][0][1] if result[0] else None
 
-    return Operation(operations.Read(keys.start, keys.end), convert)
+    return Operation(txn_schema.Read(keys.start, keys.end), convert)
 
 
 def range(
@@ -338,7 +338,7 @@ def read(
     descending: bool = False,
     keys_only: bool = False,
     where: Iterable[Comparison] = (),
-) -> operations.Read:
+) -> txn_schema.Read:
     """Validate the arguments of `range` and convert them to their wire form."""
     if not isinstance(keys, Keys):
         keys = prefix(keys)
@@ -353,7 +353,7 @@ def read(
         raise InvalidRequest("range: `where` takes comparisons of `zraft.txn.entry`, such as `entry.version > 1`")
     conditions = tuple([comparison.condition for comparison in comparisons])
     field = 0 if order is None else order.field
-    return operations.Read(keys.start, keys.end, limit, field, descending, keys_only, conditions)
+    return txn_schema.Read(keys.start, keys.end, limit, field, descending, keys_only, conditions)
 
 
 def txn(
@@ -383,7 +383,7 @@ def txn(
 
     done, not_done = [tuple([operation.fields for operation in branch]) for branch in reversed(branches)]
     fences = tuple([at for at, each in enumerate(all_compared) if isinstance(each, Held)])
-    return Operation(operations.Transaction(comparisons, done, not_done), convert, fences)  # type: ignore[arg-type]
+    return Operation(txn_schema.Transaction(comparisons, done, not_done), convert, fences)  # type: ignore[arg-type]
 
 
 def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
@@ -397,7 +397,7 @@ def _all_of(kind: type[T], given: Iterable[T], what: str) -> list[T]:
 
 def transaction(operation: Operation, name: str = "txn") -> Request:
     """Build the request for an operation from `txn`. The response is a `TxnResult`. Raises `InvalidRequest`."""
-    assert isinstance(operation.fields, operations.Transaction)
+    assert isinstance(operation.fields, txn_schema.Transaction)
     arguments = fields_of_transaction(operation.fields)
     request = command(name, Op.TRANSACTION, arguments, lambda result: operation.convert(result[2:], result[1]))
     return request._replace(fences=operation.fences) if operation.fences else request

@@ -340,4 +340,4 @@ def test_an_export_that_is_overtaken_by_compaction_suggests_a_backup(client):
     client.error = RevisionCompacted(9)
     result = run("export")
     assert result.exit_code == 1 and "incomplete" in result.stderr and "export --backup" in result.stderr
-    assert "ask for revision 9" in run("export", "--revision", "3").stderr
+    assert "use revision 9" in run("export", "--revision", "3").stderr

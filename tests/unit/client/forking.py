@@ -28,4 +28,5 @@ def in_forked_child(action):
             pytest.fail("the child did not exit")
         time.sleep(0.01)
     with open(reader, "rb") as pipe:
-        assert pipe.read().decode() == ""
+        failure = pipe.read().decode()
+    assert not failure, failure
