@@ -1,4 +1,4 @@
-# A node that starts empty and waits to be added to the cluster of n1, n2 and n3, on this machine as they are:
+# A node that starts empty and waits to be added to the cluster of n1, n2 and n3 on this machine:
 #     bin/zraft-cli members add n4 --peer tcp://127.0.0.1:7204 --client tcp://127.0.0.1:7104
 node: n4
 data_dir: ../var/n4

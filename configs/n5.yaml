@@ -1,4 +1,4 @@
-# A node that starts empty and waits to be added to the cluster of n1, n2 and n3, on this machine as they are:
+# A node that starts empty and waits to be added to the cluster of n1, n2 and n3 on this machine:
 #     bin/zraft-cli members add n5 --peer tcp://127.0.0.1:7205 --client tcp://127.0.0.1:7105
 node: n5
 data_dir: ../var/n5

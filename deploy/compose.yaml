@@ -1,6 +1,6 @@
-# Three nodes with keys on one machine. Once, in this folder:
-#   zraft-cli keys new keys && mkdir node-keys && cp keys/cluster.key keys/clients node-keys && chown -R 7101 node-keys
-# Then, with Compose 2.23.1 or later: docker compose up --build. From the host: zraft-cli --key keys/admin.key status
+# Three nodes with authentication on one machine. Once, in this directory:
+#   zraft-cli auth init auth && mkdir node-keys && cp auth/cluster.key auth/clients node-keys && chown -R 7101 node-keys
+# Then, with Compose 2.23.1 or later: docker compose up --build. From the host: zraft-cli --credentials auth/admin.key status
 # Programs in containers of this file reach the nodes as tcp://n1:7101, tcp://n2:7101 and tcp://n3:7101.
 # For three machines, use one service file on each instead: docs/OPERATIONS.md.
 name: zraft
@@ -21,17 +21,17 @@ services:
     <<: *node
     hostname: n1
     ports: ["127.0.0.1:7101:7101"]
-    volumes: ["n1:/data", "./node-keys:/keys:ro"]
+    volumes: ["n1:/data", "./node-keys:/auth:ro"]
   n2:
     <<: *node
     hostname: n2
     ports: ["127.0.0.1:7102:7101"]
-    volumes: ["n2:/data", "./node-keys:/keys:ro"]
+    volumes: ["n2:/data", "./node-keys:/auth:ro"]
   n3:
     <<: *node
     hostname: n3
     ports: ["127.0.0.1:7103:7101"]
-    volumes: ["n3:/data", "./node-keys:/keys:ro"]
+    volumes: ["n3:/data", "./node-keys:/auth:ro"]
 
 volumes: {n1: {}, n2: {}, n3: {}}
 
@@ -40,7 +40,7 @@ configs:
     content: |
       node: n1
       data_dir: /data/node
-      keys: /keys
+      auth_dir: /auth
       http: "*:7401"
       bind: {client: "*:7101", peer: "*:7201"}
       cluster:

@@ -1,12 +1,12 @@
-# Three nodes with keys. Once:
-#   zraft-cli keys new keys
-#   kubectl create secret generic zraft-keys --from-file=keys/cluster.key --from-file=keys/clients
-#   kubectl create secret generic zraft-admin --from-file=keys/admin.key
-# Put the image that deploy/Containerfile makes into your registry, and its name there at `image` below.
+# Three nodes with authentication. Once:
+#   zraft-cli auth init auth
+#   kubectl create secret generic zraft-keys --from-file=auth/cluster.key --from-file=auth/clients
+#   kubectl create secret generic zraft-admin --from-file=auth/admin.key
+# Build deploy/Containerfile, push the image to your registry, and set `image` below.
 # Then: kubectl apply -f kubernetes.yaml
 # Programs in the cluster use ZRAFT_ENDPOINTS=tcp://zraft-0.zraft:7101,tcp://zraft-1.zraft:7101,tcp://zraft-2.zraft:7101
-# Once they serve, add `join: true` to node.yaml below, and apply it again. Then a node with an empty volume waits to be
-# added, be it one whose volume was lost (after `members remove`), or a further one that `kubectl scale` has started:
+# Once running, add `join: true` to node.yaml below, and apply it again. Then a node with an empty volume waits to be
+# added, whether it lost its volume (run `members remove` first) or was started by `kubectl scale`:
 #   zraft-cli members add zraft-3 --peer zraft-3.zraft:7201 --client zraft-3.zraft:7101
 apiVersion: v1
 kind: Service
@@ -28,7 +28,7 @@ data:
   node.yaml: |
     node: zraft-0
     data_dir: /data/node
-    keys: /keys
+    auth_dir: /auth
     http: "*:7401"
     log: json
     bind: {client: "*:7101", peer: "*:7201"}  # `*` is every IPv4 address; where pods have IPv6 addresses: "[::]:7101"
@@ -74,16 +74,16 @@ spec:
             - {name: client, containerPort: 7101}
             - {name: peer, containerPort: 7201}
             - {name: http, containerPort: 7401}
-          # A node answers after 4 s at the latest, with what is wrong.
+          # An unhealthy node can take up to 4 s to respond.
           livenessProbe: {httpGet: {path: /livez, port: http}, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5, timeoutSeconds: 5}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /config}
-            - {name: keys, mountPath: /keys}
+            - {name: auth, mountPath: /auth}
       volumes:
         - {name: config, configMap: {name: zraft}}
-        - {name: keys, secret: {secretName: zraft-keys, defaultMode: 0440}}
+        - {name: auth, secret: {secretName: zraft-keys, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}

@@ -1,4 +1,4 @@
-# Alerts for zraft, each for something that a person must do. docs/OPERATIONS.md, "Monitoring", says what each means.
+# Alerts for zraft, each of which needs action. docs/MONITORING.md explains them.
 groups:
   - name: zraft
     rules:
@@ -13,7 +13,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer: the cluster stands fewer failures than it should."
+          summary: "{{ $labels.instance }} is down: the cluster tolerates fewer failures."
       - alert: ZraftMemberBehind
         expr: zraft_unapplied_entries > 10000 or zraft_peer_lag_entries > 10000
         for: 5m
@@ -33,18 +33,18 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "One in a hundred writes to the disk of {{ $labels.instance }} takes longer than 0.1 s, or all hang."
+          summary: "The p99 fsync latency of {{ $labels.instance }} exceeds 0.1 s, or its disk hangs."
       - alert: ZraftLeaderChanges
         expr: max by (job) (increase(zraft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "More than 5 changes of the leader in 15 minutes: machines or links are overloaded."
+          summary: "More than 5 leader changes in 15 minutes: machines or links are overloaded."
       - alert: ZraftOpenFiles
         expr: process_open_fds{job="zraft"} / process_max_fds{job="zraft"} > 0.9 or zraft_surplus_connections > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has hardly any open files left for further clients."
+          summary: "{{ $labels.instance }} is running out of file descriptors."
       - alert: ZraftActorStalled
         expr: zraft_actor_stalled > 0
         for: 1m

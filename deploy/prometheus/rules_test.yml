@@ -49,7 +49,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zraft, instance: n1}
             exp_annotations:
-              summary: "n1 does not answer: the cluster stands fewer failures than it should."
+              summary: "n1 is down: the cluster tolerates fewer failures."
   - name: a node is restarted
     interval: 15s
     input_series:
@@ -116,7 +116,7 @@ tests:
         exp_alerts: &slow-disk
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: "One in a hundred writes to the disk of n1 takes longer than 0.1 s, or all hang."
+              summary: "The p99 fsync latency of n1 exceeds 0.1 s, or its disk hangs."
   - name: the disk does not answer
     interval: 15s
     input_series:
@@ -159,7 +159,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zraft}
             exp_annotations:
-              summary: "More than 5 changes of the leader in 15 minutes: machines or links are overloaded."
+              summary: "More than 5 leader changes in 15 minutes: machines or links are overloaded."
   - name: a rolling restart
     interval: 15s
     input_series:
@@ -182,7 +182,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zraft, instance: n1}
             exp_annotations:
-              summary: "n1 has hardly any open files left for further clients."
+              summary: "n1 is running out of file descriptors."
   - name: there are files left
     interval: 15s
     input_series:
