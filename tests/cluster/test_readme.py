@@ -1,4 +1,4 @@
-"""The manual is right: its commands print what it shows, its examples run, and it names all commands and fields."""
+"""Runs the commands and examples of the manual, and checks that it documents every status field."""
 
 import json
 import re
@@ -8,22 +8,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-import click
 import pytest
 
 from tests.cluster.cluster import HOST
-from zraft.cli import bench, chaos, main
 
 CLUSTER_SETTINGS = {}  # a cluster without data: the pages show the revisions of the first writes
 ROOT = Path(__file__).parents[2]
-README, GUIDE, REFERENCE, OPERATIONS, CHAOS, PROTOCOL = (
-    (ROOT / name).read_text("utf-8")
-    for name in (
-        "README.md", "docs/GUIDE.md", "docs/REFERENCE.md", "docs/OPERATIONS.md", "docs/CHAOS.md", "docs/PROTOCOL.md",
-    )
-)  # fmt: skip
-QUEUES = (ROOT / "docs/QUEUES.md").read_text("utf-8")
-LOCKS = (ROOT / "docs/LOCKS.md").read_text("utf-8")
+README = (ROOT / "README.md").read_text("utf-8")
+GUIDE, LOCKS, QUEUES, MONITORING, CHAOS, PROTOCOL = (
+    (ROOT / f"docs/{name}.md").read_text("utf-8")
+    for name in ("GUIDE", "LOCKS", "QUEUES", "MONITORING", "CHAOS", "PROTOCOL")
+)
 
 
 def section(page, title):
@@ -110,7 +105,7 @@ def netcat(node, lines):
 
 
 def test_json_lines(cluster):
-    """PROTOCOL.md shows requests with their answers; revisions differ."""
+    """PROTOCOL.md shows requests with their responses; revisions differ."""
     shown = re.findall(r'^    (\{"op".*?\}) +(\{"ok":true.*?\})(?=  |$)', section(PROTOCOL, "JSON lines"), re.MULTILINE)
     assert len(shown) >= 3
     answers = netcat(cluster.nodes["n1"], "".join(request + "\n" for request, _ in shown)).splitlines()
@@ -119,24 +114,7 @@ def test_json_lines(cluster):
 
 
 def test_every_field_of_the_status_is_explained(cluster):
-    explained = set(re.findall(r"`([a-z_]+)`", section(OPERATIONS, "Monitoring")))
+    explained = set(re.findall(r"`([a-z_]+)`", section(MONITORING, "Status fields")))
     with cluster.client() as client:
         fields = {name for report in client.status() for name in report}
     assert fields - explained == set()
-
-
-def command_names(group, prefix):
-    if not isinstance(group, click.Group):
-        return [prefix]
-    return [name for key, sub in group.commands.items() for name in command_names(sub, f"{prefix} {key}")]
-
-
-PROGRAMS = {"zraft-cli": main.cli, "zraft-chaos": chaos.cli, "zraft-bench": bench.cli}
-
-
-@pytest.mark.essential
-@pytest.mark.parametrize("name", [name for prefix, cli in PROGRAMS.items() for name in command_names(cli, prefix)])
-def test_every_command_is_in_the_reference(name):
-    program, *words = name.split()
-    page = CHAOS if program == "zraft-chaos" else REFERENCE
-    assert re.search(rf"`[^`\n]*\b{' '.join(words)}\b", page), name

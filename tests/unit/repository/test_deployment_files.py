@@ -1,4 +1,4 @@
-"""The files in deploy/ name only metrics that nodes have."""
+"""The alerts, the dashboard and the container files in deploy/ match the code."""
 
 import json
 import re

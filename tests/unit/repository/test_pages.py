@@ -1,4 +1,4 @@
-"""What the pages of the manual name exists: links, files, configuration keys, and messages to operators."""
+"""The links, files, settings and error messages that the manual mentions must exist."""
 
 import re
 from pathlib import Path
@@ -10,7 +10,7 @@ from zraft.config import load_config, reader
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in
          (ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").glob("*.md")))}  # fmt: skip
-OPERATIONS, REFERENCE, SECURITY = (PAGES[f"docs/{name}.md"] for name in ("OPERATIONS", "REFERENCE", "SECURITY"))
+OPERATIONS, REFERENCE = (PAGES[f"docs/{name}.md"] for name in ("OPERATIONS", "REFERENCE"))
 FENCED = re.compile(r"^ *```.*?^ *```", re.DOTALL | re.MULTILINE)
 
 
@@ -38,14 +38,14 @@ def test_links_lead_somewhere(name):
 
 @pytest.mark.parametrize("name", PAGES)
 def test_named_files_exist(name):
-    """Paths on a page begin at the checkout, or at a folder that the page is about."""
+    """Paths on a page are relative to the checkout, the package or the unit tests."""
     folders = (ROOT, ROOT / "zraft", ROOT / "zraft/statemachine", ROOT / "tests/unit", ROOT / "tests/unit/actors")
     named = set(re.findall(r"`([\w/]+\.py)`", PAGES[name]))
     assert [path for path in sorted(named) if not any((folder / path).is_file() for folder in folders)] == []
 
 
 def test_every_key_of_the_configuration_is_explained():
-    rows = REFERENCE.split("## The configuration of a node")[1].split("\n## ")[0]
+    rows = REFERENCE.split("## Node configuration")[1].split("\n## ")[0]
     explained = {key for row in re.findall(r"^\| (`.*?) \|", rows, re.MULTILINE) for key in re.findall(r"`(\w+)`", row)}
     assert explained == {*reader._REQUIRED, *reader._OPTIONAL}
 
@@ -58,14 +58,14 @@ def test_the_configuration_of_three_machines_is_valid(tmp_path):
 
 
 def messages():
-    """Return what stands in the first column of the tables about messages."""
-    tables = re.findall(r"^\| (?:message|a client says) \|.*\n\|.*\n((?:\|.*\n)+)", OPERATIONS + SECURITY, re.MULTILINE)
+    """Return the error messages that the first columns of tables quote."""
+    tables = re.findall(r"^\| message \|.*\n\|.*\n((?:\|.*\n)+)", "".join(PAGES.values()), re.MULTILINE)
     return [text for row in "".join(tables).splitlines() for text in re.findall(r"`(.*?)`", row.split(" | ")[0])]
 
 
 @pytest.mark.parametrize("message", messages())
 def test_messages_to_operators_are_in_the_code(message):
-    """Names, numbers and addresses in them stand for others."""
+    """Names, numbers and addresses in a quoted message are placeholders."""
     code = re.sub(r'"\s*f?"', "", "".join(path.read_text("utf-8") for path in (ROOT / "zraft").rglob("*.py")))
     parts = re.split(r"\.\.\.|\b(?:ADDR|[A-Z]|n\d|web|write|read)\b", message)
     words = [part.strip(" ,:;") for part in parts if len(part.strip(" ,:;")) > 3]
