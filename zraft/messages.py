@@ -447,7 +447,7 @@ class Endpoints(NamedTuple):
     cluster_id: int  # 0: not committed yet
 
 
-class KnownKeys(NamedTuple):
+class AccessListUpdate(NamedTuple):
     """authenticator -> frontend: the access list. Sent when it changes and when the frontend starts."""
 
     clients: dict[str, tuple[str, int]]  # public key -> (name, auth.roles.Role)
@@ -719,6 +719,6 @@ BUS_MESSAGES = (
     TakeSnapshot, Propose, Read, ReadInTerm, Watch, TermRequest, ChangeMembers, Endpoints, TransferLeadership, Replies,
     StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,
     StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
-    HandOver, HandedOver, KnownKeys, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
+    HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
     LinkedPeers, Timestamps,
 )  # fmt: skip

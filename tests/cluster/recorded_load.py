@@ -9,8 +9,8 @@ import time
 from zraft import AsyncClient
 from zraft.chaos.recorder import Recorder
 from zraft.chaos.statistics import is_write, longest_write_gap
-from zraft.chaos.verdict import Final, Holds, exactly_once
-from zraft.chaos.workload import Keys, Worker
+from zraft.chaos.verdict import FinalState, Holds, exactly_once
+from zraft.chaos.workload import ChaosWorker, WorkloadKeys
 from zraft.checker.linearizability import Verdict, check
 
 TIMEOUT_SECONDS = 20.0
@@ -20,13 +20,13 @@ CHECK_SECONDS = 60.0
 _numbers = itertools.count(1)  # so that loads on the same cluster use different keys
 
 
-class SteadyWorker(Worker):
+class SteadyWorker(ChaosWorker):
     """A worker that keeps one client throughout, so that the client must track membership changes.
 
     `tally` is the final state of the key that only this worker writes.
     """
 
-    tally: Final
+    tally: FinalState
 
     async def run(self):
         async with AsyncClient(self._endpoints, TIMEOUT_SECONDS) as client:
@@ -37,7 +37,7 @@ class SteadyWorker(Worker):
             for key in (*self._keys.shared, *self._keys.counters, tally):
                 await self._recorder.call(self.number, "get", key, (), client.get(key))
             entry = await client.get_entry(tally)
-            self.tally = Final(None, 0) if entry is None else Final(entry.value.decode(), entry.version)
+            self.tally = FinalState(None, 0) if entry is None else FinalState(entry.value.decode(), entry.version)
 
 
 class RecordedLoad:
@@ -49,7 +49,7 @@ class RecordedLoad:
     def __init__(self, endpoints, clients=6, seed=1):
         self._start = time.monotonic()
         self._recorder = Recorder(self._clock, io.StringIO())
-        self._keys = keys = Keys(f"load {next(_numbers)}/", 6, transfers=False)
+        self._keys = keys = WorkloadKeys(f"load {next(_numbers)}/", 6, transfers=False)
         self._workers = [SteadyWorker(number, endpoints, keys, self._recorder, seed) for number in range(clients)]
         self._errors = []
         self._thread = threading.Thread(target=self._main, name="recorded load", daemon=True)

@@ -14,7 +14,7 @@ import pytest
 import zmq
 
 from zraft.auth import directory as auth_directory
-from zraft.auth.files import read_client_key, read_cluster_key
+from zraft.auth.files import read_cluster_key, read_credentials
 from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
 from zraft.net.curve import ClientSecurity, new_pair
@@ -63,7 +63,7 @@ class Clients:
         path = auth_directory.add(self.folder, name, role)
         fingerprint = auth_directory.read_clients(self.folder).fingerprint()
         self.wait(fingerprint)
-        return read_client_key(path)
+        return read_credentials(path)
 
     def remove(self, name):
         auth_directory.remove(self.folder, name)
@@ -116,7 +116,7 @@ def answer(dealer, seconds=SECONDS):
 
 
 def admin_credentials(cluster):
-    return read_client_key(cluster.credentials)
+    return read_credentials(cluster.credentials)
 
 
 @pytest.mark.essential

@@ -12,7 +12,7 @@ from zraft import AsyncClient, LeaseNotFound, LockLost, OutcomeUnknown, Unavaila
 from zraft.chaos.injector import Injector
 from zraft.chaos.schedule import KINDS, make_schedule
 from zraft.chaos.target import OwnNodes
-from zraft.chaos.watch import NodeWatch
+from zraft.chaos.watch import NodeMonitor
 from zraft.recipes import AsyncLock, AsyncQueue
 
 LONG_SECONDS = float(os.environ.get("ZRAFT_TEST_STORM_SECONDS", "300"))
@@ -31,14 +31,14 @@ async def all_faults(cluster, seed, seconds):
     def clock():
         return time.monotonic() - began
 
-    watches = {name: NodeWatch(name, at, clock) for name, at in target.endpoints.items()}
+    watches = {name: NodeMonitor(name, at, clock) for name, at in target.endpoints.items()}
     injector = Injector(target, watches, make_schedule(seed, KINDS, sorted(watches), ACTORS, seconds), clock)
     tasks = [asyncio.create_task(each) for each in (*(watch.run() for watch in watches.values()), injector.run())]
     try:
         yield injector
     finally:
         await injector.heal()
-        while not all(watch.has_its_faults for watch in watches.values()):
+        while not all(watch.has_desired_faults for watch in watches.values()):
             await asyncio.sleep(0.05)
         for task in tasks:
             task.cancel()

@@ -14,7 +14,7 @@ import zmq
 
 from zraft.bus.actor import Actor
 from zraft.config import load_config
-from zraft.node.process import Node
+from zraft.node.process import NodeRuntime
 from zraft.testing import Cluster
 from zraft.wire.bus import unpack_bus
 
@@ -28,7 +28,7 @@ RELEASED_THREADS = [CORE, ["snapshot_writer"], ["json_gateway"]]
 def leader_in_this_process(**settings):
     """Yield n1 of a cluster of three, after it has served writes and reads as the leader."""
     with Cluster(**settings) as cluster, cluster.client(20) as client:
-        node = Node(load_config(cluster.folder / "n1.yaml"))
+        node = NodeRuntime(load_config(cluster.folder / "n1.yaml"))
         thread = threading.Thread(target=node.run)
         thread.start()
         try:

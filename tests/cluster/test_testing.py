@@ -24,7 +24,7 @@ def run_pytest(folder, *files):
 
 @pytest.mark.essential
 def test_the_example_in_the_documentation(tmp_path):
-    section = (ROOT / "docs" / "GUIDE.md").read_text().split("## Tests of your application")[1]
+    section = (ROOT / "docs" / "GUIDE.md").read_text().split("## Testing your application")[1]
     [conftest] = re.findall(r"`(from zraft.testing import .*?)`", section)
     [test] = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     done = run_pytest(tmp_path, ("conftest.py", conftest), ("test_mine.py", test))

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import PRESENT_CODE, RELEASES, Cluster, unpack_released_code
+from tests.compatibility.released import CURRENT_CODE, RELEASES, Cluster, unpack_released_code
 
 
 @pytest.fixture(scope="session")
@@ -36,7 +36,7 @@ def released_code(releases: dict[str, Path], request: pytest.FixtureRequest) -> 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
     """Three nodes of the current version. Every test must leave them running and free of faults."""
-    with Cluster(PRESENT_CODE) as cluster:
+    with Cluster(CURRENT_CODE) as cluster:
         cluster.start()
         yield cluster
         # Disk errors are expected, because the tests inject them.

@@ -20,15 +20,15 @@ from zraft import testing
 RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871"}
 """The commit of each release. Its programs, data and nodes must work with every later version."""
 
-PRESENT_CODE = Path(__file__).parents[2]
+CURRENT_CODE = Path(__file__).parents[2]
 
 
 def unpack_released_code(version: str, folder: Path) -> Path:
     """Extract a release's `zraft` package into `folder` and return that. Skips the test outside a git clone."""
     commit = RELEASES[version]
-    if not (PRESENT_CODE / ".git").exists():
+    if not (CURRENT_CODE / ".git").exists():
         pytest.skip(f"requires a git clone that contains commit {commit}")
-    command = ["git", "-C", str(PRESENT_CODE), "archive", commit, "zraft"]
+    command = ["git", "-C", str(CURRENT_CODE), "archive", commit, "zraft"]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode != 0:
         why = archive.stderr.decode(errors="replace").strip()

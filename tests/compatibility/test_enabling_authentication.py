@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.compatibility.released import PRESENT_CODE, Cluster
+from tests.compatibility.released import CURRENT_CODE, Cluster
 from zraft import Client
 from zraft.auth import directory as keys
 from zraft.errors import ZraftError
@@ -28,7 +28,7 @@ PAUSE_SECONDS = 15.0
 def restart_with_auth(cluster: Cluster, at_once: bool) -> None:
     """Restart every node with the current version and the credentials in the cluster's directory."""
     for node in cluster.nodes.values():
-        node.code = PRESENT_CODE
+        node.code = CURRENT_CODE
         node.config["keys"] = str(cluster.folder / "keys")
         node.config_path.write_text(yaml.safe_dump(node.config))
         if not at_once:

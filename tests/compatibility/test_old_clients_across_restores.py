@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import PRESENT_CODE, Cluster, ask, run_python, start_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, ask, run_python, start_python
 
 WRITER = """
 import sys, zraft
@@ -22,14 +22,14 @@ with zraft.Client(sys.argv[1], timeout=20.0) as client:
 
 
 def cli(*arguments: str) -> None:
-    done = run_python(PRESENT_CODE, "-m", "zraft.cli.main", *arguments)
+    done = run_python(CURRENT_CODE, "-m", "zraft.cli.main", *arguments)
     assert done.returncode == 0, done
 
 
 @pytest.mark.parametrize("way", ["bootstrap", "restore"])
 def test_no_session_is_shared_across_histories(way: str, released_code: Path, tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
-    with Cluster(PRESENT_CODE, 1) as cluster:
+    with Cluster(CURRENT_CODE, 1) as cluster:
         (node,) = cluster.nodes.values()
         cluster.start()
         cli("-e", node.endpoint, "backup", backup)

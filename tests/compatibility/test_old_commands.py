@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.interface import PROGRAMS
-from tests.compatibility.released import PRESENT_CODE, Cluster
+from tests.compatibility.released import CURRENT_CODE, Cluster
 
 DONE, NO, USAGE, NO_ANSWER = range(4)
 
@@ -105,7 +105,7 @@ def test_status_and_members(at: RunCommand, cluster: Cluster) -> None:
 
 
 def test_membership_changes(at: RunCommand) -> None:
-    with Cluster(PRESENT_CODE, nodes=0) as others:
+    with Cluster(CURRENT_CODE, nodes=0) as others:
         n4 = others.start_joining("n4")
         at(f"zraft-cli members add n4 --peer {n4.peer} --client {n4.endpoint} --learner")
         at("zraft-cli members promote n4")
@@ -255,7 +255,7 @@ def test_sim(typed: RunCommand) -> None:
 def test_cluster_in_one_terminal(typed: RunCommand, tmp_path: Path) -> None:
     typed(f"zraft-cluster --init {tmp_path}/made")
     assert sorted(path.name for path in (tmp_path / "made").iterdir()) == ["n1.yaml", "n2.yaml", "n3.yaml"]
-    with Cluster(PRESENT_CODE, nodes=1, folder=tmp_path / "own") as own:  # for its free ports
+    with Cluster(CURRENT_CODE, nodes=1, folder=tmp_path / "own") as own:  # for its free ports
         command = [sys.executable, "-m", "zraft.cli.cluster", "--configs", str(own.folder)]
         program = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         assert program.stdout is not None

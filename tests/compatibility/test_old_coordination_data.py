@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.compatibility.released import PRESENT_CODE, Cluster, interpreter, run_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter, run_python
 
 pytestmark = pytest.mark.essential
 
@@ -52,13 +52,13 @@ def stored(releases):
 def opened(stored, request):
     """A current client of a current node with that data, and the results of the same queries."""
     folder, expected = stored
-    with Cluster(PRESENT_CODE, nodes=1) as cluster:
+    with Cluster(CURRENT_CODE, nodes=1) as cluster:
         if request.param == "backup":
-            cli(PRESENT_CODE, cluster.nodes["n1"], "restore", str(folder / "backup"))
+            cli(CURRENT_CODE, cluster.nodes["n1"], "restore", str(folder / "backup"))
         else:
             shutil.copytree(folder / "killed", cluster.folder / "n1")
         cluster.start()
-        with interpreter(PRESENT_CODE, cluster) as new:
+        with interpreter(CURRENT_CODE, cluster) as new:
             yield new, {query: new(query) for query in expected}
         assert cluster.complaints() == []
 

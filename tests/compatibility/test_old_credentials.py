@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.released import PRESENT_CODE, Cluster, run_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
 
 
 @pytest.mark.essential
@@ -20,13 +20,13 @@ def test_credential_files(releases: dict[str, Path], tmp_path: Path) -> None:
 
     cli(old, "keys", "new", keys)
     cli(old, "keys", "add", keys, "reader", "--role", "read")
-    cli(PRESENT_CODE, "keys", "add", keys, "writer", "--role", "write")
+    cli(CURRENT_CODE, "keys", "add", keys, "writer", "--role", "write")
     # Two nodes have a quorum only if they authenticate each other.
     with Cluster(old, 2, tmp_path, keys=str(keys), json_role="read") as cluster:
         cluster.key = keys / "admin.key"
-        cluster.nodes["n2"].code = PRESENT_CODE
+        cluster.nodes["n2"].code = CURRENT_CODE
         cluster.start()
-        for code, node in ((PRESENT_CODE, "n1"), (old, "n2")):
+        for code, node in ((CURRENT_CODE, "n1"), (old, "n2")):
             with cluster.client(15.0) as admin:
                 while cluster.wait_for_leader() != node:
                     admin.transfer_leadership(node)

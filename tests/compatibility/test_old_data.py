@@ -12,7 +12,7 @@ import msgpack
 import pytest
 
 from tests.compatibility import old_data
-from tests.compatibility.released import PRESENT_CODE, Cluster, run_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
 from zraft import Client, Forgotten
 
 pytestmark = pytest.mark.essential
@@ -40,7 +40,7 @@ def expected(folder: Path) -> dict[str, Any]:
 def found(folder: Path, expected: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """The results that the current version reads from that data, and the endpoint of the running node."""
     # The configuration includes n4, or n1 would connect to the address that is recorded in the archive.
-    with Cluster(PRESENT_CODE, 4, folder) as cluster:
+    with Cluster(CURRENT_CODE, 4, folder) as cluster:
         node = cluster.nodes["n1"]
         node.start()
         with Client(node.endpoint, timeout=15.0) as client:
@@ -80,10 +80,10 @@ def test_open_sessions_continue_and_closed_ones_stay_closed(found: dict[str, Any
 
 
 def test_backup(folder: Path, expected: dict[str, Any]) -> None:
-    with Cluster(PRESENT_CODE, 1, folder / "restored") as cluster:
+    with Cluster(CURRENT_CODE, 1, folder / "restored") as cluster:
         (node,) = cluster.nodes.values()
         restore = ("-m", "zraft.cli.main", "-c", str(node.config_path), "restore", str(folder / "backup"))
-        done = run_python(PRESENT_CODE, *restore)
+        done = run_python(CURRENT_CODE, *restore)
         assert done.returncode == 0, done
         cluster.start()
         with cluster.client() as client:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility import old_program
-from tests.compatibility.released import PRESENT_CODE, Cluster, run_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
 
 PROGRAM = str(Path(old_program.__file__).resolve())
 
@@ -33,7 +33,7 @@ def run_program(client_code: Path, cluster: Cluster) -> dict[str, str | None]:
 @pytest.fixture(scope="module")
 def current_client(cluster: Cluster) -> dict[str, str | None]:
     """The results with a current client and current nodes."""
-    return run_program(PRESENT_CODE, cluster)
+    return run_program(CURRENT_CODE, cluster)
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +47,7 @@ def old_nodes(released_code: Path) -> dict[str, str | None]:
     """The results with a current client and released nodes."""
     with Cluster(released_code) as old_cluster:
         old_cluster.start()
-        return run_program(PRESENT_CODE, old_cluster)
+        return run_program(CURRENT_CODE, old_cluster)
 
 
 @pytest.mark.parametrize("part", old_program.PARTS)

@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.compatibility.released import PRESENT_CODE, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
 from zraft.recipes import Queue
 
 
 @pytest.mark.parametrize("old_nodes", [True, False])
 def test_old_workers_respect_delays_and_leave_no_keys_behind(releases, old_nodes):
-    with Cluster(releases["0.2.0"] if old_nodes else PRESENT_CODE, nodes=1) as cluster:
+    with Cluster(releases["0.2.0"] if old_nodes else CURRENT_CODE, nodes=1) as cluster:
         cluster.start()
         with cluster.client(timeout=15) as client, interpreter(releases["0.2.0"], cluster) as old:
             queue = Queue(client, "jobs", max_attempts=2, retry_delay=0)

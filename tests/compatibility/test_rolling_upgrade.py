@@ -13,7 +13,7 @@ import msgpack
 import pytest
 
 from tests.compatibility import old_data
-from tests.compatibility.released import PRESENT_CODE, Cluster, Node, ask, interpreter, start_python
+from tests.compatibility.released import CURRENT_CODE, Cluster, Node, ask, interpreter, start_python
 from zraft import InvalidRequest
 from zraft.local.cluster import eventually
 
@@ -24,7 +24,7 @@ LONGEST_CALL_SECONDS = 2.0
 @contextmanager
 def busy_clients(cluster: Cluster, released_code: Path) -> Iterator[None]:
     """Run clients of both versions during the block. No call may fail or be slow, and no watch may miss a change."""
-    codes = {"old": released_code, "new": PRESENT_CODE}
+    codes = {"old": released_code, "new": CURRENT_CODE}
     endpoints = ",".join(cluster.endpoints)
     programs = {name: start_python(code, BUSY_CLIENT, name, endpoints) for name, code in codes.items()}
     try:
@@ -79,7 +79,7 @@ def test_upgrade_with_the_leader_first(released_code: Path) -> None:
     with Cluster(released_code) as cluster:
         cluster.start()
         with busy_clients(cluster, released_code):
-            replace_all(cluster, PRESENT_CODE, leader_first=True)
+            replace_all(cluster, CURRENT_CODE, leader_first=True)
         assert cluster.complaints() == []
 
 
@@ -88,7 +88,7 @@ def test_upgrade_with_the_leader_last_and_roll_back(released_code: Path) -> None
     with Cluster(released_code) as cluster:
         cluster.start()
         with busy_clients(cluster, released_code):
-            replace_all(cluster, PRESENT_CODE, leader_first=False)
+            replace_all(cluster, CURRENT_CODE, leader_first=False)
             replace_all(cluster, released_code, leader_first=False)
         assert cluster.complaints() == []
 
@@ -97,11 +97,11 @@ def test_upgrade_with_the_leader_last_and_roll_back(released_code: Path) -> None
 def test_locks_and_queues_work_through_an_upgrade_and_a_rollback(releases: dict[str, Path]) -> None:
     with Cluster(releases["0.2.0"]) as cluster:
         cluster.start()
-        with interpreter(cluster.code, cluster) as old, interpreter(PRESENT_CODE, cluster) as new:
+        with interpreter(cluster.code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
             assert old("(held := Lock(client, 'held')).acquire()")
             for program in (old, new):
                 program("(load := RecipeLoad(client))")
-            for code in (PRESENT_CODE, cluster.code):
+            for code in (CURRENT_CODE, cluster.code):
                 replace_all(cluster, code, leader_first=True)
                 for program in (old, new):
                     program("load.wait_for_rounds(5)")
@@ -119,12 +119,12 @@ def test_either_version_can_add_a_node_of_the_other(released_code: Path) -> None
     The results of rejected commands are replicated state, and must be identical on both versions.
     """
     with Cluster(released_code, snapshot={"entries": 50, "keep": 1}) as cluster:
-        cluster.nodes["n2"].code = PRESENT_CODE
+        cluster.nodes["n2"].code = CURRENT_CODE
         cluster.start()
         with cluster.client(timeout=15.0) as client:
             for number in range(300):
                 client.set(f"k{number % 10}", str(number))
-            for leader, joining, code in (("n1", "n4", PRESENT_CODE), ("n2", "n5", released_code)):
+            for leader, joining, code in (("n1", "n4", CURRENT_CODE), ("n2", "n5", released_code)):
                 if cluster.wait_for_leader() != leader:
                     client.transfer_leadership(leader)
                     eventually(f"{leader} leads", lambda leader=leader: cluster.wait_for_leader() == leader)
@@ -171,8 +171,8 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         cluster.start()
         n1, n2, n3 = cluster.nodes.values()
         session = old_data.open_session(cluster.nodes[cluster.wait_for_leader()].endpoint)
-        replace(cluster, n1, PRESENT_CODE)
-        replace(cluster, n2, PRESENT_CODE)
+        replace(cluster, n1, CURRENT_CODE)
+        replace(cluster, n2, CURRENT_CODE)
         lead(cluster, "n3")
         assert transact(cluster, session, 1) == (INVALID, f"no request of kind {COMMAND} in this version")
         lead(cluster, "n1")
@@ -181,7 +181,7 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         replace(cluster, n3, released_code)  # the log has no entries of a newer level yet
 
         # n3 is down when the feature level rises. The leader remembers that it last ran the current version.
-        replace(cluster, n3, PRESENT_CODE)
+        replace(cluster, n3, CURRENT_CODE)
         assert n3.stop() == 0
         lead(cluster, "n1")
         assert transact(cluster, session, 1)[0] == old_data.OK
@@ -195,7 +195,7 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
             client.set("k", "3")
             eventually("n1 says why", lambda: "n3 runs an older version without feature level" in n1.log())
             assert {member["id"]: member["feature_level"] for member in client.members()} == {"n1": 3, "n2": 3, "n3": 1}
-            replace(cluster, n3, PRESENT_CODE)
+            replace(cluster, n3, CURRENT_CODE)
             assert client.revision() == revision + 1
 
         # Now it has entries of the new level, and the older version refuses to start.
@@ -204,7 +204,7 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         n3.start()
         assert n3.wait() != 0
         assert "start the version that wrote it" in n3.log()
-        n3.code = PRESENT_CODE
+        n3.code = CURRENT_CODE
         n3.start()
         assert len(cluster.wait_converged()) == 3
 
@@ -214,16 +214,16 @@ def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Pat
     with Cluster(releases["0.2.0"]) as cluster, cluster.client(15.0) as client:
         cluster.start()
         n1, n2, n3 = cluster.nodes.values()
-        with interpreter(cluster.code, cluster) as old, interpreter(PRESENT_CODE, cluster) as new:
+        with interpreter(cluster.code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
             for program in (old, new):
                 program("(load := RecipeLoad(client)).wait_for_rounds(1)")
-            replace(cluster, n1, PRESENT_CODE)
-            replace(cluster, n2, PRESENT_CODE)
+            replace(cluster, n1, CURRENT_CODE)
+            replace(cluster, n2, CURRENT_CODE)
             for leader in ("n3", "n1"):
                 lead(cluster, leader)
                 with pytest.raises(InvalidRequest, match="older version"):
                     client.finalize_upgrade()
-            replace(cluster, n3, PRESENT_CODE)
+            replace(cluster, n3, CURRENT_CODE)
             assert client.finalize_upgrade() == 3
             for program in (old, new):
                 program("load.wait_for_rounds(5)")
@@ -237,6 +237,6 @@ def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Pat
         n3.start()
         assert n3.wait() != 0
         assert "start the version that wrote it" in n3.log()
-        n3.code = PRESENT_CODE
+        n3.code = CURRENT_CODE
         n3.start()
         assert len(cluster.wait_converged()) == 3

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compatibility.released import PRESENT_CODE, Cluster, interpreter
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
 from zraft.local.cluster import eventually
 
 pytestmark = pytest.mark.essential
@@ -18,9 +18,9 @@ LOCKS = {
 
 @pytest.fixture(scope="module", params=["old nodes", "new nodes"])
 def programs(releases, request):
-    with Cluster(releases["0.2.0"] if request.param == "old nodes" else PRESENT_CODE, nodes=1) as cluster:
+    with Cluster(releases["0.2.0"] if request.param == "old nodes" else CURRENT_CODE, nodes=1) as cluster:
         cluster.start()
-        with interpreter(releases["0.2.0"], cluster) as old, interpreter(PRESENT_CODE, cluster) as new:
+        with interpreter(releases["0.2.0"], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
             yield old, new
         assert cluster.complaints() == []
 

@@ -17,7 +17,7 @@ import yaml
 
 from zraft.sim.mutants import MUTANTS, OPTIONAL
 from zraft.sim.options import Options, draw_options, nodes_of
-from zraft.sim.runner import Plan, run
+from zraft.sim.runner import SimPlan, run
 
 FILE = Path(__file__).parent / "mutants.yaml"
 HEADING = """\
@@ -46,7 +46,7 @@ def recorded_seeds() -> dict[str, Found]:
 
 def try_seed(name: str, recorded: Found) -> str:
     """Run a mutant with this seed, and return the violated invariant or ""."""
-    result = run(Plan(recorded.seed, faults_ms=recorded.seconds * 1000, mutant=name), time.monotonic)
+    result = run(SimPlan(recorded.seed, faults_ms=recorded.seconds * 1000, mutant=name), time.monotonic)
     # A mutant that no longer fits the code that it patches crashes its actor, which would pass for a detection.
     if any(error in result.what for error in ("AttributeError", "NameError", "TypeError")):
         raise RuntimeError(f"the mutant {name} is out of date: {result.what}")

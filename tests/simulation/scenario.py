@@ -87,7 +87,7 @@ from zraft.raft.change import ChangeRefused, parse_change
 LIMITS = {
     "inflight": "zraft.raft.flow.MAX_INFLIGHT_MESSAGES",
     "run-bytes": "zraft.raft.log.MAX_RUN_BYTES",
-    "chunk-bytes": "zraft.raft.progress.SNAPSHOT_PIECE_BYTES",
+    "chunk-bytes": "zraft.raft.progress.SNAPSHOT_CHUNK_BYTES",
     "window-bytes": "zraft.raft.progress.SNAPSHOT_WINDOW_BYTES",
 }
 

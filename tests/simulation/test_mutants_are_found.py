@@ -8,7 +8,7 @@ import pytest
 from tests.simulation.find_mutants import recorded_seeds, search, try_seed
 from tests.simulation.seeds import SHORT_MS, SHORT_SEEDS
 from zraft.sim.mutants import MUTANTS, planted
-from zraft.sim.runner import Plan, run
+from zraft.sim.runner import SimPlan, run
 
 pytestmark = pytest.mark.slow
 RECORDED = recorded_seeds()
@@ -41,12 +41,12 @@ def test_mutant_is_found(name: str) -> None:
 @pytest.mark.parametrize(("seed", "seconds"), sorted(SEEDS - {(seed, SHORT_MS // 1000) for seed in SHORT_SEEDS}))
 def test_without_the_mutant_the_seed_is_clean(seed: int, seconds: int) -> None:
     """The seeds that are excluded here run in `test_simulated_seeds`."""
-    result = run(Plan(seed, faults_ms=seconds * 1000), time.monotonic)
+    result = run(SimPlan(seed, faults_ms=seconds * 1000), time.monotonic)
     assert not result.invariant, result.what
 
 
 def test_mutants_leave_nothing_behind() -> None:
-    plan = Plan(3, faults_ms=300)
+    plan = SimPlan(3, faults_ms=300)
     before = run(plan, time.monotonic).sha256
     for name in MUTANTS:
         with planted(name):

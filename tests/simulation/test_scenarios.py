@@ -16,7 +16,7 @@ from tests.simulation.scenario import Script, ScriptError, run_scenario
 from zraft.raft import follower, identity, replication, snapshots
 from zraft.raft.leader import Leader
 from zraft.raft.log import RaftLog
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.raft import Raft
 from zraft.sim.mutants import planted
@@ -67,7 +67,7 @@ MUTANTS = {
 
 # For scenarios without a mutant: a patch that must change the transcript.
 PATCHES: dict[str, tuple[Any, str, Any]] = {
-    "candidate_waits_for_its_disk": (Node, "hard_state_durable", property(lambda self: True)),
+    "candidate_waits_for_its_disk": (RaftState, "hard_state_durable", property(lambda self: True)),
     "figure_7": (RaftLog, "first_index_of_run", lambda self, index: index),
     "figure_8_committed": (Leader, "commit", lambda self: None),
     "full_disk": (Raft, "on_disk_full", lambda self, full: None),
@@ -80,7 +80,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
     "leadership_transfer_aborted": (Leader, "successors", lambda self: self.node.peers),
     "message_loss_and_reorder": (RaftLog, "has", lambda self, index, term: True),
     "one_way_link": (Leader, "silence", lambda self: ""),
-    "partial_partition": (Node, "is_sticky", lambda self: False),
+    "partial_partition": (RaftState, "is_sticky", lambda self: False),
     "probe_and_replicate": (Progress, "probe", lambda self: None),
     "removed_node_is_told": (identity, "notify_if_removed", lambda node, candidate, request: False),
     "replicate_after_snapshot": (
@@ -90,11 +90,11 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
     ),
     "replicate_pause": (Progress, "may_send", lambda self: not self.flow),
     "slow_follower": (replication, "on_log_read", lambda *_: None),
-    "snapshot_and_recovery": (Node, "adopt_snapshot", lambda self: None),
+    "snapshot_and_recovery": (RaftState, "adopt_snapshot", lambda self: None),
     "snapshot_ignored": (
         follower,
         "on_install_snapshot",
-        lambda node, leader, message: node.output.snapshot_pieces.append((leader, message)),
+        lambda node, leader, message: node.output.snapshot_chunks.append((leader, message)),
     ),
     "snapshot_chunks_lost": (Progress, "on_chunk_acked", lambda self, offset, now_ms: None),
     "snapshot_succeed_via_app_resp": (
@@ -104,7 +104,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
             None if self.state is ProgressState.SNAPSHOT else matched(self, index, now_ms)
         ),
     ),
-    "split_vote": (Node, "arm_election", lambda self: setattr(self, "election_deadline_ms", self.now_ms + 300)),
+    "split_vote": (RaftState, "arm_election", lambda self: setattr(self, "election_deadline_ms", self.now_ms + 300)),
     "vote_for_the_better_log": (RaftLog, "last_term", property(lambda self: 1)),
 }
 
@@ -152,7 +152,7 @@ def test_a_scenario_starts_with_a_comment_that_cites_its_source(file: Path) -> N
     introduction = file.read_text().split("\n\n")[0]
     assert all(line.startswith("#") for line in introduction.splitlines())
     words = introduction.replace("\n# ", " ")
-    rules = re.findall(r"^\| `([a-z-]+)`", (ROOT / "docs/SAFETY.md").read_text(), re.MULTILINE)
+    rules = re.findall(r"^### ([a-z-]+)", (ROOT / "docs/SAFETY.md").read_text(), re.MULTILINE)
     assert rules
     names_rule = any(rule in words for rule in rules)
     assert names_rule or re.search(r"paper|dissertation \d", words, re.IGNORECASE), "it names no source"

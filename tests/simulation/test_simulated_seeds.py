@@ -6,14 +6,14 @@ import pytest
 
 from tests.simulation.seeds import SHORT_MS, SHORT_SEEDS
 from zraft.sim.options import FAULTS, draw_options, nodes_of
-from zraft.sim.runner import Plan, Result, run
+from zraft.sim.runner import SimPlan, SimResult, run
 
 pytestmark = pytest.mark.slow
 
 BATCH = 5
 
 
-def run_or_fail(plan: Plan) -> Result:
+def run_or_fail(plan: SimPlan) -> SimResult:
     result = run(plan, time.monotonic)
     if result.invariant:
         pytest.fail(f"{result.line()}\n{result.what}\nreplay: {plan.command()}")
@@ -28,7 +28,7 @@ def run_or_fail(plan: Plan) -> Result:
     ],
 )
 def test_no_invariant_is_violated(first: int) -> None:
-    results = [run_or_fail(Plan(seed, faults_ms=SHORT_MS)) for seed in range(first, first + BATCH)]
+    results = [run_or_fail(SimPlan(seed, faults_ms=SHORT_MS)) for seed in range(first, first + BATCH)]
     assert sum(result.acknowledged for result in results) > 0
 
 
@@ -37,7 +37,7 @@ def test_no_invariant_is_violated(first: int) -> None:
 @pytest.mark.parametrize("first", range(1_000, 1_100, BATCH))
 def test_no_invariant_is_violated_in_a_minute(first: int) -> None:
     for seed in range(first, first + BATCH):
-        run_or_fail(Plan(seed))
+        run_or_fail(SimPlan(seed))
 
 
 def test_short_seeds_cover_every_kind_of_fault() -> None:

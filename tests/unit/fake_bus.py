@@ -26,7 +26,7 @@ class FakePort:
         self.bulky = []  # the `bulky` flag of each frame in `sent`
         self.accepts = True
         self.peers = {}
-        self.surplus_parts = self.without_key = 0
+        self.surplus_parts = self.auth_failures = 0
         self.surplus_connections = set()
         self.dropped = []
         self.on_send = on_send

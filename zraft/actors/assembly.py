@@ -23,12 +23,12 @@ from zraft.status import ProcessStatus
 from zraft.storage import SnapshotStore, WriteAheadLog
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
-    from zraft.auth.node import NodeKeys
+    from zraft.auth.node import NodeAuth
 
-Boundary = Callable[[], None]
+DiskHook = Callable[[], None]
 
 
-class Classes(NamedTuple):
+class ActorClasses(NamedTuple):
     """The actor classes that a config can replace with fault-injecting or profiling subclasses."""
 
     frontend: Callable[..., Frontend] = Frontend
@@ -37,7 +37,7 @@ class Classes(NamedTuple):
     transport: Callable[..., Transport] = Transport
 
 
-class Parts(NamedTuple):
+class NodeParts(NamedTuple):
     """The settings and resources that a node's actors need."""
 
     node: str
@@ -50,9 +50,9 @@ class Parts(NamedTuple):
     """Overrides for the addresses in the log, for use with proxies."""
     settings: Settings
     snapshot_policy: SnapshotPolicy
-    open_log: Callable[[Boundary], WriteAheadLog]
+    open_log: Callable[[DiskHook], WriteAheadLog]
     """Opens the log for each log_writer incarnation. Its argument is a hook to call around every disk operation."""
-    open_snapshots: Callable[[Boundary], SnapshotStore]
+    open_snapshots: Callable[[DiskHook], SnapshotStore]
     """Opens the snapshot store for each snapshot_writer incarnation. It takes the same hook as `open_log`."""
     peers: Any
     """The port for peer traffic."""
@@ -74,16 +74,16 @@ class Parts(NamedTuple):
     """Parses a fault injection request. None disables fault injection."""
     facts: ProcessStatus = {}
     """The status fields that no actor reports."""
-    classes: Classes = Classes()
+    classes: ActorClasses = ActorClasses()
     history_bytes: int | None = None
     """The memory limit of the change history. None selects the default of 32 MiB."""
-    keys: NodeKeys | None = None
+    keys: NodeAuth | None = None
     """The node's credentials and access list, or None if authentication is disabled."""
     zap: Any = None
     """The port that receives ZeroMQ authentication (ZAP) requests."""
 
 
-def _disk_step(context: Context) -> Boundary:
+def _disk_step(context: Context) -> DiskHook:
     """Return the hook to call between disk operations. It keeps a slow disk from being reported as a stall."""
 
     def step() -> None:
@@ -93,7 +93,7 @@ def _disk_step(context: Context) -> Boundary:
     return step
 
 
-def actor_specs(parts: Parts) -> list[ActorSpec]:
+def actor_specs(parts: NodeParts) -> list[ActorSpec]:
     """Return the actors of a node, in the order in which they start."""
     node, classes = parts.node, parts.classes
 

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 from zraft.auth.access import RefusalLog
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.bus.actor import Actor, Context
-from zraft.messages import KnownKeys
+from zraft.messages import AccessListUpdate
 from zraft.status import AuthenticatorStatus
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
-    from zraft.auth.node import NodeKeys
-    from zraft.bus.zap_port import KeyQuestion, ZapPort
+    from zraft.auth.node import NodeAuth
+    from zraft.bus.zap_port import ZapPort, ZapRequest
 
 RELOAD_INTERVAL_MS = 500
 """The polling interval for the access list file. A change takes effect after two polls."""
@@ -35,7 +35,7 @@ class Authenticator(Actor):
 
     name = "authenticator"
 
-    def __init__(self, context: Context, keys: NodeKeys) -> None:
+    def __init__(self, context: Context, keys: NodeAuth) -> None:
         super().__init__(context)
         self.keys = keys
         self.port: ZapPort = context.ports["zap"]
@@ -59,9 +59,9 @@ class Authenticator(Actor):
 
     def send_access_list(self) -> None:
         known = {key: (client.name, int(client.role)) for key, client in self.keys.known().items()}
-        self.context.send("frontend", KnownKeys(known))
+        self.context.send("frontend", AccessListUpdate(known))
 
-    def receive_frames(self, port: str, frames: list[KeyQuestion]) -> None:
+    def receive_frames(self, port: str, frames: list[ZapRequest]) -> None:
         for request in frames:
             is_known = self.keys.may_connect(request.key, request.domain)
             self.port.answer(request, is_known)

@@ -239,7 +239,9 @@ class Transport(Actor):
             for (peer, store_id, bulky), bodies in outbound.items():
                 sending = self.sending.get(peer) if bulky else None
                 has_to_wait = sending is not None and not sending.is_over
-                if (has_to_wait or bulky and max(map(len, bodies)) > LARGE_BYTES) and self.goes_in_parts(peer, bodies):
+                if (has_to_wait or bulky and max(map(len, bodies)) > LARGE_BYTES) and self.queue_multipart(
+                    peer, bodies
+                ):
                     continue
                 self.context.kill_point()
                 is_one_frame = len(bodies) == 1 or sum(map(len, bodies)) <= MAX_BODIES_BYTES
@@ -259,7 +261,7 @@ class Transport(Actor):
                     sending.lose()
                     break
 
-    def goes_in_parts(self, peer: str, bodies: list[bytes]) -> bool:
+    def queue_multipart(self, peer: str, bodies: list[bytes]) -> bool:
         """Queue messages in `Sending` if they need splitting or must follow one that does. Return True if queued."""
         if self.levels.get(peer, LEVEL_1) < LEVEL_WITH_PARTS:
             return False

@@ -15,7 +15,7 @@ from zraft.auth.files import (
     KEY_SUFFIX,
     NAME,
     AccessEntry,
-    Clients,
+    AccessList,
     parse_clients,
     read_text,
     render_client,
@@ -33,11 +33,11 @@ from zraft.net.curve import new_pair
 ADMIN = "admin"
 
 
-def key_path(directory: Path, name: str) -> Path:
+def credentials_path(directory: Path, name: str) -> Path:
     return directory / f"{name}{KEY_SUFFIX}"
 
 
-def read_clients(directory: Path) -> Clients:
+def read_clients(directory: Path) -> AccessList:
     path = directory / CLIENTS_FILE
     return parse_clients(read_text(path), path)
 
@@ -49,7 +49,7 @@ def create(directory: Path) -> None:
     except OSError as error:
         raise ConfigError(f"{redact(directory)}: cannot create this directory: {error.strerror}") from None
     with _locked(directory):
-        wanted = (directory / CLUSTER_FILE, directory / CLIENTS_FILE, key_path(directory, ADMIN))
+        wanted = (directory / CLUSTER_FILE, directory / CLIENTS_FILE, credentials_path(directory, ADMIN))
         existing = [path for path in wanted if path.exists()]
         if existing:
             raise ConfigError(
@@ -64,7 +64,7 @@ def add(directory: Path, name: str, role: Role) -> Path:
         raise ConfigError(f"{redact(name)!r}: {EXPECTED_NAME}")
     with _locked(directory):
         clients = read_clients(directory)
-        path = key_path(directory, name)
+        path = credentials_path(directory, name)
         if path.exists() or name in (client.name for client in clients.by_key.values()):
             raise ConfigError(f"{name} already has credentials: choose another name, or remove it first")
         pair = new_pair()
@@ -78,7 +78,7 @@ def add(directory: Path, name: str, role: Role) -> Path:
 def remove(directory: Path, name: str) -> None:
     """Remove a client from the access list and delete its credentials file. Raises ConfigError on failure."""
     with _locked(directory):
-        path = key_path(directory, name)
+        path = credentials_path(directory, name)
         is_listed = name in (client.name for client in read_clients(directory).by_key.values())
         # An interrupted change can leave a credentials file that is not in the access list.
         if not is_listed and not (NAME.fullmatch(name) and path.exists()):
@@ -105,9 +105,9 @@ def _write_all(directory: Path, roles: dict[str, Role]) -> None:
     pairs = {name: new_pair() for name in roles}
     write_cluster_key(directory, cluster)
     for name, pair in pairs.items():
-        write_credentials(key_path(directory, name), name, pair, cluster.public)
+        write_credentials(credentials_path(directory, name), name, pair, cluster.public)
     by_key = {pair.public: AccessEntry(name, roles[name]) for name, pair in pairs.items()}
-    _write_clients(directory, render_clients(Clients(cluster.public, by_key)))
+    _write_clients(directory, render_clients(AccessList(cluster.public, by_key)))
 
 
 def _write_clients(directory: Path, text: str) -> None:

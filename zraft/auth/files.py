@@ -55,7 +55,7 @@ class AccessEntry(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Clients:
+class AccessList:
     """The parsed access list. `cluster` is the nodes' public key, and `by_key` maps public keys to clients."""
 
     cluster: str
@@ -71,7 +71,7 @@ def render_client(key: str, client: AccessEntry) -> str:
     return f"{client.name} {client.role.word} {key}\n"
 
 
-def render_clients(clients: Clients) -> str:
+def render_clients(clients: AccessList) -> str:
     return _CLIENTS_HEAD.format(cluster=clients.cluster) + "".join(
         render_client(key, client) for key, client in clients.by_key.items()
     )
@@ -110,13 +110,13 @@ def _fields(path: Path) -> dict[str, str]:
 
 def read_cluster_key(path: Path) -> KeyPair:
     secret = _fields(path).get("node-secret", "")
-    warn_if_open(path)
+    warn_if_world_readable(path)
     if not is_key(secret):
         raise ConfigError(f"{path}: expected the cluster's secret key, as written by `zraft-cli auth init`")
     return pair_of(secret)
 
 
-def read_client_key(path: Path) -> ClientSecurity:
+def read_credentials(path: Path) -> ClientSecurity:
     fields = _fields(path)
     if "node-secret" in fields:
         raise ConfigError(f"{path}: this is the cluster's secret key; clients need a file from `zraft-cli auth add`")
@@ -125,7 +125,7 @@ def read_client_key(path: Path) -> ClientSecurity:
     return ClientSecurity(pair_of(fields["secret"]), fields["cluster"])
 
 
-def parse_clients(text: str, path: Path) -> Clients:
+def parse_clients(text: str, path: Path) -> AccessList:
     """Parse an access list. `path` is used only in error messages."""
     cluster = ""
     by_key: dict[str, AccessEntry] = {}
@@ -152,7 +152,7 @@ def parse_clients(text: str, path: Path) -> Clients:
         by_key[key] = AccessEntry(name, ROLES[role])
     if not cluster:
         raise ConfigError(f"{path}: the file is empty; expected an access list from `zraft-cli auth init`")
-    return Clients(cluster, by_key)
+    return AccessList(cluster, by_key)
 
 
 def write_file(path: Path, text: str, is_secret: bool) -> None:
@@ -181,7 +181,7 @@ def write_credentials(path: Path, name: str, pair: KeyPair, cluster: str) -> Non
     write_file(path, _CREDENTIALS_TEXT.format(name=name, secret=pair.secret, cluster=cluster), is_secret=True)
 
 
-def warn_if_open(path: Path) -> None:
+def warn_if_world_readable(path: Path) -> None:
     """Log a warning if the file is world-readable."""
     if path.stat().st_mode & 0o004:
         log.warning("%s can be read by every user on this host: run chmod o= %s", path, path)

@@ -12,7 +12,7 @@ from zraft.auth.files import (
     CLUSTER_FILE,
     KEY_SUFFIX,
     AccessEntry,
-    Clients,
+    AccessList,
     parse_clients,
     read_cluster_key,
     read_text,
@@ -32,7 +32,7 @@ class SocketSecurity(NamedTuple):
     connecting: ClientSecurity | None = None
 
 
-class NodeKeys:
+class NodeAuth:
     """A node's key pair and access list, loaded from its auth directory.
 
     The constructor raises ConfigError if either file is missing or invalid.
@@ -99,7 +99,7 @@ class NodeKeys:
         clients, peers = ServerSecurity(own, CLIENTS_DOMAIN), ServerSecurity(own, PEERS_DOMAIN)
         return SocketSecurity(clients, peers, ClientSecurity(own, own.public))
 
-    def _parse(self, text: str) -> Clients:
+    def _parse(self, text: str) -> AccessList:
         clients = parse_clients(text, self._path)
         if clients.cluster != self._pair.public:
             raise ConfigError(

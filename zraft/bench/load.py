@@ -179,7 +179,7 @@ class Load:
                 if change.value is not None:
                     self._record("watch", _DUE.unpack_from(change.value)[0], now)
 
-        self._core.submit(position.question(), inf, on_changes)
+        self._core.submit(position.next_request(), inf, on_changes)
 
     def turn(self, now: float) -> float:
         """Send the requests that are due, and return the deadline for the next call."""

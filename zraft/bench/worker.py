@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from zraft.bench.load import FILL_IN_FLIGHT, TIMEOUT_SECONDS, Load, Outcome, Plan
-from zraft.client.credentials import find_key
+from zraft.client.credentials import find_credentials
 from zraft.client.polling import ExactPolling
 from zraft.client.protocol.core import ClientCore
 from zraft.client.requests import Request
@@ -29,7 +29,7 @@ class Worker:
 
     def __init__(self, plan: Plan) -> None:
         self.core = ClientCore(plan.endpoints, random.Random())
-        self.polling = ExactPolling(self.core, security=find_key(None))
+        self.polling = ExactPolling(self.core, security=find_credentials(None))
         self.load = Load(plan, self.core, time.monotonic)
 
     def turn(self, until: float) -> None:

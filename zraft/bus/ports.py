@@ -97,7 +97,7 @@ class RouterPort:
         self._is_ours = is_ours
         self._refusals = RefusalLog(log)
         self.surplus_parts = 0  # messages dropped as multipart or misdirected
-        self.without_key = 0  # connection attempts rejected for missing credentials
+        self.auth_failures = 0  # connection attempts rejected for missing credentials
         self.surplus_connections: set[bytes] = set()  # senders over the connection limit, which get an error
         self._socket = context.socket(zmq.ROUTER)
         set_options(self._socket, hwm, security)
@@ -123,7 +123,7 @@ class RouterPort:
         self.endpoints.append(self._socket.getsockopt_string(zmq.LAST_ENDPOINT))
 
     def _log_refusal(self, address: str) -> None:
-        self.without_key += 1
+        self.auth_failures += 1
         reason = "its credentials are missing or belong to another cluster"
         who = "a client" if self._is_ours is None else "a node"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", who, reason)

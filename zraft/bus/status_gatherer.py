@@ -10,10 +10,10 @@ from zraft.messages import Stalled, StatusReply, StatusRequest
 from zraft.status import NodeStatus
 
 DISK_OWNERS = frozenset({"log_writer", "snapshot_writer"})
-DISK_PATIENCE_MS = 300
+DISK_STATUS_TIMEOUT_MS = 300
 """The timeout for actors that may be waiting for the disk. After it their previous status is used: with a slow disk
 their metrics would otherwise be missing just when they matter."""
-PATIENCE_MS = 2_000
+STATUS_TIMEOUT_MS = 2_000
 """The timeout for the other actors."""
 
 Done = Callable[[NodeStatus, set[str]], None]
@@ -32,7 +32,7 @@ class _Query:
         awaited = self.missing.difference(stalled)
         if not awaited:
             return self.began_ms
-        return self.began_ms + (DISK_PATIENCE_MS if awaited <= DISK_OWNERS else PATIENCE_MS)
+        return self.began_ms + (DISK_STATUS_TIMEOUT_MS if awaited <= DISK_OWNERS else STATUS_TIMEOUT_MS)
 
 
 class StatusGatherer:

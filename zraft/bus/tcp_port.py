@@ -12,7 +12,7 @@ import socket
 from typing import Any
 
 from zraft.bus.ports import Listen
-from zraft.net.addresses import EVERYWHERE, join_endpoint, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, join_endpoint, split_endpoint
 from zraft.net.listening import PortInUse, bind_address
 
 READ_BYTES = 64 * 1024
@@ -70,7 +70,7 @@ class TcpPort:
     def _bind(self, endpoint: str) -> None:
         host, port = split_endpoint(endpoint)
         listener = socket.create_server(
-            ("" if host in EVERYWHERE else host, int(port)),
+            ("" if host in WILDCARD_HOSTS else host, int(port)),
             family=socket.AF_INET6 if ":" in host else socket.AF_INET,
             backlog=128,
             dualstack_ipv6=host == "::",

@@ -15,7 +15,7 @@ _ADDRESS = "inproc://zeromq.zap.01"
 _VERSION = b"1.0"
 
 
-class KeyQuestion(NamedTuple):
+class ZapRequest(NamedTuple):
     """A ZAP request to authenticate a public key, connecting from `address` to the port identified by `domain`."""
 
     asker: bytes
@@ -42,7 +42,7 @@ class ZapPort:
     def watch(self, listen: Listen) -> None:
         listen(self._socket)
 
-    def drain(self, limit: int) -> list[KeyQuestion]:
+    def drain(self, limit: int) -> list[ZapRequest]:
         self.may_have_frames = True
         requests = []
         for _ in range(limit):
@@ -51,10 +51,10 @@ class ZapPort:
                 break
             asker, _, _, request_id, domain, address, _, _, *credentials = self._socket.recv_multipart()
             key = z85.encode(credentials[0]).decode() if credentials and len(credentials[0]) == KEY_BYTES else ""
-            requests.append(KeyQuestion(asker, request_id, domain.decode(), address.decode(), key))
+            requests.append(ZapRequest(asker, request_id, domain.decode(), address.decode(), key))
         return requests
 
-    def answer(self, request: KeyQuestion, is_known: bool) -> None:
+    def answer(self, request: ZapRequest, is_known: bool) -> None:
         """Accept the connection if `is_known` is true, otherwise reject it."""
         self.may_have_frames = True
         status = (b"200", b"", user_id(request.key, request.address)) if is_known else (b"400", b"", b"")

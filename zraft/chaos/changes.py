@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from zraft.chaos.verdict import CheckResult, Final, Holds
+from zraft.chaos.verdict import CheckResult, FinalState, Holds
 from zraft.checker.accounts import balance_error
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
 from zraft.errors import ZraftError
 
-ABSENT = Final(None, 0)
+ABSENT = FinalState(None, 0)
 
 
 class ChangeWatch:
@@ -31,7 +31,7 @@ class ChangeWatch:
             except ZraftError as error:
                 self.error = f"the watch ended: {error}"
 
-    def is_at(self, revision: int, finals: Mapping[str, Final]) -> bool:
+    def is_at(self, revision: int, finals: Mapping[str, FinalState]) -> bool:
         """Return whether the watch has delivered every change of the run, or has failed.
 
         `revision` and `finals` are the store's revision and the run's keys at the end. Either may match, because other
@@ -42,7 +42,7 @@ class ChangeWatch:
 
 
 def delivered_once(
-    changes: Sequence[Change], finals: Mapping[str, Final], accounts: Sequence[str], error: str = ""
+    changes: Sequence[Change], finals: Mapping[str, FinalState], accounts: Sequence[str], error: str = ""
 ) -> CheckResult:
     """Check that a watch delivered every change exactly once and in order, and each transaction atomically.
 
@@ -62,10 +62,12 @@ def delivered_once(
     )
 
 
-def _last_of_each(changes: Sequence[Change]) -> dict[str, Final]:
+def _last_of_each(changes: Sequence[Change]) -> dict[str, FinalState]:
     last = {change.key.decode(): change for change in changes}
     return {
-        key: Final(change.value.decode(), change.version) for key, change in last.items() if change.value is not None
+        key: FinalState(change.value.decode(), change.version)
+        for key, change in last.items()
+        if change.value is not None
     }
 
 

@@ -9,7 +9,7 @@ from html import escape
 from zraft.chaos.injector import Injected
 from zraft.chaos.statistics import Second
 from zraft.chaos.watch import Sample
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Counterexample
 
 WIDTH, LEFT, RIGHT = 1080, 64, 1070
@@ -144,7 +144,7 @@ def failing_history(failure: Counterexample) -> str:
     return f'<svg viewBox="0 0 {WIDTH} {height + AXIS}" role="img">{"".join(parts)}</svg>'
 
 
-def _label(operation: Operation) -> str:
+def _label(operation: RecordedOperation) -> str:
     words = f"{operation.op} {' '.join(str(argument) for argument in operation.args)}".strip()
     if operation.outcome == "unknown":
         return f"{words} ?"

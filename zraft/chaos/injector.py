@@ -10,7 +10,7 @@ from typing import Any
 
 from zraft.chaos.schedule import MIN_KILLS, Fault
 from zraft.chaos.target import Target
-from zraft.chaos.watch import NodeWatch, leader_of
+from zraft.chaos.watch import NodeMonitor, leader_of
 from zraft.faults import topology as links
 from zraft.faults.topology import Edges
 
@@ -39,7 +39,7 @@ class Injector:
     """Injects the faults of a schedule. `watches` is keyed by node, and `clock` returns seconds since the run began."""
 
     def __init__(
-        self, target: Target, watches: dict[str, NodeWatch], schedule: Sequence[Fault], clock: Callable[[], float]
+        self, target: Target, watches: dict[str, NodeMonitor], schedule: Sequence[Fault], clock: Callable[[], float]
     ) -> None:
         self.injected: list[Injected] = []
         self._target = target

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TextIO
 
-from zraft.checker.history import Operation, Value, to_line
+from zraft.checker.history import RecordedOperation, Value, to_line
 from zraft.errors import OutcomeUnknown, Unavailable
 
 
@@ -17,12 +17,12 @@ class Recorder:
     def __init__(self, clock: Callable[[], float], file: TextIO) -> None:
         self._clock = clock
         self._file = file
-        self.operations: list[Operation] = []
+        self.operations: list[RecordedOperation] = []
         self.outcomes: Counter[str] = Counter()
 
     async def call(
         self, client: int | str, op: str, key: str, args: tuple[Value, ...], response: Awaitable[object]
-    ) -> Operation | None:
+    ) -> RecordedOperation | None:
         """Await and record an operation. Return it if it succeeded, and None otherwise.
 
         A canceled operation is also recorded, because it may have been applied.
@@ -31,20 +31,20 @@ class Recorder:
         try:
             result = _as_result(op, await response)
         except Unavailable:
-            self._record(Operation(client, op, key, args, None, call_s, self._clock(), "fail"))
+            self._record(RecordedOperation(client, op, key, args, None, call_s, self._clock(), "fail"))
             return None
         except (OutcomeUnknown, asyncio.CancelledError) as error:
             # A read has no side effects, so it can be recorded as a definite failure.
             outcome = "fail" if op == "get" else "unknown"
-            self._record(Operation(client, op, key, args, None, call_s, None, outcome))
+            self._record(RecordedOperation(client, op, key, args, None, call_s, None, outcome))
             if isinstance(error, asyncio.CancelledError):
                 raise
             return None
-        operation = Operation(client, op, key, args, result, call_s, self._clock(), "ok")
+        operation = RecordedOperation(client, op, key, args, result, call_s, self._clock(), "ok")
         self._record(operation)
         return operation
 
-    def _record(self, operation: Operation) -> None:
+    def _record(self, operation: RecordedOperation) -> None:
         self.operations.append(operation)
         self.outcomes[operation.outcome] += 1
         self._file.write(to_line(operation) + "\n")

@@ -7,14 +7,14 @@ from html import escape
 
 from zraft.chaos import charts, statistics
 from zraft.chaos.page import legend, page, section, tiles
-from zraft.chaos.result import Result
+from zraft.chaos.result import ChaosResult
 from zraft.chaos.verdict import Holds
 
 CLASSES = {Holds.YES: "holds", Holds.NO: "violated", Holds.UNKNOWN: "open"}
 LABELS = {Holds.YES: "All checks passed", Holds.NO: "Violated", Holds.UNKNOWN: "No verdict"}
 
 
-def render(result: Result) -> str:
+def render(result: ChaosResult) -> str:
     end_s = max(result.seen.healed_s, 1.0)
     seconds = result.seconds
     kinds = [kind for kind in charts.LANES if kind in result.plan.kinds]
@@ -39,14 +39,14 @@ def render(result: Result) -> str:
     return page(f"zraft-chaos: {LABELS[result.holds]}", body, {**result.as_json(), "end_s": end_s})
 
 
-def _header(result: Result) -> str:
+def _header(result: ChaosResult) -> str:
     plan = result.plan
     about = f"{len(result.nodes)} nodes, {plan.duration_s:g} s, seed {plan.seed}, faults: {', '.join(plan.kinds)}"
     badge = f'<span class="badge {CLASSES[result.holds]}">{LABELS[result.holds]}</span>'
     return f"<header><h1>zraft-chaos</h1>{badge}<p>{escape(about)}</p></header>"
 
 
-def _tiles(result: Result) -> str:
+def _tiles(result: ChaosResult) -> str:
     outcomes = Counter(operation.outcome for operation in result.operations)
     gap = result.gap
     succeeded = sum(second.ok for second in result.seconds)
@@ -59,7 +59,7 @@ def _tiles(result: Result) -> str:
     ])  # fmt: skip
 
 
-def _verdict(result: Result) -> str:
+def _verdict(result: ChaosResult) -> str:
     rows = "".join(
         f'<tr><td>{escape(row.name)}</td><td class="{CLASSES[row.holds]}">{row.holds.value}</td>'
         f"<td>{escape(row.detail)}</td></tr>"
@@ -68,7 +68,7 @@ def _verdict(result: Result) -> str:
     return section("verdict", "Verdict", "", f"<table>{rows}</table>")
 
 
-def _failing(result: Result) -> str:
+def _failing(result: ChaosResult) -> str:
     failure = result.check.failure
     if failure is None:
         return ""
@@ -79,7 +79,7 @@ def _failing(result: Result) -> str:
     return section("failing-history", "The failing history", about, colors, drawing, text)
 
 
-def _operations(result: Result) -> str:
+def _operations(result: ChaosResult) -> str:
     head = "".join(f'<th class="number">{name}</th>' for name in ("ok", "unknown", "not applied"))
     rows = "".join(
         f"<tr><td>{op}</td>" + "".join(f'<td class="number">{count:,}</td>' for count in outcomes.values()) + "</tr>"
@@ -88,7 +88,7 @@ def _operations(result: Result) -> str:
     return section("operations", "Operations", "", f"<table><tr><th></th>{head}</tr>{rows}</table>")
 
 
-def _faults(result: Result) -> str:
+def _faults(result: ChaosResult) -> str:
     rows = []
     for kind, variants in result.fault_counts.items():
         listed = ", ".join(f"{what} {count}" for what, count in variants.items())
@@ -97,7 +97,7 @@ def _faults(result: Result) -> str:
     return section("faults", "Faults by kind", "", f"<table>{''.join(rows)}</table>")
 
 
-def _rerun_hint(result: Result) -> str:
+def _rerun_hint(result: ChaosResult) -> str:
     plan = result.plan
     command = (
         f"zraft-chaos run --duration {plan.duration_s:g} --seed {plan.seed} --faults {','.join(plan.kinds)} "

@@ -9,9 +9,9 @@ from typing import Any
 
 from zraft.chaos import statistics, verdict
 from zraft.chaos.changes import delivered_once
-from zraft.chaos.runner import SERVE_SECONDS, Plan, Seen
+from zraft.chaos.runner import SERVE_SECONDS, ChaosPlan, Observations
 from zraft.chaos.verdict import CheckResult, Holds
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Report, explain
 
 FULL_SECONDS = 60.0
@@ -19,12 +19,12 @@ FULL_SECONDS = 60.0
 
 
 @dataclass(frozen=True)
-class Result:
+class ChaosResult:
     """The plan, observations and check results of a chaos run."""
 
-    plan: Plan
+    plan: ChaosPlan
     nodes: tuple[str, ...]
-    seen: Seen
+    seen: Observations
     check: Report
     rows: tuple[CheckResult, ...]
 
@@ -33,7 +33,7 @@ class Result:
         return verdict.overall(self.rows)
 
     @property
-    def operations(self) -> list[Operation]:
+    def operations(self) -> list[RecordedOperation]:
         return self.seen.recorder.operations
 
     @property
@@ -80,7 +80,9 @@ class Result:
         }
 
 
-def make_result(plan: Plan, actors: Sequence[str], seen: Seen, check: Report, complaints: Sequence[str]) -> Result:
+def make_result(
+    plan: ChaosPlan, actors: Sequence[str], seen: Observations, check: Report, complaints: Sequence[str]
+) -> ChaosResult:
     operations = seen.recorder.operations
     once = verdict.exactly_once(operations, seen.tallies, seen.counters, seen.revision)
     delivered = delivered_once(seen.changes, seen.finals, seen.accounts, seen.watch_error)
@@ -101,4 +103,4 @@ def make_result(plan: Plan, actors: Sequence[str], seen: Seen, check: Report, co
         verdict.no_complaints(complaints),
         verdict.faults_happened(plan.kinds, {kind: counts[kind] for kind in plan.kinds}, kills),
     )
-    return Result(plan, tuple(sorted(seen.deaths)), seen, check, rows)
+    return ChaosResult(plan, tuple(sorted(seen.deaths)), seen, check, rows)

@@ -17,9 +17,9 @@ from zraft.chaos.recorder import Recorder
 from zraft.chaos.schedule import make_schedule
 from zraft.chaos.statistics import first_write_after
 from zraft.chaos.target import Target
-from zraft.chaos.verdict import Final
-from zraft.chaos.watch import NodeWatch, Sample, leader_of
-from zraft.chaos.workload import TIMEOUT_SECONDS, JsonWorker, Keys, ReadWorker, Worker, read_accounts
+from zraft.chaos.verdict import FinalState
+from zraft.chaos.watch import NodeMonitor, Sample, leader_of
+from zraft.chaos.workload import TIMEOUT_SECONDS, ChaosWorker, JsonWorker, ReadWorker, WorkloadKeys, read_accounts
 from zraft.client.aio import AsyncClient
 from zraft.client.values import Change
 from zraft.errors import InvalidRequest, Unavailable, ZraftError
@@ -35,7 +35,7 @@ TICK_SECONDS = 0.1
 CANCEL_AGAIN_SECONDS = 0.5
 
 
-class Plan(NamedTuple):
+class ChaosPlan(NamedTuple):
     """The parameters of a chaos run. `kinds` is a subset of `schedule.KINDS`, and `prefix` is prepended to
     every key.
     """
@@ -49,7 +49,7 @@ class Plan(NamedTuple):
 
 
 @dataclass
-class Seen:
+class Observations:
     """The observations of a chaos run. Times are in seconds since it began."""
 
     recorder: Recorder
@@ -63,7 +63,7 @@ class Seen:
     served_after_s: float | None = None
     was_read: bool = False
     """Whether the final read of all keys succeeded."""
-    finals: dict[str, Final] = field(default_factory=dict)
+    finals: dict[str, FinalState] = field(default_factory=dict)
     """The final state of every key that the run used."""
     changes: list[Change] = field(default_factory=list)
     """The changes that a watch on all keys delivered."""
@@ -71,8 +71,8 @@ class Seen:
     """Why the watch failed, or empty if it did not."""
     accounts: list[str] = field(default_factory=list)
     all_accounts: str = ""
-    tallies: dict[str, Final] = field(default_factory=dict)
-    counters: dict[str, Final] = field(default_factory=dict)
+    tallies: dict[str, FinalState] = field(default_factory=dict)
+    counters: dict[str, FinalState] = field(default_factory=dict)
     revision: int | None = None
     """How far the store's revision advanced during the run, or None if other clients may have written too."""
 
@@ -88,7 +88,7 @@ class RunProgress(NamedTuple):
     injected: int
 
 
-class Run:
+class ChaosRun:
     """Executes one chaos run.
 
     Args:
@@ -100,16 +100,21 @@ class Run:
     """
 
     def __init__(
-        self, plan: Plan, target: Target, actors: Sequence[str], history: TextIO, show: Callable[[RunProgress], None]
+        self,
+        plan: ChaosPlan,
+        target: Target,
+        actors: Sequence[str],
+        history: TextIO,
+        show: Callable[[RunProgress], None],
     ) -> None:
         self._plan = plan
         self._target = target
         self._show = show
         self._start_s = time.monotonic()
         self._recorder = Recorder(self._clock, history)
-        self._keys = Keys(plan.prefix, plan.keys, target.has_transactions)
+        self._keys = WorkloadKeys(plan.prefix, plan.keys, target.has_transactions)
         schedule = make_schedule(plan.seed, plan.kinds, sorted(target.endpoints), actors, plan.duration_s)
-        self._watches = {name: NodeWatch(name, at, self._clock) for name, at in target.endpoints.items()}
+        self._watches = {name: NodeMonitor(name, at, self._clock) for name, at in target.endpoints.items()}
         self._injector = Injector(target, self._watches, schedule, self._clock)
         self._workers = self._make_workers()
         self._changes = ChangeWatch(list(target.endpoints.values()), plan.prefix)
@@ -118,11 +123,12 @@ class Run:
     def _clock(self) -> float:
         return time.monotonic() - self._start_s
 
-    def _make_workers(self) -> list[Worker]:
+    def _make_workers(self) -> list[ChaosWorker]:
         plan = self._plan
         endpoints = list(self._target.endpoints.values())
         workers = [
-            Worker(number, endpoints, self._keys, self._recorder, plan.seed) for number in range(1, plan.clients + 1)
+            ChaosWorker(number, endpoints, self._keys, self._recorder, plan.seed)
+            for number in range(1, plan.clients + 1)
         ]
         rest = count(plan.clients + 1)
         workers += [ReadWorker(next(rest), [endpoint], self._keys, self._recorder, plan.seed) for endpoint in endpoints]
@@ -132,13 +138,13 @@ class Run:
         ]
         return workers
 
-    async def run(self) -> Seen:
+    async def run(self) -> Observations:
         """Run all phases. No fault outlasts the run, even on error. Raises ZraftError if a node rejects faults."""
         for watch in self._watches.values():
             await watch.check_accepts_faults()
         first_revision = await self._begin()
         self._start_s = time.monotonic()
-        seen = Seen(self._recorder, self._injector.injected)
+        seen = Observations(self._recorder, self._injector.injected)
         monitoring = _spawn([self._changes.run(first_revision), *(watch.run() for watch in self._watches.values())])
         working = _spawn(worker.run() for worker in self._workers)
         injecting = _spawn([self._injector.run()])
@@ -162,7 +168,7 @@ class Run:
             if not self._target.is_own:  # the run's own nodes are stopped anyway
                 await self._injector.heal()
                 watches = self._watches.values()
-                await self._until(lambda: all(watch.has_its_faults for watch in watches), HEAL_SECONDS, ())
+                await self._until(lambda: all(watch.has_desired_faults for watch in watches), HEAL_SECONDS, ())
             await _cancel(tasks)
             await self._injector.cancel()
             if not self._target.is_own:
@@ -215,15 +221,15 @@ class Run:
         last = max((report.get("last_index") or 0 for report in reports), default=0)
         ends: dict[str, int | None] = {}
         for name, watch in self._watches.items():
-            report = watch.report if watch.has_its_faults else None
+            report = watch.report if watch.has_desired_faults else None
             applied = report.get("last_applied") if report and report.get("leader") else None
             near = applied is not None and (applied == last or not self._target.is_own)
             ends[name] = applied if near else None
         return ends
 
-    async def _read_all(self, seen: Seen, first_revision: int) -> None:
+    async def _read_all(self, seen: Observations, first_revision: int) -> None:
         """Read every key once more, as part of the history, and get the versions of the keys that count writes."""
-        tallies = [self._keys.tally(worker.number) for worker in self._workers if type(worker) is Worker]
+        tallies = [self._keys.tally(worker.number) for worker in self._workers if type(worker) is ChaosWorker]
         endpoints = list(self._target.endpoints.values())
         async with AsyncClient(endpoints, FINAL_READ_SECONDS) as client:
             for key in (*self._keys.shared, *self._keys.counters, *tallies):
@@ -233,7 +239,7 @@ class Run:
                 await self._recorder.call("end", "get", name, (), read_accounts(client, self._keys))
             with suppress(Unavailable):
                 entries = await client.range(self._plan.prefix)
-                seen.finals = {entry.key.decode(): Final(entry.value.decode(), entry.version) for entry in entries}
+                seen.finals = {entry.key.decode(): FinalState(entry.value.decode(), entry.version) for entry in entries}
                 seen.was_read = True
                 is_at_end = partial(self._changes.is_at, entries.revision, seen.finals)
                 await self._until(is_at_end, FINAL_READ_SECONDS, ())

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from zraft.checker.history import OUTCOMES, Operation
+from zraft.checker.history import OUTCOMES, RecordedOperation
 
 
 class Second(NamedTuple):
@@ -32,7 +32,7 @@ class Gap(NamedTuple):
         return self.end_s - self.start_s
 
 
-def by_second(operations: Iterable[Operation], duration_s: float) -> list[Second]:
+def by_second(operations: Iterable[RecordedOperation], duration_s: float) -> list[Second]:
     """Return per-second statistics. An operation without a response is counted at the time of its call."""
     count = max(1, math.ceil(duration_s))
     outcomes: list[Counter[str]] = [Counter() for _ in range(count)]
@@ -57,14 +57,14 @@ def _percentile(ordered: Sequence[float], share: float) -> float:
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
-def by_outcome(operations: Iterable[Operation]) -> dict[str, dict[str, int]]:
+def by_outcome(operations: Iterable[RecordedOperation]) -> dict[str, dict[str, int]]:
     table: dict[str, dict[str, int]] = {}
     for operation in operations:
         table.setdefault(operation.op, dict.fromkeys(OUTCOMES, 0))[operation.outcome] += 1
     return dict(sorted(table.items()))
 
 
-def longest_write_gap(operations: Iterable[Operation], start_s: float, end_s: float) -> Gap:
+def longest_write_gap(operations: Iterable[RecordedOperation], start_s: float, end_s: float) -> Gap:
     """Return the longest time without an acknowledged write of any client, between `start_s` and `end_s`."""
     times = sorted(
         operation.ret
@@ -77,7 +77,7 @@ def longest_write_gap(operations: Iterable[Operation], start_s: float, end_s: fl
     return max(gaps, key=lambda gap: gap.seconds)
 
 
-def first_write_after(operations: Sequence[Operation], start_s: float) -> float | None:
+def first_write_after(operations: Sequence[RecordedOperation], start_s: float) -> float | None:
     """Return the seconds from `start_s` until a write issued after that time was first acknowledged, or None.
 
     `operations` must be in order of completion.
@@ -93,5 +93,5 @@ def first_write_after(operations: Sequence[Operation], start_s: float) -> float 
     return after_s
 
 
-def is_write(operation: Operation) -> bool:
+def is_write(operation: RecordedOperation) -> bool:
     return operation.op != "get"

@@ -25,7 +25,7 @@ class OwnNodes:
 
     def __init__(self, cluster: Cluster) -> None:
         self._nodes = cluster.nodes
-        self.surprises: list[str] = []
+        self.unexpected_exits: list[str] = []
         """A description of each unexpected node exit."""
         self.endpoints = {name: node.endpoint for name, node in cluster.nodes.items()}
         """Node -> endpoint of its client port."""
@@ -45,7 +45,7 @@ class OwnNodes:
         if not node.is_running:
             how = node.how_it_ended()
             if not node.ended_on_purpose and _INJECTED not in how:
-                self.surprises.append(f"{name} exited unexpectedly: {how}")
+                self.unexpected_exits.append(f"{name} exited unexpectedly: {how}")
             node.start()
 
     def pause(self, name: str) -> None:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from zraft.chaos.schedule import MIN_KILLS
 from zraft.checker.accounts import balance_error
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Report, Verdict
 
 
@@ -28,7 +28,7 @@ class CheckResult(NamedTuple):
     detail: str
 
 
-class Final(NamedTuple):
+class FinalState(NamedTuple):
     """The value and version of a key at the end of a run. An absent key is (None, 0)."""
 
     value: str | None
@@ -51,9 +51,9 @@ def linearizable(report: Report) -> CheckResult:
 
 
 def exactly_once(
-    operations: Sequence[Operation],
-    tallies: Mapping[str, Final],
-    counters: Mapping[str, Final],
+    operations: Sequence[RecordedOperation],
+    tallies: Mapping[str, FinalState],
+    counters: Mapping[str, FinalState],
     revision: int | None,
 ) -> CheckResult:
     """Check that acknowledged writes were applied exactly once, indeterminate ones at most once, and no others.
@@ -80,7 +80,7 @@ def exactly_once(
     return CheckResult("exactly once", Holds.NO if wrong else Holds.YES, "; ".join(wrong) or detail)
 
 
-def _changes(operations: Iterable[Operation]) -> tuple[int, int]:
+def _changes(operations: Iterable[RecordedOperation]) -> tuple[int, int]:
     """Return how many changes were acknowledged, and how many more may have been made."""
     acknowledged = unknown = 0
     for operation in operations:
@@ -99,7 +99,7 @@ def _outside(what: str, number: int, acknowledged: int, unknown: int) -> list[st
     return [f"{what} {number}, of {acknowledged} acknowledged and {unknown} of unknown outcome"]
 
 
-def sum_holds(operations: Iterable[Operation], accounts: str) -> CheckResult:
+def sum_holds(operations: Iterable[RecordedOperation], accounts: str) -> CheckResult:
     """Check that every read of the accounts shows the same sum. `accounts` is their combined key in the history."""
     moved = reads = 0
     for operation in operations:

@@ -28,7 +28,7 @@ class Sample(NamedTuple):
     term: int
 
 
-class NodeWatch:
+class NodeMonitor:
     """Monitors one node. `clock` returns seconds since the run began."""
 
     def __init__(self, name: str, endpoint: str, clock: Callable[[], float]) -> None:
@@ -75,7 +75,7 @@ class NodeWatch:
         return self.report is not None and not self.is_stopped and self._clock() - self.answered_at_s < FRESH_SECONDS
 
     @property
-    def has_its_faults(self) -> bool:
+    def has_desired_faults(self) -> bool:
         """Whether the node's active faults match the desired ones."""
         return self.is_fresh and self.report is not None and self._active == self._wanted(self.report["pid"])
 
@@ -150,7 +150,7 @@ class NodeWatch:
             self.samples.append(Sample(self._clock(), self.name, role, term))
 
 
-def leader_of(watches: dict[str, NodeWatch]) -> tuple[str, int] | None:
+def leader_of(watches: dict[str, NodeMonitor]) -> tuple[str, int] | None:
     """Return the leader and its term, or None. If several nodes claim leadership, the highest term wins."""
     found = [
         (int(watch.report["term"]), name)

@@ -30,7 +30,7 @@ OPERATIONS = ("get", "set", "delete", "cas", "count", "tally", "transfer")
 WEIGHTS = (40, 20, 5, 15, 10, 10, 10)
 
 
-class Keys:
+class WorkloadKeys:
     """The key names of a run, all under `prefix`. Accounts exist only if `transfers` is set."""
 
     def __init__(self, prefix: str, count: int, transfers: bool) -> None:
@@ -46,10 +46,12 @@ class Keys:
         return f"{self.prefix}tally{client}"
 
 
-class Worker:
+class ChaosWorker:
     """Runs one operation at a time until stopped, periodically replacing its client."""
 
-    def __init__(self, number: int, endpoints: Sequence[str], keys: Keys, recorder: Recorder, seed: int) -> None:
+    def __init__(
+        self, number: int, endpoints: Sequence[str], keys: WorkloadKeys, recorder: Recorder, seed: int
+    ) -> None:
         self.number = number
         self._endpoints = list(endpoints)
         self._keys = keys
@@ -132,12 +134,12 @@ class Worker:
         return f"{self.number}.{self._written}"
 
 
-async def read_accounts(client: AsyncClient, keys: Keys) -> bytes | None:
+async def read_accounts(client: AsyncClient, keys: WorkloadKeys) -> bytes | None:
     """Read all account balances atomically. Return None if the accounts do not exist yet."""
     return b" ".join(entry.value for entry in await client.range(keys.all_accounts)) or None
 
 
-async def _move(client: AsyncClient, keys: Keys, before: str | None, after: str) -> bool:
+async def _move(client: AsyncClient, keys: WorkloadKeys, before: str | None, after: str) -> bool:
     """Atomically change the balances from `before` to `after`. Return whether the comparison succeeded."""
     old = [None] * ACCOUNTS if before is None else before.split()
     compare = [
@@ -149,7 +151,7 @@ async def _move(client: AsyncClient, keys: Keys, before: str | None, after: str)
     return done.succeeded
 
 
-class ReadWorker(Worker):
+class ReadWorker(ChaosWorker):
     """Reads from one fixed node and reconnects often, so that a deposed leader also receives reads."""
 
     async def run(self) -> None:
@@ -161,10 +163,10 @@ class ReadWorker(Worker):
                     await asyncio.sleep(self._rng.uniform(0.0, 4 * THINK_SECONDS))
 
 
-class JsonWorker(Worker):
+class JsonWorker(ChaosWorker):
     """Gets and sets keys through a node's JSON lines port."""
 
-    def __init__(self, number: int, host: str, port: int, keys: Keys, recorder: Recorder, seed: int) -> None:
+    def __init__(self, number: int, host: str, port: int, keys: WorkloadKeys, recorder: Recorder, seed: int) -> None:
         super().__init__(number, (), keys, recorder, seed)
         self._lines = JsonLines(host, port)
 

@@ -36,7 +36,7 @@ class HistoryError(ZraftError):
 
 
 @dataclass(frozen=True)
-class Operation:
+class RecordedOperation:
     """A client's call and its result.
 
     `call` and `ret` are seconds on a clock shared by the whole history; `ret` is None if there was no response. `line`
@@ -65,7 +65,7 @@ class Operation:
         return text.encode("utf-8", "backslashreplace").decode()  # lone surrogates cannot be printed
 
 
-def to_line(operation: Operation) -> str:
+def to_line(operation: RecordedOperation) -> str:
     """Return the operation as one line of a history, without the newline."""
     fields = {
         "client": operation.client,
@@ -80,14 +80,14 @@ def to_line(operation: Operation) -> str:
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
 
 
-def read_lines(lines: Iterable[str]) -> Iterator[Operation]:
+def read_lines(lines: Iterable[str]) -> Iterator[RecordedOperation]:
     """Yield the operations of a history in the order of its lines. Empty lines are skipped. Raises `HistoryError`."""
     for number, line in enumerate(lines, start=1):
         if line.strip():
             yield parse_line(line, number)
 
 
-def parse_line(line: str, number: int = 0) -> Operation:
+def parse_line(line: str, number: int = 0) -> RecordedOperation:
     """Parse and validate one line. Raises `HistoryError` with `number` as the line number."""
     try:
         fields = json.loads(line)
@@ -101,7 +101,7 @@ def parse_line(line: str, number: int = 0) -> Operation:
         raise HistoryError(f"line {number}: {error}") from error
 
 
-def _operation(fields: dict[str, Any], line: int) -> Operation:
+def _operation(fields: dict[str, Any], line: int) -> RecordedOperation:
     op, outcome = fields.get("op"), fields.get("outcome")
     if not isinstance(op, str) or op not in ARGUMENTS:
         raise ValueError(f"op must be one of {', '.join(ARGUMENTS)}, not {op!r}")
@@ -119,7 +119,7 @@ def _operation(fields: dict[str, Any], line: int) -> Operation:
         raise ValueError(f"returned at {ret}, before its call at {call}")
     args = _arguments(op, fields.get("args", []))
     result = _result(op, fields.get("result")) if outcome == "ok" else None
-    return Operation(client, op, key, args, result, call, ret, outcome, line)
+    return RecordedOperation(client, op, key, args, result, call, ret, outcome, line)
 
 
 def _seconds(fields: dict[str, Any], name: str) -> float | None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
 
-from zraft.checker.history import Operation, Value
+from zraft.checker.history import RecordedOperation, Value
 from zraft.checker.moves import UNOBSERVED
 from zraft.checker.search import DeadEnd, KeySearch, LimitReached
 
@@ -41,12 +41,12 @@ class Counterexample:
         order: A valid linearization from `since` that covers everything that returned before `operation`.
     """
 
-    operation: Operation
-    prefix: tuple[Operation, ...]
+    operation: RecordedOperation
+    prefix: tuple[RecordedOperation, ...]
     since: float | None
     values: tuple[Value, ...]
-    window: tuple[Operation, ...]
-    order: tuple[Operation, ...]
+    window: tuple[RecordedOperation, ...]
+    order: tuple[RecordedOperation, ...]
 
 
 @dataclass(frozen=True)
@@ -60,13 +60,13 @@ class Report:
     failure: Counterexample | None = None
 
 
-def check(operations: Iterable[Operation], clock: Callable[[], float], limit_s: float) -> Report:
+def check(operations: Iterable[RecordedOperation], clock: Callable[[], float], limit_s: float) -> Report:
     """Check the history of each key, shortest first, and stop at the first violation.
 
     The check gives up after `limit_s` seconds on the monotonic `clock`. Each key gets an equal share of the remaining
     time, so that an expensive key cannot hide a violation in another.
     """
-    by_key: dict[str, list[Operation]] = {}
+    by_key: dict[str, list[RecordedOperation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
     count = sum(map(len, by_key.values()))
@@ -112,7 +112,7 @@ def explain(report: Report) -> list[str]:
     return lines
 
 
-def _listed(operations: tuple[Operation, ...]) -> list[str]:
+def _listed(operations: tuple[RecordedOperation, ...]) -> list[str]:
     if not operations:
         return ["  none"]
     left_out = len(operations) - _SHOWN_OPERATIONS
@@ -126,7 +126,7 @@ def _shown(value: Value) -> str:
     return "absent" if value is None else repr(value)
 
 
-def _failure(operations: list[Operation], dead_end: DeadEnd) -> Counterexample:
+def _failure(operations: list[RecordedOperation], dead_end: DeadEnd) -> Counterexample:
     end, since = dead_end.operation.ret, dead_end.since
     prefix = tuple(sorted((each for each in operations if end is None or each.call <= end), key=lambda each: each.call))
     window = tuple(each for each in prefix if since is None or each.call > since or each.outcome == "unknown")
@@ -136,7 +136,7 @@ def _failure(operations: list[Operation], dead_end: DeadEnd) -> Counterexample:
     return Counterexample(dead_end.operation, prefix, since, dead_end.values, window, tuple(order))
 
 
-def _had_returned(operation: Operation, time_s: float | None) -> bool:
+def _had_returned(operation: RecordedOperation, time_s: float | None) -> bool:
     if time_s is None or operation.ret is None or operation.outcome == "unknown":
         return False
     return operation.ret <= time_s

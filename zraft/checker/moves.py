@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from zraft.checker.history import Operation, Value
+from zraft.checker.history import RecordedOperation, Value
 
 ILLEGAL: Final[Any] = object()
 """Returned by `Move.step` if the operation could not have produced its result from the given value."""
@@ -36,7 +36,7 @@ class Move:
         "takes_anything", "wants", "wants_presence",
     )  # fmt: skip
 
-    def __init__(self, operation: Operation, step: Callable[[Value], Any], *effect: Value) -> None:
+    def __init__(self, operation: RecordedOperation, step: Callable[[Value], Any], *effect: Value) -> None:
         self.operation = operation
         self.step = step
         self.effect = (operation.op, *effect)
@@ -53,7 +53,7 @@ class Move:
         return self.optional or self.hides
 
 
-def make_moves(operations: Iterable[Operation]) -> list[Move]:
+def make_moves(operations: Iterable[RecordedOperation]) -> list[Move]:
     """Return the moves of a key's history, omitting failed operations and reads without a response."""
     relevant = [each for each in operations if each.outcome == "ok" or (each.outcome == "unknown" and each.op != "get")]
     label = _Labels(relevant).label
@@ -63,7 +63,7 @@ def make_moves(operations: Iterable[Operation]) -> list[Move]:
 class _Labels:
     """Maps indistinguishable values to `UNOBSERVED`, which makes indeterminate writes of them interchangeable."""
 
-    def __init__(self, operations: Iterable[Operation]) -> None:
+    def __init__(self, operations: Iterable[RecordedOperation]) -> None:
         self._observed: set[Value] = set()
         self._has_appends = False
         for operation in operations:
@@ -95,24 +95,24 @@ class _Labels:
 _Label = Callable[[Value], Value]
 
 
-def _get(operation: Operation, _: _Label) -> Move:
+def _get(operation: RecordedOperation, _: _Label) -> Move:
     return _observer_of(operation, operation.result)
 
 
-def _observer_of(operation: Operation, held: Value) -> Move:
+def _observer_of(operation: RecordedOperation, held: Value) -> Move:
     move = Move(operation, lambda value: value if value == held else ILLEGAL)
     move.observes, move.wants = True, (held,)
     return move
 
 
-def _set(operation: Operation, label: _Label) -> Move:
+def _set(operation: RecordedOperation, label: _Label) -> Move:
     new = label(operation.args[0])
     move = Move(operation, lambda value: new, new)
     move.overwrites = move.hides = True
     return move
 
 
-def _delete(operation: Operation, _: _Label) -> Move:
+def _delete(operation: RecordedOperation, _: _Label) -> Move:
     if operation.outcome == "ok" and not operation.result:
         return _observer_of(operation, None)
     if operation.outcome == "ok":
@@ -124,7 +124,7 @@ def _delete(operation: Operation, _: _Label) -> Move:
     return move
 
 
-def _cas(operation: Operation, label: _Label) -> Move:
+def _cas(operation: RecordedOperation, label: _Label) -> Move:
     expected, new = operation.args[0], label(operation.args[1])
     if operation.outcome == "ok" and not operation.result:
         move = Move(operation, lambda value: value if value != expected else ILLEGAL)
@@ -135,7 +135,7 @@ def _cas(operation: Operation, label: _Label) -> Move:
     return move
 
 
-def _append(operation: Operation, label: _Label) -> Move:
+def _append(operation: RecordedOperation, label: _Label) -> Move:
     suffix = str(operation.args[0])
     whole = operation.result if operation.outcome == "ok" else None
 
@@ -155,7 +155,7 @@ def _append(operation: Operation, label: _Label) -> Move:
     return move
 
 
-_MAKERS: dict[str, Callable[[Operation, _Label], Move]] = {
+_MAKERS: dict[str, Callable[[RecordedOperation, _Label], Move]] = {
     "get": _get,
     "set": _set,
     "delete": _delete,

@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from zraft.checker.history import Operation, Value
+from zraft.checker.history import RecordedOperation, Value
 from zraft.checker.moves import ILLEGAL, Move, make_moves
 
 # Bounds memory use. A configuration takes about 200 bytes.
@@ -48,8 +48,8 @@ class DeadEnd(NamedTuple):
     or None for the start. `values` are the values that the key could have had at that time.
     """
 
-    operation: Operation
-    order: list[Operation]
+    operation: RecordedOperation
+    order: list[RecordedOperation]
     since: float | None
     values: tuple[Value, ...]
 
@@ -179,7 +179,7 @@ class _Branch:
 class KeySearch:
     """The linearizability search for one key, which is initially absent."""
 
-    def __init__(self, operations: Iterable[Operation], clock: Callable[[], float], deadline_s: float) -> None:
+    def __init__(self, operations: Iterable[RecordedOperation], clock: Callable[[], float], deadline_s: float) -> None:
         self._clock, self._deadline_s = clock, deadline_s
         self._steps = 0
         self._kept = 0  # configurations in memory
@@ -241,7 +241,7 @@ class KeySearch:
 
     # --- preprocessing: the pending moves of each round
 
-    def _plan(self, operations: Iterable[Operation]) -> list[_Round]:
+    def _plan(self, operations: Iterable[RecordedOperation]) -> list[_Round]:
         events: list[tuple[float, bool, Move]] = []
         for move in make_moves(operations):
             events.append((move.operation.call, False, move))
@@ -376,10 +376,10 @@ def _take(this: _Round, move: Move, value: Value, done: int, bonus: int, path: P
     return done, bonus, path
 
 
-def order_of(path: Path) -> list[Operation]:
+def order_of(path: Path) -> list[RecordedOperation]:
     """Return the operations of a path, oldest first. An unobserved set precedes the move that overwrote it."""
-    backwards: list[Operation] = []
-    hidden: list[Operation] = []
+    backwards: list[RecordedOperation] = []
+    hidden: list[RecordedOperation] = []
     while path is not None:
         path, move, was_hidden = path
         if was_hidden:

@@ -19,8 +19,8 @@ from zraft.cli.shared.session import (
     CLUSTER,
     JSON,
     SESSION_SETTINGS,
+    CliSession,
     ClusterCommand,
-    Session,
     session_options,
     use_credentials,
 )
@@ -91,7 +91,7 @@ def load_options(function: Function) -> Function:
 @cli.command("put")
 @load_options
 @click.pass_obj
-def put_command(session: Session, /, plot: Path | None, **load: Any) -> None:
+def put_command(session: CliSession, /, plot: Path | None, **load: Any) -> None:
     """Benchmark durable writes to random keys.
 
     Example: zraft-bench put -n 256 --duration 30 --plot put.html
@@ -102,7 +102,7 @@ def put_command(session: Session, /, plot: Path | None, **load: Any) -> None:
 @cli.command("get")
 @load_options
 @click.pass_obj
-def get_command(session: Session, /, plot: Path | None, **load: Any) -> None:
+def get_command(session: CliSession, /, plot: Path | None, **load: Any) -> None:
     """Benchmark linearizable reads of random keys.
 
     Example: zraft-bench get -n 1
@@ -115,7 +115,7 @@ def get_command(session: Session, /, plot: Path | None, **load: Any) -> None:
               help="Percentage of operations that are reads.")  # fmt: skip
 @load_options
 @click.pass_obj
-def mixed_command(session: Session, /, plot: Path | None, reads: int, **load: Any) -> None:
+def mixed_command(session: CliSession, /, plot: Path | None, reads: int, **load: Any) -> None:
     """Benchmark a mix of reads and writes.
 
     Example: zraft-bench mixed --reads 50 --rate 2000
@@ -128,7 +128,7 @@ def mixed_command(session: Session, /, plot: Path | None, reads: int, **load: An
               help="Number of watches across all clients; each receives every change.")  # fmt: skip
 @load_options
 @click.pass_obj
-def watch_command(session: Session, /, plot: Path | None, **load: Any) -> None:
+def watch_command(session: CliSession, /, plot: Path | None, **load: Any) -> None:
     """Benchmark the delivery of changes to watches.
 
     Latency is measured from the scheduled start of a write until a watch receives the change. Each write and each
@@ -147,7 +147,7 @@ def watch_command(session: Session, /, plot: Path | None, **load: Any) -> None:
 @cli.command("profile")
 @load_options
 @click.pass_obj
-def profile_command(session: Session, /, plot: Path | None, **load: Any) -> None:
+def profile_command(session: CliSession, /, plot: Path | None, **load: Any) -> None:
     """Break down write latency by stage.
 
     The nodes time a sample of the writes from request to response. With -e or -c, their configuration must contain
@@ -162,7 +162,7 @@ def profile_command(session: Session, /, plot: Path | None, **load: Any) -> None
 
 
 @contextmanager
-def _cluster(session: Session, profile: int) -> Iterator[Client]:
+def _cluster(session: CliSession, profile: int) -> Iterator[Client]:
     """Yield a client for the cluster selected by -e or -c, or else for a temporary cluster."""
     if session.names_a_cluster:
         with session.connect() as client:
@@ -208,7 +208,7 @@ def _threads(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
 # --- the run
 
 
-def _run(session: Session, plot: Path | None, with_stages: bool = False, **load: Any) -> None:
+def _run(session: CliSession, plot: Path | None, with_stages: bool = False, **load: Any) -> None:
     """Run the `Workload` with these fields, and show the result."""
     if load["in_flight"] < load["clients"]:
         raise click.UsageError(f"--concurrency must be at least the number of clients ({load['clients']})")

@@ -14,7 +14,7 @@ from zraft.cli.chaos_commands import processes as chaos_processes  # noqa: F401 
 from zraft.cli.chaos_commands import run as chaos_run  # noqa: F401  # these add their commands
 from zraft.cli.chaos_commands.nodes import PROGRAM, cli, find, send_all, survey
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure
-from zraft.cli.shared.session import Session
+from zraft.cli.shared.session import CliSession
 from zraft.config import ACTORS
 from zraft.errors import OutcomeUnknown
 from zraft.faults import inject
@@ -34,7 +34,7 @@ RESTART_SECONDS = 10.0
 @click.argument("actor", type=click.Choice(ACTORS), metavar="ACTOR")
 @click.option("--mid-handler", is_flag=True, help="Kill it while it handles its next message, not between messages.")
 @click.pass_obj
-def kill_actor_command(session: Session, node: str, actor: str, mid_handler: bool) -> None:
+def kill_actor_command(session: CliSession, node: str, actor: str, mid_handler: bool) -> None:
     """Kill one ACTOR of NODE.
 
     Waits for the actor to restart and prints how long that took. The node's process keeps running. ACTOR is frontend,
@@ -64,7 +64,7 @@ def kill_actor_command(session: Session, node: str, actor: str, mid_handler: boo
 @click.argument("actor", type=click.Choice(ACTORS), metavar="ACTOR")
 @click.option("--for", "seconds", type=SECONDS, required=True, metavar="S", help="Duration in seconds.")
 @click.pass_obj
-def stall_actor_command(session: Session, node: str, actor: str, seconds: float) -> None:
+def stall_actor_command(session: CliSession, node: str, actor: str, seconds: float) -> None:
     """Make one ACTOR of NODE hang for S seconds.
 
     This blocks the actor's thread and returns at once. The actors are those of kill-actor. `heal` ends a stall early,

@@ -16,7 +16,7 @@ import click
 
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
-from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, Session, session_options
+from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
 from zraft.config import load_config
 from zraft.linux.open_files import raise_limit
 
@@ -60,7 +60,7 @@ def _member(text: str) -> tuple[str, str]:
 )
 @version_option(PROGRAM)
 @click.pass_obj
-def cli(session: Session, listen: SplitResult, members: Sequence[tuple[str, str]], cors: Sequence[str]) -> None:
+def cli(session: CliSession, listen: SplitResult, members: Sequence[tuple[str, str]], cors: Sequence[str]) -> None:
     """Serve the etcd v3 API from a zraft cluster, for existing etcd clients.
 
     The gateway is stateless; run one next to each node. Stop it with SIGTERM or Ctrl-C.

@@ -15,7 +15,7 @@ from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, Num
 from zraft.sim.mutants import MUTANTS
 from zraft.sim.naive import run_naive
 from zraft.sim.options import FAULTS
-from zraft.sim.runner import Plan, Result, cut_for_reader, run
+from zraft.sim.runner import SimPlan, SimResult, run, transcript_tail
 from zraft.sim.transcript import Trace
 
 PROGRAM = "zraft-sim"
@@ -90,7 +90,7 @@ def cli(
         return
     if (seed is None) == (seeds is None):
         raise click.UsageError("give either --seed N or --seeds A:B")
-    plan = Plan(seed or 0, nodes or 0, int(seconds * 1000), steps, mutant or "", scenario == "histories")
+    plan = SimPlan(seed or 0, nodes or 0, int(seconds * 1000), steps, mutant or "", scenario == "histories")
     if seed is not None:
         _run_one(plan, lines, transcript)
     else:
@@ -110,23 +110,23 @@ def _show_naive(seed: int) -> None:
     click.echo(f"naive, seed {seed}: {'an acknowledged write is lost' if invariant else 'ok'}; sha256 {sha256}")
 
 
-def _run_one(plan: Plan, lines: int, transcript: bool) -> None:
+def _run_one(plan: SimPlan, lines: int, transcript: bool) -> None:
     started = time.monotonic()
     result = run(plan, time.monotonic)
     if result.invariant or transcript:
         trace = Trace(recording=True)
         run(plan, time.monotonic, trace)
         shown = trace.lines if lines == 0 or (transcript and not result.invariant) else None
-        click.echo("\n".join(shown if shown is not None else cut_for_reader(trace.lines, lines)))
+        click.echo("\n".join(shown if shown is not None else transcript_tail(trace.lines, lines)))
     click.echo(f"{time.monotonic() - started:.1f} s of wall time", err=True)
     click.echo(result.line())
     if result.invariant:
         raise Failure(f"{result.what}\nreplay: {plan.command()}", ExitStatus.FAILED)
 
 
-def _run_many(plans: list[Plan]) -> None:
+def _run_many(plans: list[SimPlan]) -> None:
     started = time.monotonic()
-    failed: list[Result] = []
+    failed: list[SimResult] = []
     counts: Counter[str] = Counter()
     virtual_us = 0
     for done, result in enumerate(_results(plans), 1):
@@ -151,7 +151,7 @@ def _run_many(plans: list[Plan]) -> None:
         raise Failure(f"{len(failed)} of {len(plans)} seeds failed", ExitStatus.FAILED)
 
 
-def _results(plans: list[Plan]) -> Iterator[Result]:
+def _results(plans: list[SimPlan]) -> Iterator[SimResult]:
     """Run the plans with one process per CPU, and yield the results in order."""
     if len(plans) == 1:
         yield run(plans[0], time.monotonic)

@@ -16,7 +16,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.clock import slept
 from zraft.client.contention import Turns
-from zraft.client.credentials import find_key
+from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.event_loop import EventLoopRunner, Response
@@ -31,7 +31,7 @@ from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import TASKS
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, InvalidRequest, Unsupported, ZraftError
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.query_schema import WatchDetails
 
 # The timeout of the request that `request_progress` sends.
 PROGRESS_SECONDS = 5.0
@@ -83,7 +83,7 @@ class AsyncClient:
         credentials: str | os.PathLike[str] | None = None,
     ) -> None:
         self._endpoints = resolve_endpoints(endpoints)
-        self._credentials = find_key(credentials, key)
+        self._credentials = find_credentials(credentials, key)
         self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
         self._turns = Turns(TASKS)
         self._runner: EventLoopRunner | None = None
@@ -177,7 +177,7 @@ class AsyncClient:
             An endless async iterator of changes.
         """
         start = await self.revision(timeout=timeout) if since is None else since
-        details = Details(previous, keys_only, puts, deletes)
+        details = WatchDetails(previous, keys_only, puts, deletes)
         return AsyncWatch(WatchPosition(key, prefix, start, details), self._running)
 
     async def lease(
@@ -423,7 +423,7 @@ class AsyncWatch:
                 response.set_result(instead.result())
 
         loop = asyncio.get_running_loop()
-        request = self._position.question(at_once=True)
+        request = self._position.next_request(at_once=True)
         self._running(loop).begin(request, loop.time() + PROGRESS_SECONDS).add_done_callback(on_done)
 
     async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
@@ -462,7 +462,7 @@ class AsyncWatch:
             response.set_result((None, Closed("this watch is closed")))
 
     def _request_changes(self) -> asyncio.Future[Response]:
-        request, loop = self._position.question(), asyncio.get_running_loop()
+        request, loop = self._position.next_request(), asyncio.get_running_loop()
         try:
             return self._running(loop).begin(request)
         except ZraftError as error:

@@ -26,12 +26,15 @@ class CredentialsFile:
     """
 
     def __init__(self, path: str) -> None:
-        from zraft.auth.files import read_client_key, warn_if_open  # lazy, as most programs use no authentication
+        from zraft.auth.files import (
+            read_credentials,
+            warn_if_world_readable,
+        )  # lazy, as most programs use no authentication
 
         self.path = os.path.abspath(os.path.expanduser(path))
-        self._read = partial(read_client_key, Path(self.path))
+        self._read = partial(read_credentials, Path(self.path))
         self.security = self._read()
-        warn_if_open(Path(self.path))
+        warn_if_world_readable(Path(self.path))
 
     def apply(self, socket: zmq.Socket[Any]) -> None:
         """Configure `socket` to authenticate with the current credentials."""
@@ -40,7 +43,7 @@ class CredentialsFile:
         self.security.apply(socket)
 
 
-def find_key(
+def find_credentials(
     path: str | os.PathLike[str] | None, alias: str | os.PathLike[str] | None = None
 ) -> CredentialsFile | None:
     """Load the credentials file at `path`, or return None if the path is empty.

@@ -14,8 +14,8 @@ from zraft.client.requests import Request, command, query, watch
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.statemachine.codec import Op, Query
-from zraft.statemachine.limits import MAX_ANSWER_BYTES, MAX_TTL_MS, MIN_TTL_MS
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.limits import MAX_RESPONSE_BYTES, MAX_TTL_MS, MIN_TTL_MS
+from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.txn_schema import Read
 
 RENEWALS = 3
@@ -135,8 +135,8 @@ class Guard:
         start, end = self.key, self.key + b"\0"
         if self.since is not None:
             # The application never sees this revision, so it must not affect which cluster its own watches refer to.
-            return watch(self.since, start, end, details=Details(keys_only=True))._replace(tells_revision=False)
-        return query("get", self._to_batch, Query.READ, 0, MAX_ANSWER_BYTES, *Read(start, end, keys_only=True))
+            return watch(self.since, start, end, details=WatchDetails(keys_only=True))._replace(returns_revision=False)
+        return query("get", self._to_batch, Query.READ, 0, MAX_RESPONSE_BYTES, *Read(start, end, keys_only=True))
 
     def _to_batch(self, result: tuple[Any, ...]) -> ChangeBatch:
         _, entries, _, _, revision = result[:5]

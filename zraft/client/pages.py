@@ -10,7 +10,7 @@ from zraft.client.requests import READ, READ_HERE, Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
 from zraft.statemachine.codec import Query
-from zraft.statemachine.limits import MAX_ANSWER_BYTES
+from zraft.statemachine.limits import MAX_RESPONSE_BYTES
 from zraft.statemachine.txn_schema import Read
 
 PAGE_ENTRIES = 4096
@@ -64,12 +64,12 @@ def read_pages(
 
 def _page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
     if read.order:
-        max_bytes = MAX_ANSWER_BYTES  # only key order can be resumed, so the result must fit in one page
+        max_bytes = MAX_RESPONSE_BYTES  # only key order can be resumed, so the result must fit in one page
     else:
         left = PAGE_ENTRIES if read.limit is None else read.limit - found
         read = read._replace(limit=min(left, PAGE_ENTRIES))
     request = query(_name(read), _to_entries, Query.READ, revision, max_bytes, *read)
-    return request._replace(kind=READ_HERE if stale else READ, tells_revision=True)
+    return request._replace(kind=READ_HERE if stale else READ, returns_revision=True)
 
 
 def _name(read: Read) -> str:
@@ -83,7 +83,7 @@ def _to_entries(result: tuple[Any, ...]) -> Entries:
 
 def _old_page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
     request = query(_name(read), _to_old_entries, Query.RANGE, read.start, read.end, PAGE_ENTRIES, max_bytes)
-    return request._replace(tells_revision=True)
+    return request._replace(returns_revision=True)
 
 
 def _to_old_entries(result: tuple[Any, ...]) -> Entries:

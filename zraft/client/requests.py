@@ -28,12 +28,12 @@ from zraft.errors import (
     Unavailable,
     ZraftError,
 )
-from zraft.net.addresses import EVERYWHERE, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, split_endpoint
 from zraft.statemachine.codec import CodecError, Op, Query, ResultCode, encode_command, encode_query
 from zraft.statemachine.command_schema import check_arguments
 from zraft.statemachine.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES
-from zraft.statemachine.query_schema import Details
-from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_piece
+from zraft.statemachine.query_schema import WatchDetails
+from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_chunk
 
 Data = bytes | str
 """A key or a value. A str is encoded as UTF-8."""
@@ -74,7 +74,7 @@ class Request(NamedTuple):
     op: int = 0
     arguments: tuple[Any, ...] = ()
     repeatable: bool = True
-    tells_revision: bool = False
+    returns_revision: bool = False
     origin: Origin | None = None
     fences: tuple[int, ...] = ()
     accepted_code: int = 0
@@ -205,7 +205,7 @@ def get_value(key: Data) -> Request:
 
 def get_at_revision(key: Data) -> Request:
     """Read `key`; the response is its value (or None) and the store's revision. Raises `InvalidRequest`."""
-    return get_value(key)._replace(convert=lambda result: (_to_value(result), result[2]), tells_revision=True)
+    return get_value(key)._replace(convert=lambda result: (_to_value(result), result[2]), returns_revision=True)
 
 
 def _to_value(result: tuple[Any, ...]) -> bytes | None:
@@ -214,7 +214,7 @@ def _to_value(result: tuple[Any, ...]) -> bytes | None:
 
 
 def watch(
-    since: int, start: bytes, end: bytes | None, origin: Origin | None = None, details: Details | None = None
+    since: int, start: bytes, end: bytes | None, origin: Origin | None = None, details: WatchDetails | None = None
 ) -> Request:
     """Long-poll for changes after revision `since` to the keys from `start` up to, but excluding, `end`.
 
@@ -224,7 +224,7 @@ def watch(
     """
     kind, more = (Query.WATCH, ()) if details is None else (Query.CHANGES, details)
     request = query("watch", _to_batch, kind, since, start, end, *more)
-    return request._replace(kind=WATCH, tells_revision=True, origin=origin or Origin())
+    return request._replace(kind=WATCH, returns_revision=True, origin=origin or Origin())
 
 
 def _to_batch(result: tuple[Any, ...]) -> ChangeBatch:
@@ -329,7 +329,7 @@ def _change_members(name: str, change: Mapping[str, Any]) -> Request:
 def _addresses(node: str, given: Mapping[str, str]) -> dict[str, str]:
     for use in ("peer", "client"):
         address = given.get(use, "")
-        if not is_endpoint(address) or split_endpoint(address)[0] in EVERYWHERE:
+        if not is_endpoint(address) or split_endpoint(address)[0] in WILDCARD_HOSTS:
             raise InvalidRequest(
                 f"{node}: expected tcp://host:port as its advertised {use} address, got {given.get(use)!r} "
                 "(to listen on a different address, set `bind` in the node's configuration)"
@@ -376,5 +376,5 @@ def read_snapshot(index: int, offset: int) -> Request:
 
 
 def _to_chunk(result: tuple[Any, ...]) -> tuple[bytes, int]:
-    _, _, size, data = unpack_piece(result[1])
+    _, _, size, data = unpack_chunk(result[1])
     return data, size

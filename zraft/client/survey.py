@@ -100,7 +100,7 @@ class StatusSurvey:
         return reports
 
 
-def who_knows_best(reports: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
+def most_authoritative(reports: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
     """Return the most authoritative report of the membership, or None if no report has one.
 
     Leaders come first, then the highest term, then the highest commit index.
@@ -112,7 +112,7 @@ def who_knows_best(reports: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | 
 
 def members_of(reports: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the members in the most authoritative report. Raises `Unavailable` if no report has any."""
-    best = who_knows_best(reports)
+    best = most_authoritative(reports)
     if best is None:
         raise Unavailable("members: no responding node knows the membership")
     return [dict(member) for member in best["members"]]

@@ -16,20 +16,20 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.clock import slept
 from zraft.client.contention import Turns
-from zraft.client.credentials import find_key
+from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.requests import Change, Data, Request
 from zraft.client.survey import STATUS_SECONDS
-from zraft.client.thread import FOREVER_SECONDS, ClientThread, PendingResponse, run_apart
+from zraft.client.thread import FOREVER_SECONDS, ClientThread, PendingResponse, run_in_thread
 from zraft.client.txn import Keys
 from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import THREADS, finish
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, Unavailable, Unsupported, ZraftError
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.query_schema import WatchDetails
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -85,7 +85,7 @@ class Client:
         credentials: str | PathLike[str] | None = None,
     ) -> None:
         self._endpoints = resolve_endpoints(endpoints)
-        self._credentials = find_key(credentials, key)
+        self._credentials = find_credentials(credentials, key)
         self._timeout = to_seconds(timeout, "timeout", minimum=-inf)
         self._turns = Turns(THREADS)
         self._closed = False
@@ -173,7 +173,7 @@ class Client:
             An endless iterator of changes.
         """
         start = self.revision(timeout=timeout) if since is None else since
-        details = Details(previous, keys_only, puts, deletes)
+        details = WatchDetails(previous, keys_only, puts, deletes)
         return Watch(WatchPosition(key, prefix, start, details), self._serving)
 
     def lease(
@@ -196,7 +196,7 @@ class Client:
         """
         sent_at = time.monotonic() + slept()
         granted = self.grant_lease(ttl, timeout=timeout)
-        lost = _nothing if on_lost is None else partial(run_apart, on_lost)
+        lost = _nothing if on_lost is None else partial(run_in_thread, on_lost)
         kept = KeptLease(granted.id, granted.ttl, sent_at + granted.ttl - slept(), lost, slept)
         self._serving().act(lambda core: core.leases.add(kept))
         return Lease(kept, self)
@@ -426,7 +426,7 @@ class Watch:
         """Make `next_batch` return soon even without changes, also if it is waiting in another thread."""
         # In this order: if the position advances in between, `response` has arrived and nothing is requested.
         response = self._response
-        request = self._position.question(at_once=True)
+        request = self._position.next_request(at_once=True)
         if response is not None:
             response.race(request, time.monotonic() + LIVENESS_CHECK_SECONDS)
 
@@ -459,7 +459,7 @@ class Watch:
             self._response.give_up()
 
     def _request_changes(self) -> PendingResponse:
-        request = self._position.question()
+        request = self._position.next_request()
         try:
             return self._serving().begin(request)
         except ZraftError as error:

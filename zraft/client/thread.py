@@ -198,7 +198,7 @@ def new_thread(target: Callable[[], object], name: str) -> threading.Thread | _U
     return kind(target=target, name=name, daemon=True)
 
 
-def run_apart(function: Callable[[], object]) -> None:
+def run_in_thread(function: Callable[[], object]) -> None:
     """Run a user callback in its own thread, where it is free to block or to call the client."""
     new_thread(function, "zraft-callback").start()
 

@@ -16,6 +16,7 @@ from typing import NoReturn
 import yaml
 
 from zraft.auth.redaction import contains_secret, has_secret_line, redact
+from zraft.config.lenient import Loader, decode_text, expand_path, hint_for, needs_quotes
 from zraft.config.settings import (
     ACTORS,
     DEFAULT_THREADS,
@@ -28,9 +29,8 @@ from zraft.config.settings import (
     parse_address,
     parse_node_id,
 )
-from zraft.config.typed import Loader, decode_text, expand_path, hint_for, needs_quotes
 from zraft.errors import ConfigError
-from zraft.net.addresses import EVERYWHERE, is_loopback, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 
 MIN_HISTORY_BYTES = 4 * 1024 * 1024
 """A node must keep more history than a snapshot contains, because watchers may need it after a leader change."""
@@ -378,4 +378,4 @@ class _Reader:
 def _collide(one: str, other: str) -> bool:
     """Return whether two listen addresses conflict on one host."""
     (one_host, one_port), (other_host, other_port) = split_endpoint(one), split_endpoint(other)
-    return one_port == other_port and (one_host == other_host or not EVERYWHERE.isdisjoint((one_host, other_host)))
+    return one_port == other_port and (one_host == other_host or not WILDCARD_HOSTS.isdisjoint((one_host, other_host)))

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zraft.auth.redaction import REDACTED, contains_secret
-from zraft.net.addresses import EVERYWHERE, join_endpoint, parse_ip, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, join_endpoint, parse_ip, split_endpoint
 
 DEFAULT_THREADS: tuple[tuple[str, ...], ...] = (
     ("frontend",),
@@ -119,7 +119,7 @@ def parse_address(text: str, listens: bool = False) -> str:
     if ip is None and (":" in host or host.replace(".", "").isdigit()):
         raise ValueError(f"expected {EXPECTED_ADDRESS}, got {describe_value(text)}")
     host = str(ip or host)
-    if host in EVERYWHERE and not listens:
+    if host in WILDCARD_HOSTS and not listens:
         raise ValueError(f"`{host}` is a wildcard and cannot be advertised; put it under `bind` in the node's file")
     return join_endpoint(host, str(int(port)))
 

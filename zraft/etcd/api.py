@@ -11,9 +11,9 @@ from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.concurrency import compute, handle_concurrently
-from zraft.etcd.members import Members
+from zraft.etcd.members import MemberDirectory
 from zraft.etcd.ranges import range_arguments, range_response, read
-from zraft.etcd.store import Store, translated
+from zraft.etcd.store import GatewayStore, translated
 from zraft.etcd.transactions import (
     HistoricalReads,
     check,
@@ -70,7 +70,7 @@ def _guarded(answer: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Awaitab
 class Api:
     """The etcd API. `methods` is keyed by gRPC path, such as `/etcdserverpb.KV/Range`."""
 
-    def __init__(self, store: Store, members: Members) -> None:
+    def __init__(self, store: GatewayStore, members: MemberDirectory) -> None:
         self._store = store
         self._client, self._ask, self._header = store.client, store.ask, store.header
         self._members = members

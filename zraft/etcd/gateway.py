@@ -20,9 +20,9 @@ from aiohttp import web
 from zraft import AsyncClient
 from zraft.etcd.api import Api
 from zraft.etcd.front import Factory, Front
-from zraft.etcd.members import Members
+from zraft.etcd.members import MemberDirectory
 from zraft.etcd.rpc import connections
-from zraft.etcd.store import Store
+from zraft.etcd.store import GatewayStore
 from zraft.etcd.web import Web
 
 SHUTDOWN_S = 1.0
@@ -63,8 +63,8 @@ class Gateway:
 
     async def __aenter__(self) -> Gateway:
         loop = asyncio.get_running_loop()
-        store = Store(self._client, self._node)
-        self._members = Members(store, self.port, self._gateways)
+        store = GatewayStore(self._client, self._node)
+        self._members = MemberDirectory(store, self.port, self._gateways)
         api = Api(store, self._members)
         self._runner = web.AppRunner(
             Web(api, self._origins).application(),

@@ -9,19 +9,19 @@ from urllib.parse import urlsplit
 
 from zraft.etcd.errors import EtcdError, no_answer
 from zraft.etcd.rpc_pb2 import Member, StatusResponse
-from zraft.etcd.store import Store, member_id_of
+from zraft.etcd.store import GatewayStore, member_id_of
 
 REFRESH_S = 5.0
 """How long the list is cached. It is refreshed in the background, because that takes a second if a node is down."""
 
 
-class Members:
+class MemberDirectory:
     """The cached member list.
 
     `gateways` maps node ids to gateway URLs. Other nodes are assumed to have a gateway on their own host, at `port`.
     """
 
-    def __init__(self, store: Store, port: int, gateways: Mapping[str, str]) -> None:
+    def __init__(self, store: GatewayStore, port: int, gateways: Mapping[str, str]) -> None:
         self._store = store
         self.port = port
         self._gateways = gateways

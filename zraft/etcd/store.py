@@ -77,7 +77,7 @@ def member_id_of(name: str) -> int:
     return int.from_bytes(blake2b(name.encode(), digest_size=8).digest(), "big") or 1
 
 
-class Store:
+class GatewayStore:
     """The connection to the cluster. Call the methods of `client` only through `ask`.
 
     `node` is the node id to report in response headers. It defaults to the first node that responds.

@@ -11,7 +11,7 @@ from zraft.client.aio import AsyncWatch
 from zraft.etcd.errors import Compacted, no_leader
 from zraft.etcd.ranges import key_value, keys_of
 from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse
-from zraft.etcd.store import Store
+from zraft.etcd.store import GatewayStore
 
 NOTIFY_S = 600.0
 """The interval between progress notifications for an idle watch with `progress_notify`."""
@@ -39,7 +39,7 @@ class _Watch:
 class WatchStream:
     """The watches of one stream. With `needs_leader`, the stream fails if the cluster stops responding."""
 
-    def __init__(self, store: Store, needs_leader: bool) -> None:
+    def __init__(self, store: GatewayStore, needs_leader: bool) -> None:
         self._store = store
         self._timeout_s = SILENCE_S if needs_leader else None
         self._responses: asyncio.Queue[WatchResponse | Exception | None] = asyncio.Queue(MAX_QUEUED_RESPONSES)

@@ -138,12 +138,12 @@ class FaultyTransport(Transport):
         if frames:
             self.receive_frames("peers", frames)
 
-    def goes_in_parts(self, peer: str, bodies: list[bytes]) -> bool:
+    def queue_multipart(self, peer: str, bodies: list[bytes]) -> bool:
         """Disable fragmentation while link faults are active, so that they apply to whole messages.
 
         TCP neither drops nor reorders individual fragments. If a fault did, large messages would almost never arrive.
         """
-        return not self.faulty_port.has_faults and super().goes_in_parts(peer, bodies)
+        return not self.faulty_port.has_faults and super().queue_multipart(peer, bodies)
 
     def end_batch(self) -> None:
         super().end_batch()

@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from zraft.auth.directory import ADMIN, create, key_path
-from zraft.client.survey import who_knows_best
+from zraft.auth.directory import ADMIN, create, credentials_path
+from zraft.client.survey import most_authoritative
 from zraft.client.sync import Client
 from zraft.errors import InvalidRequest, OutcomeUnknown, ZraftError
 from zraft.faults import inject
@@ -97,7 +97,7 @@ class Cluster:
             settings["keys"] = str(self.folder / "keys")  # not `auth_dir`: existing programs read `node.config["keys"]`
             settings.setdefault("json_role", "write")
             create(self.folder / "keys")
-            self.credentials = key_path(self.folder / "keys", ADMIN)
+            self.credentials = credentials_path(self.folder / "keys", ADMIN)
         self._ports = PortReservation()
         self._client: Client | None = None
         self._edges: Edges = {}
@@ -485,7 +485,7 @@ class Cluster:
 
         def converged() -> dict[str, dict[str, Any]] | None:
             all_reports = self.statuses()
-            best = who_knows_best(list(all_reports.values()))
+            best = most_authoritative(list(all_reports.values()))
             members = {member["id"] for member in best["members"]} if best else set()
             reports = {name: report for name, report in all_reports.items() if name in members}
             if not best or len(reports) < len(members):

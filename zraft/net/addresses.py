@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 
-EVERYWHERE = frozenset({"*", "0.0.0.0", "::"})
+WILDCARD_HOSTS = frozenset({"*", "0.0.0.0", "::"})
 """Wildcard hosts, which are valid for listening but not for connecting."""
 
 

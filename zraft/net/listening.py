@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 import zmq
 
 from zraft.errors import ZraftError
-from zraft.net.addresses import EVERYWHERE, join_endpoint, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, join_endpoint, split_endpoint
 from zraft.net.lookup import accepts, find_addresses
 
 BIND_TIMEOUT_SECONDS = 10.0  # how long to wait for a port that an outgoing connection occupies
@@ -60,7 +60,7 @@ def wait_for_addresses(addresses: Iterable[str]) -> None:
 
 
 def _why_not_local(address: str) -> str:
-    if split_endpoint(address)[0] in EVERYWHERE:
+    if split_endpoint(address)[0] in WILDCARD_HOSTS:
         return ""
     failure = ""
     try:
@@ -78,7 +78,7 @@ def _why_not_local(address: str) -> str:
 
 def _endpoints(address: str) -> list[str]:
     host, port = split_endpoint(address)
-    if host in EVERYWHERE or not address.startswith("tcp://"):
+    if host in WILDCARD_HOSTS or not address.startswith("tcp://"):
         return [address]
     found = find_addresses(address)
     if host != DEBIAN_HOST_ADDRESS and found == [join_endpoint(DEBIAN_HOST_ADDRESS, port)]:

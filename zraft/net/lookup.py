@@ -9,7 +9,7 @@ import _socket
 import time
 from contextlib import suppress
 
-from zraft.net.addresses import EVERYWHERE, join_endpoint, parse_ip, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, join_endpoint, parse_ip, split_endpoint
 from zraft.net.native_threads import native
 
 TRY_SECONDS = 1.0  # connect timeout when probing an address
@@ -39,7 +39,7 @@ def greets(endpoint: str) -> bool:
 def accepts(endpoint: str, and_speaks: bool = False) -> bool:
     """Return whether the endpoint accepts TCP connections. Blocks for up to TRY_SECONDS."""
     host, port = split_endpoint(endpoint)
-    if host in EVERYWHERE:
+    if host in WILDCARD_HOSTS:
         host = "127.0.0.1"
     with suppress(OSError):
         family, kind, protocol, _, address = _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM)[0]

@@ -20,8 +20,8 @@ import zmq
 
 from zraft import __version__
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
-from zraft.actors.assembly import Classes, Parts, actor_specs
-from zraft.auth.node import NodeKeys, SocketSecurity
+from zraft.actors.assembly import ActorClasses, NodeParts, actor_specs
+from zraft.auth.node import NodeAuth, SocketSecurity
 from zraft.bus.actor import ActorSpec
 from zraft.bus.mailbox import Outbox
 from zraft.bus.ports import CLIENT_BACKLOG, CLIENT_HWM, ClusterPort, PeerPort, RouterPort
@@ -37,7 +37,7 @@ from zraft.linux.open_files import RESERVED_FILES, connection_limits, raise_limi
 from zraft.linux.service_manager import find_notifier
 from zraft.linux.time_slices import short_time_slices
 from zraft.messages import HostDied, StartActor, StopRequest
-from zraft.net.addresses import EVERYWHERE, is_loopback, split_endpoint
+from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
 from zraft.node.devices import Devices
 from zraft.node.logs import configure_logging
@@ -56,7 +56,7 @@ Store = TypeVar("Store", bound=WriteAheadLog | SnapshotStore)
 log = logging.getLogger(__name__)
 
 
-class Progress:
+class StartupProgress:
     """Logs the progress of a slow startup about once per second, and reports it to the watchdog through `step`."""
 
     def __init__(self, what: str, step: Callable[[], None]) -> None:
@@ -89,35 +89,35 @@ class Opener(Generic[Store]):
 
 def open_log(config: Config, disk: Disk, step: Callable[[], None]) -> WriteAheadLog:
     new_store_id = SystemRandom().randrange(1, 1 << 63)
-    progress = Progress("reading log segments", step)
+    progress = StartupProgress("reading log segments", step)
     return WriteAheadLog.open(disk, str(config.data_dir), config.node, new_store_id=new_store_id, on_progress=progress)
 
 
 def open_snapshots(config: Config, disk: Disk, step: Callable[[], None]) -> SnapshotStore:
-    return SnapshotStore.open(disk, str(config.data_dir), Progress("reading snapshot bytes", step))
+    return SnapshotStore.open(disk, str(config.data_dir), StartupProgress("reading snapshot bytes", step))
 
 
-def classes_of(config: Config) -> Classes:
+def classes_of(config: Config) -> ActorClasses:
     """Return the actor classes, using the instrumented ones if `profile` is set."""
     if not config.profile:
-        return Classes()
+        return ActorClasses()
     # Imported lazily, so that nodes without `profile` never load this code.
     from zraft.profiling.actors import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
     from zraft.profiling.stages import Stages, Stopwatch
 
     stopwatch = partial(Stopwatch, config.profile, lambda: time.monotonic_ns() // 1000)
-    return Classes(
+    return ActorClasses(
         partial(ProfiledFrontend, Stages(), stopwatch()),
         partial(ProfiledConsensus, stopwatch()),
         partial(ProfiledApplier, stopwatch()),
     )
 
 
-def _load_auth(config: Config) -> NodeKeys | None:
+def _load_auth(config: Config) -> NodeAuth | None:
     """Load the auth directory, or return None if authentication is disabled. Raises ConfigError if it is invalid."""
     if config.auth_dir is None:
         return None
-    keys = NodeKeys(config.auth_dir)
+    keys = NodeAuth(config.auth_dir)
     if not (is_loopback(config.bind_client) and is_loopback(config.bind_peer)):
         keys.warn_of_client_credentials()
     return keys
@@ -135,10 +135,10 @@ def _name_this_thread(name: str) -> None:
 
 def _reachable(address: str) -> str:
     """Return a listen address as the advertised address, or "" if its host is a wildcard."""
-    return "" if split_endpoint(address)[0] in EVERYWHERE else address
+    return "" if split_endpoint(address)[0] in WILDCARD_HOSTS else address
 
 
-class Node:
+class NodeRuntime:
     """One node. `run` blocks until it ends; `stop` may be called from a signal handler.
 
     The constructor raises PortInUse.
@@ -193,7 +193,7 @@ class Node:
         self.listens_on = {"clients": clients.endpoints, "peers": peers.endpoints}
         devices = Devices(context, config, peers)
         self.faults = devices.faults
-        parts = Parts(
+        parts = NodeParts(
             node=config.node,
             own=own,
             founding=Membership(0, {} if config.join else members),
@@ -290,7 +290,7 @@ def run(config: Config, log_level: str = "info") -> int:
         settle(config.data_dir)
         if os.path.exists(config.data_dir / "meta"):  # the node has run before, so its addresses should return
             wait_for_addresses(filter(None, (config.bind_client, config.bind_peer, config.json, config.http)))
-        node = Node(config)
+        node = NodeRuntime(config)
     except ZraftError as error:
         log.warning("failed to start: %s", error)  # the CLI prints this too, but without a timestamp
         raise

@@ -12,7 +12,7 @@ from zraft.errors import StorageError
 from zraft.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot_decoder import Restoring
+from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage import (
     CorruptSnapshot,
     HardState,
@@ -77,7 +77,7 @@ def members_in(header: SnapshotHeader) -> Membership:
 
 def read_state(blocks: Iterable[bytes]) -> State:
     """Decode the bytes of a snapshot file. Raises CorruptSnapshot or SnapshotError if it is invalid."""
-    parser, decoder = SnapshotParser(), Restoring()
+    parser, decoder = SnapshotParser(), StateDecoder()
     for data in blocks:
         for chunk in parser.feed(data):
             decoder.feed(chunk)

@@ -22,7 +22,7 @@ class Applying:
         self._log = log
         self.is_ready = applied is not None  # No entries are delivered until the state machine reports its position.
         self.lost_ms = 0  # When `is_ready` last became false.
-        self.applied_index = self.handed_index = applied or 0
+        self.applied_index = self.delivered_index = applied or 0
         self.compactable_index = 0  # Overrides `snapshot_keep` for entries up to this index (`Applied.trimmable`).
         self.lease_ends_ms = 0  # The log time at which the next lease expires, or 0 if there are no leases.
         self._runs: deque[int] = deque()  # The last index of each run that is delivered but not yet applied.
@@ -30,15 +30,15 @@ class Applying:
         self._replay_until = log.last_index if log.last_index > self.applied_index else 0  # 0: the replay is over.
         self._replay_noted_ms = 0
 
-    def hand_on(self, commit_index: int, output: Output) -> None:
+    def deliver(self, commit_index: int, output: Output) -> None:
         """Deliver entries that are both committed and durable on this node (index-order).
 
         A leader writes and replicates in parallel, so an entry can commit before it is on the leader's own disk
         (dissertation 10.2.1).
         """
         last = min(commit_index, self._log.durable_index) if self.is_ready else 0
-        while self.handed_index < last and len(self._runs) < MAX_APPLYING_RUNS:
-            first = self.handed_index + 1
+        while self.delivered_index < last and len(self._runs) < MAX_APPLYING_RUNS:
+            first = self.delivered_index + 1
             if first < self._log.tail_first:
                 if not self.is_reading:
                     self.is_reading = True
@@ -49,7 +49,7 @@ class Applying:
 
     def on_log_read(self, first: int, entries: Sequence[Entry], commit_index: int, output: Output) -> None:
         """Deliver entries read from disk, unless the state machine has restarted since the read was requested."""
-        if not self.is_ready or first != self.handed_index + 1:
+        if not self.is_ready or first != self.delivered_index + 1:
             return
         self.is_reading = False
         last = min(commit_index, self._log.durable_index)
@@ -62,9 +62,9 @@ class Applying:
             rest = rest[len(run) :]
 
     def _deliver_run(self, entries: tuple[Entry, ...], output: Output) -> None:
-        output.apply.append((self.handed_index + 1, entries))
-        self.handed_index += len(entries)
-        self._runs.append(self.handed_index)
+        output.apply.append((self.delivered_index + 1, entries))
+        self.delivered_index += len(entries)
+        self._runs.append(self.delivered_index)
 
     def on_applied(self, index: int, now_ms: int, output: Output) -> None:
         """Record that entries up to `index` are applied, which allows evicting them from memory."""
@@ -94,6 +94,6 @@ class Applying:
         """Resume delivery after `applied`, the index that the restarted state machine has reported."""
         output.restore = 0  # it loaded the snapshot at startup
         self.is_ready = True
-        self.applied_index = self.handed_index = applied
+        self.applied_index = self.delivered_index = applied
         self._runs.clear()
         self.is_reading = False

@@ -23,7 +23,7 @@ class ChangeRefused(ZraftError):
     """A membership change was rejected. The message gives the reason and, if possible, a remedy."""
 
 
-class Change(NamedTuple):
+class MembershipChange(NamedTuple):
     """The requested membership."""
 
     voters: tuple[str, ...]
@@ -40,7 +40,7 @@ def is_finalize_upgrade(data: bytes) -> bool:
         return False
 
 
-def parse_change(members: Membership, data: bytes) -> Change:
+def parse_change(members: Membership, data: bytes) -> MembershipChange:
     """Parse a client's JSON request and validate it against the current members. Raises ChangeRefused.
 
     The accepted forms are:
@@ -90,32 +90,32 @@ def _listed(nodes: Iterable[str]) -> str:
     return ", ".join(nodes) or "none"
 
 
-def _add(members: Membership, node: str, at: Address, learner: bool) -> Change:
+def _add(members: Membership, node: str, at: Address, learner: bool) -> MembershipChange:
     if node in members.members:
         what = "a learner" if node in members.learners else "a voting member"
         raise ChangeRefused(f"{node} is already {what} (members: {_listed(members.members)})")
     voters = tuple(members.voters) + (() if learner else (node,))
-    return Change(voters, (*members.learners, node) if learner else tuple(members.learners), {node: at})
+    return MembershipChange(voters, (*members.learners, node) if learner else tuple(members.learners), {node: at})
 
 
-def _remove(members: Membership, node: str) -> Change:
+def _remove(members: Membership, node: str) -> MembershipChange:
     if node not in members.members:
         raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)})")
     voters = tuple(voter for voter in members.voters if voter != node)
     cancels = node in members.learners and node in members.target
-    return Change(voters, tuple(learner for learner in members.learners if learner != node), {}, cancels)
+    return MembershipChange(voters, tuple(learner for learner in members.learners if learner != node), {}, cancels)
 
 
-def _promote(members: Membership, node: str) -> Change:
+def _promote(members: Membership, node: str) -> MembershipChange:
     if node in members.voters:
         raise ChangeRefused(f"{node} is already a voter")
     if node not in members.learners:
         raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)}); add it first")
     voters = (*members.voters, node)
-    return Change(voters, tuple(learner for learner in members.learners if learner != node), {})
+    return MembershipChange(voters, tuple(learner for learner in members.learners if learner != node), {})
 
 
-def _set(members: Membership, wanted: list[str], nodes: Addresses) -> Change:
+def _set(members: Membership, wanted: list[str], nodes: Addresses) -> MembershipChange:
     voters = tuple(dict.fromkeys(wanted))
     unknown = [node for node in voters if node not in members.members and node not in nodes]
     if unknown:
@@ -128,10 +128,10 @@ def _set(members: Membership, wanted: list[str], nodes: Addresses) -> Change:
         raise ChangeRefused(f"cannot change the addresses of {_listed(known)}: remove the node and add it again")
     learners = tuple(node for node in members.learners if node not in voters)
     cancels = bool(members.target) and not members.outgoing and set(voters) == set(members.voters)
-    return Change(voters, learners, nodes, cancels)
+    return MembershipChange(voters, learners, nodes, cancels)
 
 
-def first_step(members: Membership, change: Change, stores: Mapping[str, int]) -> Membership:
+def first_step(members: Membership, change: MembershipChange, stores: Mapping[str, int]) -> Membership:
     """Return the first configuration of a change; the leader continues with `next_step`.
 
     `stores` has the store ids of the joining nodes. Raises ChangeRefused if another change is in progress

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from zraft.messages import RequestVote, VoteReply
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 
 
 class Election:
     """A candidate's state during one attempt to become leader."""
 
-    def __init__(self, node: Node, term: int, is_pre_vote: bool, is_transfer: bool) -> None:
+    def __init__(self, node: RaftState, term: int, is_pre_vote: bool, is_transfer: bool) -> None:
         """Start an election for `term`.
 
         In a pre-vote, voters only report whether they would vote. In a leadership transfer, they vote even though the
@@ -42,7 +42,7 @@ class Election:
         return membership.is_quorum(self.votes)
 
 
-def on_request_vote(node: Node, candidate: str, request: RequestVote) -> None:
+def on_request_vote(node: RaftState, candidate: str, request: RequestVote) -> None:
     """Handle a vote or pre-vote request (figure 2, RequestVote receiver)."""
     log = node.log
     newer = (request.last_log_term, request.last_log_index) >= (log.last_term, log.last_index)

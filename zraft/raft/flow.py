@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 
-LEAST_WINDOW_BYTES = 16 * 1024
+MIN_WINDOW_BYTES = 16 * 1024
 INITIAL_WINDOW_BYTES = 256 * 1024
 MAX_WINDOW_BYTES = 8 * 1024 * 1024
 MAX_INFLIGHT_MESSAGES = 64
@@ -74,12 +74,12 @@ class Flow:
         if not self._min_rtt_ms or now_ms - self._period_began_ms >= RTT_PERIOD_MS:
             self._period_began_ms = now_ms
             self._min_rtt_ms = [rtt_ms, *self._min_rtt_ms[:1]]
-            self.window_bytes = max(LEAST_WINDOW_BYTES, self.window_bytes // 2)  # drain the queue to measure again
+            self.window_bytes = max(MIN_WINDOW_BYTES, self.window_bytes // 2)  # drain the queue to measure again
         self._min_rtt_ms[0] = min(self._min_rtt_ms[0], rtt_ms)
         queued_ms = rtt_ms - min(self._min_rtt_ms)
         if queued_ms <= MAX_QUEUED_MS // 2:
             widened_bytes = size_bytes if self._narrowed_ms < 0 else size_bytes // 8
             self.window_bytes = min(MAX_WINDOW_BYTES, self.window_bytes + widened_bytes)
         elif queued_ms > MAX_QUEUED_MS and sent_ms >= self._narrowed_ms:  # at most once per round trip
-            self.window_bytes = max(LEAST_WINDOW_BYTES, self.window_bytes // 2)
+            self.window_bytes = max(MIN_WINDOW_BYTES, self.window_bytes // 2)
             self._narrowed_ms = now_ms

@@ -12,10 +12,10 @@ from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, Heartbe
 from zraft.raft.identity import on_log_lost
 from zraft.raft.log import MAX_TAIL_BYTES
 from zraft.raft.membership import Membership
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 
 
-def on_append_entries(node: Node, leader: str, message: AppendEntries) -> None:
+def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> None:
     """Check log consistency, append the entries and reply (figure 2, AppendEntries receiver)."""
     log = node.log
     prev, entries = message.prev_log_index, message.entries
@@ -41,7 +41,7 @@ def on_append_entries(node: Node, leader: str, message: AppendEntries) -> None:
         node.send_when_durable(leader, reply)
 
 
-def append(node: Node, prev: int, entries: Sequence[Entry]) -> None:
+def append(node: RaftState, prev: int, entries: Sequence[Entry]) -> None:
     """Append the entries that the log does not have yet.
 
     The log is truncated only where terms conflict, so a delayed, shorter message removes nothing
@@ -62,7 +62,7 @@ def append(node: Node, prev: int, entries: Sequence[Entry]) -> None:
         return
 
 
-def truncate(node: Node, first: int) -> None:
+def truncate(node: RaftState, first: int) -> None:
     """Remove the entries from `first` on, which conflict with the leader's. None of them can be committed."""
     if first <= node.commit_index:
         raise impossible("a committed entry conflicts with the leader's", index=first, commit=node.commit_index)
@@ -71,13 +71,13 @@ def truncate(node: Node, first: int) -> None:
     node.truncate_configs(first)
 
 
-def learn_commit(node: Node, leader_commit: int) -> None:
+def learn_commit(node: RaftState, leader_commit: int) -> None:
     """Advance the commit index to the leader's (figure 2, AppendEntries receiver, step 5)."""
     if leader_commit > node.commit_index:
         node.commit_index = min(leader_commit, node.log.last_index)
 
 
-def on_heartbeat(node: Node, leader: str, message: Heartbeat) -> None:
+def on_heartbeat(node: RaftState, leader: str, message: Heartbeat) -> None:
     """Advance the commit index and reply. The leader uses the reply for ReadIndex and check-quorum."""
     if message.leader_commit > node.log.last_index:
         on_log_lost(node, leader, message.leader_commit)
@@ -86,7 +86,7 @@ def on_heartbeat(node: Node, leader: str, message: Heartbeat) -> None:
     node.send(leader, HeartbeatReply(node.current_term, message.round))
 
 
-def on_install_snapshot(node: Node, leader: str, message: InstallSnapshot) -> None:
+def on_install_snapshot(node: RaftState, leader: str, message: InstallSnapshot) -> None:
     """Store a snapshot chunk (figure 13, InstallSnapshot receiver).
 
     The snapshot is ignored if its last entry is already committed here or in the log (no-snapshot-of-the-past).
@@ -95,12 +95,12 @@ def on_install_snapshot(node: Node, leader: str, message: InstallSnapshot) -> No
     if index > node.commit_index and node.log.has(index, message.last_included_term):
         learn_commit(node, index)
     if index > node.commit_index:
-        node.output.snapshot_pieces.append((leader, message))
+        node.output.snapshot_chunks.append((leader, message))
     else:
         confirm_committed(node, leader)
 
 
-def confirm_committed(node: Node, leader: str) -> None:
+def confirm_committed(node: RaftState, leader: str) -> None:
     """Acknowledge the entries that are both committed and durable on this node."""
     held = min(node.commit_index, node.log.durable_index)
     node.send(leader, AppendReply(node.current_term, True, held, 0, 0))

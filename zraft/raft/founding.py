@@ -20,7 +20,7 @@ from zraft.messages import VACANT, EntryKind, RequestVote, VoteReply
 from zraft.raft import reconfiguration
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 
 MIN_CLOCK_US = 1_700_000_000_000_000  # November 2023; a clock before that was never set
 MAX_CLOCK_US = 1 << 52  # the year 2112; leaves half of the integers that JSON parsers keep exact
@@ -39,7 +39,7 @@ def choose_epoch(unix_us: int, used: int, cluster_id: int, warn: Callable[[str],
     return used + FALLBACK_GAP + cluster_id % FALLBACK_GAP  # the id is random, so a collision is still unlikely
 
 
-def first_config(node: Node, votes: Mapping[str, int]) -> Membership:
+def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:
     """Return the cluster's first configuration. `votes` maps the leader's voters to their store ids."""
     initial = node.membership
     # The bootstrap election is unanimous, so every initial member has announced its level.

@@ -19,12 +19,12 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 
 FROM_LEADERS = (AppendEntries, Heartbeat, InstallSnapshot)
 
 
-def admits(node: Node, sender: str, message: Any, store_id: int, meant_for: int) -> bool:
+def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for: int) -> bool:
     """Whether the node should process a message. The arguments are those of `Raft.step`.
 
     Requests are accepted from any sender, which may have been added by an entry that this node lacks (dissertation
@@ -51,7 +51,7 @@ def admits(node: Node, sender: str, message: Any, store_id: int, meant_for: int)
     return type(message) is not RequestVote or not notify_if_removed(node, sender, message)
 
 
-def is_founding_election(node: Node, message: Any) -> bool:
+def is_founding_election(node: RaftState, message: Any) -> bool:
     """Whether this is a vote request between two restored nodes that both hold only the backup.
 
     It is the only message accepted without the receiver's store id (restores-do-not-mix).
@@ -60,7 +60,7 @@ def is_founding_election(node: Node, message: Any) -> bool:
     return is_restored and type(message) is RequestVote and message.last_log_index == node.log.last_index
 
 
-def on_other_store(node: Node, sender: str) -> None:
+def on_other_store(node: RaftState, sender: str) -> None:
     """Handle a message addressed to this node's name but to a different store id.
 
     A member ignores it, because the sender's configuration is outdated. An initial member with an empty disk stops, as
@@ -78,7 +78,7 @@ def on_other_store(node: Node, sender: str) -> None:
         )
 
 
-def stop_if_wiped(node: Node, sender: str, message: Any) -> None:
+def stop_if_wiped(node: RaftState, sender: str, message: Any) -> None:
     """Stop a node with no term or vote if a message shows that its cluster has data (wiped-disk-does-not-vote).
 
     The first election is unanimous, so this node must have voted and then lost its disk. Voting again could elect two
@@ -89,7 +89,7 @@ def stop_if_wiped(node: Node, sender: str, message: Any) -> None:
         stop_as_wiped(node, sender)
 
 
-def stop_as_wiped(node: Node, sender: str) -> NoReturn:
+def stop_as_wiped(node: RaftState, sender: str) -> NoReturn:
     raise NodeMustStop(
         f"{node.id}: its data directory is empty, but {sender} has data of a cluster that includes {node.id}. If the "
         f"configured addresses belong to another cluster, correct them. Otherwise {node.id}'s data was "
@@ -97,7 +97,7 @@ def stop_as_wiped(node: Node, sender: str) -> NoReturn:
     )
 
 
-def on_log_lost(node: Node, leader: str, confirmed: int) -> None:
+def on_log_lost(node: RaftState, leader: str, confirmed: int) -> None:
     """Stop a member whose log ends before `confirmed`, an index that it has acknowledged. Raises NodeMustStop.
 
     A heartbeat's commit index never exceeds what the member has acknowledged, and committed entries are never
@@ -118,7 +118,7 @@ def on_log_lost(node: Node, leader: str, confirmed: int) -> None:
         node.note(f"{what}. If its data was lost or replaced by an older copy, {remedy}")
 
 
-def record_store_id(node: Node, peer: str, store_id: int) -> None:
+def record_store_id(node: RaftState, peer: str, store_id: int) -> None:
     """Record the store id in a peer's request, so that replies are addressed to it.
 
     The peer may have been removed, wiped and added again by entries that this node lacks. Unsent replies to its
@@ -134,7 +134,7 @@ def record_store_id(node: Node, peer: str, store_id: int) -> None:
         del node.unknown_stores[peer]
 
 
-def notify_if_removed(node: Node, candidate: str, request: RequestVote) -> bool:
+def notify_if_removed(node: RaftState, candidate: str, request: RequestVote) -> bool:
     """Send Removed to a candidate that the committed configuration excludes. Return whether it was sent.
 
     This includes an earlier node with a current member's name, whose old disk may have been put back into use.
@@ -152,7 +152,7 @@ def notify_if_removed(node: Node, candidate: str, request: RequestVote) -> bool:
     return True
 
 
-def on_removed(node: Node, sender: str, message: Removed) -> bool:
+def on_removed(node: RaftState, sender: str, message: Removed) -> bool:
     """Handle a removal notice, and return whether it is accepted.
 
     A node that accepts it stops campaigning until it hears from a leader. It is rejected if the node has the cited

@@ -93,7 +93,7 @@ class Output:
     reads_refused: list[Any] = field(default_factory=list)  # the contexts of reads that this node cannot answer
     log_reads: list[tuple[str, int, int]] = field(default_factory=list)  # (peer or "" for the applier, first, bytes)
     snapshot_reads: list[tuple[str, int, int, int]] = field(default_factory=list)  # (peer, index, offset, bytes)
-    snapshot_pieces: list[tuple[str, InstallSnapshot]] = field(default_factory=list)  # (leader, chunk) to store
+    snapshot_chunks: list[tuple[str, InstallSnapshot]] = field(default_factory=list)  # (leader, chunk) to store
     restore: int = 0  # the index of the snapshot that the state machine must load; 0: none
     compact: int = 0  # the last entry that the disk may remove from the log; 0: none
     notes: list[str] = field(default_factory=list)  # lines for the log file
@@ -102,7 +102,7 @@ class Output:
         """Whether there is nothing to do."""
         return not (
             self.messages or self.apply or self.write or self.reads_ready or self.notes or self.reads_refused
-            or self.log_reads or self.snapshot_reads or self.snapshot_pieces or self.restore or self.compact
+            or self.log_reads or self.snapshot_reads or self.snapshot_chunks or self.restore or self.compact
         )  # fmt: skip
 
 

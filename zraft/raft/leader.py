@@ -8,7 +8,7 @@ from zraft.levels import LEVEL_1
 from zraft.messages import AppendReply, Entry, EntryKind, HeartbeatReply, InstallSnapshotReply, TimeoutNow
 from zraft.raft import replication, snapshots
 from zraft.raft.membership import Membership
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 from zraft.raft.preferred_quorum import PreferredQuorum
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.read_index import ReadIndex
@@ -24,7 +24,7 @@ class Leader:
     This class never changes the node's role. `why_unfit` and `silence` report when the node must step down.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: RaftState) -> None:
         self.node = node
         self.log = node.log
         self.began_ms = node.now_ms

@@ -14,7 +14,7 @@ from zraft.raft.interface import Durable, Output, Role, Settings, Write
 from zraft.raft.membership import Membership
 
 
-class Node:
+class RaftState:
     """The role-independent state of a node. Times are monotonic milliseconds, as of the last tick."""
 
     def __init__(self, node_id: str, membership: Membership, durable: Durable, settings: Settings, rng: Random) -> None:

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from zraft.raft.membership import Membership
 
 DELAYS_PER_HEARTBEAT = 5
-SERIES_ENTRIES = 2 * DELAYS_PER_HEARTBEAT
+MIN_BATCHING_ENTRIES = 2 * DELAYS_PER_HEARTBEAT
 """With fewer entries between two heartbeats, batching would save next to nothing."""
 SWITCH_AFTER_HEARTBEATS = 4
 """How many consecutive heartbeats other followers must answer first to replace the preferred quorum. Switching has a
@@ -53,7 +53,7 @@ class PreferredQuorum:
         else:
             self._slower_times = 0
             self.members = fastest
-        is_series = bool(self.members) and last_index - self._index > SERIES_ENTRIES
+        is_series = bool(self.members) and last_index - self._index > MIN_BATCHING_ENTRIES
         others = (peer for peer in membership.members if peer != leader and peer not in self.members)
         self.batched = tuple(others) if is_series else ()
         self.heartbeat_round, self._index, self._answered = round_number, last_index, []

@@ -12,8 +12,8 @@ from zraft.enums import direct_members
 from zraft.raft.flow import Flow
 
 MIN_INFLIGHT_BYTES = 512 * 1024  # may be in flight on any link; new writes must wait for these entries anyway
-SNAPSHOT_PIECE_BYTES = 128 * 1024  # the maximum snapshot chunk per message
-SNAPSHOT_WINDOW_BYTES = 8 * SNAPSHOT_PIECE_BYTES
+SNAPSHOT_CHUNK_BYTES = 128 * 1024  # the maximum snapshot chunk per message
+SNAPSHOT_WINDOW_BYTES = 8 * SNAPSHOT_CHUNK_BYTES
 
 
 @direct_members
@@ -146,7 +146,7 @@ class Progress:
         has_room = offset < self.snapshot_acked + SNAPSHOT_WINDOW_BYTES and self.flow.has_room()
         if offset >= self.snapshot_size or not has_room:
             return None
-        max_bytes = self.flow.portion(SNAPSHOT_PIECE_BYTES)
+        max_bytes = self.flow.portion(SNAPSHOT_CHUNK_BYTES)
         self.snapshot_next = min(offset + max_bytes, self.snapshot_size)
         self.flow.sent(self.snapshot_next, self.snapshot_next - offset, now_ms)
         return offset, max_bytes

@@ -13,7 +13,7 @@ Inputs only change state in memory. After each batch, the caller processes the o
 1. Submit `write` to the disk. Only when it is durable, send its `replies` and call `on_appended`. Raft's safety
    depends on this (durable-before-said).
 2. Send `messages` to their peers. They may be lost, duplicated or reordered.
-3. Perform `log_reads` and `snapshot_reads`, and store `snapshot_pieces`. Pass the results to `on_log_read`,
+3. Perform `log_reads` and `snapshot_reads`, and store `snapshot_chunks`. Pass the results to `on_log_read`,
    `on_snapshot_read`, `on_snapshot_written` and `on_snapshot_saved`.
 4. Have the state machine load the snapshot `restore`, if any, and apply the entries in `apply`. Report its progress
    to `on_applied`.
@@ -57,16 +57,16 @@ from zraft.messages import (
     VoteReply,
 )
 from zraft.raft import election, follower, founding, identity, reconfiguration, replication, snapshots
-from zraft.raft.change import Change, ChangeRefused
+from zraft.raft.change import ChangeRefused, MembershipChange
 from zraft.raft.election import Election
 from zraft.raft.identity import FROM_LEADERS
 from zraft.raft.interface import NOTHING, Output, Role, SavedSnapshot
 from zraft.raft.leader import Leader
 from zraft.raft.log import MAX_TAIL_BYTES, RaftLog
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 
 
-class Raft(Node):
+class Raft(RaftState):
     """A Raft node: its inputs, its output and its role transitions."""
 
     election: Election | None = None  # None unless this node is a candidate or pre-candidate.
@@ -357,7 +357,7 @@ class Raft(Node):
         """Start a leadership transfer as in `Leader.transfer`. Return an error message, or "" on success."""
         return "not the leader" if self.leader is None else self.leader.transfer(target)
 
-    def change_members(self, change: Change, stores: Mapping[str, int]) -> int:
+    def change_members(self, change: MembershipChange, stores: Mapping[str, int]) -> int:
         """Start a membership change. `stores` has the store ids of the joining nodes.
 
         Return the index of its first entry; the change proceeds if that entry commits. Raises ChangeRefused.
@@ -488,8 +488,8 @@ class Raft(Node):
             leader.replicate()
             if leader.read_index.waiting:
                 leader.begin_read_round()
-        if self.applying.handed_index < self.commit_index:
-            self.applying.hand_on(self.commit_index, self.output)
+        if self.applying.delivered_index < self.commit_index:
+            self.applying.deliver(self.commit_index, self.output)
         write = self.take_write()
         if write is None and self.output.is_empty():
             return NOTHING

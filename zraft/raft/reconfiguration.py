@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from zraft.messages import EntryKind
-from zraft.raft.change import Change, ChangeRefused, first_step, next_step
+from zraft.raft.change import ChangeRefused, MembershipChange, first_step, next_step
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
 from zraft.raft.quorum import is_quorum
@@ -26,7 +26,7 @@ def why_no_change(leader: Leader) -> str:
     return ""
 
 
-def change_members(leader: Leader, change: Change, stores: Mapping[str, int]) -> int:
+def change_members(leader: Leader, change: MembershipChange, stores: Mapping[str, int]) -> int:
     """Append the first entry of a change and return its index. Raises ChangeRefused.
 
     `stores` has the store ids of the joining nodes. `advance` takes the remaining steps.
@@ -68,12 +68,12 @@ def advance(leader: Leader) -> None:
     if not membership.learners and not membership.is_changing:
         leader.settled_config = node.configs[-1]
         return
-    step = next_step(membership, close_learners(leader))
+    step = next_step(membership, caught_up_learners(leader))
     if step is not None and not (step.outgoing and missing_for_quorum(leader, step.voters)):
         append_config(leader, step)
 
 
-def close_learners(leader: Leader) -> set[str]:
+def caught_up_learners(leader: Leader) -> set[str]:
     """Return the learners that have caught up enough to be promoted (learner-before-voter)."""
     node, timeout_ms = leader.node, leader.node.settings.election_timeout_ms[0]
     return {peer for peer in node.membership.learners if leader.progress[peer].is_caught_up(node.now_ms, timeout_ms)}

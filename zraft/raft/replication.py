@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 from zraft.messages import AppendEntries, AppendReply, Entry, Heartbeat, InstallSnapshot
 from zraft.raft.log import ENTRY_OVERHEAD_BYTES, MAX_RUN_BYTES, first_run
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress, ProgressState
 
 
-def send_missing(node: Node, peer: str, progress: Progress) -> None:
+def send_missing(node: RaftState, peer: str, progress: Progress) -> None:
     """Send missing entries, or a snapshot if they are compacted, as far as the follower's window allows."""
     log = node.log
     while progress.may_send():
@@ -30,7 +30,7 @@ def send_missing(node: Node, peer: str, progress: Progress) -> None:
             node.output.snapshot_reads.append((peer, progress.snapshot_index, *chunk))
 
 
-def send_entries(node: Node, peer: str, progress: Progress, entries: tuple[Entry, ...]) -> None:
+def send_entries(node: RaftState, peer: str, progress: Progress, entries: tuple[Entry, ...]) -> None:
     """Send as many of `entries` as flow control allows. An empty message only checks that the logs match."""
     size = _size_bytes(entries)
     if len(entries) > 1 and size > progress.flow.portion(MAX_RUN_BYTES):
@@ -48,24 +48,24 @@ def _size_bytes(entries: Sequence[Entry]) -> int:
     return size
 
 
-def append_entries(node: Node, peer: str, prev_index: int, entries: tuple[Entry, ...]) -> None:
+def append_entries(node: RaftState, peer: str, prev_index: int, entries: tuple[Entry, ...]) -> None:
     """Send AppendEntries (figure 2)."""
     term = node.log.term(prev_index)
     node.send(peer, AppendEntries(node.current_term, prev_index, term, node.commit_index, entries))
 
 
-def install_snapshot(node: Node, peer: str, progress: Progress, offset: int, data: bytes) -> None:
+def install_snapshot(node: RaftState, peer: str, progress: Progress, offset: int, data: bytes) -> None:
     """Send InstallSnapshot (figure 13)."""
     index, term, size = progress.snapshot_index, progress.snapshot_term, progress.snapshot_size
     node.send(peer, InstallSnapshot(node.current_term, index, term, offset, size, data))
 
 
-def send_heartbeat(node: Node, peer: str, progress: Progress, round_number: int) -> None:
+def send_heartbeat(node: RaftState, peer: str, progress: Progress, round_number: int) -> None:
     """Send a heartbeat. Its commit index is capped at match_index, beyond which the follower's log may differ."""
     node.send(peer, Heartbeat(node.current_term, min(node.commit_index, progress.match_index), round_number))
 
 
-def on_append_reply(node: Node, peer: str, progress: Progress, reply: AppendReply) -> None:
+def on_append_reply(node: RaftState, peer: str, progress: Progress, reply: AppendReply) -> None:
     """Update a follower's progress after it accepted or rejected entries (paper 5.3)."""
     if reply.success:
         if reply.at_index <= node.log.last_index:
@@ -80,7 +80,7 @@ def on_append_reply(node: Node, peer: str, progress: Progress, reply: AppendRepl
         node.note(f"{peer} rejected entries after {reply.at_index}: retrying from {progress.next_index}")
 
 
-def send_probe(node: Node, peer: str, progress: Progress) -> None:
+def send_probe(node: RaftState, peer: str, progress: Progress) -> None:
     """Probe a follower whose acknowledgment is overdue.
 
     The probe is the next message in sequence without a payload. If data was lost, the reply says where to resume.
@@ -93,7 +93,7 @@ def send_probe(node: Node, peer: str, progress: Progress) -> None:
         progress.probe()
 
 
-def on_log_read(node: Node, peer: str, progress: Progress, first: int, entries: Sequence[Entry]) -> None:
+def on_log_read(node: RaftState, peer: str, progress: Progress, first: int, entries: Sequence[Entry]) -> None:
     """Send a follower the entries that were read from disk for it, if it still needs them."""
     if not progress.reading:
         return
@@ -105,14 +105,14 @@ def on_log_read(node: Node, peer: str, progress: Progress, first: int, entries: 
         send_entries(node, peer, progress, run)
 
 
-def begin_snapshot(node: Node, progress: Progress) -> None:
+def begin_snapshot(node: RaftState, progress: Progress) -> None:
     """Send the newest snapshot from its beginning."""
     index, term, _, size, _ = node.snapshot
     progress.begin_snapshot(index, term, size, node.now_ms)
 
 
 def on_snapshot_read(
-    node: Node, peer: str, progress: Progress, index: int, offset: int, data: bytes, size: int
+    node: RaftState, peer: str, progress: Progress, index: int, offset: int, data: bytes, size: int
 ) -> None:
     """Send a follower the snapshot chunk that was read for it.
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from zraft.errors import NodeMustStop
 from zraft.raft.interface import SavedSnapshot
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress
 
 MAX_HELD_ENTRIES = 500_000
@@ -19,7 +19,7 @@ MAX_KEPT_BYTES = 16 * 1024 * 1024
 """Caps `Settings.snapshot_keep` in bytes. Entries can be large, and beyond this size a snapshot is faster to send."""
 
 
-def on_snapshot_saved(node: Node, saved: SavedSnapshot) -> None:
+def on_snapshot_saved(node: RaftState, saved: SavedSnapshot) -> None:
     """Adopt a durable snapshot, whether taken locally or received from a leader.
 
     The entries that it covers are committed. If the log lacks its last entry, the snapshot replaces the log.
@@ -43,13 +43,13 @@ def on_snapshot_saved(node: Node, saved: SavedSnapshot) -> None:
         restore(node, saved.index)
 
 
-def restore(node: Node, index: int) -> None:
+def restore(node: RaftState, index: int) -> None:
     """Have the state machine load a snapshot, and suspend the delivery of entries until it is done."""
     node.applying.on_lost(node.now_ms, node.output)
     node.output.restore = index
 
 
-def compact(node: Node, followers: Iterable[Progress], away_ms: int) -> None:
+def compact(node: RaftState, followers: Iterable[Progress], away_ms: int) -> None:
     """Discard log entries that no follower is likely to need (index-order).
 
     Followers that have not responded for `away_ms` are ignored. Entries after the *older* of the two snapshots on disk

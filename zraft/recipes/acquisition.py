@@ -22,7 +22,7 @@ from zraft.client.leases import REVOKE_SECONDS, Loss, revoke
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import Request
 from zraft.errors import Compacted, LeaseNotFound, ZraftError
-from zraft.recipes.both import clean_up, guard
+from zraft.recipes.adapters import clean_up, guard
 from zraft.recipes.contenders import Position, read_position
 from zraft.recipes.waiting import Deadline, retrying
 

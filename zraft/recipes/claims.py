@@ -18,7 +18,7 @@ from weakref import ref
 
 from zraft.client.aio import AsyncClient
 from zraft.recipes.acquisition import POLL_SECONDS, UNLIMITED, Acquisition
-from zraft.recipes.both import caller, waiting_for
+from zraft.recipes.adapters import caller, waiting_for
 from zraft.recipes.waiting import Deadline
 
 _in_context: ContextVar[tuple[ref[Claim], ...]] = ContextVar("zraft_claims", default=())

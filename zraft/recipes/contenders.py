@@ -53,7 +53,7 @@ async def read_contenders(client: AsyncClient, name: bytes, limit: int = MAX_INT
 
 def _query(kind: Query, *arguments: object) -> Steps[Any]:
     request = query("read contenders", lambda result: result[1:], kind, *arguments)
-    return (yield request._replace(tells_revision=True))
+    return (yield request._replace(returns_revision=True))
 
 
 async def _scan(client: AsyncClient, name: bytes, timeout: float | None) -> Entries:

@@ -12,7 +12,7 @@ from zraft.client.sync import Client
 from zraft.client.txn import get, key, put
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest
-from zraft.recipes.both import awaited, check_client, sync_method
+from zraft.recipes.adapters import awaited, check_client, sync_method
 
 
 class _Counter:

@@ -14,7 +14,7 @@ from zraft.client.requests import Data
 from zraft.client.thread import FOREVER_SECONDS
 from zraft.client.values import KeyValue
 from zraft.errors import Compacted, InvalidRequest
-from zraft.recipes.both import sync_method
+from zraft.recipes.adapters import sync_method
 from zraft.recipes.contenders import read_contenders
 from zraft.recipes.line import Line
 from zraft.recipes.waiting import Deadline, retrying

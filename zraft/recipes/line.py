@@ -17,7 +17,7 @@ from zraft.client.sync import Client
 from zraft.client.txn import Comparison
 from zraft.errors import InvalidRequest
 from zraft.recipes.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
-from zraft.recipes.both import awaited, check_client, sync_method
+from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.claims import Claim, Claims
 from zraft.recipes.waiting import Deadline
 from zraft.statemachine.limits import MAX_KEY_BYTES

@@ -19,7 +19,7 @@ from zraft.errors import InvalidRequest
 from zraft.recipes.acquisition import READER as READER
 from zraft.recipes.acquisition import UNLIMITED
 from zraft.recipes.acquisition import WRITER as WRITER
-from zraft.recipes.both import check_client
+from zraft.recipes.adapters import check_client
 from zraft.recipes.line import AwaitedLine, BlockingLine, Line
 
 AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")

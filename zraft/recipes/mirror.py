@@ -19,7 +19,7 @@ from zraft.client.sync import Client
 from zraft.client.values import Change
 from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Compacted, InvalidRequest, Unavailable, ZraftError
-from zraft.recipes.both import awaited, caller, check_client, sync_method
+from zraft.recipes.adapters import awaited, caller, check_client, sync_method
 from zraft.recipes.mirror_load import load, request_progress
 from zraft.recipes.waiting import Deadline
 

@@ -13,12 +13,12 @@ from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration
 from zraft.client.leases import REVOKE_SECONDS
 from zraft.client.requests import Data, checked_value
-from zraft.client.thread import run_apart
+from zraft.client.thread import run_in_thread
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
 from zraft.recipes.acquisition import UNLIMITED, Acquisition
-from zraft.recipes.both import sync_method
+from zraft.recipes.adapters import sync_method
 from zraft.recipes.contenders import read_contenders
 from zraft.recipes.line import Line
 from zraft.recipes.waiting import Deadline
@@ -122,7 +122,7 @@ class Party(_Party):
     members = sync_method(_Party._members)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        run_apart(partial(finish, work))
+        run_in_thread(partial(finish, work))
 
 
 class AsyncParty(_Party):

@@ -31,7 +31,7 @@ from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, Unavailable, ZraftError
-from zraft.recipes.both import awaited, check_client, guard, sync_method
+from zraft.recipes.adapters import awaited, check_client, guard, sync_method
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
 from zraft.statemachine.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS

@@ -20,7 +20,7 @@ from zraft.client.sync import Client
 from zraft.client.txn import between
 from zraft.client.values import ChangeBatch
 from zraft.errors import Compacted
-from zraft.recipes.both import awaited
+from zraft.recipes.adapters import awaited
 from zraft.recipes.waiting import Deadline
 from zraft.statemachine.codec import prefix_end
 

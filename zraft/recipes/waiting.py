@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from zraft.client.aio import AsyncClient
 from zraft.errors import Closed, OutcomeUnknown, Unavailable
-from zraft.recipes.both import waiting_for
+from zraft.recipes.adapters import waiting_for
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from zraft.raft import Membership, Raft, Role
 from zraft.sim.configurations import decide
-from zraft.sim.network import LONG_DELAY, Network
+from zraft.sim.network import LONG_DELAY, SimNetwork
 from zraft.sim.node import SimMachine
 from zraft.sim.options import MAX_LAG_US
 from zraft.sim.shared import Shared
@@ -45,7 +45,7 @@ class NodeHealth:
 class Availability:
     """Checks the availability invariants. Call `poll` periodically and `after_consensus` after each batch."""
 
-    def __init__(self, shared: Shared, network: Network) -> None:
+    def __init__(self, shared: Shared, network: SimNetwork) -> None:
         self._shared = shared
         self._network = network
         self._health: dict[str, NodeHealth] = {}

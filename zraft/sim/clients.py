@@ -9,7 +9,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from zraft.checker.accounts import draw_balances
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.client import requests
 from zraft.client.protocol.core import ClientCore
 from zraft.client.protocol.link import Call
@@ -18,7 +18,7 @@ from zraft.errors import OutcomeUnknown
 from zraft.sim import accounts
 from zraft.sim.accounts import ACCOUNTS
 from zraft.sim.leases import SimLease
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.scheduler import NEVER_US
 from zraft.sim.shared import Shared
 from zraft.sim.watching import SimWatch
@@ -43,18 +43,18 @@ class SimClient:
     `history` lists its completed operations, and `open_operations` counts those in progress.
     """
 
-    def __init__(self, shared: Shared, network: Network, name: str, watches: bool, holds_leases: bool) -> None:
+    def __init__(self, shared: Shared, network: SimNetwork, name: str, watches: bool, holds_leases: bool) -> None:
         self.name = name
         self.running = True
         self.open_operations = 0
         self.acknowledged = 0
-        self.history: list[Operation] = []
+        self.history: list[RecordedOperation] = []
         self._shared = shared
         self._network = network
         self._scheduler = shared.scheduler
         self._rng = Random(f"client {shared.seed} {name}")
         self._options = shared.options
-        self._reads = self._rng.choice(shared.options.read_parts)
+        self._reads = self._rng.choice(shared.options.read_ratios)
         self._node_at = shared.node_at
         endpoints = [shared.endpoint_of[name] for name in shared.names]
         self._rng.shuffle(endpoints)
@@ -82,7 +82,7 @@ class SimClient:
         """Return the nodes that the client was configured with or has discovered."""
         return [self._node_at[endpoint] for endpoint in self._core.endpoints]
 
-    def move(self, shared: Shared, network: Network) -> None:
+    def move(self, shared: Shared, network: SimNetwork) -> None:
         """Switch to a new cluster that was bootstrapped at the addresses of the previous one."""
         self._shared, self._network, self._scheduler = shared, network, shared.scheduler
         self.running = True
@@ -199,7 +199,7 @@ class SimClient:
             if op == "set" or (op == "cas" and result):
                 self._seen[key] = args[-1]
         now_us = self._scheduler.now_us
-        operation = Operation(
+        operation = RecordedOperation(
             self.name, op, key, args, result, called_us / 1_000_000, now_us / 1_000_000, outcome, len(self.history) + 1
         )
         self.history.append(operation)

@@ -10,7 +10,7 @@ from typing import Any
 
 from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
-from zraft.actors.assembly import Classes, Parts, actor_specs
+from zraft.actors.assembly import ActorClasses, NodeParts, actor_specs
 from zraft.bus.actor import ActorSpec
 from zraft.messages import ActorDied
 from zraft.raft import Membership
@@ -21,7 +21,7 @@ from zraft.sim.disk import SimDisk
 from zraft.sim.durable import WatchedLog, WatchedSnapshots, terms_of
 from zraft.sim.faults import SimFaults
 from zraft.sim.leases import LATEST_US, TTL_MS
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS, SimOperator
 from zraft.sim.options import Options
@@ -99,10 +99,10 @@ class EagerPolicy(SnapshotPolicy):
         return entries >= self.entries
 
 
-class Cluster:
+class SimCluster:
     """One simulated cluster. Tests can override `classes` to substitute actor implementations."""
 
-    classes = Classes()
+    classes = ActorClasses()
 
     def __init__(self, seed: int, options: Options, trace: Trace) -> None:
         self.shared = shared = Shared(seed, options, trace)
@@ -111,7 +111,7 @@ class Cluster:
         self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
         self.clients: dict[str, SimClient] = {}
         self.operators: dict[str, SimOperator] = {}
-        self.network = Network(shared, self._deliver_response, lambda: self.availability.unsettle())
+        self.network = SimNetwork(shared, self._deliver_response, lambda: self.availability.unsettle())
         self.machines = self.network.machines
         self.availability = Availability(shared, self.network)
         self.coordination = Coordination(shared, self.network)
@@ -132,7 +132,7 @@ class Cluster:
         self.availability.add(name)
         return machine
 
-    def take_clients(self, former: Cluster) -> None:
+    def take_clients(self, former: SimCluster) -> None:
         """Take over the clients and the virtual time of a stopped cluster that used the same addresses."""
         self.scheduler.now_us = former.scheduler.now_us
         self.clients.update(former.clients)
@@ -149,7 +149,7 @@ class Cluster:
         shared, name, own = self.shared, machine.name, self.shared.addresses[machine.name]
         opener = CheckedStorageOpener(shared, machine)
         return actor_specs(
-            Parts(
+            NodeParts(
                 node=name,
                 own=own,
                 founding=Membership(0, {}) if machine.joins else shared.founding,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Collection
 
-from zraft.actors.consensus.admission import ADMISSION_MS
+from zraft.actors.consensus.admission import ADMISSION_TIMEOUT_MS
 from zraft.messages import Entry
 from zraft.raft import Membership, Raft
 from zraft.sim.durable import DiskModel
@@ -17,7 +17,7 @@ from zraft.sim.violation import Violation
 
 MAX_LATE_TERMS = 3
 """How often a removed node may still increment its term, because of responses that were already in flight."""
-MAX_ADMISSION_AGE_US = 1_500 * ADMISSION_MS
+MAX_ADMISSION_AGE_US = 1_500 * ADMISSION_TIMEOUT_MS
 """The maximum age, allowing for clock drift, of the identity response on which a node's admission is based.
 
 Within this window the node may have joined and been removed again.

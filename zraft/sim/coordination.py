@@ -12,7 +12,7 @@ from random import Random
 from zraft.errors import LockLost, OutcomeUnknown, Unavailable, Unsupported
 from zraft.levels import LEVEL_2
 from zraft.recipes import AsyncLock, AsyncQueue
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
@@ -31,7 +31,7 @@ GUARDED, ITEMS, CLAIMS = b"guarded", b"jobs/items/", b"jobs/claims/"
 class Coordination:
     """Runs and checks the recipe workload. `programs` holds the running programs, and `items` mirrors the queue."""
 
-    def __init__(self, shared: Shared, network: Network) -> None:
+    def __init__(self, shared: Shared, network: SimNetwork) -> None:
         self.programs: dict[str, Program] = {}
         self.items: set[bytes] = set()
         self._shared = shared

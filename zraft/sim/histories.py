@@ -190,7 +190,7 @@ class Histories:
                 )
         if position:
             with suppress(Compacted):
-                site.call(newcomer, WatchPosition(b"", True, position).question())
+                site.call(newcomer, WatchPosition(b"", True, position).next_request())
                 raise Violation(NEW_NUMBERS, f"a watch resumes at revision {position} of the previous history")
         site.network.heal()
 

@@ -79,7 +79,7 @@ class Invariants:
             seen = self._seen[name] = CheckedState(raft)
         log = raft.log
         state = (
-            raft.applying.handed_index, raft.commit_index, raft.current_term, raft.role, log.last_index,
+            raft.applying.delivered_index, raft.commit_index, raft.current_term, raft.role, log.last_index,
             log._run_term[-1], log.durable_index, log._run_first[0], raft.snapshot, raft.configs[-1][0],
         )  # fmt: skip
         if state == seen.state:

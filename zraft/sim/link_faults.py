@@ -9,7 +9,7 @@ from random import Random
 from zraft.raft import Role
 from zraft.sim.availability import Availability, raft_of
 from zraft.sim.clients import SimClient
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine
 from zraft.sim.operators import SimOperator
 from zraft.sim.options import MAX_LAG_US
@@ -28,7 +28,7 @@ class LinkFaults:
     def __init__(
         self,
         shared: Shared,
-        network: Network,
+        network: SimNetwork,
         availability: Availability,
         clients: Mapping[str, SimClient | Program],
         operators: dict[str, SimOperator],

@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Callable
 from random import Random
 
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.sim.runner import judge
 from zraft.sim.scheduler import Scheduler
 
@@ -24,7 +24,7 @@ class NaiveCluster:
 
     def __init__(self, seed: int) -> None:
         self.lines: list[str] = []
-        self.history: list[Operation] = []
+        self.history: list[RecordedOperation] = []
         self._rng = Random(f"naive {seed}")
         self._scheduler = Scheduler()
         self._values: dict[str, str | None] = dict.fromkeys(NAMES)
@@ -101,7 +101,7 @@ class NaiveCluster:
 
     def _record(self, op: str, args: tuple[str, ...], result: str | None, called_us: int) -> None:
         times = (called_us / SECOND_US, self._scheduler.now_us / SECOND_US)
-        self.history.append(Operation("client", op, "x", args, result, *times, "ok", len(self.history) + 1))
+        self.history.append(RecordedOperation("client", op, "x", args, result, *times, "ok", len(self.history) + 1))
 
 
 def run_naive(seed: int, clock: Callable[[], float]) -> tuple[list[str], str, str]:

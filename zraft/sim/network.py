@@ -18,7 +18,7 @@ LONG_DELAY = 100  # the maximum factor by which a long delay exceeds the usual o
 HELD_FRAMES = 50  # the buffer size of a cut link that holds frames; excess frames are dropped
 
 
-class Network:
+class SimNetwork:
     """Carries frames between named machines, clients and operators.
 
     `deliver_response(client, node, frame)` passes a node's frame to a client or operator. `on_late_frames` is called

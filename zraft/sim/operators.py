@@ -10,7 +10,7 @@ import json
 from random import Random
 from typing import Any, NamedTuple
 
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
@@ -42,7 +42,7 @@ class PendingChange:
 class SimOperator:
     """Requests membership changes. Those with an unknown outcome may take effect until `in_doubt_until_us`."""
 
-    def __init__(self, shared: Shared, network: Network, name: str) -> None:
+    def __init__(self, shared: Shared, network: SimNetwork, name: str) -> None:
         self.name = name
         self.in_doubt_until_us = 0
         self._shared = shared

@@ -95,7 +95,7 @@ frame is lost."""
 MAX_LAG_US = 500_000
 """The maximum delay that the `lag` fault adds to a frame."""
 
-READ_PARTS = (0.2, 0.4, 1.0)
+READ_RATIOS = (0.2, 0.4, 1.0)
 MOSTLY_READS = (0.98,)
 
 
@@ -120,7 +120,7 @@ class Options(NamedTuple):
     client_window: int = 2  # concurrent operations, or bursts, per client
     burst: int = 1  # operations that a client begins at once; the writes among them are sent as one batch
     think_ms: int = 60  # mean pause of a client between two operations
-    read_parts: tuple[float, ...] = READ_PARTS  # each client draws one: the share of reads among its operations
+    read_ratios: tuple[float, ...] = READ_RATIOS  # each client draws one: the share of reads among its operations
     client_timeout_ms: tuple[int, int] = (1_000, 6_000)
     keys: int = 4
     faults_ms: int = 60_000  # how long faults are injected
@@ -142,7 +142,7 @@ class Options(NamedTuple):
     sync_us: int = 300  # mean fsync latency
     snapshot_entries: int = NO_SNAPSHOTS  # entries after which a snapshot is due
     snapshot_keep: int = 0  # entries that stay in the log behind a snapshot
-    piece_bytes: int = 128 * 1024  # snapshot chunk size
+    chunk_bytes: int = 128 * 1024  # snapshot chunk size
     faults: tuple[str, ...] = ()
     fault_interval_ms: int = 1_000  # mean
 
@@ -170,7 +170,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         clients=rng.randint(2, 6),
         client_window=rng.randint(1, 3),
         think_ms=rng.choice([20, 60, 120, 500] if faults_ms <= SHORT_MS else [60, 120, 250, 500]),
-        read_parts=MOSTLY_READS if rng.random() < (0.8 if is_quiet else 0.2) else READ_PARTS,
+        read_ratios=MOSTLY_READS if rng.random() < (0.8 if is_quiet else 0.2) else READ_RATIOS,
         client_timeout_ms=rng.choice([(300, 1_000), (1_000, 6_000), (5_000, 10_000)]),
         keys=rng.randint(1, 6),
         faults_ms=faults_ms,
@@ -183,7 +183,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         sync_us=rng.choice([100, 500, 3_000]),
         snapshot_entries=rng.choice([2, 2, 5, 20, 100, NO_SNAPSHOTS]),
         snapshot_keep=rng.choice([0, 0, 3, 50]),
-        piece_bytes=rng.choice([150, 1_000, 128 * 1024]),
+        chunk_bytes=rng.choice([150, 1_000, 128 * 1024]),
         faults=faults,
         fault_interval_ms=rng.choice([800, 1_500, 3_000] if is_quiet else [150, 500, 1_500, 4_000]),
         spares=rng.choice([1, 2, 3]),
@@ -200,13 +200,13 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
     )
     if faults == LATE:
         return drawn._replace(
-            clients=6, client_window=3, think_ms=60, read_parts=(0.9,), client_timeout_ms=(300, 1_000),
+            clients=6, client_window=3, think_ms=60, read_ratios=(0.9,), client_timeout_ms=(300, 1_000),
             delay_us=(50, 1_000), loss=0.0, duplication=0.0, long_delay=0.0, snapshot_entries=NO_SNAPSHOTS,
             fault_interval_ms=150,
         )  # fmt: skip
     if faults == TAIL:
         return drawn._replace(
-            clients=6, client_window=3, think_ms=20, read_parts=READ_PARTS, client_timeout_ms=(300, 1_000),
+            clients=6, client_window=3, think_ms=20, read_ratios=READ_RATIOS, client_timeout_ms=(300, 1_000),
             snapshot_entries=2, snapshot_keep=0,
         )  # fmt: skip
     return drawn

@@ -14,7 +14,7 @@ from zraft.client.protocol.core import ClientCore
 from zraft.client.protocol.outbox import Outgoing
 from zraft.client.sockets import Sockets
 from zraft.sim.event_loop import SimLoop
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
@@ -25,7 +25,7 @@ class Program:
     """A simulated process with one client. It runs the coroutine `main` until it is killed."""
 
     def __init__(
-        self, shared: Shared, network: Network, name: str, main: Callable[[Program], Coroutine[Any, Any, None]]
+        self, shared: Shared, network: SimNetwork, name: str, main: Callable[[Program], Coroutine[Any, Any, None]]
     ) -> None:
         self.name = name
         self.is_killed = False
@@ -79,7 +79,7 @@ class Program:
 class SimSockets:
     """Replaces the client's `Sockets` with the simulated network. Incoming frames go directly to the core."""
 
-    def __init__(self, shared: Shared, network: Network, name: str) -> None:
+    def __init__(self, shared: Shared, network: SimNetwork, name: str) -> None:
         self.by_endpoint: dict[str, Any] = {}
         self._node_at = shared.node_at
         self._network = network

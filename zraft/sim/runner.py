@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 
 from zraft.actors import transport
 from zraft.actors.applier import state_transfer
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Verdict, check, explain
 from zraft.client.protocol import term_check
 from zraft.errors import ZraftError
 from zraft.raft import preferred_quorum as preferred_quorum
 from zraft.raft import progress
-from zraft.sim.cluster import Cluster
+from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
 from zraft.sim.mutants import MUTANTS, OPTIONAL, planted
@@ -34,7 +34,7 @@ FORMER = -1
 """`FORMER - seed` is the seed of the earlier cluster in runs that have one (`Options.former_ms`)."""
 
 
-class Plan(NamedTuple):
+class SimPlan(NamedTuple):
     """The parameters of a simulation.
 
     If `nodes` is 0, the seed determines the cluster size. A nonzero `steps` ends the faults after that many events.
@@ -61,13 +61,13 @@ class Plan(NamedTuple):
         return " ".join(words)
 
 
-class Result(NamedTuple):
+class SimResult(NamedTuple):
     """The result of a simulation.
 
     `invariant` names the violated invariant, or is empty, and `what` explains it. `sha256` is a digest of all events.
     """
 
-    plan: Plan
+    plan: SimPlan
     nodes: int
     invariant: str
     what: str
@@ -88,7 +88,7 @@ class Result(NamedTuple):
         )
 
 
-def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> Result:
+def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -> SimResult:
     """Run one seed. `clock` returns seconds, and is used only to time out the linearizability check."""
     trace = trace or Trace()
     nodes = plan.nodes or nodes_of(plan.seed)
@@ -100,21 +100,21 @@ def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> R
         options = options._replace(**left_out)
     invariant = what = ""
     with (
-        small_sizes(options.piece_bytes, options.large_bytes),
+        small_sizes(options.chunk_bytes, options.large_bytes),
         recipes_in_virtual_time(),
         planted(plan.mutant),
         _quiet_log() as package_log,
     ):
-        cluster = Cluster(plan.seed, options, trace)
+        cluster = SimCluster(plan.seed, options, trace)
         if trace.recording:
             package_log.addHandler(NotesHandler(trace, lambda: cluster.scheduler.now_us))
             package_log.setLevel(logging.INFO)
         try:
             if options.former_ms:
                 quiet = options._replace(faults_ms=options.former_ms, fault_interval_ms=NEVER_MS, programs=0)
-                cluster = former = Cluster(FORMER - plan.seed, quiet, trace)
+                cluster = former = SimCluster(FORMER - plan.seed, quiet, trace)
                 former.run()
-                cluster = Cluster(plan.seed, options, trace)
+                cluster = SimCluster(plan.seed, options, trace)
                 cluster.take_clients(former)
             cluster.run()
         except Violation as violation:
@@ -124,7 +124,7 @@ def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> R
         invariant, what = judge(history, clock)
     if what:
         trace.event(cluster.scheduler.now_us, f"VIOLATION: {what.splitlines()[0]}")
-    return Result(
+    return SimResult(
         plan,
         nodes,
         invariant,
@@ -139,7 +139,7 @@ def run(plan: Plan, clock: Callable[[], float], trace: Trace | None = None) -> R
     )
 
 
-def _run_histories(plan: Plan, nodes: int, trace: Trace) -> Result:
+def _run_histories(plan: SimPlan, nodes: int, trace: Trace) -> SimResult:
     invariant = what = ""
     with planted(plan.mutant), _quiet_log() as package_log:
         histories = Histories(plan.seed, nodes, trace)
@@ -154,12 +154,12 @@ def _run_histories(plan: Plan, nodes: int, trace: Trace) -> Result:
         except ZraftError as error:
             invariant, what = "every client is served", str(error)
     writes = len(histories.locks)
-    return Result(
+    return SimResult(
         plan, nodes, invariant, what, trace.digest(), scheduler.now_us, scheduler.events, writes, writes, writes, counts
     )
 
 
-def judge(history: list[Operation], clock: Callable[[], float]) -> tuple[str, str]:
+def judge(history: list[RecordedOperation], clock: Callable[[], float]) -> tuple[str, str]:
     """Return the violated invariant and an explanation; ("", "") if the history is linearizable."""
     report = check(history, clock, CHECK_SECONDS)
     if report.verdict is Verdict.LINEARIZABLE:
@@ -168,21 +168,21 @@ def judge(history: list[Operation], clock: Callable[[], float]) -> tuple[str, st
     return name, "\n".join(explain(report))
 
 
-def small_sizes(piece_bytes: int, large_bytes: int = 0) -> AbstractContextManager[None]:
+def small_sizes(chunk_bytes: int, large_bytes: int = 0) -> AbstractContextManager[None]:
     """Shrink sizes and thresholds, so that short runs exercise the code behind them.
 
     Even small snapshots are then sent in many chunks, and conditional reads and the preferred quorum are used almost
     from the start. Both parameters are described in `Options`.
     """
-    window = 4 * piece_bytes
+    window = 4 * chunk_bytes
     sizes: tuple[tuple[Any, str, int], ...] = (
-        (progress, "SNAPSHOT_PIECE_BYTES", piece_bytes), (progress, "SNAPSHOT_WINDOW_BYTES", window),
-        (term_check, "WORTHWHILE_READS", 2), (preferred_quorum, "SERIES_ENTRIES", 0),
-        (state_transfer, "PIECE_BYTES", piece_bytes), (state_transfer, "WINDOW_BYTES", window),
+        (progress, "SNAPSHOT_CHUNK_BYTES", chunk_bytes), (progress, "SNAPSHOT_WINDOW_BYTES", window),
+        (term_check, "WORTHWHILE_READS", 2), (preferred_quorum, "MIN_BATCHING_ENTRIES", 0),
+        (state_transfer, "PIECE_BYTES", chunk_bytes), (state_transfer, "WINDOW_BYTES", window),
     )  # fmt: skip
     if large_bytes:
         sizes += (transport, "LARGE_BYTES", large_bytes), (parts, "LARGE_BYTES", large_bytes)
-        sizes += ((parts, "LEAST_WINDOW_BYTES", 4 * large_bytes),)
+        sizes += ((parts, "MIN_WINDOW_BYTES", 4 * large_bytes),)
     return replaced(*sizes)
 
 
@@ -207,7 +207,7 @@ def _quiet_log() -> Iterator[logging.Logger]:
         package_log.setLevel(saved[1])
 
 
-def cut_for_reader(lines: list[str], limit: int) -> list[str]:
+def transcript_tail(lines: list[str], limit: int) -> list[str]:
     """Return the last lines of a transcript, without heartbeats."""
     relevant = [line for line in lines if ": Heartbeat" not in line]
     return relevant[-limit:]

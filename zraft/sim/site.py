@@ -15,7 +15,7 @@ from random import Random
 from typing import Any
 
 from zraft.actors.applier.actor import Applier
-from zraft.actors.assembly import Boundary, Parts, actor_specs
+from zraft.actors.assembly import DiskHook, NodeParts, actor_specs
 from zraft.bus.actor import ActorSpec
 from zraft.client.protocol.core import ClientCore
 from zraft.client.requests import Request
@@ -26,7 +26,7 @@ from zraft.offline.new_cluster import forced_state, newest_state
 from zraft.raft import Membership
 from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, START_UNIX_US, EagerPolicy
 from zraft.sim.disk import SimDisk
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.shared import Shared
 from zraft.sim.slot import SimPort
@@ -46,7 +46,7 @@ class Site:
         self.shared = shared
         self.scheduler = shared.scheduler
         self.clock_error_us = 0
-        self.network = Network(shared, self._deliver_response, lambda: None)
+        self.network = SimNetwork(shared, self._deliver_response, lambda: None)
         self.machines = self.network.machines
         self._clients: dict[str, ClientCore] = {}
         self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
@@ -146,7 +146,7 @@ class Site:
         shared, name = self.shared, machine.name
         opened: dict[Any, Any] = {}
 
-        def reopen(kind: Any, kill_point: Boundary, **arguments: Any) -> Any:
+        def reopen(kind: Any, kill_point: DiskHook, **arguments: Any) -> Any:
             if kind in opened:  # left open by a killed actor
                 opened.pop(kind).close()
             opened[kind] = kind.open(KillPointDisk(machine.disk, kill_point), DATA_DIR, **arguments)
@@ -160,7 +160,7 @@ class Site:
             return self.network.send_client(name, connection.decode(), frame, answer=True)
 
         peers = SimPort(to_peer, PEER_INBOX)
-        parts = Parts(
+        parts = NodeParts(
             node=name,
             own=shared.addresses[name],
             founding=Membership(0, {}) if machine.joins else shared.founding,

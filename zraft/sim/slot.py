@@ -19,7 +19,7 @@ class SimPort:
 
     def __init__(self, carry: Callable[[Any, bytes], bool], limit: int) -> None:
         self.inbox: deque[Any] = deque()
-        self.surplus_parts = self.without_key = 0
+        self.surplus_parts = self.auth_failures = 0
         self.surplus_connections: set[bytes] = set()
         self.limit = limit
         self.peers: dict[str, str] = {}

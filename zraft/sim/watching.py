@@ -11,7 +11,7 @@ from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.query_schema import WatchDetails
 
 INVARIANT = "a watch delivers every change once"
 
@@ -23,7 +23,9 @@ class SimWatch:
         self._shared = shared
         self._name = name
         self._core = core
-        self._details = Random(f"watch {shared.seed} {name}").choice((None, Details(), Details(previous=True)))
+        self._details = Random(f"watch {shared.seed} {name}").choice(
+            (None, WatchDetails(), WatchDetails(previous=True))
+        )
         self._begin()
 
     def _begin(self) -> None:
@@ -38,7 +40,7 @@ class SimWatch:
         self._is_outdated = True
 
     def _request_changes(self) -> None:
-        self._core.submit(self._position.question(), inf, self._on_batch)
+        self._core.submit(self._position.next_request(), inf, self._on_batch)
 
     def _on_batch(self, batch: Any, error: Exception | None) -> None:
         if self._is_outdated:

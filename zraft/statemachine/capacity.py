@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from zraft.statemachine.limits import (
-    MAX_ANSWER_BYTES,
     MAX_CHANGED_BYTES,
     MAX_CHANGED_KEYS,
+    MAX_RESPONSE_BYTES,
     MAX_SCANNED_KEYS,
     LimitExceeded,
 )
@@ -19,7 +19,7 @@ class Capacity:
 
     __slots__ = ("changed_bytes", "changed_keys", "lookups", "response_bytes")
 
-    def __init__(self, response_bytes: int = MAX_ANSWER_BYTES) -> None:
+    def __init__(self, response_bytes: int = MAX_RESPONSE_BYTES) -> None:
         self.changed_keys = MAX_CHANGED_KEYS
         self.changed_bytes = MAX_CHANGED_BYTES
         self.response_bytes = response_bytes
@@ -31,7 +31,7 @@ class Capacity:
         return (
             self.lookups == MAX_SCANNED_KEYS
             and self.changed_keys == MAX_CHANGED_KEYS
-            and self.response_bytes == MAX_ANSWER_BYTES
+            and self.response_bytes == MAX_RESPONSE_BYTES
         )
 
     def look_up(self, keys: int) -> None:
@@ -56,4 +56,4 @@ class Capacity:
         """Charge the budget for adding `size_bytes` to the response."""
         self.response_bytes -= size_bytes
         if self.response_bytes < 0:
-            raise LimitExceeded(f"a transaction answers {MAX_ANSWER_BYTES} bytes at most: its reads need a limit")
+            raise LimitExceeded(f"a transaction answers {MAX_RESPONSE_BYTES} bytes at most: its reads need a limit")

@@ -101,7 +101,7 @@ def _within_capacity(writes: WriteSet, act: Callable[[Capacity], Any]) -> Any:
     return result
 
 
-EFFECTS: dict[int, Callable[..., Values]] = {
+COMMAND_HANDLERS: dict[int, Callable[..., Values]] = {
     Op.DELETE: _delete,
     Op.CAS: _cas,
     Op.TRANSACTION: _transact,

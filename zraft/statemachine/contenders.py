@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
 
-from zraft.statemachine.limits import MAX_ANSWER_BYTES
+from zraft.statemachine.limits import MAX_RESPONSE_BYTES
 from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
 from zraft.statemachine.txn_schema import Field
 
@@ -50,7 +50,7 @@ class Contenders:
         entries, size_bytes = [], 0
         for _, key in queue[: min(limit, MAX_LISTED)]:
             size_bytes += len(key) + len(records[key])
-            if size_bytes > MAX_ANSWER_BYTES:
+            if size_bytes > MAX_RESPONSE_BYTES:
                 break
             entries.append(full_entry_of(key, records[key]))
         return entries, len(queue)

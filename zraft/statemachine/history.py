@@ -16,7 +16,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from zraft.statemachine.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.record import FullEntry, create_revision_and_version_of, full_entry_of, lease_of, value_of
 from zraft.statemachine.write_set import Step
 
@@ -33,7 +33,7 @@ MAX_WEIGHT = 128 * 1024
 """Caps `Run.weight`, so that a few large values cannot push all other changes out of a snapshot."""
 
 # Limits per watch response: the number of changes scanned, and the bytes returned.
-MAX_LOOKED_AT = 4096
+MAX_SCANNED_CHANGES = 4096
 MAX_WATCH_BYTES = 256 * 1024
 
 _MAX_CHUNK_PAYLOAD_BYTES = MAX_CHUNK_BYTES * 7 // 8
@@ -93,7 +93,7 @@ class ChangeBatch(NamedTuple):
     revision: int
 
 
-_ALL = Details()
+_ALL = WatchDetails()
 _EVICTED = Run(0, 0, (), (), (), 0, 0)
 _last = itemgetter(Run._fields.index("last"))
 _new = tuple.__new__
@@ -227,7 +227,7 @@ class History:
         start: bytes,
         end: bytes | None,
         present: int,
-        details: Details | None = None,
+        details: WatchDetails | None = None,
         oldest: int = 0,
     ) -> ChangeBatch:
         """Return the changes to keys in [start, end) after `revision`, which must be at least `begin`.
@@ -235,11 +235,11 @@ class History:
         `present` is the store's current revision. With `details`, changes are filtered and returned as `FullChange`;
         otherwise all are returned as `Change`. Previous entries are omitted for changes up to revision `oldest`.
 
-        One call scans about `MAX_LOOKED_AT` changes and returns about `MAX_WATCH_BYTES` at most. The first matching
+        One call scans about `MAX_SCANNED_CHANGES` and returns about `MAX_WATCH_BYTES` at most. The first matching
         change is returned regardless of its size, and a revision is never split.
         """
         changes: list[Any] = []
-        left_bytes, left = MAX_WATCH_BYTES, MAX_LOOKED_AT
+        left_bytes, left = MAX_WATCH_BYTES, MAX_SCANNED_CHANGES
         if revision >= present:
             return ChangeBatch(changes, revision)
         single_key = start if end == start + b"\0" else None
@@ -279,12 +279,12 @@ class History:
         return old_records
 
     def _runs_since(self, revision: int, limit: int | None = None) -> Sequence[Run]:
-        """Return up to `limit` runs (by default `MAX_LOOKED_AT`), starting at the first change after `revision`."""
+        """Return up to `limit` runs (by default `MAX_SCANNED_CHANGES`), from the first change after `revision`."""
         runs = self._runs
         position = len(runs) - 1  # an up-to-date watcher needs only the newest run
         if runs[position].first > revision + 1:
             position = bisect_right(runs, revision, self._head, key=_last)
-        return runs[position : position + (MAX_LOOKED_AT if limit is None else limit)]
+        return runs[position : position + (MAX_SCANNED_CHANGES if limit is None else limit)]
 
     def _from_newest(self) -> Iterator[Run]:
         return islice(reversed(self._runs), len(self))
@@ -329,7 +329,7 @@ class History:
         return freed
 
 
-def change_of(run: Run, at: int, revision: int, details: Details, oldest: int) -> FullChange | None:
+def change_of(run: Run, at: int, revision: int, details: WatchDetails, oldest: int) -> FullChange | None:
     """Return the change at position `at` of the run, or None if `details` filters it out."""
     key, record = run.keys[at], run.records[at]
     if not (details.puts if record else details.deletes):

@@ -28,7 +28,7 @@ MAX_INTEGER = (1 << 64) - 1
 
 # Limits on open sessions, and on the unacknowledged results that each one caches.
 MAX_SESSIONS = 10_000
-MAX_UNANSWERED = 8192
+MAX_CACHED_RESULTS = 8192
 SESSION_TIMEOUT_MS = 15 * 60 * 1000
 
 Arguments = tuple[Any, ...]
@@ -130,7 +130,7 @@ MAX_CHANGED_KEYS = 4096
 MAX_CHANGED_BYTES = 4 * 1024 * 1024
 
 # Read limits for the transactions of one log entry: bytes returned, and keys scanned.
-MAX_ANSWER_BYTES = 4 * 1024 * 1024
+MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 MAX_SCANNED_KEYS = 65_536
 
 # While a session's cached results exceed this size, it cannot execute transactions.

@@ -20,14 +20,14 @@ from zraft.statemachine.codec import (
     encode_revision,
     encode_revisions,
 )
-from zraft.statemachine.command_handlers import EFFECTS, RetryLater
+from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
 from zraft.statemachine.command_schema import Op, check_arguments
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.limits import MAX_CACHED_BYTES, Arguments, check_set, failed_command
 from zraft.statemachine.query_handlers import encode_changes, execute_query
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.sessions import Answers, Session, Sessions
-from zraft.statemachine.snapshot_encoder import FrozenState, hash_state, hashed_numbers
+from zraft.statemachine.snapshot_encoder import StateEncoder, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
 from zraft.statemachine.write_set import WriteSet
 
@@ -67,7 +67,7 @@ class StateMachine:
         """Log time: the largest timestamp of any entry applied so far."""
         self.commands = 0
         """The number of commands that this instance has applied, counting each command in a batch."""
-        self._frozen: FrozenState | None = None
+        self._frozen: StateEncoder | None = None
         self.on_progress: Callable[[], None] = _ignore_progress
         """Called between commands, because one entry with many transactions can take seconds."""
         self._expected: tuple[tuple[int, int, bytes], Effect] | None = None
@@ -113,7 +113,7 @@ class StateMachine:
         return self._store.leases.lock_count
 
     @property
-    def next_lease_ends_ms(self) -> int | None:
+    def next_lease_expiry_ms(self) -> int | None:
         """The log time at which the next lease expires unless renewed, or None if there are no leases."""
         return self._store.leases.next_due_ms
 
@@ -207,7 +207,7 @@ class StateMachine:
         return execute_query(self._store, data, max(self.log_time_ms, now_ms))
 
     def changes_since(
-        self, since: int, start: bytes, end: bytes | None, details: Details | None = None
+        self, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
     ) -> ChangeBatch | None:
         """Return the changes to keys in [start, end) after revision `since`, or None if some were compacted."""
         return self._store.changes_since(since, start, end, details)
@@ -221,14 +221,14 @@ class StateMachine:
         """The history of recent key changes."""
         return self._store.history
 
-    def freeze(self) -> FrozenState:
+    def freeze(self) -> StateEncoder:
         """Start a snapshot of the current state, which can be encoded in chunks while more entries are applied.
 
         Takes O(sessions) and copies no keys. Raises `ImpossibleState` if another snapshot is in progress.
         """
         if self._frozen is not None and not self._frozen.is_over:
             raise impossible("the state was frozen twice", last_applied=self.last_applied)
-        self._frozen = FrozenState(self._store, self._sessions, self.last_applied, self.log_time_ms)
+        self._frozen = StateEncoder(self._store, self._sessions, self.last_applied, self.log_time_ms)
         return self._frozen
 
     def discard_slice(self, count: int) -> bool:
@@ -350,7 +350,7 @@ class StateMachine:
                 writes.set_all(arguments[:1], arguments[1:])
                 return encode_revision(writes.revision)
             checked = check_arguments(op, arguments, self._store.level)
-            return encode_result(_OK, *EFFECTS[op](writes, *checked))
+            return encode_result(_OK, *COMMAND_HANDLERS[op](writes, *checked))
         except CodecError as error:
             return encode_result(ResultCode.BAD_COMMAND, str(error))
         except Rejected as rejection:

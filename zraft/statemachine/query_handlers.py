@@ -5,8 +5,8 @@ from __future__ import annotations
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.statemachine.history import ChangeBatch
-from zraft.statemachine.limits import MAX_ANSWER_BYTES, CodecError
-from zraft.statemachine.query_schema import Details, Query
+from zraft.statemachine.limits import MAX_RESPONSE_BYTES, CodecError
+from zraft.statemachine.query_schema import Query, WatchDetails
 from zraft.statemachine.store import Store
 from zraft.statemachine.txn_schema import Read
 from zraft.statemachine.view import View
@@ -49,7 +49,7 @@ def encode_changes(store: Store, batch: ChangeBatch | None) -> bytes:
 
 
 def _range(store: Store, start: bytes, end: bytes | None, limit: int, max_bytes: int) -> bytes:
-    page = View(store, {}).read(Read(start, end, limit), Capacity(min(max_bytes, MAX_ANSWER_BYTES)), whole=False)
+    page = View(store, {}).read(Read(start, end, limit), Capacity(min(max_bytes, MAX_RESPONSE_BYTES)), whole=False)
     return encode_result(_OK, [entry[:5] for entry in page.entries], page.more, store.revision)
 
 
@@ -59,11 +59,11 @@ def _read(store: Store, revision: int, max_bytes: int, read: Read) -> bytes:
     if revision and revision < store.oldest_readable:
         raise Rejected(ResultCode.FORGOTTEN, store.oldest_readable)
     view = store.view(revision or store.revision, read.start, read.end)
-    page = view.read(read, Capacity(min(max_bytes, MAX_ANSWER_BYTES)), whole=False)
+    page = view.read(read, Capacity(min(max_bytes, MAX_RESPONSE_BYTES)), whole=False)
     return encode_result(_OK, *page, store.revision)
 
 
-def _changes(store: Store, since: int, start: bytes, end: bytes | None, details: Details) -> bytes:
+def _changes(store: Store, since: int, start: bytes, end: bytes | None, details: WatchDetails) -> bytes:
     if since > store.revision:
         raise Rejected(ResultCode.FUTURE, store.revision)
     return encode_changes(store, store.changes_since(since, start, end, details))

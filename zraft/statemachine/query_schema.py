@@ -28,7 +28,7 @@ class Query(IntEnum):
     - RANGE: start, end, limit, max_bytes
     - WATCH: since, start, end
     - READ: revision (0 for the current one), max_bytes, then the fields of `txn_schema.Read`
-    - CHANGES: since, start, end, then the fields of `Details`
+    - CHANGES: since, start, end, then the fields of `WatchDetails`
     - LEASE: lease
     - LEASES: lease id to continue after (None for the first page), limit
     - CONTENDERS: name of a lock, limit
@@ -46,7 +46,7 @@ class Query(IntEnum):
     POSITION = 9
 
 
-class Details(NamedTuple):
+class WatchDetails(NamedTuple):
     """The options of a CHANGES query.
 
     `puts` and `deletes` select the kinds of change, `previous` adds each key's previous entry, and `keys_only` omits
@@ -60,7 +60,7 @@ class Details(NamedTuple):
 
 
 def parse_query(query: int, arguments: Arguments) -> Arguments:
-    """Validate and return the arguments of a query, with trailing fields parsed into a `Read` or `Details`.
+    """Validate and return the arguments of a query, with trailing fields parsed into a `Read` or `WatchDetails`.
 
     Raises `CodecError` if their count, types or sizes are wrong.
     """
@@ -96,10 +96,10 @@ def _parse_read(arguments: Arguments) -> Arguments:
 
 def _parse_changes(arguments: Arguments) -> Arguments:
     fields = arguments[3:]
-    if len(fields) > len(Details._fields) or not set(map(type, fields)) <= {bool}:
-        raise CodecError(f"changes takes since, start, end, and for {', '.join(Details._fields)} true or false")
+    if len(fields) > len(WatchDetails._fields) or not set(map(type, fields)) <= {bool}:
+        raise CodecError(f"changes takes since, start, end, and for {', '.join(WatchDetails._fields)} true or false")
     _check_watch(arguments[:3])
-    return *arguments[:3], Details(*fields)
+    return *arguments[:3], WatchDetails(*fields)
 
 
 def _check_one_lease(arguments: Arguments) -> None:

@@ -14,7 +14,7 @@ from hashlib import blake2b
 from struct import Struct
 
 from zraft.statemachine.codec import MAX_CHUNK_ROWS
-from zraft.statemachine.limits import MAX_SESSIONS, MAX_UNANSWERED, SESSION_TIMEOUT_MS
+from zraft.statemachine.limits import MAX_CACHED_RESULTS, MAX_SESSIONS, SESSION_TIMEOUT_MS
 
 # The size of a snapshot row without its result: up to four integers and the msgpack headers.
 _ROW_OVERHEAD_BYTES = 40
@@ -48,9 +48,9 @@ class Session:
 
     def free_result_slots(self, acknowledged: int, wanted: int) -> int:
         """Return the room for `wanted` new results in the cache, after dropping those up to `acknowledged`."""
-        if len(self.answers) + wanted <= MAX_UNANSWERED:
+        if len(self.answers) + wanted <= MAX_CACHED_RESULTS:
             return wanted
-        return MAX_UNANSWERED - sum(number > acknowledged for number in self.answers)
+        return MAX_CACHED_RESULTS - sum(number > acknowledged for number in self.answers)
 
     def cached_bytes(self, acknowledged: int) -> int:
         """Return the total size of the cached results above `acknowledged`."""
@@ -61,7 +61,7 @@ class Session:
         answers = self.answers
         return (
             first > self.acknowledged
-            and len(answers) + count <= MAX_UNANSWERED
+            and len(answers) + count <= MAX_CACHED_RESULTS
             and answers.keys().isdisjoint(range(first, first + count))
         )
 

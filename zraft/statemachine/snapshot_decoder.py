@@ -16,12 +16,12 @@ from zraft.statemachine.history import History, Run, bytes_of, has_distinct_revi
 from zraft.statemachine.leases import Lease
 from zraft.statemachine.limits import (
     MAX_BATCH_COMMANDS,
+    MAX_CACHED_RESULTS,
     MAX_INTEGER,
     MAX_KEY_BYTES,
     MAX_SESSIONS,
     MAX_SIGNED,
     MAX_TTL_MS,
-    MAX_UNANSWERED,
     MAX_VALUE_BYTES,
     MIN_SIGNED,
     MIN_TTL_MS,
@@ -46,11 +46,11 @@ from zraft.statemachine.snapshot_encoder import (
     LEVEL_2_FORMAT,
     SESSIONS,
     STATE_FORMAT,
-    FrozenState,
+    StateEncoder,
 )
 from zraft.statemachine.store import Store
 
-__all__ = ["FrozenState", "Restoring", "SnapshotError"]
+__all__ = ["StateEncoder", "StateDecoder", "SnapshotError"]
 
 _ORDER = (HEAD, KEYS, SESSIONS, LEASES, HISTORY, END)
 _HEAD_NUMBERS = ("last_applied", "log_time_ms", "revision", "key count", "session count", "history start")
@@ -61,7 +61,7 @@ class SnapshotError(ZraftError):
     """A snapshot is corrupt or has an unsupported format."""
 
 
-class Restoring:
+class StateDecoder:
     """Rebuilds a state machine from a snapshot. Call `feed` with each chunk in order, then `finish`.
 
     Each call takes about as long as applying `MAX_CHUNK_ROWS` entries. The decoder is unusable after an error.
@@ -276,8 +276,8 @@ class Restoring:
         _check_integer("sequence number", number, after + 1, MAX_INTEGER)
         if type(answer) is not bytes:
             raise SnapshotError("a cached result must be bytes")
-        if len(session.answers) == MAX_UNANSWERED:
-            raise SnapshotError(f"session {session.session_id} has more than {MAX_UNANSWERED} cached results")
+        if len(session.answers) == MAX_CACHED_RESULTS:
+            raise SnapshotError(f"session {session.session_id} has more than {MAX_CACHED_RESULTS} cached results")
         session.answers[number] = answer
 
     def _load_history(self, values: list[Any]) -> None:

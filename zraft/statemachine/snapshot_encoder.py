@@ -61,7 +61,7 @@ def hash_state(numbers: tuple[int, ...], sessions_sum: int) -> str:
     return blake2b(pack(f"<{len(fields)}Q", *fields), digest_size=8).hexdigest()
 
 
-class FrozenState:
+class StateEncoder:
     """Encodes the snapshot started by `StateMachine.freeze`.
 
     Call `next_chunk` until it returns None, or `release` to abort. Until then, the machine preserves the old version of

@@ -19,7 +19,7 @@ from zraft.levels import LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import MAX_CHUNK_ROWS, Entry
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, runs_of
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
 from zraft.statemachine.view import View
 from zraft.statemachine.write_set import WriteSet, look_up
@@ -134,7 +134,7 @@ class Store(Contents):
         return entry_of(key, record) if record is not None else None
 
     def changes_since(
-        self, since: int, start: bytes, end: bytes | None, details: Details | None = None
+        self, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
     ) -> ChangeBatch | None:
         """Return the changes to keys in [start, end) after revision `since`, or None if some were compacted.
 

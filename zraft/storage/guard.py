@@ -6,7 +6,7 @@ from zraft.errors import StorageError
 from zraft.storage.errors import DiskFull, SyncFailed, is_full
 
 
-class Guard:
+class DiskErrorGuard:
     """Turns every `OSError` in a ``with guard(...)`` block into a `StorageError`.
 
     After a failed or interrupted operation the on-disk state is unknown, so the store rejects all further calls.
@@ -41,11 +41,11 @@ class Guard:
 
 
 class GuardedBlock:
-    """The context manager returned by `Guard`. Unlike a generator-based one, it is reusable."""
+    """The context manager returned by `DiskErrorGuard`. Unlike a generator-based one, it is reusable."""
 
     __slots__ = ("_doing", "_guard", "_if_full", "_path")
 
-    def __init__(self, guard: Guard, doing: str, path: str, if_full: str) -> None:
+    def __init__(self, guard: DiskErrorGuard, doing: str, path: str, if_full: str) -> None:
         self._guard = guard
         self._doing = doing
         self._path = path

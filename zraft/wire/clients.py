@@ -80,12 +80,12 @@ class ReplyFrame(NamedTuple):
     items: tuple[tuple[int, int, bytes], ...]
 
 
-def pack_piece(index: int, offset: int, size: int, data: bytes) -> bytes:
+def pack_chunk(index: int, offset: int, size: int, data: bytes) -> bytes:
     """Encode a SNAPSHOT response: the chunk at `offset` of snapshot `index`, whose total length is `size`."""
     return Packer().pack((index, offset, size, data))
 
 
-def unpack_piece(body: bytes) -> tuple[int, int, int, bytes]:
+def unpack_chunk(body: bytes) -> tuple[int, int, int, bytes]:
     """Decode and validate a snapshot chunk. Raises WireError."""
     fields = unpack_value(body)
     if type(fields) is not tuple or tuple(map(type, fields)) != (int, int, int, bytes) or min(fields[:3]) < 0:

@@ -17,10 +17,10 @@ from zraft.raft.change import MAX_MEMBERS
 from zraft.wire.values import MAX_FRAME_BYTES
 
 LARGE_BYTES = 64 * 1024  # larger messages are split into parts
-LEAST_WINDOW_BYTES = 64 * 1024  # may always be in flight, however slow the link is
+MIN_WINDOW_BYTES = 64 * 1024  # may always be in flight, however slow the link is
 PERIOD_MS = 200
 LEVEL_WITH_PARTS = LEVEL_2  # older nodes cannot reassemble parts
-ASK_AFTER_MS = 500  # probe for lost parts after this long without an acknowledgment
+PROBE_AFTER_MS = 500  # probe for lost parts after this long without an acknowledgment
 
 
 class Part(NamedTuple):
@@ -61,13 +61,13 @@ class Sending:
         """The parts that may be sent now."""
         if self._number == self._acknowledged:
             self._heard_ms = now_ms
-        elif now_ms - self._heard_ms >= ASK_AFTER_MS:
+        elif now_ms - self._heard_ms >= PROBE_AFTER_MS:
             # Acknowledgments are cumulative, so this also frees the window of parts lost with a connection.
             self._heard_ms = now_ms
             yield Part(self._number, 0, 0, b"")
         while self._recent and self._recent[0][0] <= now_ms - PERIOD_MS:
             self._recent.popleft()
-        window_bytes = LEAST_WINDOW_BYTES + sum(size for _, size in self._recent)
+        window_bytes = MIN_WINDOW_BYTES + sum(size for _, size in self._recent)
         while self._waiting and self._number - self._acknowledged < window_bytes:
             body, offset = self._waiting[0], self._offset
             data = body[offset : offset + window_bytes // 4]

@@ -9,7 +9,7 @@ import pytest
 from zraft.chaos.statistics import is_write
 from zraft.client.protocol.core import ClientCore
 from zraft.sim.availability import raft_of
-from zraft.sim.cluster import Cluster
+from zraft.sim.cluster import SimCluster
 from zraft.sim.options import Options
 from zraft.sim.runner import judge, small_sizes
 from zraft.sim.slot import SimContext
@@ -22,8 +22,8 @@ STEP_US = 500
 PIECE_BYTES = 150
 # Snapshots and log compaction run constantly. The first 8 KiB of a segment are its header.
 OPTIONS = Options(
-    spares=0, clients=2, think_ms=4, read_parts=(0.3,), client_timeout_ms=(20_000, 20_000), faults=("kill-actor",),
-    fault_interval_ms=NEVER_MS, segment_bytes=9_000, snapshot_entries=6, snapshot_keep=2, piece_bytes=PIECE_BYTES,
+    spares=0, clients=2, think_ms=4, read_ratios=(0.3,), client_timeout_ms=(20_000, 20_000), faults=("kill-actor",),
+    fault_interval_ms=NEVER_MS, segment_bytes=9_000, snapshot_entries=6, snapshot_keep=2, chunk_bytes=PIECE_BYTES,
 )  # fmt: skip
 
 
@@ -67,7 +67,7 @@ class Scene:
     """A cluster whose clients write and read all the time."""
 
     def __init__(self, seed, options=OPTIONS):
-        self.cluster = Cluster(seed, options, Trace())
+        self.cluster = SimCluster(seed, options, Trace())
         self.machines = self.cluster.machines
 
     def begin(self):

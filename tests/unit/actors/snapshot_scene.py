@@ -10,7 +10,7 @@ from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.messages import Apply, Entry, EntryKind, Recover
 from zraft.statemachine.codec import Op, encode_command
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot_decoder import Restoring
+from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage import SnapshotStore
 from zraft.storage.snapshots.format import SnapshotParser
 from zraft.wire import ReplyStatus
@@ -138,7 +138,7 @@ def files_of(disk):
 
 def restored(data):
     """Return the header of a snapshot file, and the state in it."""
-    parser, restoring = SnapshotParser(), Restoring()
+    parser, restoring = SnapshotParser(), StateDecoder()
     for chunk in parser.feed(data):
         restoring.feed(chunk)
     assert parser.complete

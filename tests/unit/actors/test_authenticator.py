@@ -5,11 +5,11 @@ import pytest
 from tests.unit.fake_bus import FakeContext, FakePort
 from zraft.actors.authenticator import RELOAD_INTERVAL_MS, Authenticator
 from zraft.auth import directory as keys
-from zraft.auth.files import read_client_key
-from zraft.auth.node import NodeKeys
+from zraft.auth.files import read_credentials
+from zraft.auth.node import NodeAuth
 from zraft.auth.roles import Role
-from zraft.bus.zap_port import KeyQuestion
-from zraft.messages import KnownKeys
+from zraft.bus.zap_port import ZapRequest
+from zraft.messages import AccessListUpdate
 
 
 class FakeZapPort(FakePort):
@@ -23,13 +23,13 @@ class Scene:
         self.directory = directory
         self.port = FakeZapPort()
         self.context = FakeContext("authenticator", 1, ports={"zap": self.port})
-        self.actor = Authenticator(self.context, NodeKeys(directory))
+        self.actor = Authenticator(self.context, NodeAuth(directory))
         self.actor.on_start()
 
     def sent_lists(self):
         """Return the client names in each access list sent since the last call."""
         sent = self.context.taken()
-        assert all(to == "frontend" and type(message) is KnownKeys for to, message in sent)
+        assert all(to == "frontend" and type(message) is AccessListUpdate for to, message in sent)
         return [sorted(name for name, _ in message.clients.values()) for _, message in sent]
 
     def poll(self):
@@ -61,13 +61,13 @@ def test_an_access_list_change_takes_effect_within_two_seconds(scene):
         scene.poll()
     assert sent_lists == [[NODE, "admin", "web"]]
     assert scene.context.clock.now_ms - began_ms <= 2_000 - RELOAD_INTERVAL_MS
-    key = read_client_key(path).pair.public
-    scene.actor.receive_frames("zap", [KeyQuestion(b"a", b"1", "clients", "10.0.0.1", key)])
+    key = read_credentials(path).pair.public
+    scene.actor.receive_frames("zap", [ZapRequest(b"a", b"1", "clients", "10.0.0.1", key)])
     assert scene.port.sent == [(b"a", True)]
 
 
 def test_failed_authentication_is_logged_and_counted(scene, caplog):
-    scene.actor.receive_frames("zap", [KeyQuestion(b"a", b"1", "peers", "10.0.0.1", "x" * 40)])
+    scene.actor.receive_frames("zap", [ZapRequest(b"a", b"1", "peers", "10.0.0.1", "x" * 40)])
     assert scene.port.sent == [(b"a", False)]
     reason = "the peer port requires the node credentials"
     assert caplog.messages == [f"refused the key {'x' * 40} at 10.0.0.1: {reason}"]

@@ -6,7 +6,7 @@ from tests.unit.actors.consensus_scene import BUSY, Scene, propose, stored
 from tests.unit.fake_bus import FakeContext, run_batch
 from zraft.actors.applier.actor import CREDIT_RETRY_MS, Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
-from zraft.actors.assembly import Parts, actor_specs
+from zraft.actors.assembly import NodeParts, actor_specs
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.messages import AppendEntries, Apply, Entry, EntryKind, InstallSnapshot, ReadAt, SnapshotRead, Watch
 from zraft.profiling.actors import SEND_INTERVAL_MS, ProfiledApplier
@@ -120,7 +120,7 @@ def test_each_disk_operation_reports_progress(name):
         step()
         raise OSError("the test needs no store")
 
-    parts = Parts(**dict.fromkeys(Parts._fields))._replace(open_log=open_store, open_snapshots=open_store)
+    parts = NodeParts(**dict.fromkeys(NodeParts._fields))._replace(open_log=open_store, open_snapshots=open_store)
     context = FakeContext(name)
     with pytest.raises(OSError, match="needs no store"):
         next(spec for spec in actor_specs(parts) if spec.name == name).factory(context).on_start()

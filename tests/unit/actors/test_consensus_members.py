@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.unit.actors.consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, members, stored
-from zraft.actors.consensus.admission import ADMISSION_MS
+from zraft.actors.consensus.admission import ADMISSION_TIMEOUT_MS
 from zraft.messages import (
     AppendEntries,
     AppendReply,
@@ -92,7 +92,7 @@ def test_an_unsuitable_node_is_rejected_with_a_reason(found, why):
 def test_an_unreachable_node_is_rejected_after_a_timeout():
     scene = adding(Scene().lead())
     scene.peers_say(("n2", Heartbeat(0, 0, 0)))
-    for _ in range(ADMISSION_MS // 100 + 1):
+    for _ in range(ADMISSION_TIMEOUT_MS // 100 + 1):
         scene.peers_say(("n2", AppendReply(1, True, 1, 0, 0)), ("n3", AppendReply(1, True, 1, 0, 0)))
         replies = scene.replies()
         if replies:

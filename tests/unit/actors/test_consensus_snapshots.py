@@ -25,7 +25,7 @@ from zraft.messages import (
     WriteSnapshot,
 )
 from zraft.raft import Membership, Settings
-from zraft.raft.progress import SNAPSHOT_PIECE_BYTES
+from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES
 from zraft.wire.peers import pack_entries, unpack_entries
 
 CONFIG = Membership(9, members(3)).encode()
@@ -230,7 +230,7 @@ def leader_with_compacted_log():
 
 def test_a_follower_that_needs_compacted_entries_is_sent_the_snapshot():
     scene = leader_with_compacted_log()
-    assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("n3", 100, 0, SNAPSHOT_PIECE_BYTES)]
+    assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("n3", 100, 0, SNAPSHOT_CHUNK_BYTES)]
     scene.say("snapshot_writer", SnapshotRead("n3", 100, 0, b"x" * 1_000, 1_000))
     assert ("n3", InstallSnapshot(5, 100, 3, 0, 1_000, b"x" * 1_000)) in scene.to_peers()
     scene.peers_say(("n3", InstallSnapshotReply(5, 100, 1_000)))

@@ -16,7 +16,7 @@ from zraft.client.protocol import term_check
 from zraft.messages import AppendEntries, AppendReply, Applied, Arm, Heartbeat, Inbound, Outbound, Probe, Tick
 from zraft.sim.availability import raft_of
 from zraft.sim.disk import SimDisk
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.sim.slot import SimContext
 from zraft.statemachine import codec
 from zraft.wire import peers
@@ -32,14 +32,14 @@ class Costs:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.counts: Counter[str] = Counter()
         self._patch = monkeypatch.setattr
-        send, send_peer, send_client, sync = SimContext.send, Network.send_peer, Network.send_client, SimDisk.sync
+        send, send_peer, send_client, sync = SimContext.send, SimNetwork.send_peer, SimNetwork.send_client, SimDisk.sync
 
         def count_message(context: SimContext, to: str, message: Any) -> None:
             if not is_background_traffic(message):
                 self.counts[f"bus: {type(message).__name__}"] += 1
             send(context, to, message)
 
-        def count_peer(network: Network, sender: str, receiver: str, frame: bytes, bulky: bool = False) -> bool:
+        def count_peer(network: SimNetwork, sender: str, receiver: str, frame: bytes, bulky: bool = False) -> bool:
             bodies = peek_bodies(frame)
             if is_replication(bodies):
                 self.counts["frames between nodes"] += 1
@@ -49,7 +49,7 @@ class Costs:
                     self.counts["heartbeats for reads"] += 1
             return send_peer(network, sender, receiver, frame, bulky)
 
-        def count_client(network: Network, sender: str, receiver: str, frame: bytes, answer: bool) -> bool:
+        def count_client(network: SimNetwork, sender: str, receiver: str, frame: bytes, answer: bool) -> bool:
             self.counts["frames to clients" if answer else "frames from clients"] += 1
             return send_client(network, sender, receiver, frame, answer)
 
@@ -58,8 +58,8 @@ class Costs:
             sync(disk, handle)
 
         self._patch(SimContext, "send", count_message)
-        self._patch(Network, "send_peer", count_peer)
-        self._patch(Network, "send_client", count_client)
+        self._patch(SimNetwork, "send_peer", count_peer)
+        self._patch(SimNetwork, "send_client", count_client)
         self._patch(SimDisk, "sync", count_sync)
         self._count_calls(peers, "pack_entries", "encodings of entries")
         self._count_calls(codec, "pack_command", "encodings of commands")

@@ -36,7 +36,7 @@ from tests.unit.actors.frontend_scene import (
 )
 from zraft.actors.frontend import pending as module
 from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, REPLY_FRAME_BYTES
-from zraft.bus.status_gatherer import DISK_PATIENCE_MS, PATIENCE_MS
+from zraft.bus.status_gatherer import DISK_STATUS_TIMEOUT_MS, STATUS_TIMEOUT_MS
 from zraft.messages import (
     ChangeMembers,
     Endpoints,
@@ -366,10 +366,10 @@ def test_status_uses_a_short_timeout_for_the_log_writer(scene):
     scene.ask((1, STATUS, b""))
     token, asked_ms = scene.actor.pending.last_token, scene.context.now_ms()
     scene.say("supervisor", StatusReply(token, {"actors": {}}))
-    assert scene.actor.wakeup_ms == asked_ms + PATIENCE_MS, "consensus gets the full timeout"
+    assert scene.actor.wakeup_ms == asked_ms + STATUS_TIMEOUT_MS, "consensus gets the full timeout"
     scene.say("consensus", StatusReply(token, {"role": "follower"}))
     assert scene.answers() == []
-    assert scene.actor.wakeup_ms == asked_ms + DISK_PATIENCE_MS
+    assert scene.actor.wakeup_ms == asked_ms + DISK_STATUS_TIMEOUT_MS
     scene.wake(scene.actor.wakeup_ms)
     [(number, status, body)] = scene.answers()
     assert (number, status, json.loads(body)["role"]) == (1, OK, "follower")
@@ -381,12 +381,12 @@ def test_status_uses_a_short_timeout_for_the_log_writer(scene):
 def test_each_status_request_has_its_own_timeout(scene):
     scene.ask((1, STATUS, b""))
     first, asked_ms = scene.actor.pending.last_token, scene.context.now_ms()
-    scene.context.clock.now_ms += DISK_PATIENCE_MS - 1
+    scene.context.clock.now_ms += DISK_STATUS_TIMEOUT_MS - 1
     scene.ask((2, STATUS, b""))
     for token in (first, scene.actor.pending.last_token):
         for name in ("consensus", "supervisor"):
             scene.say(name, StatusReply(token, {}))
-    for number, due_ms in ((1, asked_ms + DISK_PATIENCE_MS), (2, asked_ms + 2 * DISK_PATIENCE_MS - 1)):
+    for number, due_ms in ((1, asked_ms + DISK_STATUS_TIMEOUT_MS), (2, asked_ms + 2 * DISK_STATUS_TIMEOUT_MS - 1)):
         assert scene.actor.wakeup_ms == due_ms
         scene.wake(due_ms)
         assert [answered for answered, _, _ in scene.answers()] == [number]
@@ -424,7 +424,7 @@ def test_status_counts_requests_and_dropped_frames(scene):
 
 def test_rejections_by_any_actor_are_counted_by_reason():
     scene = Scene(chaos=False)
-    scene.port.surplus_connections, scene.port.without_key = {B}, 9
+    scene.port.surplus_connections, scene.port.auth_failures = {B}, 9
     scene.ask((1, READ, b""), client=B)
     scene.ask((1, CLUSTER, b"another"), (2, READ, b""))
     scene.say("consensus", Endpoints((), 5))

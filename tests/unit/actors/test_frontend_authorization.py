@@ -6,7 +6,7 @@ from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
 from zraft.auth.connection import connection_of
 from zraft.auth.roles import Role
-from zraft.messages import KnownKeys, Propose, Read, Replies, StatusReply, Watch
+from zraft.messages import AccessListUpdate, Propose, Read, Replies, StatusReply, Watch
 from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 KEYS = {"reader": "r" * 40, "writer": "w" * 40}
@@ -28,7 +28,7 @@ class Scene:
         return [message for _, message in self.context.taken()]
 
     def set_access_list(self, clients):
-        run_batch(self.actor, ("authenticator", KnownKeys(clients)))
+        run_batch(self.actor, ("authenticator", AccessListUpdate(clients)))
 
     def answers(self, client):
         mine = [frame for to, frame in self.port.sent if to == client]

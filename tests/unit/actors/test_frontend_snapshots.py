@@ -6,7 +6,7 @@ from tests.unit.actors.frontend_scene import BUSY, COMPACT, INVALID, OK, REFUSED
 from zraft.actors.frontend.actor import BACKUP_CHUNK_BYTES
 from zraft.actors.frontend.pending import MAX_PENDING_BYTES
 from zraft.messages import ReadSnapshot, Replies, SnapshotRead, TakeSnapshot
-from zraft.wire import unpack_piece
+from zraft.wire import unpack_chunk
 from zraft.wire.bus import pack_bus
 
 READ_START = b'{"index": 0, "offset": 0}'
@@ -36,7 +36,7 @@ def test_bytes_of_a_snapshot_come_from_the_snapshot_writer(scene):
     ]
     scene.say("snapshot_writer", SnapshotRead(str(last), 20, 1000, b"rest", 1004))
     [(number, status, body)] = scene.answers()
-    assert (number, status, unpack_piece(body)) == (2, OK, (20, 1000, 1004, b"rest"))
+    assert (number, status, unpack_chunk(body)) == (2, OK, (20, 1000, 1004, b"rest"))
     scene.say("snapshot_writer", SnapshotRead(str(last - 1), 0, 0, b"", 0))
     assert scene.answers() == [(1, REFUSED, b"n1 has no such snapshot; a newer one may have replaced it")]
     assert (scene.actor.pending.by_token, scene.actor.pending.load.size_bytes) == ({}, 0)

@@ -23,7 +23,7 @@ from tests.unit.actors.simulated import (
 )
 from zraft.actors import transport
 from zraft.client import requests
-from zraft.sim.network import Network
+from zraft.sim.network import SimNetwork
 from zraft.wire import parts
 
 pytestmark = pytest.mark.slow
@@ -86,10 +86,10 @@ def test_kill_at_kill_points_under_load(name, role, places):
 
 @pytest.mark.parametrize("role", ROLES)
 def test_kill_between_the_parts_of_a_message(role, monkeypatch):
-    monkeypatch.setattr(Network, "_draw_usual_us", lambda network: 200)  # parts come in order, over one connection
+    monkeypatch.setattr(SimNetwork, "_draw_usual_us", lambda network: 200)  # parts come in order, over one connection
     monkeypatch.setattr(transport, "LARGE_BYTES", 0)
     monkeypatch.setattr(parts, "LARGE_BYTES", 0)
-    monkeypatch.setattr(parts, "LEAST_WINDOW_BYTES", 80)
+    monkeypatch.setattr(parts, "MIN_WINDOW_BYTES", 80)
     for kill_points in range(0, 30, 3):
         kill_under_load(role, "transport", kill_points)
 

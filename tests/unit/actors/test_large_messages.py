@@ -1,4 +1,7 @@
-"""Large peer messages are split into parts, sent with flow control, and delivered whole or not at all."""
+"""Large peer messages are split into parts, sent with flow control, and delivered whole or not at all.
+
+Safety rule: whole-or-lost.
+"""
 
 from functools import partial
 from random import Random
@@ -11,7 +14,7 @@ from zraft.messages import AppendEntries, Entry, Heartbeat, Identity, Inbound, O
 from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
 from zraft.wire import MAX_FRAME_BYTES, WireError
-from zraft.wire.parts import ASK_AFTER_MS, LARGE_BYTES, Part, Receiving, Sending
+from zraft.wire.parts import LARGE_BYTES, PROBE_AFTER_MS, Part, Receiving, Sending
 from zraft.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 
 LARGE = bytes(range(256)) * 4096
@@ -106,10 +109,10 @@ def test_the_sender_probes_and_resumes_after_losing_a_whole_window():
     sending = Sending(Random(1))
     sending.add([LARGE, LARGE])
     lost = list(sending.next_parts(0))
-    assert lost and not list(sending.next_parts(ASK_AFTER_MS - 1))
-    [probe] = sending.next_parts(ASK_AFTER_MS)
+    assert lost and not list(sending.next_parts(PROBE_AFTER_MS - 1))
+    [probe] = sending.next_parts(PROBE_AFTER_MS)
     assert probe == Part(lost[-1].number, 0, 0, b"")
-    sending.acknowledged(probe.number, ASK_AFTER_MS + 100)
+    sending.acknowledged(probe.number, PROBE_AFTER_MS + 100)
     assert carry(sending, Receiving(), 1_000, 50)[0] == [LARGE]
 
 
@@ -184,7 +187,7 @@ def test_queued_parts_are_dropped_when_the_follower_is_replaced_or_downgraded(le
         earlier = Node("n2", "n1", 1)
         earlier.say(Outbound((("n1", 0, HEARTBEAT),)))
         leader.frames_of(earlier)
-    leader.context.clock.now_ms += ASK_AFTER_MS
+    leader.context.clock.now_ms += PROBE_AFTER_MS
     leader.transport.end_batch()
     assert not leader.port.sent
 

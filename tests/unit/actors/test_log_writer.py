@@ -1,4 +1,7 @@
-"""The log writer's group commit, response ordering, fencing and handling of disk errors."""
+"""The log writer's group commit, response ordering, fencing and handling of disk errors.
+
+Safety rule: recover-is-a-fence.
+"""
 
 from functools import partial
 

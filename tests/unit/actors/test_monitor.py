@@ -13,7 +13,7 @@ from zraft.actors.monitor import metrics
 from zraft.actors.monitor.actor import ANNOUNCE_MS, CATCH_UP_MS, MAX_REQUEST_BYTES, QUERY_INTERVAL_MS, Monitor
 from zraft.actors.monitor.metrics import expose
 from zraft.bus.latencies import Latencies
-from zraft.bus.status_gatherer import DISK_PATIENCE_MS, PATIENCE_MS
+from zraft.bus.status_gatherer import DISK_STATUS_TIMEOUT_MS, STATUS_TIMEOUT_MS
 from zraft.messages import StatusReply, StatusRequest
 from zraft.status import NodeStatus
 
@@ -113,11 +113,11 @@ def test_a_node_whose_applier_lags_is_not_ready(scene):
 def test_liveness_fails_for_a_hung_actor_but_not_for_a_hung_disk(scene):
     scene.get("/livez", 1)
     scene.say(silent=("log_writer",))
-    scene.wait(DISK_PATIENCE_MS)
+    scene.wait(DISK_STATUS_TIMEOUT_MS)
     assert scene.answer(1) == (200, "ok\n")
     scene.get("/livez", 2)
     scene.say(silent=("consensus",))
-    scene.wait(PATIENCE_MS)
+    scene.wait(STATUS_TIMEOUT_MS)
     assert scene.answer(2) == (503, "consensus did not respond within 2 s\n")
 
 
@@ -126,7 +126,7 @@ def test_metrics_use_the_previous_report_while_the_disk_is_busy(scene):
         scene.get("/metrics", connection)
         tokens = {message.token for _, message in scene.context.sent}
         scene.say(silent=("log_writer",))
-        scene.wait(DISK_PATIENCE_MS)
+        scene.wait(DISK_STATUS_TIMEOUT_MS)
         run_batch(
             scene.actor, *(("log_writer", StatusReply(token, {"log_bytes": 70 + connection})) for token in tokens)
         )

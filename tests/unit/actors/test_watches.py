@@ -1,4 +1,7 @@
-"""The path of watch requests through the frontend and consensus to the leader's applier."""
+"""The path of watch requests through the frontend and consensus to the leader's applier.
+
+Safety rule: every-change-once.
+"""
 
 import pytest
 

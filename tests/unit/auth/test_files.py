@@ -7,7 +7,7 @@ import stat
 import pytest
 
 from zraft.auth import directory
-from zraft.auth.files import parse_clients, read_client_key, read_cluster_key, read_text
+from zraft.auth.files import parse_clients, read_cluster_key, read_credentials, read_text
 from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 from zraft.net.curve import is_key, new_pair, pair_of
@@ -25,7 +25,7 @@ def names(auth_dir):
 
 def test_new_credentials_are_private_and_consistent(auth_dir):
     pair = read_cluster_key(auth_dir / "cluster.key")
-    admin = read_client_key(auth_dir / "admin.key")
+    admin = read_credentials(auth_dir / "admin.key")
     clients = directory.read_clients(auth_dir)
     assert clients.cluster == admin.cluster == pair.public
     assert clients.by_key == {admin.pair.public: ("admin", Role.ADMIN)}
@@ -46,7 +46,7 @@ def test_create_never_overwrites_existing_files(auth_dir, name):
 
 def test_clients_are_added_and_removed(auth_dir):
     path = directory.add(auth_dir, "web", Role.WRITE)
-    key = read_client_key(path)
+    key = read_credentials(path)
     assert "\nname web\n" in path.read_text()
     assert directory.read_clients(auth_dir).by_key[key.pair.public] == ("web", Role.WRITE)
     with pytest.raises(ConfigError, match="web already has credentials"):
@@ -56,7 +56,7 @@ def test_clients_are_added_and_removed(auth_dir):
     assert not path.exists()
     with pytest.raises(ConfigError, match="no client named web"):
         directory.remove(auth_dir, "web")
-    again = read_client_key(directory.add(auth_dir, "web", Role.READ))
+    again = read_credentials(directory.add(auth_dir, "web", Role.READ))
     assert again.pair.public != key.pair.public
 
 
@@ -99,7 +99,7 @@ def test_rotation_preserves_only_names_and_roles(auth_dir):
     assert directory.renew(auth_dir) == ["admin", "web"]
     assert names(auth_dir) == {"admin": Role.ADMIN, "web": Role.READ}
     cluster = read_cluster_key(auth_dir / "cluster.key").public
-    assert read_client_key(auth_dir / "web.key").cluster == cluster == directory.read_clients(auth_dir).cluster
+    assert read_credentials(auth_dir / "web.key").cluster == cluster == directory.read_clients(auth_dir).cluster
     assert all(path.read_text() != before[path.name] for path in auth_dir.iterdir())
 
 
@@ -171,7 +171,7 @@ def test_no_error_shows_a_secret(auth_dir):
     errors = []
     for text in (f"secret {secret}x\n", f"node-secret {secret}x\n", f"node-secret {secret} {secret}\n", secret):
         path.write_text(text)
-        for read in (read_cluster_key, read_client_key):
+        for read in (read_cluster_key, read_credentials):
             with pytest.raises(ConfigError) as caught:
                 read(path)
             errors.append(str(caught.value))
@@ -185,7 +185,7 @@ def test_no_error_shows_a_secret(auth_dir):
 
 def test_the_cluster_key_is_rejected_as_client_credentials(auth_dir):
     with pytest.raises(ConfigError, match="this is the cluster's secret key"):
-        read_client_key(auth_dir / "cluster.key")
+        read_credentials(auth_dir / "cluster.key")
 
 
 def test_a_missing_file_gives_a_one_line_error(tmp_path):

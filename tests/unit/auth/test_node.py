@@ -3,8 +3,8 @@
 import pytest
 
 from zraft.auth import directory
-from zraft.auth.files import read_client_key
-from zraft.auth.node import NodeKeys
+from zraft.auth.files import read_credentials
+from zraft.auth.node import NodeAuth
 from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 
@@ -16,11 +16,11 @@ def auth_dir(tmp_path):
 
 
 def public(auth_dir, name):
-    return read_client_key(auth_dir / f"{name}.key").pair.public
+    return read_credentials(auth_dir / f"{name}.key").pair.public
 
 
 def test_clients_cannot_connect_to_the_peer_port(auth_dir):
-    node = NodeKeys(auth_dir)
+    node = NodeAuth(auth_dir)
     admin, cluster = public(auth_dir, "admin"), node.for_sockets().connecting.cluster
     assert node.may_connect(admin, "clients")
     assert node.may_connect(cluster, "clients")
@@ -31,7 +31,7 @@ def test_clients_cannot_connect_to_the_peer_port(auth_dir):
 
 
 def test_a_changed_access_list_is_reloaded(auth_dir):
-    node = NodeKeys(auth_dir)
+    node = NodeAuth(auth_dir)
     assert not node.refresh()
     directory.add(auth_dir, "web", Role.READ)
     assert [node.refresh(), node.refresh(), node.refresh()] == [False, True, False]
@@ -40,7 +40,7 @@ def test_a_changed_access_list_is_reloaded(auth_dir):
 
 def test_a_partly_written_access_list_is_ignored(auth_dir):
     directory.add(auth_dir, "web", Role.READ)
-    node = NodeKeys(auth_dir)
+    node = NodeAuth(auth_dir)
     path = auth_dir / "clients"
     whole = path.read_text()
     path.write_text(whole[: whole.index("web")])
@@ -52,7 +52,7 @@ def test_a_partly_written_access_list_is_ignored(auth_dir):
 
 @pytest.mark.parametrize("contents", ["", "cluster nonsense\n", None])
 def test_the_last_valid_access_list_stays_active(auth_dir, contents):
-    node = NodeKeys(auth_dir)
+    node = NodeAuth(auth_dir)
     before, path = node.clients, auth_dir / "clients"
     good = path.read_text()
     path.unlink() if contents is None else path.write_text(contents)
@@ -66,13 +66,13 @@ def test_the_last_valid_access_list_stays_active(auth_dir, contents):
 
 
 def test_rotated_credentials_take_effect_after_a_restart(auth_dir):
-    node = NodeKeys(auth_dir)
+    node = NodeAuth(auth_dir)
     before = node.clients
     directory.renew(auth_dir)
     assert [node.refresh(), node.refresh()] == [False, False]
     assert node.clients == before
     assert "does not match this node's cluster.key" in node.trouble
-    assert NodeKeys(auth_dir).clients != before
+    assert NodeAuth(auth_dir).clients != before
 
 
 def test_a_node_does_not_start_with_mismatched_files(auth_dir, tmp_path):
@@ -80,16 +80,16 @@ def test_a_node_does_not_start_with_mismatched_files(auth_dir, tmp_path):
     directory.create(other)
     (auth_dir / "clients").write_text((other / "clients").read_text())
     with pytest.raises(ConfigError, match=r"does not match this node's cluster\.key"):
-        NodeKeys(auth_dir)
+        NodeAuth(auth_dir)
     (auth_dir / "clients").unlink()
     with pytest.raises(ConfigError, match="clients: cannot read"):
-        NodeKeys(auth_dir)
+        NodeAuth(auth_dir)
 
 
 def test_client_credentials_in_the_auth_dir_log_a_warning(auth_dir, caplog):
-    NodeKeys(auth_dir).warn_of_client_credentials()
+    NodeAuth(auth_dir).warn_of_client_credentials()
     assert "also holds admin.key: nodes do not need client credentials" in caplog.text
     (auth_dir / "admin.key").unlink()
     caplog.clear()
-    NodeKeys(auth_dir).warn_of_client_credentials()
+    NodeAuth(auth_dir).warn_of_client_credentials()
     assert not caplog.records

@@ -9,8 +9,8 @@ import yaml
 from zmq.utils import z85
 
 from zraft.auth import directory
-from zraft.auth.files import read_client_key, read_cluster_key, write_cluster_key, write_credentials
-from zraft.auth.node import NodeKeys
+from zraft.auth.files import read_cluster_key, read_credentials, write_cluster_key, write_credentials
+from zraft.auth.node import NodeAuth
 from zraft.auth.redaction import REDACTED, redact
 from zraft.auth.roles import Role
 from zraft.config import load_config
@@ -40,7 +40,7 @@ def assert_fails_without_secret(function, *arguments):
     assert "\n" not in str(caught.value)
 
 
-@pytest.mark.parametrize("read", [read_client_key, read_cluster_key, NodeKeys, directory.renew, load_config])
+@pytest.mark.parametrize("read", [read_credentials, read_cluster_key, NodeAuth, directory.renew, load_config])
 def test_contents_in_place_of_a_path(contents, read):
     assert_fails_without_secret(read, Path(contents))
     assert_fails_without_secret(read, Path(contents).absolute())

@@ -3,11 +3,11 @@
 import pytest
 
 from zraft.chaos.changes import ChangeWatch, delivered_once
-from zraft.chaos.verdict import Final, Holds, sum_holds
-from zraft.checker.history import Operation
+from zraft.chaos.verdict import FinalState, Holds, sum_holds
+from zraft.checker.history import RecordedOperation
 from zraft.client.values import Change
 
-FINALS = {"k": Final("c", 1), "account1": Final("4000", 2), "account2": Final("6000", 2)}
+FINALS = {"k": FinalState("c", 1), "account1": FinalState("4000", 2), "account2": FinalState("6000", 2)}
 ACCOUNTS = ["account1", "account2"]
 
 
@@ -62,9 +62,9 @@ def test_watch_is_caught_up_when_revision_or_final_state_matches():
 
 def test_every_read_must_see_the_full_account_total():
     def read(balances):
-        return Operation(1, "get", "account", (), balances, 1.0, 2.0, "ok")
+        return RecordedOperation(1, "get", "account", (), balances, 1.0, 2.0, "ok")
 
-    moved = Operation(1, "cas", "account", (None, "4000 6000"), True, 1.0, 2.0, "ok")
+    moved = RecordedOperation(1, "cas", "account", (None, "4000 6000"), True, 1.0, 2.0, "ok")
     assert sum_holds([read(None), moved, read("4000 6000")], "account").holds is Holds.YES
     row = sum_holds([moved, read("4000 6000"), read("3000 6000")], "account")
     assert row.holds is Holds.NO and row.detail.startswith("the sum is 9000, not 10000: 3000 6000  client 1 get")

@@ -79,7 +79,7 @@ def test_disk_fault_does_not_excuse_an_unrelated_exit(how, is_bug):
     node = OwnNode(how=how)
     target = OwnNodes(SimpleNamespace(nodes={"n1": node}))
     inject(target, Fault(0.0, 0.0, "disk", "full", "any", 1))
-    assert target.surprises == []
+    assert target.unexpected_exits == []
     node.is_running = False
     inject(target)
-    assert bool(target.surprises) is is_bug and node.is_running
+    assert bool(target.unexpected_exits) is is_bug and node.is_running

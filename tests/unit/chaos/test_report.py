@@ -13,10 +13,10 @@ from zraft.chaos.injector import Injected
 from zraft.chaos.recorder import Recorder
 from zraft.chaos.report import render
 from zraft.chaos.result import make_result
-from zraft.chaos.runner import Plan, Seen
+from zraft.chaos.runner import ChaosPlan, Observations
 from zraft.chaos.schedule import KINDS
 from zraft.chaos.watch import Sample
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import check
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
@@ -74,18 +74,20 @@ def fake_result(is_lost):
     recorder = Recorder(lambda: 0.0, io.StringIO())
     for number in range(200):
         call = number * 0.05
-        recorder.operations.append(Operation(1, "set", "</script>k", (f"v{number}",), None, call, call + 0.01, "ok"))
-    recorder.operations.append(Operation(2, "set", "</script>k", ("w",), None, 5.01, None, "unknown"))
+        recorder.operations.append(
+            RecordedOperation(1, "set", "</script>k", (f"v{number}",), None, call, call + 0.01, "ok")
+        )
+    recorder.operations.append(RecordedOperation(2, "set", "</script>k", ("w",), None, 5.01, None, "unknown"))
     last = "v7" if is_lost else "v199"
     for number in range(20):  # after the faults
         at = 10.2 + number
-        recorder.operations.append(Operation("end", "get", "</script>k", (), last, at, at + 0.1, "ok"))
+        recorder.operations.append(RecordedOperation("end", "get", "</script>k", (), last, at, at + 0.1, "ok"))
     faults = [Injected(kind, f"what-{kind}", ("n1", "n2"), at + 0.5, at + 1.5) for at, kind in enumerate(KINDS)]
     samples = [Sample(0.0, node, "follower", 1) for node in ("n1", "n2", "n3")]
     samples += [Sample(0.5, "n1", "leader", 1), Sample(4.0, "n1", "away", 0), Sample(4.5, "n2", "leader", 2)]
-    seen = Seen(recorder, faults, sorted(samples), healed_s=10.0, served_after_s=0.1, was_read=True)
+    seen = Observations(recorder, faults, sorted(samples), healed_s=10.0, served_after_s=0.1, was_read=True)
     seen.deaths = {node: {} for node in ("n1", "n2", "n3")}
-    plan = Plan(10.0, 1, KINDS, 2, 1)
+    plan = ChaosPlan(10.0, 1, KINDS, 2, 1)
     return make_result(plan, (), seen, check(recorder.operations, lambda: 0.0, 10.0), [])
 
 

@@ -3,25 +3,25 @@
 import pytest
 
 from zraft.chaos import statistics, verdict
-from zraft.chaos.verdict import CheckResult, Final, Holds
-from zraft.checker.history import Operation
+from zraft.chaos.verdict import CheckResult, FinalState, Holds
+from zraft.checker.history import RecordedOperation
 
 
 def write(key, outcome, op="set", result=None, ret=1.0):
     args = {"set": ("v",), "cas": ("0", "1"), "delete": ()}[op]
-    return Operation(1, op, key, args, result, ret - 0.5, None if outcome == "unknown" else ret, outcome)
+    return RecordedOperation(1, op, key, args, result, ret - 0.5, None if outcome == "unknown" else ret, outcome)
 
 
 @pytest.mark.parametrize(("version", "holds"), [(1, Holds.NO), (2, Holds.YES), (3, Holds.YES), (4, Holds.NO)])
 def test_tally_must_count_acknowledged_writes_and_may_count_unknown_ones(version, holds):
     operations = [write("t", outcome) for outcome in ("ok", "ok", "unknown", "fail")]
-    assert verdict.exactly_once(operations, {"t": Final("v", version)}, {}, None).holds is holds
+    assert verdict.exactly_once(operations, {"t": FinalState("v", version)}, {}, None).holds is holds
 
 
 @pytest.mark.parametrize(("value", "holds"), [(None, Holds.NO), ("1", Holds.YES), ("2", Holds.YES), ("3", Holds.NO)])
 def test_a_counter_counts_the_swaps_that_succeeded(value, holds):
     operations = [write("c", "ok", "cas", True), write("c", "ok", "cas", False), write("c", "unknown", "cas")]
-    assert verdict.exactly_once(operations, {}, {"c": Final(value, 1)}, None).holds is holds
+    assert verdict.exactly_once(operations, {}, {"c": FinalState(value, 1)}, None).holds is holds
 
 
 @pytest.mark.parametrize(("revision", "holds"), [(1, Holds.NO), (2, Holds.YES), (3, Holds.NO)])
@@ -76,7 +76,7 @@ def test_recovery_time_ignores_writes_issued_during_the_faults():
 
 
 def test_longest_gap_counts_only_acknowledged_writes():
-    read = Operation(1, "get", "k", (), None, 2.0, 2.1, "ok")
+    read = RecordedOperation(1, "get", "k", (), None, 2.0, 2.1, "ok")
     operations = [write("k", "ok", ret=0.5), write("k", "ok", ret=1.0), read, write("k", "fail", ret=3.0)]
     gap = statistics.longest_write_gap([*operations, write("k", "ok", ret=4.0)], 0.0, 5.0)
     assert (gap.start_s, gap.end_s) == (1.0, 4.0)

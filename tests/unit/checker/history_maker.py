@@ -2,7 +2,7 @@
 
 import random
 
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 
 
 def make_history(
@@ -36,7 +36,7 @@ def make_history(
         if effect != float("inf"):
             result, state[key] = execute(kind, args, state.get(key))
         history.append(
-            Operation(client, kind, key, args, None if lost else result, call, None if lost else ret,
+            RecordedOperation(client, kind, key, args, None if lost else result, call, None if lost else ret,
                       "unknown" if lost else "ok")
         )  # fmt: skip
     return sorted(history, key=lambda operation: operation.call)

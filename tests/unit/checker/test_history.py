@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.unit.checker.history_maker import make_history
-from zraft.checker.history import HistoryError, Operation, parse_line, read_lines, to_line
+from zraft.checker.history import HistoryError, RecordedOperation, parse_line, read_lines, to_line
 from zraft.errors import ZraftError
 
 LINE = {"client": 3, "op": "cas", "key": "a", "args": ["1", "2"], "result": True,
@@ -19,7 +19,7 @@ def changed(**fields):
 def test_documented_example_round_trips():
     text = '{"client":3,"op":"cas","key":"a","args":["1","2"],"result":true,"call":12.5,"ret":12.9,"outcome":"ok"}'
     operation = parse_line(text)
-    assert operation == Operation(3, "cas", "a", ("1", "2"), True, 12.5, 12.9, "ok")
+    assert operation == RecordedOperation(3, "cas", "a", ("1", "2"), True, 12.5, 12.9, "ok")
     assert to_line(operation) == text
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.unit.checker.history_maker import execute, make_history
 from zraft.checker import search
-from zraft.checker.history import Operation
+from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Verdict, check, explain
 from zraft.checker.moves import UNOBSERVED
 
@@ -23,11 +23,11 @@ def verdict(*operations):
 
 
 def ok(call, ret, op, *args, result=None, key="k"):
-    return Operation(1, op, key, args, result, call, ret, "ok")
+    return RecordedOperation(1, op, key, args, result, call, ret, "ok")
 
 
 def unknown(call, op, *args, ret=None):
-    return Operation(2, op, "k", args, None, call, ret, "unknown")
+    return RecordedOperation(2, op, "k", args, None, call, ret, "unknown")
 
 
 YES, NO = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
@@ -141,9 +141,9 @@ def small_histories(draw):
         lost = draw(st.integers(0, 3)) == 0
         if lost:
             given_up = draw(st.sampled_from([None, ret]))
-            history.append(Operation(number, op, "k", args, None, call, given_up, "unknown"))
+            history.append(RecordedOperation(number, op, "k", args, None, call, given_up, "unknown"))
         else:
-            history.append(Operation(number, op, "k", args, result, call, ret, "ok"))
+            history.append(RecordedOperation(number, op, "k", args, result, call, ret, "ok"))
     return history
 
 

@@ -11,7 +11,7 @@ import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from zraft.client.sockets import Sockets
-from zraft.client.survey import who_knows_best
+from zraft.client.survey import most_authoritative
 from zraft.wire import ReplyStatus, RequestKind
 
 PEER = "tcp://127.0.0.1:7204"
@@ -177,9 +177,9 @@ def test_the_newest_leader_or_most_up_to_date_node_is_authoritative():
     old_leader, leader = report("n1", "leader", 3, here), report("n2", "leader", 4, here)
     follower, behind = report("n3", "follower", 4, here), report("n4", "follower", 4, here, commit_index=2)
     removed, joining, silent = report("n5", "removed", 9, []), report("n6", "joining", 0, []), {"members": None}
-    assert who_knows_best([old_leader, leader, follower, removed, joining, silent]) is leader
-    assert who_knows_best([behind, follower, silent]) is follower
-    assert who_knows_best([joining, silent]) is None
+    assert most_authoritative([old_leader, leader, follower, removed, joining, silent]) is leader
+    assert most_authoritative([behind, follower, silent]) is follower
+    assert most_authoritative([joining, silent]) is None
 
 
 # ---- following the members ---------------------------------------------------------------------------------------

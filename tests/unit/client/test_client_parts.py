@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 import zraft.client
 import zraft.client.protocol
 from zraft.client.endpoints import DEFAULT_ENDPOINTS, is_endpoint, resolve_endpoints
-from zraft.client.protocol.session import MAX_UNANSWERED, Session
+from zraft.client.protocol.session import MAX_CACHED_RESULTS, ClientSession
 from zraft.client.requests import KeyValue
 from zraft.errors import ConfigError
 
@@ -66,7 +66,7 @@ def test_an_empty_endpoint_list_is_rejected():
 
 @given(st.integers(1, 60), st.integers(0, 2**32))
 def test_the_low_water_mark_is_the_end_of_the_settled_prefix(count, seed):
-    session = Session(1)
+    session = ClientSession(1)
     numbers = [session.next_number() for _ in range(count)]
     assert numbers == list(range(1, count + 1))
     random.Random(seed).shuffle(numbers)
@@ -78,9 +78,9 @@ def test_the_low_water_mark_is_the_end_of_the_settled_prefix(count, seed):
 
 
 def test_a_session_has_room_for_a_window_above_its_low_water_mark():
-    session = Session(1)
-    assert session.room() == MAX_UNANSWERED
-    for _ in range(MAX_UNANSWERED):
+    session = ClientSession(1)
+    assert session.room() == MAX_CACHED_RESULTS
+    for _ in range(MAX_CACHED_RESULTS):
         session.next_number()
     assert session.room() == 0
     session.settle(2)

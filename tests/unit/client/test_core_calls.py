@@ -6,7 +6,7 @@ from tests.unit.client.scripted_cluster import A, Script, ok
 from zraft.client import requests
 from zraft.client.protocol.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYTES
 from zraft.client.protocol.route import MAX_PROBES
-from zraft.client.protocol.session import MAX_UNANSWERED
+from zraft.client.protocol.session import MAX_CACHED_RESULTS
 from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.statemachine.codec import MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, ResultCode, encode_result
 from zraft.txn import prefix
@@ -120,10 +120,10 @@ def test_frames_are_bounded_in_number_and_size(script):
 
 
 def test_numbers_stay_within_the_window_above_the_low_water_mark(script):
-    for _ in range(MAX_UNANSWERED + 10):
+    for _ in range(MAX_CACHED_RESULTS + 10):
         script.set()
     attempts = script.sent()
-    assert len(attempts) == MAX_UNANSWERED
+    assert len(attempts) == MAX_CACHED_RESULTS
     script.reply_all([(attempt, 0, ok(1)) for attempt in attempts[1:]])
     assert script.sent() == []  # one response is missing, and nodes must cache all results above it
     script.reply(attempts[0], body=ok(1))

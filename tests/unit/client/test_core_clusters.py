@@ -53,7 +53,7 @@ class Clusters(Script):
 
     def begin_watching(self, since):
         position = WatchPosition(b"k", False, since)
-        return position, self.submit(position.question(), inf)
+        return position, self.submit(position.next_request(), inf)
 
     def read_revision(self, revision):
         outcome = self.submit(requests.get_at_revision(b""))
@@ -260,7 +260,7 @@ def test_a_watch_fails_when_its_cluster_is_replaced(script):
     script.replace_cluster()
     script.notice()
     assert isinstance(pending.error, Compacted) and cluster_text(NEXT) in str(pending.error)
-    late = script.submit(answered.question(), inf)
+    late = script.submit(answered.next_request(), inf)
     assert isinstance(late.error, Compacted), "it was idle while the clusters changed"
 
 

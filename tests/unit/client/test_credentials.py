@@ -10,7 +10,7 @@ import pytest
 from tests.unit.client.scripted_cluster import A, B, C, Script
 from zraft import AsyncClient, Client
 from zraft.auth import directory as keys
-from zraft.client.credentials import CredentialsFile, find_key
+from zraft.client.credentials import CredentialsFile, find_credentials
 from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.wire import ReplyStatus
 
@@ -84,11 +84,11 @@ def test_the_timeout_error_includes_the_authentication_failure():
 
 
 def test_credentials_come_from_the_argument_or_the_environment(path, monkeypatch):
-    assert find_key(None) is None
-    given = find_key(path).security
+    assert find_credentials(None) is None
+    given = find_credentials(path).security
     monkeypatch.setenv("ZRAFT_KEY", str(path))
-    assert find_key(None).security == given
-    assert find_key("") is None
+    assert find_credentials(None).security == given
+    assert find_credentials("") is None
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
@@ -119,9 +119,9 @@ def test_key_is_an_alias_of_credentials(path, kind):
 def test_zraft_credentials_takes_precedence_over_its_alias(path, monkeypatch):
     monkeypatch.setenv("ZRAFT_KEY", "missing.key")
     monkeypatch.setenv("ZRAFT_CREDENTIALS", str(path))
-    assert find_key(None).path == str(path)
+    assert find_credentials(None).path == str(path)
     monkeypatch.setenv("ZRAFT_CREDENTIALS", "")
-    assert find_key(None) is None
+    assert find_credentials(None) is None
 
 
 @pytest.mark.parametrize("source", ["credentials", "key", "ZRAFT_CREDENTIALS", "ZRAFT_KEY"])

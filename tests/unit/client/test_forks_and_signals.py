@@ -291,11 +291,11 @@ def test_a_batch_interrupted_by_an_exception_is_requested_again():
         raise KeyboardInterrupt
 
     position = WatchPosition("k", False, 0)
-    question = position.question()
+    question = position.next_request()
     with pytest.raises(KeyboardInterrupt):
         position.take(ChangeBatch(interrupted(), 1))
     assert position.next() is None
-    assert position.question() == question
+    assert position.next_request() == question
 
 
 @interrupted_by_signals

@@ -12,7 +12,7 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from zraft.client.protocol.core import ClientCore
-from zraft.wire import ReplyStatus, RequestKind, pack_piece
+from zraft.wire import ReplyStatus, RequestKind, pack_chunk
 
 
 def client_threads():
@@ -48,7 +48,7 @@ def test_snapshot_requests_go_to_one_node(node, client):
         if item[1] == RequestKind.COMPACT:
             return ReplyStatus.OK, b'{"index": 12, "bytes": 3000}'
         if item[1] == RequestKind.SNAPSHOT:
-            return ReplyStatus.OK, pack_piece(12, 7, 3000, b"some bytes")
+            return ReplyStatus.OK, pack_chunk(12, 7, 3000, b"some bytes")
         return None
 
     node.intercept = answer

@@ -9,8 +9,8 @@ from zraft.client.operations import At, Survey
 from zraft.client.requests import COMMAND, READ, WATCH, WRITE, Request, refusal
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.etcd.api import Api
-from zraft.etcd.members import Members
-from zraft.etcd.store import Store
+from zraft.etcd.members import MemberDirectory
+from zraft.etcd.store import GatewayStore
 from zraft.levels import HIGHEST_LEVEL
 from zraft.statemachine.codec import Op, decode_result, encode_command
 from zraft.statemachine.machine import StateMachine
@@ -90,5 +90,5 @@ class MemoryClient(AsyncClient):
 
 def api_of(client):
     """Return the etcd API backed by `client`."""
-    store = Store(client)
-    return Api(store, Members(store, 1, {}))
+    store = GatewayStore(client)
+    return Api(store, MemberDirectory(store, 1, {}))

@@ -12,7 +12,7 @@ from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.errors import Unavailable
 from zraft.etcd import api, errors, web
 from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest
-from zraft.etcd.store import Store
+from zraft.etcd.store import GatewayStore
 
 
 @pytest.mark.parametrize(("place", "name"), [(web, "write"), (web, "dump"), (api, "range_response")])
@@ -83,7 +83,7 @@ def test_requests_during_initialization_fail_concurrently():
             raise Unavailable("no node answers")
 
         client.status = status
-        store = Store(client)
+        store = GatewayStore(client)
         return await asyncio.gather(*(store.ask(client.revision) for _ in range(3)), return_exceptions=True)
 
     assert [str(error) for error in asyncio.run(run())] == [str(errors.no_answer())] * 3

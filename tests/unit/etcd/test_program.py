@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from tests.unit.etcd.memory_client import MemoryClient
 from zraft.cli.etcd import cli
 from zraft.etcd import gateway
-from zraft.etcd.store import Store, member_id_of
+from zraft.etcd.store import GatewayStore, member_id_of
 from zraft.local.configs import write_configs
 
 
@@ -66,7 +66,7 @@ def test_the_gateway_takes_its_node_id_from_the_config(tmp_path, made):
 
 def test_headers_identify_the_gateways_node():
     async def header(*node):
-        store = Store(MemoryClient(), *node)
+        store = GatewayStore(MemoryClient(), *node)
         await store.ask(store.client.revision)
         return store.header()
 

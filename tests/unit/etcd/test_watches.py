@@ -11,7 +11,7 @@ from zraft.client.values import ChangeBatch
 from zraft.etcd import watches
 from zraft.etcd.rpc import Rpc
 from zraft.etcd.rpc_pb2 import WatchRequest
-from zraft.etcd.store import Store
+from zraft.etcd.store import GatewayStore
 
 
 class Call:
@@ -69,7 +69,7 @@ def ask_for_progress(watch, count):
         client = MemoryClient()
         client.revision = AsyncMock(return_value=9)
         client.watch = AsyncMock(return_value=watch)
-        responses = watches.WatchStream(Store(client), False).responses(requests())
+        responses = watches.WatchStream(GatewayStore(client), False).responses(requests())
         return [await anext(responses) for _ in range(count)]
 
     return asyncio.run(asyncio.wait_for(run(), 10))

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.etcd.http_client import http_request
 from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.errors import Unavailable
-from zraft.etcd.members import Members
+from zraft.etcd.members import MemberDirectory
 from zraft.etcd.rpc_pb2 import StatusRequest
 
 
@@ -87,5 +87,5 @@ def test_status_tolerates_nodes_with_stalled_actors():
     store = AsyncMock()
     for reports, applied in (([no_consensus, no_applier, leader], 8), ([no_consensus, no_applier], 0)):
         store.ask.return_value = reports
-        status = asyncio.run(Members(store, 0, {}).status())
+        status = asyncio.run(MemberDirectory(store, 0, {}).status())
         assert (status.raftTerm, status.raftIndex, status.raftAppliedIndex) == (2, 9, applied)

@@ -5,13 +5,13 @@ import itertools
 import pytest
 
 from tests.unit.actors.simulated import OPTIONS, Scene, actor, process_of, tiny_chunks
-from zraft.actors.assembly import Classes
+from zraft.actors.assembly import ActorClasses
 from zraft.messages import Timestamps
 from zraft.profiling import stages
 from zraft.profiling.actors import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
 from zraft.profiling.histogram import Histogram
 from zraft.profiling.stages import STAGES, Stages, Stopwatch
-from zraft.sim.cluster import Cluster
+from zraft.sim.cluster import SimCluster
 
 EVERY = 3
 IN_ORDER = ("frontend", "to consensus", "consensus", "to applier", "apply", "to frontend", "reply")
@@ -29,8 +29,8 @@ def recorders(monkeypatch):
     def frontend(context, *arguments):
         return ProfiledFrontend(made[context._slot.machine], Stopwatch(EVERY, clock), context, *arguments)
 
-    classes = Classes(frontend, profiled(ProfiledConsensus), profiled(ProfiledApplier))
-    monkeypatch.setattr(Cluster, "classes", classes)
+    classes = ActorClasses(frontend, profiled(ProfiledConsensus), profiled(ProfiledApplier))
+    monkeypatch.setattr(SimCluster, "classes", classes)
     with tiny_chunks():
         yield made
 

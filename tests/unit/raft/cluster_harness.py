@@ -154,7 +154,7 @@ class Cluster:
             node.answers += [(read_index, context) for context in contexts]
         node.refused += output.reads_refused
         node.disk.queue.extend(LogRead(*read) for read in output.log_reads)
-        node.disk.files.extend(StoreChunk(*piece) for piece in output.snapshot_pieces)
+        node.disk.files.extend(StoreChunk(*piece) for piece in output.snapshot_chunks)
         node.disk.files.extend(ReadChunk(*read) for read in output.snapshot_reads)
         if output.compact:
             if self.invariants:

@@ -26,7 +26,7 @@ class Invariants:
         log = raft.log
         durable, unsent = log.durable_index, log.unsent_index
         assert durable < unsent <= log.last_index + 1, f"{node.id}: {durable} < {unsent} <= {log.last_index} + 1"
-        applied, handed = raft.applying.applied_index, raft.applying.handed_index
+        applied, handed = raft.applying.applied_index, raft.applying.delivered_index
         assert applied <= handed <= max(min(raft.commit_index, durable), len(node.applied)), (applied, handed, durable)
         assert log.base_index <= raft.snapshot.index <= raft.commit_index, (log.base_index, raft.snapshot, raft)
         assert raft.snapshot == node.disk.saved() or raft.snapshot.index < node.disk.saved().index or not node.running

@@ -1,4 +1,7 @@
-"""Feature levels and the log clock. A level is enabled only when every member has announced support for it."""
+"""Feature levels and the log clock. A level is enabled only when every member has announced support for it.
+
+Safety rule: level-before-command.
+"""
 
 import pytest
 

@@ -4,7 +4,7 @@ from collections import deque
 
 import pytest
 
-from zraft.raft.flow import INITIAL_WINDOW_BYTES, LEAST_WINDOW_BYTES, MAX_WINDOW_BYTES, Flow
+from zraft.raft.flow import INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES, MIN_WINDOW_BYTES, Flow
 
 TICK_MS = 50  # the resolution of a leader's clock
 
@@ -63,8 +63,8 @@ def test_light_traffic_does_not_change_the_window():
 
 def test_a_message_larger_than_the_window_is_sent_alone():
     flow = Flow()
-    flow.window_bytes = LEAST_WINDOW_BYTES
-    assert flow.has_room() and flow.portion(1024 * 1024) == LEAST_WINDOW_BYTES // 2
+    flow.window_bytes = MIN_WINDOW_BYTES
+    assert flow.has_room() and flow.portion(1024 * 1024) == MIN_WINDOW_BYTES // 2
     flow.sent(1, 1024 * 1024, 0)
     assert not flow.has_room()
     flow.answered(1, 5_000)

@@ -22,7 +22,7 @@ from zraft.raft.progress import ProgressState
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch):
-    monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_PIECE_BYTES", 100)
+    monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_CHUNK_BYTES", 100)
     monkeypatch.setattr("zraft.raft.progress.SNAPSHOT_WINDOW_BYTES", 300)
 
 
@@ -88,7 +88,7 @@ def test_a_restore_is_skipped_if_the_applier_already_loaded_the_snapshot(cluster
     node.raft.on_snapshot_saved(saved)
     node.raft.on_applier_restarted(7, 0)
     output = node.raft.take_output()
-    assert not output.restore and node.raft.applying.is_ready and node.raft.applying.handed_index == 7
+    assert not output.restore and node.raft.applying.is_ready and node.raft.applying.delivered_index == 7
 
 
 def test_a_transfer_of_a_deleted_snapshot_restarts_only_once(cluster):

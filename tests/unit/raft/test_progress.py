@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zraft.raft.flow import INITIAL_WINDOW_BYTES, MAX_INFLIGHT_MESSAGES, MAX_WINDOW_BYTES
-from zraft.raft.progress import SNAPSHOT_PIECE_BYTES, SNAPSHOT_WINDOW_BYTES, Progress, ProgressState
+from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_WINDOW_BYTES, Progress, ProgressState
 
 
 def replicating(match=5, last=5):
@@ -130,7 +130,7 @@ def test_probes_back_off_exponentially():
 def sending(chunks=20, match=3):
     """Start sending the snapshot at index 50, with a window of eight chunks."""
     progress = replicating(match)
-    progress.begin_snapshot(50, 2, chunks * SNAPSHOT_PIECE_BYTES - 1, 0)
+    progress.begin_snapshot(50, 2, chunks * SNAPSHOT_CHUNK_BYTES - 1, 0)
     progress.flow.window_bytes = MAX_WINDOW_BYTES
     return progress
 
@@ -139,7 +139,7 @@ def chunks(progress, now_ms=0):
     """Return the numbers of the chunks that may be sent now."""
     found = []
     while (chunk := progress.next_chunk(now_ms)) is not None:
-        found.append(chunk[0] // SNAPSHOT_PIECE_BYTES)
+        found.append(chunk[0] // SNAPSHOT_CHUNK_BYTES)
     return found
 
 
@@ -154,11 +154,11 @@ def test_no_entries_are_sent_during_a_snapshot_transfer():
 def test_chunks_are_limited_by_the_window():
     progress = sending(10)
     assert chunks(progress) == list(range(8)) and chunks(progress) == []
-    progress.on_chunk_acked(SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(SNAPSHOT_CHUNK_BYTES, 1)
     assert chunks(progress) == [8]
-    progress.on_chunk_acked(SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(SNAPSHOT_CHUNK_BYTES, 1)
     assert chunks(progress) == [], "a duplicate acknowledgment"
-    progress.on_chunk_acked(3 * SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(3 * SNAPSHOT_CHUNK_BYTES, 1)
     assert chunks(progress) == [9], "there are no more"
     assert progress.match_index == 3
 
@@ -166,7 +166,7 @@ def test_chunks_are_limited_by_the_window():
 def test_a_transfer_that_is_resumed_skips_what_the_follower_has():
     progress = sending(20)
     assert chunks(progress) == list(range(8))
-    progress.on_chunk_acked(12 * SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(12 * SNAPSHOT_CHUNK_BYTES, 1)
     assert chunks(progress) == list(range(12, 20))
 
 
@@ -174,9 +174,9 @@ def test_a_transfer_starts_with_a_small_window():
     progress = sending(20)
     progress.flow.window_bytes = INITIAL_WINDOW_BYTES
     assert chunks(progress) == [0, 1]
-    progress.on_chunk_acked(2 * SNAPSHOT_PIECE_BYTES, 1)
-    progress.flow.window_bytes = SNAPSHOT_PIECE_BYTES
-    half = SNAPSHOT_PIECE_BYTES // 2
+    progress.on_chunk_acked(2 * SNAPSHOT_CHUNK_BYTES, 1)
+    progress.flow.window_bytes = SNAPSHOT_CHUNK_BYTES
+    half = SNAPSHOT_CHUNK_BYTES // 2
     assert progress.next_chunk(1) == (4 * half, half), "a slow link gets smaller chunks"
     assert progress.next_chunk(1) == (5 * half, half)
     assert progress.next_chunk(1) is None
@@ -187,7 +187,7 @@ def test_a_lost_partial_snapshot_is_resent_only_after_a_probe():
     chunks(progress)
     progress.on_chunk_acked(0, 1)
     assert chunks(progress) == [], "a lost first chunk waits for the timeout"
-    progress.on_chunk_acked(2 * SNAPSHOT_PIECE_BYTES, 1)
+    progress.on_chunk_acked(2 * SNAPSHOT_CHUNK_BYTES, 1)
     assert chunks(progress) == [8, 9]
     progress.on_chunk_acked(0, 1)
     progress.on_chunk_acked(0, 1)
@@ -207,7 +207,7 @@ def test_a_repeatedly_failing_transfer_backs_off():
         taken = chunks(progress)
         sent += len(taken)
         if taken:
-            progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, now_ms)
+            progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, now_ms)
             progress.on_chunk_acked(0, now_ms)
         if progress.is_overdue(now_ms, 50):
             progress.on_chunk_acked(0, now_ms)
@@ -217,16 +217,16 @@ def test_a_repeatedly_failing_transfer_backs_off():
 def test_only_lost_chunks_are_resent():
     progress = sending(20)
     chunks(progress)
-    progress.on_chunk_acked(2 * SNAPSHOT_PIECE_BYTES, 100)
+    progress.on_chunk_acked(2 * SNAPSHOT_CHUNK_BYTES, 100)
     assert chunks(progress) == [8, 9]
     assert not progress.is_overdue(249, 50)
     assert progress.is_overdue(250, 50)
-    progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, 300)
+    progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 300)
     assert chunks(progress) == [10, 11, 12], "the others were on their way"
-    progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, 310)
+    progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 310)
     assert chunks(progress) == [], "the probe was already resolved"
     assert progress.is_overdue(450, 50)
-    progress.on_chunk_acked(5 * SNAPSHOT_PIECE_BYTES, 460)
+    progress.on_chunk_acked(5 * SNAPSHOT_CHUNK_BYTES, 460)
     assert chunks(progress) == list(range(5, 13)), "the chunks before the probe were lost"
 
 
@@ -248,7 +248,7 @@ def test_a_newer_snapshot_resets_the_offset_and_the_backoff():
     progress = sending(20)
     chunks(progress)
     assert progress.is_overdue(150, 50)
-    progress.begin_snapshot(70, 2, 2 * SNAPSHOT_PIECE_BYTES, 400)
+    progress.begin_snapshot(70, 2, 2 * SNAPSHOT_CHUNK_BYTES, 400)
     assert chunks(progress) == [0, 1]
     progress.on_chunk_acked(0, 500)
     assert chunks(progress) == []

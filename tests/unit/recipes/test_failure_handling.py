@@ -1,4 +1,7 @@
-"""Recipes under lost responses, expired leases, cancellation and forks."""
+"""Recipes under lost responses, expired leases, cancellation and forks.
+
+Safety rule: one-worker-an-item.
+"""
 
 import asyncio
 import threading

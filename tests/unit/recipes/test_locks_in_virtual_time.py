@@ -11,7 +11,7 @@ import pytest
 from zraft import InvalidRequest, LockLost, ZraftError
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
 from zraft.recipes.claims import Claim
-from zraft.sim.cluster import Cluster
+from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.options import Options
 from zraft.sim.programs import Program
@@ -29,7 +29,7 @@ class World:
 
     def __init__(self):
         options = Options(clients=0, spares=0, faults=("kill-actor",), fault_interval_ms=1_000_000_000)
-        self.cluster = Cluster(1, options, Trace())
+        self.cluster = SimCluster(1, options, Trace())
         self.cluster.begin()
         self.cluster.advance(1_000_000)
 

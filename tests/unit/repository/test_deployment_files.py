@@ -11,7 +11,7 @@ import yaml
 
 from zraft.actors.monitor.actor import CATCH_UP_MS
 from zraft.actors.monitor.metrics import METRICS, process_metrics
-from zraft.bus.status_gatherer import PATIENCE_MS
+from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
 from zraft.config import load_config
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
@@ -66,4 +66,4 @@ def test_kubernetes_waits_for_the_answer_of_a_slow_node():
     [stateful_set] = (document for document in documents if document["kind"] == "StatefulSet")
     [container] = stateful_set["spec"]["template"]["spec"]["containers"]
     for probe in ("livenessProbe", "readinessProbe"):
-        assert container[probe]["timeoutSeconds"] * 1000 > PATIENCE_MS + CATCH_UP_MS
+        assert container[probe]["timeoutSeconds"] * 1000 > STATUS_TIMEOUT_MS + CATCH_UP_MS

@@ -2,14 +2,14 @@
 
 from zraft.raft import Role
 from zraft.sim.availability import raft_of
-from zraft.sim.cluster import Cluster
+from zraft.sim.cluster import SimCluster
 from zraft.sim.options import Options
 from zraft.sim.transcript import Trace
 
 
 def test_wiped_member_does_not_count_as_healthy():
     """The node is running and connected, but its store ID differs from the one in the leader's configuration."""
-    cluster = Cluster(1, Options(faults=("kill-actor",), fault_interval_ms=10**9, faults_ms=1_000), Trace())
+    cluster = SimCluster(1, Options(faults=("kill-actor",), fault_interval_ms=10**9, faults_ms=1_000), Trace())
     cluster.run()
     rafts = {name: raft_of(machine) for name, machine in cluster.machines.items()}
     leader = next(name for name, raft in rafts.items() if raft is not None and raft.role is Role.LEADER)

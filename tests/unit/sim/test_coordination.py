@@ -6,7 +6,7 @@ import pytest
 
 from zraft.errors import LockLost
 from zraft.recipes import AsyncLock, AsyncQueue
-from zraft.sim.cluster import Cluster
+from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.options import Options
 from zraft.sim.programs import Program
@@ -19,7 +19,7 @@ class Scene:
 
     def __init__(self):
         options = Options(clients=0, spares=0, faults=("kill-actor",), fault_interval_ms=1_000_000_000)
-        self.cluster = Cluster(1, options, Trace())
+        self.cluster = SimCluster(1, options, Trace())
         self.programs = self.cluster.coordination.programs
         self.cluster.begin()
         self.run(1)  # until there is a leader

@@ -10,7 +10,7 @@ from zraft.messages import VACANT
 from zraft.offline import backups
 from zraft.sim.availability import leader_of, raft_of
 from zraft.sim.options import Options
-from zraft.sim.runner import Plan, run
+from zraft.sim.runner import SimPlan, run
 from zraft.sim.shared import Shared
 from zraft.sim.site import Site
 from zraft.sim.transcript import Trace
@@ -173,6 +173,6 @@ def test_with_a_wrong_clock_revisions_still_differ_and_exceed_those_of_the_backu
 
 @pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))])
 def test_new_history_new_numbers__in_a_random_series_of_histories(seed):
-    plan = Plan(seed, histories=True)
+    plan = SimPlan(seed, histories=True)
     result = run(plan, time.monotonic)
     assert not result.invariant, f"{result.what}\nreplay: {plan.command()}"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zraft.sim.cluster import Cluster
+from zraft.sim.cluster import SimCluster
 from zraft.sim.network import HELD_FRAMES
 from zraft.sim.options import Options
 from zraft.sim.transcript import Trace
@@ -19,7 +19,7 @@ class Arrivals:
     """A network of two nodes, and the arrivals at n2 of frames from n1."""
 
     def __init__(self, **options):
-        cluster = Cluster(1, Options(nodes=2, clients=0, delay_us=DELAY_US, **options), Trace())
+        cluster = SimCluster(1, Options(nodes=2, clients=0, delay_us=DELAY_US, **options), Trace())
         self.network = cluster.network
         self.scheduler = cluster.scheduler
         self.seen = []

@@ -2,7 +2,7 @@
 
 from zraft.statemachine.codec import Op, Query, decode_result, encode_command, encode_query
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot_decoder import Restoring
+from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.statemachine.txn_schema import Transaction, fields_of_transaction
 
 
@@ -16,7 +16,7 @@ def chunks_of(machine, max_bytes=64 * 1024):
 
 def restored(chunks):
     """Return the machine restored from these snapshot chunks."""
-    decoder = Restoring()
+    decoder = StateDecoder()
     for chunk in chunks:
         decoder.feed(chunk)
     return decoder.finish()

@@ -50,7 +50,7 @@ def run(seed, pair):
 @pytest.mark.parametrize("seed", range(30))
 def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
     # Small limits, so that result caches are often full or have room for only part of a batch.
-    monkeypatch.setattr(sessions, "MAX_UNANSWERED", 16)
+    monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", 16)
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 3)
     pair = Pair()
     run(seed, pair)
@@ -61,7 +61,7 @@ def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_set_fast_path_matches_the_general_path(seed, monkeypatch):
-    monkeypatch.setattr(sessions, "MAX_UNANSWERED", 40)
+    monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", 40)
     pair = Pair()
     run(seed, pair)
     fast_path_count = 0
@@ -80,7 +80,7 @@ def test_set_fast_path_matches_the_general_path(seed, monkeypatch):
 @pytest.mark.parametrize("room", range(5))
 @pytest.mark.parametrize("last", [(Op.SET, b"z", b"v"), (Op.DELETE, b"z")], ids=["only sets", "mixed"])
 def test_batch_executes_only_the_commands_that_fit_the_result_cache(room, last, monkeypatch):
-    monkeypatch.setattr(sessions, "MAX_UNANSWERED", limit := 100)
+    monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", limit := 100)
     pair = Pair()
     session = pair.open()
     first = limit - room + 1

@@ -6,7 +6,7 @@ from tests.unit.statemachine.driver import Driver, User, chunks_of, restored
 from zraft.statemachine import history
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_chunk, decode_result, encode_chunk, encode_query
 from zraft.statemachine.history import ChangeBatch
-from zraft.statemachine.snapshot_decoder import Restoring, SnapshotError
+from zraft.statemachine.snapshot_decoder import SnapshotError, StateDecoder
 from zraft.statemachine.snapshot_encoder import END, HEAD, HISTORY
 
 
@@ -64,14 +64,14 @@ def test_watch_responses_are_limited_in_bytes_and_scanned_changes(driver, monkey
     assert all_changes(driver.machine) == whole.changes
     monkeypatch.setattr(history, "MAX_WATCH_BYTES", 1)
     assert all_changes(driver.machine) == whole.changes, "each response has at least one change"
-    monkeypatch.setattr(history, "MAX_LOOKED_AT", 10)
+    monkeypatch.setattr(history, "MAX_SCANNED_CHANGES", 10)
     assert driver.machine.changes_since(0, b"key 99", None) == ([], 10), "a selective watch must not block others"
     assert len(all_changes(driver.machine, 0, b"key 99")) == 1
 
 
 def test_watch_from_revision_0_receives_every_change(monkeypatch):
     """At feature level 2 the first revision is empty, but still counts toward the scan limit."""
-    monkeypatch.setattr(history, "MAX_LOOKED_AT", 10)
+    monkeypatch.setattr(history, "MAX_SCANNED_CHANGES", 10)
     driver = Driver(level=2)
     session = driver.open()
     for number in range(1, 31):
@@ -155,7 +155,7 @@ def test_inconsistent_history_in_a_snapshot_is_rejected(driver):
     runs = next(fields for kind, fields, *_ in chunks if kind == HISTORY)
 
     def feed(changed):
-        decoder = Restoring()
+        decoder = StateDecoder()
         for kind, *fields in chunks:
             decoder.feed(encode_chunk(kind, *([changed] if kind == HISTORY else fields)))
         decoder.finish()
@@ -175,13 +175,13 @@ def test_inconsistent_history_in_a_snapshot_is_rejected(driver):
 
 def test_snapshot_missing_its_declared_history_is_rejected(driver):
     driver.set(driver.open(), 1, b"a", b"one")
-    decoder = Restoring()
+    decoder = StateDecoder()
     with pytest.raises(SnapshotError, match="the history ends before revision 1"):
         for chunk in chunks_of(driver.machine):
             if decode_chunk(chunk)[0] != HISTORY:
                 decoder.feed(chunk)
     with pytest.raises(SnapshotError, match="history start must be an integer from 0 to 1"):
-        Restoring().feed(encode_chunk(HEAD, 3, 9, 9, 1, 1, 1, 2))
+        StateDecoder().feed(encode_chunk(HEAD, 3, 9, 9, 1, 1, 1, 2))
     assert decode_chunk(chunks_of(driver.machine)[-1])[0] == END
 
 

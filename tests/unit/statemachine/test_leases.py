@@ -1,4 +1,7 @@
-"""Lease expiry, limits and the lock index. `test_naive_model` covers combinations with other commands."""
+"""Lease expiry, limits and the lock index. `test_naive_model` covers combinations with other commands.
+
+Safety rule: leases-last.
+"""
 
 from tests.unit.statemachine.driver import chunks_of, one, restored
 from zraft.statemachine import write_set
@@ -67,7 +70,7 @@ def test_renewal_counts_from_its_entry_and_returns_0_if_too_late(user):
     user.do(Op.GRANT, 7, 5_000)
     user.time_ms += 4_999
     assert user.do(Op.RENEW, (7, 8)) == (0, (5_000, 0), 1)
-    assert user.machine.next_lease_ends_ms == 10_999
+    assert user.machine.next_lease_expiry_ms == 10_999
     user.time_ms += 5_000
     assert user.do(Op.RENEW, (7,)) == (0, (0,), 1)
 
@@ -101,7 +104,7 @@ def test_mass_expiry_is_spread_over_several_entries(user, monkeypatch):
         user.transact([], tuple(Put(b"%d%d" % (lease, number), b"", lease) for number in range(4)))
     user.time_ms += 9_000
     counts = []
-    while (due_ms := user.machine.next_lease_ends_ms) is not None and due_ms <= user.time_ms:
+    while (due_ms := user.machine.next_lease_expiry_ms) is not None and due_ms <= user.time_ms:
         assert user.do(Op.RENEW, (6,))[1] == (0,), "it has expired, although its keys are still there"
         counts.append(user.machine.key_count)
     assert counts == [16, 8, 0]

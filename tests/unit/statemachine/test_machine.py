@@ -43,7 +43,7 @@ def test_page_respects_max_bytes_but_has_at_least_one_entry(driver, monkeypatch)
         return len(entries)
 
     assert [page(1), page(1_900), page(2_200), page(6_000)] == [1, 1, 2, 5]
-    monkeypatch.setattr(query_handlers, "MAX_ANSWER_BYTES", 3_500)
+    monkeypatch.setattr(query_handlers, "MAX_RESPONSE_BYTES", 3_500)
     assert page(2**63) == 3
 
 

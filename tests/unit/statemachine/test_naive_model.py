@@ -23,7 +23,7 @@ class ModelComparison(RuleBasedStateMachine):
         super().__init__()
         self.patches = [
             mock.patch.object(history, "MAX_WATCH_BYTES", 5),
-            mock.patch.object(history, "MAX_LOOKED_AT", 7),
+            mock.patch.object(history, "MAX_SCANNED_CHANGES", 7),
             mock.patch.object(history, "MAX_CHUNK_ROWS", 2),  # changes of one revision in several rows
         ]
         for patch in self.patches:

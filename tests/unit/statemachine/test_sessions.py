@@ -5,7 +5,7 @@ import pytest
 from tests.unit.statemachine.driver import Driver
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import Op, ResultCode
-from zraft.statemachine.sessions import MAX_UNANSWERED, SESSION_TIMEOUT_MS, Sessions
+from zraft.statemachine.sessions import MAX_CACHED_RESULTS, SESSION_TIMEOUT_MS, Sessions
 
 SESSION_UNKNOWN = (ResultCode.SESSION_UNKNOWN,)
 ALREADY_ANSWERED = (ResultCode.ALREADY_ANSWERED,)
@@ -73,17 +73,17 @@ def test_closing_a_session_drops_its_cached_results(driver):
 
 def test_new_command_is_rejected_while_the_result_cache_is_full(driver):
     session = driver.open()
-    for number in range(2, MAX_UNANSWERED + 2):
+    for number in range(2, MAX_CACHED_RESULTS + 2):
         assert driver.command(session, number, 0, Op.DELETE, b"absent")[0] == 0
     before = driver.machine.revision
     assert driver.set(session, 1, b"k", b"v") == TOO_MANY_UNANSWERED
     assert driver.machine.revision == before
     assert driver.command(session, 2, 0, Op.DELETE, b"absent") == (0, False, 0), "a retry still gets its result"
     # The rejection is not cached, so the command can execute once an acknowledgment makes room.
-    assert driver.set(session, MAX_UNANSWERED + 2, b"x", b"v", acknowledged=2)[0] == 0
-    assert driver.set(session, MAX_UNANSWERED + 3, b"x", b"v", acknowledged=2) == TOO_MANY_UNANSWERED
-    assert driver.set(session, MAX_UNANSWERED + 3, b"x", b"v", acknowledged=3)[0] == 0
-    assert driver.command(session, MAX_UNANSWERED + 4, 3, Op.CLOSE_SESSION) == (0,), "a full session can be closed"
+    assert driver.set(session, MAX_CACHED_RESULTS + 2, b"x", b"v", acknowledged=2)[0] == 0
+    assert driver.set(session, MAX_CACHED_RESULTS + 3, b"x", b"v", acknowledged=2) == TOO_MANY_UNANSWERED
+    assert driver.set(session, MAX_CACHED_RESULTS + 3, b"x", b"v", acknowledged=3)[0] == 0
+    assert driver.command(session, MAX_CACHED_RESULTS + 4, 3, Op.CLOSE_SESSION) == (0,), "a full session can be closed"
 
 
 def test_expiry_follows_the_log__session_expires_when_log_time_reaches_its_timeout(driver):

@@ -21,8 +21,8 @@ from zraft.statemachine.codec import (
     encode_chunk,
 )
 from zraft.statemachine.record import FIELDS_BYTES, make_record
-from zraft.statemachine.sessions import MAX_SESSIONS, MAX_UNANSWERED, SESSION_TIMEOUT_MS
-from zraft.statemachine.snapshot_decoder import Restoring, SnapshotError
+from zraft.statemachine.sessions import MAX_CACHED_RESULTS, MAX_SESSIONS, SESSION_TIMEOUT_MS
+from zraft.statemachine.snapshot_decoder import SnapshotError, StateDecoder
 from zraft.statemachine.snapshot_encoder import END, HEAD, KEYS, SESSIONS
 
 MAX_UINT64 = 2**64 - 1
@@ -93,7 +93,7 @@ def test_restore_preserves_session_eviction_order(monkeypatch):
 def test_maximum_numbers_of_sessions_and_results_are_restored():
     driver = Driver()
     first = driver.open()
-    for number in range(1, MAX_UNANSWERED + 1):
+    for number in range(1, MAX_CACHED_RESULTS + 1):
         driver.command(first, number, 0, Op.DELETE, b"absent")
     for _ in range(MAX_SESSIONS - 1):
         driver.open()
@@ -132,9 +132,9 @@ def test_truncated_chunk_or_trailing_data_is_rejected(driver):
     for chunk in chunks_of(driver.machine):
         for cut in range(len(chunk)):
             with pytest.raises(SnapshotError):
-                Restoring().feed(chunk[:cut])
+                StateDecoder().feed(chunk[:cut])
         with pytest.raises(SnapshotError):
-            Restoring().feed(chunk + b"\x00")
+            StateDecoder().feed(chunk + b"\x00")
 
 
 @given(st.data())
@@ -159,7 +159,7 @@ def test_a_changed_byte_is_rejected_or_changes_nothing(data):
 
 def test_decoder_is_unusable_after_an_error(driver):
     head, *others = chunks_of(driver.machine)
-    decoder = Restoring()
+    decoder = StateDecoder()
     decoder.feed(head)
     with pytest.raises(SnapshotError, match="chunk 2 of the snapshot is invalid"):
         decoder.feed(b"")
@@ -181,7 +181,7 @@ shaped = st.tuples(st.integers(0, 5), st.lists(columns, max_size=7)).map(
 @given(st.lists(st.binary(max_size=40) | shaped, max_size=3))
 @settings(max_examples=200)
 def test_arbitrary_bytes_raise_a_one_line_snapshot_error(garbage):
-    decoder = Restoring()
+    decoder = StateDecoder()
     decoder.feed(encode_chunk(*GOOD_HEAD))
     with pytest.raises(ZraftError) as caught:
         for chunk in garbage:
@@ -195,9 +195,9 @@ def test_arbitrary_bytes_raise_a_one_line_snapshot_error(garbage):
 def test_oversized_array_headers_and_chunks_are_rejected():
     for bomb in (b"\xdd\xff\xff\xff\xff", b"\x92\x02\xdd\xff\xff\xff\xff", b"\x92\x02" + b"\xdc\xff\xff" * 100_000):
         with pytest.raises(SnapshotError, match="chunk 1 of the snapshot is invalid"):
-            Restoring().feed(bomb)
+            StateDecoder().feed(bomb)
     with pytest.raises(SnapshotError, match="the limit is"):
-        Restoring().feed(b"\x00" * (MAX_CHUNK_BYTES + 1))
+        StateDecoder().feed(b"\x00" * (MAX_CHUNK_BYTES + 1))
 
 
 def test_nested_oversized_array_headers_use_little_memory():
@@ -205,7 +205,7 @@ def test_nested_oversized_array_headers_use_little_memory():
     tracemalloc.start()
     try:
         with pytest.raises(SnapshotError):
-            Restoring().feed(bomb)
+            StateDecoder().feed(bomb)
         assert tracemalloc.get_traced_memory()[1] < 4 * 1024 * 1024
     finally:
         tracemalloc.stop()
@@ -303,7 +303,7 @@ INVALID = {
 @pytest.mark.parametrize("name", INVALID)
 def test_invalid_chunk_is_rejected_immediately(name):
     *good, wrong = INVALID[name]
-    decoder = Restoring()
+    decoder = StateDecoder()
     for fields in good:
         decoder.feed(encode_chunk(*(fields or GOOD_HEAD)))
     with pytest.raises(SnapshotError):
@@ -311,7 +311,7 @@ def test_invalid_chunk_is_rejected_immediately(name):
 
 
 def test_baseline_chunks_pass_every_check_but_the_state_hash():
-    decoder = Restoring()
+    decoder = StateDecoder()
     for fields in (GOOD_HEAD, GOOD_KEYS, (SESSIONS, ((1, 3, 5, 9), (4, b""), (2, 0, 4, 9)))):
         decoder.feed(encode_chunk(*fields))
     decoder.feed(encode_chunk(END, "0" * 16))
@@ -321,7 +321,7 @@ def test_baseline_chunks_pass_every_check_but_the_state_hash():
 
 @pytest.mark.parametrize("last_used", [((4, 9), (4, 9)), ((3, 9), (4, 8))], ids=["at one entry", "back in time"])
 def test_impossible_session_use_order_is_rejected(last_used):
-    decoder = Restoring()
+    decoder = StateDecoder()
     rows = tuple((number, 0, *used) for number, used in enumerate(last_used, start=1))
     for fields in ((HEAD, 3, 9, 9, 0, 0, 2, 0), (SESSIONS, rows), (END, "0" * 16)):
         decoder.feed(encode_chunk(*fields))
@@ -330,22 +330,22 @@ def test_impossible_session_use_order_is_rejected(last_used):
 
 
 def test_too_many_cached_results_are_rejected():
-    decoder = Restoring()
+    decoder = StateDecoder()
     decoder.feed(encode_chunk(HEAD, 3, 9, 9, 0, 0, 1, 0))
     decoder.feed(encode_chunk(*row(1, 0, 2, 9)))
-    for first in range(1, MAX_UNANSWERED + 1, MAX_CHUNK_ROWS):
+    for first in range(1, MAX_CACHED_RESULTS + 1, MAX_CHUNK_ROWS):
         decoder.feed(encode_chunk(SESSIONS, [(number, b"") for number in range(first, first + MAX_CHUNK_ROWS)]))
     with pytest.raises(SnapshotError, match="more than 8192 cached results"):
-        decoder.feed(encode_chunk(SESSIONS, [(MAX_UNANSWERED + 1, b"")]))
+        decoder.feed(encode_chunk(SESSIONS, [(MAX_CACHED_RESULTS + 1, b"")]))
 
 
 def test_error_names_the_unsupported_format():
     with pytest.raises(SnapshotError, match="its format is 5; this version of zraft reads only formats 3 and 4"):
-        Restoring().feed(encode_chunk(HEAD, 5))
+        StateDecoder().feed(encode_chunk(HEAD, 5))
 
 
 def test_aborted_restore_is_freed_in_slices(driver):
-    decoder = Restoring()
+    decoder = StateDecoder()
     chunks = chunks_of(driver.machine)
     for chunk in chunks[:-1]:
         decoder.feed(chunk)

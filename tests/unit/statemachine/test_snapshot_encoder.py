@@ -19,7 +19,7 @@ from zraft.statemachine.codec import (
 )
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import make_record
-from zraft.statemachine.sessions import MAX_UNANSWERED, SESSION_TIMEOUT_MS
+from zraft.statemachine.sessions import MAX_CACHED_RESULTS, SESSION_TIMEOUT_MS
 from zraft.statemachine.snapshot_encoder import END, HEAD, HISTORY, KEYS, SESSIONS
 from zraft.statemachine.store import FrozenKeys
 
@@ -98,13 +98,13 @@ def test_chunks_never_exceed_max_chunk_bytes():
 def test_cached_results_of_one_session_may_span_chunks():
     driver = Driver()
     first, second = driver.open(), driver.open()
-    for number in range(MAX_UNANSWERED, 0, -1):
+    for number in range(MAX_CACHED_RESULTS, 0, -1):
         driver.command(second, number, 0, Op.DELETE, b"absent")
     driver.command(first, 1, 0, Op.DELETE, b"absent")
     chunks = [decode_chunk(chunk)[1] for chunk in drain(driver.machine.freeze(), 1 << 20)[1:-1]]
     assert {len(chunk) for chunk in chunks[:-1]} == {MAX_CHUNK_ROWS}
     rows = [row for chunk in chunks for row in chunk]
-    assert [row[0] for row in rows] == [first, 1, second, *range(1, MAX_UNANSWERED + 1)]
+    assert [row[0] for row in rows] == [first, 1, second, *range(1, MAX_CACHED_RESULTS + 1)]
 
 
 @pytest.mark.parametrize("first_bytes", [1, 64 * 1024])

@@ -12,7 +12,7 @@ from tests.unit.statemachine.random_commands import Draw
 from zraft.statemachine import history, sessions, store
 from zraft.statemachine.codec import Op, encode_command, pack_batch
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS
-from zraft.statemachine.snapshot_decoder import Restoring
+from zraft.statemachine.snapshot_decoder import StateDecoder
 
 keys = st.binary(max_size=2) | st.sampled_from([b"a", b"b", b"c", b"d", b"e"])
 values = st.sampled_from([b"", b"x", b"a longer value"])
@@ -130,7 +130,7 @@ class Snapshots(RuleBasedStateMachine):
             assert [frozen.next_chunk(max_bytes) for _ in self.expected] == self.expected
             assert frozen.next_chunk(max_bytes) is None
         self.frozen_at, self.frozen_hash = self.driver.machine.last_applied, self.driver.machine.state_hash
-        self.decoder = Restoring()
+        self.decoder = StateDecoder()
         self.frozen = self.driver.machine.freeze()
 
     @precondition(lambda self: self.frozen is not None)

@@ -150,14 +150,14 @@ class Applier(Actor):
         """Report progress to consensus. `answers` is the number of its requests that this report responds to."""
         self.unannounced_runs = 0
         machine = self.machine
-        lease_ms = self.announced_lease_ms = machine.next_lease_ends_ms or 0
+        lease_ms = self.announced_lease_ms = machine.next_lease_expiry_ms or 0
         applied = Applied(machine.last_applied, machine.log_time_ms, answers, self.taker.trimmable, lease_ms)
         self.context.send("consensus", applied)
 
     @property
     def is_lease_time_outdated(self) -> bool:
         """Whether the lease expiry reported to consensus has passed or is later than the actual next expiry."""
-        ends_ms, announced_ms = self.machine.next_lease_ends_ms, self.announced_lease_ms
+        ends_ms, announced_ms = self.machine.next_lease_expiry_ms, self.announced_lease_ms
         if ends_ms is None:
             return False
         return not announced_ms or ends_ms < announced_ms or announced_ms <= self.machine.log_time_ms

@@ -9,7 +9,7 @@ from zraft.bus.actor import Context
 from zraft.errors import NodeMustStop, impossible
 from zraft.messages import SnapshotRead
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.snapshot_decoder import Restoring, SnapshotError
+from zraft.statemachine.snapshot_decoder import SnapshotError, StateDecoder
 from zraft.storage.snapshots.format import SnapshotHeader
 
 DISCARD_KEYS = 500
@@ -33,7 +33,7 @@ class SnapshotLoader:
         self.context = context
         self.history_bytes = history_bytes
         self.loading: SnapshotLoadJob | None = None
-        self.discarded: list[StateMachine | Restoring] = []
+        self.discarded: list[StateMachine | StateDecoder] = []
 
     def begin(self) -> None:
         """Start loading the newest snapshot, aborting any load in progress."""

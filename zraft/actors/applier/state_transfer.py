@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from zraft.messages import ReadSnapshot, WriteSnapshot
-from zraft.statemachine.snapshot_decoder import FrozenState, Restoring
+from zraft.statemachine.snapshot_decoder import StateDecoder, StateEncoder
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader, SnapshotParser
 
 PIECE_BYTES = 128 * 1024
@@ -24,9 +24,9 @@ class SnapshotWriteJob:
     """
 
     def __init__(
-        self, frozen: FrozenState, header: SnapshotHeader, revision: int, commands: int, log_bytes: int, began_ms: int
+        self, frozen: StateEncoder, header: SnapshotHeader, revision: int, commands: int, log_bytes: int, began_ms: int
     ) -> None:
-        self.frozen: FrozenState | None = frozen  # None once serialization is complete
+        self.frozen: StateEncoder | None = frozen  # None once serialization is complete
         self.revision = revision
         self.commands = commands
         self.log_bytes = log_bytes
@@ -72,7 +72,7 @@ class SnapshotLoadJob:
         self.began_ms = began_ms
         self.offset = 0
         self.parser = SnapshotParser()
-        self.restoring = Restoring(history_bytes)
+        self.restoring = StateDecoder(history_bytes)
 
     def next_read(self) -> ReadSnapshot:
         """Return the request for the next chunk."""

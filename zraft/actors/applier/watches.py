@@ -12,9 +12,9 @@ from itertools import islice
 from typing import NamedTuple
 
 from zraft.statemachine.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
-from zraft.statemachine.history import MAX_LOOKED_AT, SAVED_WEIGHT
+from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.query_schema import Details
+from zraft.statemachine.query_schema import WatchDetails
 from zraft.wire import WATCH_MS, ReplyStatus
 
 PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
@@ -24,7 +24,7 @@ history saved in a snapshot, and the watcher must not fall behind that.
 
 # Limits of one call of `answer`; the applier reads its mailbox between two calls.
 MAX_REQUESTS = 256
-MAX_CHANGES = 2 * MAX_LOOKED_AT
+MAX_CHANGES = 2 * MAX_SCANNED_CHANGES
 MAX_RESPONSE_BYTES = 1024 * 1024
 
 _OK = int(ReplyStatus.OK)
@@ -40,7 +40,7 @@ class WatchRequest(NamedTuple):
     since: int
     start: bytes
     end: bytes | None
-    details: Details | None = None
+    details: WatchDetails | None = None
 
     @property
     def is_single_key(self) -> bool:
@@ -112,7 +112,7 @@ class Watches:
                 batch = machine.changes_since(*request[1:])
                 is_empty = batch is not None and not batch.changes
                 if not (is_empty and request.is_single_key):  # an unchanged key rarely needs a history scan
-                    left_changes -= max(0, min(machine.revision - request.since, MAX_LOOKED_AT))
+                    left_changes -= max(0, min(machine.revision - request.since, MAX_SCANNED_CHANGES))
                 is_idle = batch is not None and is_empty and batch.revision >= machine.revision
                 body = bodies[request[1:]] = b"" if is_idle else machine.encode_changes(batch)
             if body:

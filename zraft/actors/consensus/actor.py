@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from zraft.actors.consensus.addresses import Addresses, Announcer
+from zraft.actors.consensus.addresses import AddressBook, Announcer
 from zraft.actors.consensus.applier_progress import ApplierProgress
 from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, ResponseBuffer, Transfers, Watchers
@@ -112,7 +112,7 @@ class Consensus(Actor):
         self.last_tick: Tick | None = None
         self.tick_ms = 0  # the interval last sent to election_timer
         self.cache = EntriesCache()
-        self.addresses = Addresses(overrides)
+        self.addresses = AddressBook(overrides)
         self.announcer = Announcer(context, self.addresses, founding)
         self.applier = ApplierProgress(context)
         self.conditions = Conditions()
@@ -357,7 +357,7 @@ class Consensus(Actor):
             self.context.send("transport", Outbound(self.packed(output.messages)))
         for wanted in output.log_reads:
             self.context.send("log_writer", ReadLog._make(wanted))
-        for leader, chunk in output.snapshot_pieces:
+        for leader, chunk in output.snapshot_chunks:
             _, index, term, offset, size, data = chunk
             write = WriteSnapshot(leader, index, term, offset, data, offset + len(data) >= size)
             if self.context.has_credit("snapshot_writer"):

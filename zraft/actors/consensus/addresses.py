@@ -12,7 +12,7 @@ from zraft.raft import Address, Membership, Raft
 log = logging.getLogger(__name__)
 
 
-class Addresses:
+class AddressBook:
     """Resolves member addresses. `overrides` take precedence over the log, to support proxies and NAT."""
 
     def __init__(self, overrides: Mapping[str, Address]) -> None:
@@ -56,7 +56,7 @@ class Announcer:
     `founding` is the bootstrap membership. `cluster_id` is 0 until the ID is final.
     """
 
-    def __init__(self, context: Context, addresses: Addresses, founding: Membership) -> None:
+    def __init__(self, context: Context, addresses: AddressBook, founding: Membership) -> None:
         self.context = context
         self.addresses = addresses
         self.founding = founding

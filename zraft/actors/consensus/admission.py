@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 from zraft.messages import NodeFound
-from zraft.raft.change import Change, ChangeRefused
+from zraft.raft.change import ChangeRefused, MembershipChange
 
-ADMISSION_MS = 3_000  # the timeout for joining nodes to respond
+ADMISSION_TIMEOUT_MS = 3_000  # the timeout for joining nodes to respond
 PROBE_INTERVAL_MS = 50
 
 
-class Admission:
+class JoinCheck:
     """A membership change that is waiting for the joining nodes to respond. `data` is the encoded client request."""
 
-    def __init__(self, token: int, data: bytes, change: Change, now_ms: int) -> None:
+    def __init__(self, token: int, data: bytes, change: MembershipChange, now_ms: int) -> None:
         self.token = token
         self.data = data
         self.stores: dict[str, int] = {}  # the store ID of each node that has responded
         self._missing = {at.peer: (node, at.client) for node, at in change.joining.items()}
-        self._deadline_ms = now_ms + ADMISSION_MS
+        self._deadline_ms = now_ms + ADMISSION_TIMEOUT_MS
         self._ask_at_ms = now_ms
 
     @property
@@ -30,7 +30,7 @@ class Admission:
         if now_ms >= self._deadline_ms:
             address, (node, _) = next(iter(self._missing.items()))
             raise ChangeRefused(
-                f"{node}: no node answers at {address} within {ADMISSION_MS // 1000} s: check that the node is "
+                f"{node}: no node answers at {address} within {ADMISSION_TIMEOUT_MS // 1000} s: check that the node is "
                 "running this version and that this is its peer address"
             )
         if now_ms < self._ask_at_ms:

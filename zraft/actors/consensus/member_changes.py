@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from zraft.actors.consensus.admission import Admission
+from zraft.actors.consensus.admission import JoinCheck
 from zraft.actors.consensus.pending_requests import ResponseBuffer
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
@@ -29,7 +29,7 @@ class MemberChanges:
     def __init__(self, context: Context, answers: ResponseBuffer) -> None:
         self.context = context
         self.answers = answers
-        self.waiting: list[Admission | ProposedChange] = []
+        self.waiting: list[JoinCheck | ProposedChange] = []
 
     def request(self, raft: Raft | None, message: ChangeMembers) -> None:
         """Handle a request. An invalid change is rejected immediately, without contacting any node."""
@@ -46,7 +46,7 @@ class MemberChanges:
         except ChangeRefused as refusal:
             self._refuse(message.token, refusal)
         else:
-            self.waiting.append(Admission(message.token, message.change, change, raft.now_ms))
+            self.waiting.append(JoinCheck(message.token, message.change, change, raft.now_ms))
             self._begin_complete(raft)
 
     def _finalize_upgrade(self, raft: Raft, token: int) -> None:
@@ -70,8 +70,8 @@ class MemberChanges:
                 self._refuse(admission.token, refusal)
         self._begin_complete(raft)
 
-    def _admissions(self) -> list[Admission]:
-        return [request for request in self.waiting if isinstance(request, Admission)]
+    def _admissions(self) -> list[JoinCheck]:
+        return [request for request in self.waiting if isinstance(request, JoinCheck)]
 
     def _begin_complete(self, raft: Raft) -> None:
         """Propose the changes whose joining nodes have all been validated."""
@@ -86,7 +86,7 @@ class MemberChanges:
     def advance(self, raft: Raft) -> None:
         """Probe unresponsive nodes again, and complete the changes that committed or whose outcome is unknown."""
         for request in list(self.waiting):
-            if isinstance(request, Admission):
+            if isinstance(request, JoinCheck):
                 try:
                     if raft.leader is not None:
                         for address in request.due_probes(raft.now_ms):

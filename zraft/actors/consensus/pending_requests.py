@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 
-from zraft.actors.consensus.addresses import Addresses
+from zraft.actors.consensus.addresses import AddressBook
 from zraft.bus.actor import Context
 from zraft.messages import HandedOver, Replies, Watch
 from zraft.raft import Raft
@@ -19,7 +19,7 @@ from zraft.wire import ReplyStatus
 class ResponseBuffer:
     """Buffers client responses, so that the frontend gets one message per batch."""
 
-    def __init__(self, context: Context, addresses: Addresses) -> None:
+    def __init__(self, context: Context, addresses: AddressBook) -> None:
         self.context = context
         self.addresses = addresses
         self.replies: list[tuple[int, int, bytes]] = []

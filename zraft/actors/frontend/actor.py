@@ -22,10 +22,10 @@ from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
 from zraft.levels import LEVEL_1, LEVEL_2
 from zraft.messages import (
+    AccessListUpdate,
     ChangeMembers,
     Endpoints,
     FaultRequest,
-    KnownKeys,
     Propose,
     Read,
     ReadAt,
@@ -47,7 +47,7 @@ from zraft.wire import (
     RequestKind,
     WireError,
     cluster_text,
-    pack_piece,
+    pack_chunk,
     pack_replies,
     unpack_requests,
 )
@@ -120,7 +120,7 @@ class Frontend(Actor):
             StatusReply: self.statuses.on_status_reply,
             Stalled: self.on_stalled,
             SnapshotRead: self.on_snapshot_read,
-            KnownKeys: self.on_known_keys,
+            AccessListUpdate: self.on_known_keys,
         }
 
     # --- from clients
@@ -262,7 +262,7 @@ class Frontend(Actor):
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
         reader, index, offset, data, size, _ = message
         if size:
-            self.answer(int(reader), ReplyStatus.OK, pack_piece(index, offset, size, data))
+            self.answer(int(reader), ReplyStatus.OK, pack_chunk(index, offset, size, data))
         else:
             self.answer(
                 int(reader),
@@ -286,7 +286,7 @@ class Frontend(Actor):
 
     # --- authorization
 
-    def on_known_keys(self, sender: str, message: KnownKeys) -> None:
+    def on_known_keys(self, sender: str, message: AccessListUpdate) -> None:
         """Update the access list, and reject pending requests whose client is no longer authorized."""
         assert self.access is not None
         self.access.set_clients(message.clients)
@@ -373,7 +373,7 @@ class Frontend(Actor):
             "client_watches": self.pending.watch_load.count,
             "client_surplus": len(self.port.surplus_connections),
             "requests": self.pending.report_times(),
-            "refusals": {**self.pending.report_refusals(), "no_key": self.port.without_key},
+            "refusals": {**self.pending.report_refusals(), "no_key": self.port.auth_failures},
         }
 
 

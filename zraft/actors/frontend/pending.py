@@ -22,7 +22,7 @@ Pending = tuple[bytes, int, int, int, int]
 """A pending request: (connection, request ID, kind, size in bytes, arrival time)."""
 
 
-class Load:
+class PendingLimit:
     """The number and total size of pending requests, with their limits."""
 
     def __init__(self, max_count: int, max_bytes: int) -> None:
@@ -36,8 +36,8 @@ class PendingRequests:
     def __init__(self, incarnation: int) -> None:
         self.last_token = incarnation << 40
         self.by_token: dict[int, Pending] = {}
-        self.load = Load(MAX_PENDING, MAX_PENDING_BYTES)
-        self.watch_load = Load(MAX_WATCHES, MAX_WATCHES_BYTES)
+        self.load = PendingLimit(MAX_PENDING, MAX_PENDING_BYTES)
+        self.watch_load = PendingLimit(MAX_WATCHES, MAX_WATCHES_BYTES)
         self.loads = {**dict.fromkeys(map(int, RequestKind), self.load), _WATCH: self.watch_load}  # by kind
         self.times: defaultdict[tuple[int, int], Latencies] = defaultdict(Latencies)  # by kind and status
         self.refused: Counter[str] = Counter()  # requests rejected on arrival, by reason

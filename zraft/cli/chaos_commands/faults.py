@@ -10,7 +10,7 @@ import click
 
 from zraft.cli.chaos_commands.nodes import Nodes, add_disk, add_links, cli, find, send_all, survey
 from zraft.cli.shared.program import ExitStatus, Failure, Number
-from zraft.cli.shared.session import JSON, Session, session_options
+from zraft.cli.shared.session import JSON, CliSession, session_options
 from zraft.errors import OutcomeUnknown
 from zraft.faults import inject
 from zraft.faults.state import ANY_PEER, MAX_DELAY_MS
@@ -32,7 +32,7 @@ def _heal(node: str) -> str:
 @cli.command("partition")
 @click.argument("groups", nargs=-1, required=True, metavar="GROUP / GROUP...")
 @click.pass_obj
-def partition_command(session: Session, groups: tuple[str, ...]) -> None:
+def partition_command(session: CliSession, groups: tuple[str, ...]) -> None:
     """Partition the network into groups of nodes. Separate nodes with commas and groups with a slash.
 
     A quoted | also separates groups. Nodes that are not listed keep all their links, and clients can still reach every
@@ -65,7 +65,7 @@ def parse_groups(text: str) -> list[list[str]]:
 @cli.command("isolate")
 @click.argument("node")
 @click.pass_obj
-def isolate_command(session: Session, node: str) -> None:
+def isolate_command(session: CliSession, node: str) -> None:
     """Disconnect NODE from its peers. Clients can still reach it.
 
     Example: zraft-chaos isolate n2
@@ -78,7 +78,7 @@ def isolate_command(session: Session, node: str) -> None:
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO")
 @click.pass_obj
-def one_way_command(session: Session, source: str, target: str) -> None:
+def one_way_command(session: CliSession, source: str, target: str) -> None:
     """Drop all messages that FROM sends to TO. The reverse direction keeps working.
 
     Example: zraft-chaos one-way n1 n3
@@ -103,7 +103,7 @@ def one_way_command(session: Session, source: str, target: str) -> None:
     help="Vary the delay by up to MS either way, which reorders messages.",
 )
 @click.pass_obj
-def delay_command(session: Session, node: str, ms: float, jitter: float) -> None:
+def delay_command(session: CliSession, node: str, ms: float, jitter: float) -> None:
     """Delay messages between nodes.
 
     Adds MS milliseconds in each direction between NODE and its peers, or between all nodes, so a round trip takes
@@ -126,7 +126,7 @@ def delay_command(session: Session, node: str, ms: float, jitter: float) -> None
 @click.argument("node", metavar="NODE|all")
 @click.argument("percent", type=Number(0, 100))
 @click.pass_obj
-def drop_command(session: Session, node: str, percent: float) -> None:
+def drop_command(session: CliSession, node: str, percent: float) -> None:
     """Drop a percentage of the messages between nodes.
 
     Applies in each direction between NODE and its peers, or between all nodes. A partitioned link stays partitioned.
@@ -160,7 +160,7 @@ def _links_of(node: str) -> str:
 @click.argument("node")
 @click.argument("ms", type=MILLISECONDS)
 @click.pass_obj
-def slow_disk_command(session: Session, node: str, ms: float) -> None:
+def slow_disk_command(session: CliSession, node: str, ms: float) -> None:
     """Slow down the disk of NODE's log.
 
     Each write and each fsync takes MS milliseconds longer. An MS of 0 removes the fault.
@@ -177,7 +177,7 @@ def slow_disk_command(session: Session, node: str, ms: float) -> None:
 @cli.command("full-disk")
 @click.argument("node")
 @click.pass_obj
-def full_disk_command(session: Session, node: str) -> None:
+def full_disk_command(session: CliSession, node: str) -> None:
     """Simulate a full disk on NODE. Until healed, the node cannot acknowledge entries or be the leader.
 
     Example: zraft-chaos full-disk n1
@@ -189,7 +189,7 @@ def full_disk_command(session: Session, node: str) -> None:
 @cli.command("fail-fsync")
 @click.argument("node")
 @click.pass_obj
-def fail_fsync_command(session: Session, node: str) -> None:
+def fail_fsync_command(session: CliSession, node: str) -> None:
     """Fail the next fsync of NODE's log. The node then exits with status 1 and must be restarted.
 
     An idle node does not fsync, so the fault may not trigger until the next write to the cluster.
@@ -213,7 +213,7 @@ def fail_fsync_command(session: Session, node: str) -> None:
 @cli.command("heal")
 @click.argument("node", required=False)
 @click.pass_obj
-def heal_command(session: Session, node: str | None) -> None:
+def heal_command(session: CliSession, node: str | None) -> None:
     """Remove all active faults.
 
     Ends link faults, disk faults and stalls on NODE or on all nodes. Killed nodes are not restarted. A link that is
@@ -237,7 +237,7 @@ def heal_command(session: Session, node: str | None) -> None:
 
 @cli.command("faults", params=session_options(*JSON))
 @click.pass_obj
-def faults_command(session: Session) -> None:
+def faults_command(session: CliSession) -> None:
     """Show the active faults.
 
     Lists link faults, disk faults and stalls. The JSON output maps each node's name to its faults, or to null if the

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from zraft.cli.shared.program import ExitStatus, Failure, Group, require_response, version_option
-from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, ClusterCommand, Session, session_options
+from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, ClusterCommand, session_options
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.faults import inject
 
@@ -32,7 +32,7 @@ def cli() -> None:
 cli.command_class = ClusterCommand
 
 
-def survey(session: Session) -> Nodes:
+def survey(session: CliSession) -> Nodes:
     """Return the statuses of all members. Raises Failure if none responds."""
     with session.connect() as client:
         reports = client.status(all_members=True)

@@ -18,7 +18,7 @@ import click
 from zraft.cli.chaos_commands.nodes import cli, find, survey
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure, how_to_run, shell_path, terminable
-from zraft.cli.shared.session import Session
+from zraft.cli.shared.session import CliSession
 from zraft.config import load_config
 from zraft.errors import ConfigError
 
@@ -40,7 +40,7 @@ class NodeOnThisMachine(NamedTuple):
 @cli.command("kill-node")
 @click.argument("node")
 @click.pass_obj
-def kill_node_command(session: Session, node: str) -> None:
+def kill_node_command(session: CliSession, node: str) -> None:
     """Kill the process of NODE.
 
     Sends SIGKILL. The node must run on this machine.
@@ -64,7 +64,7 @@ def kill_node_command(session: Session, node: str) -> None:
 @click.argument("node")
 @click.option("--for", "seconds", type=SECONDS, required=True, metavar="S", help="Duration in seconds.")
 @click.pass_obj
-def pause_command(session: Session, node: str, seconds: float) -> None:
+def pause_command(session: CliSession, node: str, seconds: float) -> None:
     """Suspend the process of NODE for S seconds.
 
     Sends SIGSTOP, then SIGCONT. The node must run on this machine. It resumes early if this command is interrupted by

@@ -27,12 +27,12 @@ from zraft.cli.client_commands.health import current_members, members_in
 from zraft.cli.shared.files import check_writable, read_text
 from zraft.cli.shared.output import align, echo, print_json
 from zraft.cli.shared.program import FILE, SECONDS, ExitStatus, Failure, Number, WholeNumber, terminable
-from zraft.cli.shared.session import JSON, Session, session_options, use_credentials
+from zraft.cli.shared.session import JSON, CliSession, session_options, use_credentials
 from zraft.config import ACTORS
 
 if TYPE_CHECKING:
-    from zraft.chaos.result import Result
-    from zraft.chaos.runner import Plan, Seen
+    from zraft.chaos.result import ChaosResult
+    from zraft.chaos.runner import ChaosPlan, Observations
     from zraft.chaos.target import Target
 
 CHECK_SECONDS = 120.0
@@ -103,7 +103,7 @@ def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> 
 )
 @click.pass_obj
 def run_command(
-    session: Session, duration: float, seed: int, faults: tuple[str, ...], clients: int, keys: int, nodes: str,
+    session: CliSession, duration: float, seed: int, faults: tuple[str, ...], clients: int, keys: int, nodes: str,
     report: Path | None, history: Path | None,
 ) -> None:  # fmt: skip
     """Run a workload under faults and verify the results.
@@ -114,7 +114,7 @@ def run_command(
     Exit status: 0 all checks passed; 1 violation; 2 usage error or no verdict.
     """
     # Imported here, because --help and usage errors do not need ZeroMQ, which is slow to import.
-    from zraft.chaos.runner import Plan
+    from zraft.chaos.runner import ChaosPlan
 
     if report is not None and report.suffix == ".json":
         raise click.UsageError(f"--report {report}: that name is reserved for the JSON report; name a .html file")
@@ -125,7 +125,7 @@ def run_command(
     directory = Path(tempfile.mkdtemp(prefix="zraft-chaos-"))
     record = history or directory / "history.jsonl"
     own = not session.names_a_cluster
-    plan = Plan(duration, seed, faults, clients, keys, "" if own else f"zraft-chaos/{secrets.token_hex(4)}/")
+    plan = ChaosPlan(duration, seed, faults, clients, keys, "" if own else f"zraft-chaos/{secrets.token_hex(4)}/")
     keep = own  # the logs show what happened to the nodes
     try:
         with terminable():
@@ -149,7 +149,7 @@ def run_command(
     click.get_current_context().exit(STATUSES[result.holds])
 
 
-def _run_own(plan: Plan, nodes: int, directory: Path, history: Path) -> Result:
+def _run_own(plan: ChaosPlan, nodes: int, directory: Path, history: Path) -> ChaosResult:
     from zraft.chaos.target import OwnNodes
     from zraft.testing import Cluster
 
@@ -162,7 +162,7 @@ def _run_own(plan: Plan, nodes: int, directory: Path, history: Path) -> Result:
         seen = _drive(plan, target, actors, history)
         # A logged error is not necessarily a bug: an injected full disk causes one too.
         bugs = [line for line in cluster.complaints() if " ERROR " not in line or "impossible:" in line]
-    return _judge(plan, actors, seen, target.surprises + bugs)
+    return _judge(plan, actors, seen, target.unexpected_exits + bugs)
 
 
 def _actors_in(reports: Iterable[Mapping[str, Any]]) -> list[str]:
@@ -170,7 +170,7 @@ def _actors_in(reports: Iterable[Mapping[str, Any]]) -> list[str]:
     return sorted(set(ACTORS).intersection(*(report["actors"] for report in reports)))
 
 
-def _run_on(session: Session, plan: Plan, history: Path) -> Result:
+def _run_on(session: CliSession, plan: ChaosPlan, history: Path) -> ChaosResult:
     from zraft.chaos.target import RunningNodes
 
     with session.connect() as client:
@@ -196,20 +196,20 @@ def _members(reports: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     return responses
 
 
-def _drive(plan: Plan, target: Target, actors: Sequence[str], history: Path) -> Seen:
+def _drive(plan: ChaosPlan, target: Target, actors: Sequence[str], history: Path) -> Observations:
     from zraft.chaos.live import LiveView
-    from zraft.chaos.runner import Run
+    from zraft.chaos.runner import ChaosRun
 
     view = LiveView(plan.duration_s)
     with open(history, "w", encoding="utf-8") as file:
 
-        async def drive() -> Seen:
-            return await Run(plan, target, actors, file, view.show).run()
+        async def drive() -> Observations:
+            return await ChaosRun(plan, target, actors, file, view.show).run()
 
         return asyncio.run(drive())
 
 
-def _judge(plan: Plan, actors: Sequence[str], seen: Seen, complaints: Sequence[str]) -> Result:
+def _judge(plan: ChaosPlan, actors: Sequence[str], seen: Observations, complaints: Sequence[str]) -> ChaosResult:
     from zraft.chaos.result import make_result
 
     operations = seen.recorder.operations
@@ -217,14 +217,14 @@ def _judge(plan: Plan, actors: Sequence[str], seen: Seen, complaints: Sequence[s
     return make_result(plan, actors, seen, check(operations, time.monotonic, CHECK_SECONDS), complaints)
 
 
-def _write_report(result: Result, report: Path) -> None:
+def _write_report(result: ChaosResult, report: Path) -> None:
     from zraft.chaos.report import render
 
     report.write_text(render(result), encoding="utf-8")
     report.with_suffix(".json").write_text(json.dumps(result.as_json()), encoding="utf-8")
 
 
-def _print(result: Result, as_json: bool) -> None:
+def _print(result: ChaosResult, as_json: bool) -> None:
     if as_json:
         print_json(result.as_json())
         return
@@ -255,7 +255,7 @@ def _print(result: Result, as_json: bool) -> None:
     help="Give up without a verdict after this many seconds.",
 )
 @click.pass_obj
-def check_command(session: Session, history: Path, timeout: float) -> None:
+def check_command(session: CliSession, history: Path, timeout: float) -> None:
     """Check a recorded history for linearizability. On a violation, shows the conflicting operations.
 
     Exit status: 0 linearizable; 1 not linearizable; 2 no verdict or invalid file.

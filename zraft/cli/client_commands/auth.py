@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 import click
 
 from zraft.cli.shared.program import hidden_alias
-from zraft.cli.shared.session import Session, SessionGroup
+from zraft.cli.shared.session import CliSession, SessionGroup
 
 if TYPE_CHECKING:
-    from zraft.auth.files import Clients
+    from zraft.auth.files import AccessList
 
 ROLES = ("read", "write", "admin")
 DIRECTORY = click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
@@ -29,15 +29,15 @@ def auth_group() -> None:
 @auth_group.command("init")
 @DIRECTORY
 @click.pass_obj
-def init_command(session: Session, directory: Path) -> None:
+def init_command(session: CliSession, directory: Path) -> None:
     """Create the credentials of a new cluster in DIR. They include one client, `admin`, with the admin role."""
-    from zraft.auth.directory import ADMIN, create, key_path
+    from zraft.auth.directory import ADMIN, create, credentials_path
 
     create(directory)
     rows = (
         (str(directory / "cluster.key"), "the nodes' secret", "(copy to every node)"),
         (str(directory / "clients"), "the access list", "(copy to every node)"),
-        (str(key_path(directory, ADMIN)), "your credentials", "(use with --credentials or ZRAFT_CREDENTIALS)"),
+        (str(credentials_path(directory, ADMIN)), "your credentials", "(use with --credentials or ZRAFT_CREDENTIALS)"),
     )
     lines = [f"{path:{len(rows[0][0])}}  {what:17}  {usage}".rstrip() for path, what, usage in rows]
     session.print([path for path, *_ in rows], "\n".join(lines))
@@ -53,7 +53,7 @@ def init_command(session: Session, directory: Path) -> None:
     help="Access level; write includes read, and admin includes write.",
 )
 @click.pass_obj
-def add_command(session: Session, directory: Path, name: str, role: str) -> None:
+def add_command(session: CliSession, directory: Path, name: str, role: str) -> None:
     """Create credentials for the client NAME. Prints the path of the new file.
 
     Then copy the access list (`clients`) to every node. Nodes reload it within two seconds.
@@ -68,11 +68,11 @@ def add_command(session: Session, directory: Path, name: str, role: str) -> None
 @auth_group.command("list")
 @DIRECTORY
 @click.pass_obj
-def list_command(session: Session, directory: Path) -> None:
+def list_command(session: CliSession, directory: Path) -> None:
     """Print the access list. Its fingerprint goes to stderr, for comparison with each node's status."""
     from zraft.auth.directory import read_clients
 
-    clients: Clients = read_clients(directory)
+    clients: AccessList = read_clients(directory)
     rows = [(client.name, client.role.word, key) for key, client in clients.by_key.items()]
     data = [dict(zip(("name", "role", "key"), row, strict=True)) for row in rows]
     session.print_table(data, ("NAME", "ROLE", "PUBLIC KEY"), rows)
@@ -96,15 +96,15 @@ def remove_command(directory: Path, name: str) -> None:
 @auth_group.command("rotate")
 @DIRECTORY
 @click.pass_obj
-def rotate_command(session: Session, directory: Path) -> None:
+def rotate_command(session: CliSession, directory: Path) -> None:
     """Replace all credentials. Clients keep their names and roles.
 
     Do this if `cluster.key` is compromised. Then copy `cluster.key` and `clients` to every node, restart the nodes, and
     give each client its new file.
     """
-    from zraft.auth.directory import key_path, renew
+    from zraft.auth.directory import credentials_path, renew
 
-    paths = [str(key_path(directory, name)) for name in renew(directory)]
+    paths = [str(credentials_path(directory, name)) for name in renew(directory)]
     session.print(paths, "\n".join(paths))
 
 

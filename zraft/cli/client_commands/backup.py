@@ -12,7 +12,7 @@ from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared import output
 from zraft.cli.shared.files import Show, buffered_stdout, new_file, progress_bar
 from zraft.cli.shared.program import FILE, ExitStatus, Failure, hidden_alias
-from zraft.cli.shared.session import Session, SessionCommand
+from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def _backup_sources(status: Sequence[Mapping[str, Any]]) -> list[Mapping[str, An
 @click.command("snapshot", cls=SessionCommand, short_help="Take snapshots and compact the Raft log.")
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @click.pass_obj
-def snapshot_command(session: Session, nodes: tuple[str, ...]) -> None:
+def snapshot_command(session: CliSession, nodes: tuple[str, ...]) -> None:
     """Make each NODE take a snapshot and compact its log. The default is all members that respond.
 
     Nodes also do this automatically, according to `snapshot` in their configuration. The log is kept back to the
@@ -86,7 +86,7 @@ compact_alias = hidden_alias(snapshot_command, "compact")
 @click.argument("file", type=FILE)
 @click.option("--stale", is_flag=True, help="Back up one node without a quorum. Recent writes may be missing.")
 @click.pass_obj
-def backup_command(session: Session, file: Path, stale: bool) -> None:
+def backup_command(session: CliSession, file: Path, stale: bool) -> None:
     """Write a consistent backup of all keys to the new file FILE, or to stdout if FILE is -.
 
     The backup contains every write acknowledged before the command started. It is a snapshot of one node, which keeps

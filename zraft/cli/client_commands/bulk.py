@@ -27,8 +27,8 @@ from zraft.cli.client_commands.key_values import Holder, fence_option, revision_
 from zraft.cli.shared import output
 from zraft.cli.shared.files import name_of, progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, ExitStatus, Failure
-from zraft.cli.shared.session import Session, SessionCommand, given
-from zraft.config.typed import encoding_of
+from zraft.cli.shared.session import CliSession, SessionCommand, given
+from zraft.config.lenient import encoding_of
 from zraft.errors import RevisionCompacted, ZraftError
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ _RECORD_FIELD = re.compile(r'"(key|value)"\s*:', re.IGNORECASE)
 @revision_option
 @click.argument("prefix", default="")
 @click.pass_obj
-def export_command(session: Session, backup: Path | None, revision: int | None, prefix: str) -> None:
+def export_command(session: CliSession, backup: Path | None, revision: int | None, prefix: str) -> None:
     """Print all keys that begin with PREFIX as JSON lines, at a single revision, for use with `import`.
 
     \b
@@ -113,7 +113,7 @@ def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
 @click.command("inspect", cls=SessionCommand, short_help="Verify and summarize a backup.")
 @click.argument("file", type=FILE)
 @click.pass_obj
-def inspect_command(session: Session, file: Path) -> None:
+def inspect_command(session: CliSession, file: Path) -> None:
     """Verify the backup FILE and print a summary. Use `export --backup FILE` to print its keys."""
     from zraft import offline
 
@@ -146,7 +146,7 @@ def inspect_command(session: Session, file: Path) -> None:
 @fence_option
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
-def import_command(session: Session, fence: Holder | None, file: Path) -> None:
+def import_command(session: CliSession, fence: Holder | None, file: Path) -> None:
     """Import keys from FILE, or from stdin.
 
     The input is records such as {"key": "a", "value": "1"}, one per line or in a JSON list. A single object such as

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import click
 
 from zraft.cli.shared.program import ExitStatus, Failure, describe_error, leader_in, require_response
-from zraft.cli.shared.session import Session, SessionCommand
+from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.errors import OutcomeUnknown, Unavailable
 
 Report = Mapping[str, Any]
@@ -40,9 +40,9 @@ class Members(NamedTuple):
 
 
 def members_in(reports: Sequence[Report]) -> Members:
-    from zraft.client.survey import who_knows_best
+    from zraft.client.survey import most_authoritative
 
-    best = who_knows_best(reports) or {}
+    best = most_authoritative(reports) or {}
     return Members({member["id"]: member["client"] for member in best.get("members", ())}, best)
 
 
@@ -106,7 +106,7 @@ def clusters_in(reports: Sequence[Report]) -> Mapping[str, list[str]]:
     return found
 
 
-def troubles_in(reports: Sequence[Report]) -> list[str]:
+def cluster_problems(reports: Sequence[Report]) -> list[str]:
     """Return one line per problem: cluster-wide problems first, then those of each node."""
     clusters = clusters_in(reports)
     lines = []
@@ -146,7 +146,7 @@ def is_read_only(reports: Sequence[Report]) -> bool:
 
 @click.command("health", cls=SessionCommand)
 @click.pass_obj
-def health_command(session: Session) -> None:
+def health_command(session: CliSession) -> None:
     """Check the cluster's health and list any problems.
 
     Performs a linearizable read and queries the status of every member, or with -e only of those nodes.
@@ -169,7 +169,7 @@ def health_command(session: Session) -> None:
     if not session.endpoint:
         members = members_in(reports)
         reports = [report for report in reports if not is_former(report, members)]
-    troubles = [line for line in troubles_in(reports) if line != outage]
+    troubles = [line for line in cluster_problems(reports) if line != outage]
     leader = (leader_in(reports) or {}).get("node")
     well = [] if outage or troubles else [f"all is well: {', '.join(report['node'] for report in reports)}"]
     session.print(

@@ -11,7 +11,7 @@ import click
 from zraft.cli.shared import output
 from zraft.cli.shared.files import stdin
 from zraft.cli.shared.program import TTL, ExitStatus, Failure, Parsed, WholeNumber
-from zraft.cli.shared.session import Session, SessionCommand, given
+from zraft.cli.shared.session import CliSession, SessionCommand, given
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.statemachine.limits import MAX_VALUE_BYTES
 
@@ -75,7 +75,7 @@ def _put_options(ttl: float | None, lease: int | None, fence: Holder | None) -> 
 @click.argument("value")
 @click.pass_obj
 def set_command(
-    session: Session, ttl: float | None, lease: int | None, fence: Holder | None, key: str, value: str
+    session: CliSession, ttl: float | None, lease: int | None, fence: Holder | None, key: str, value: str
 ) -> None:
     """Set KEY to VALUE and print the new revision. If VALUE is -, it is read verbatim from stdin."""
     if not key:
@@ -94,7 +94,7 @@ def set_command(
 @revision_option
 @click.argument("key")
 @click.pass_obj
-def get_command(session: Session, raw: bool, revision: int | None, key: str) -> None:
+def get_command(session: CliSession, raw: bool, revision: int | None, key: str) -> None:
     """Print the value of KEY. Exits with status 1 if the key does not exist.
 
     A newline is appended unless the value contains a NUL byte. Use --raw to save a value to a file unchanged.
@@ -124,7 +124,7 @@ def get_command(session: Session, raw: bool, revision: int | None, key: str) -> 
 @fence_option
 @click.argument("key")
 @click.pass_obj
-def delete_command(session: Session, prefix: bool, yes: bool, fence: Holder | None, key: str) -> None:
+def delete_command(session: CliSession, prefix: bool, yes: bool, fence: Holder | None, key: str) -> None:
     """Delete KEY. Exits with status 1 if nothing was deleted.
 
     With --prefix, keys are deleted in transactions of up to 4,096 keys, so a large deletion is not atomic.
@@ -177,7 +177,7 @@ def _delete_prefix(client: Client, prefix: bytes, fence: Holder | None, ask: boo
 @click.argument("values", nargs=-1, required=True, metavar="[OLD] NEW")
 @click.pass_obj
 def cas_command(
-    session: Session,
+    session: CliSession,
     absent: bool,
     ttl: float | None,
     lease: int | None,
@@ -206,7 +206,7 @@ def cas_command(
 @click.argument("prefix")
 @click.pass_obj
 def range_command(
-    session: Session, limit: int | None, keys_only: bool, count: bool, revision: int | None, prefix: str
+    session: CliSession, limit: int | None, keys_only: bool, count: bool, revision: int | None, prefix: str
 ) -> None:
     """Print all keys that begin with PREFIX ("" for all), in order, with their values.
 

@@ -8,7 +8,7 @@ import click
 
 from zraft.cli.shared import output
 from zraft.cli.shared.program import TTL
-from zraft.cli.shared.session import Session, SessionGroup
+from zraft.cli.shared.session import CliSession, SessionGroup
 
 if TYPE_CHECKING:
     from zraft.client.leases import LeaseState
@@ -30,7 +30,7 @@ def lease_group() -> None:
 @lease_group.command("grant")
 @click.argument("ttl", type=TTL, metavar="SECONDS")
 @click.pass_obj
-def grant_command(session: Session, ttl: float) -> None:
+def grant_command(session: CliSession, ttl: float) -> None:
     """Grant a lease and print its ID. The lease expires unless it is renewed within SECONDS."""
     with session.connect() as client:
         state = client.grant_lease(ttl)
@@ -40,7 +40,7 @@ def grant_command(session: Session, ttl: float) -> None:
 @lease_group.command("renew")
 @_lease_argument
 @click.pass_obj
-def renew_command(session: Session, lease: int) -> None:
+def renew_command(session: CliSession, lease: int) -> None:
     """Reset a lease to its full TTL. Exits with status 1 if the lease no longer exists."""
     with session.connect() as client:
         state = client.renew_lease(lease)
@@ -50,7 +50,7 @@ def renew_command(session: Session, lease: int) -> None:
 @lease_group.command("revoke")
 @_lease_argument
 @click.pass_obj
-def revoke_command(session: Session, lease: int) -> None:
+def revoke_command(session: CliSession, lease: int) -> None:
     """Revoke a lease and delete its keys."""
     with session.connect() as client:
         revision = client.revoke_lease(lease)
@@ -60,7 +60,7 @@ def revoke_command(session: Session, lease: int) -> None:
 @lease_group.command("show")
 @_lease_argument
 @click.pass_obj
-def show_command(session: Session, lease: int) -> None:
+def show_command(session: CliSession, lease: int) -> None:
     """Print a lease's remaining time and its keys."""
     with session.connect() as client:
         state = client.show_lease(lease)
@@ -72,7 +72,7 @@ def show_command(session: Session, lease: int) -> None:
 
 @lease_group.command("list")
 @click.pass_obj
-def list_command(session: Session) -> None:
+def list_command(session: CliSession) -> None:
     """List all leases with their TTL and remaining time."""
     with session.connect() as client:
         states = client.leases()

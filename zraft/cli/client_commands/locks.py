@@ -15,7 +15,7 @@ from zraft.cli.client_commands.child.process import POLL_SECONDS
 from zraft.cli.client_commands.child.signals import cleanup_on_signals
 from zraft.cli.shared import output
 from zraft.cli.shared.program import TTL, ExitStatus, Failure, Number, WholeNumber
-from zraft.cli.shared.session import RunningCommand, Session, SessionCommand
+from zraft.cli.shared.session import CliSession, RunningCommand, SessionCommand
 from zraft.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ _command_argument = click.argument("command", nargs=-1, required=True, type=clic
 @click.argument("name")
 @_command_argument
 @click.pass_obj
-def lock_command(session: Session, ttl: float, wait: float | None, name: str, command: Sequence[str]) -> None:
+def lock_command(session: CliSession, ttl: float, wait: float | None, name: str, command: Sequence[str]) -> None:
     """Wait for the lock NAME, run COMMAND while holding it, and return its exit status.
 
     ZRAFT_LOCK_TOKEN is a fencing token: it is larger for each holder, so a resource can reject earlier holders.
@@ -70,7 +70,7 @@ def lock_command(session: Session, ttl: float, wait: float | None, name: str, co
 @_command_argument
 @click.pass_obj
 def elect_command(
-    session: Session, ttl: float, wait: float | None, value: str, name: str, command: Sequence[str]
+    session: CliSession, ttl: float, wait: float | None, value: str, name: str, command: Sequence[str]
 ) -> None:
     """Campaign in the election NAME, run COMMAND while leading, and return its exit status. See `lock`.
 
@@ -110,7 +110,7 @@ def _run(
 )
 @click.argument("prefix", default="")
 @click.pass_obj
-def locks_command(session: Session, holders: int, prefix: str) -> None:
+def locks_command(session: CliSession, holders: int, prefix: str) -> None:
     """List the holders and waiters of locks and elections whose names begin with PREFIX.
 
     Each is identified by its lease; `zraft-cli lease show` prints the remaining time. The cluster does not store a

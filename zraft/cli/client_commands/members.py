@@ -11,7 +11,7 @@ import click
 
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
-from zraft.cli.shared.session import Session, SessionGroup
+from zraft.cli.shared.session import CliSession, SessionGroup
 from zraft.config import parse_address, parse_node_id
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ def members_group() -> None:
 
 @members_group.command("list")
 @click.pass_obj
-def list_command(session: Session) -> None:
+def list_command(session: CliSession) -> None:
     """List the members. The list comes from the leader or, without one, from the most up-to-date node.
 
     MATCH is the highest log index replicated to a member. A change in progress is reported on stderr.
@@ -78,7 +78,7 @@ def list_command(session: Session) -> None:
 @click.option("--client", required=True, type=ADDRESS, help="Client address of the new node.")
 @click.option("--learner", is_flag=True, help="Keep the node a non-voting learner until `members promote`.")
 @click.pass_obj
-def add_command(session: Session, node: str, peer: str, client: str, learner: bool) -> None:
+def add_command(session: CliSession, node: str, peer: str, client: str, learner: bool) -> None:
     """Add the node ID and wait until it has caught up.
 
     The node must already be running with `join: true`, have no data, and respond at both addresses. Otherwise nothing
@@ -97,7 +97,7 @@ def add_command(session: Session, node: str, peer: str, client: str, learner: bo
 @members_group.command("remove")
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.pass_obj
-def remove_command(session: Session, node: str) -> None:
+def remove_command(session: CliSession, node: str) -> None:
     """Remove the node ID from the cluster. You can stop the node afterwards.
 
     A leader transfers leadership first. Removing a node that is still catching up cancels its addition.
@@ -109,7 +109,7 @@ def remove_command(session: Session, node: str) -> None:
 @members_group.command("promote")
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.pass_obj
-def promote_command(session: Session, node: str) -> None:
+def promote_command(session: CliSession, node: str) -> None:
     """Promote the learner ID to a voter once it has caught up."""
     message = f"{node} is a voting member"
     _change(session, lambda cluster: cluster.promote_member(node), lambda roles: roles.get(node) == "voter", message)
@@ -129,7 +129,7 @@ def promote_command(session: Session, node: str) -> None:
 @click.option("--peer", "peers", type=MEMBER_ADDRESS, multiple=True, help="Peer address of a new member.")
 @click.pass_obj
 def set_command(
-    session: Session,
+    session: CliSession,
     nodes: tuple[str, ...],
     new: Sequence[tuple[str, str, str]],
     peers: Sequence[tuple[str, str]],
@@ -164,7 +164,7 @@ def set_command(
 
 
 def _change(
-    session: Session,
+    session: CliSession,
     begin: Callable[[Client], int],
     is_reached: Callable[[Roles], bool],
     message: str,
@@ -275,9 +275,9 @@ def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) ->
 
 def _best(reports: Sequence[Report], required: bool = False) -> Any:
     """Return the status with the most current membership. Without one, return None, or raise Failure if `required`."""
-    from zraft.client.survey import who_knows_best
+    from zraft.client.survey import most_authoritative
 
-    best = who_knows_best(reports)
+    best = most_authoritative(reports)
     if required and best is None:
         require_response(reports)
         raise Failure("no reachable node knows the membership yet", ExitStatus.UNAVAILABLE)

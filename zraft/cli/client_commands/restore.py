@@ -9,7 +9,7 @@ import click
 
 from zraft.cli.shared.files import progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, Parsed
-from zraft.cli.shared.session import Session, SessionCommand
+from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.config import Config, load_config, parse_address, parse_node_id
 from zraft.errors import ConfigError
 
@@ -42,7 +42,7 @@ def _member(text: str) -> tuple[str, tuple[str, str]]:
 )
 @click.pass_obj
 def restore_command(
-    session: Session,
+    session: CliSession,
     file: Path,
     data_dir: Path | None,
     node: str | None,

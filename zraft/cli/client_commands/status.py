@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zraft.cli.client_commands.health import Members, Report, members_in, node_problems, troubles_in
+from zraft.cli.client_commands.health import Members, Report, cluster_problems, members_in, node_problems
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_response
-from zraft.cli.shared.session import Session, SessionCommand, SessionGroup
+from zraft.cli.shared.session import CliSession, SessionCommand, SessionGroup
 from zraft.levels import LEVEL_3
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ COLUMNS = {
 
 @click.command("status", cls=SessionCommand, short_help="Print the status of each node.")
 @click.pass_obj
-def status_command(session: Session) -> None:
+def status_command(session: CliSession) -> None:
     """Print the status of each node. Exits with status 3 if no node responds.
 
     Queries all current members, or with -e only those nodes. Problems are reported on stderr and, if stdout is not a
@@ -50,7 +50,7 @@ def status_command(session: Session) -> None:
         columns, rows = [*columns, "NOTE"], [[*row, note or "-"] for row, note in zip(rows, notes, strict=True)]
     session.print_table(reports, columns, rows)
     require_response(reports)
-    for line in troubles_in(reports):
+    for line in cluster_problems(reports):
         output.echo(line, err=True)
     leader = leader_in(reports) or {}
     available = leader.get("available_feature_level") or 0
@@ -75,7 +75,7 @@ def _row(report: Report, members: Members) -> list[str]:
 
 @click.command("finalize-upgrade", cls=SessionCommand, short_help="Enable new features after an upgrade.")
 @click.pass_obj
-def finalize_upgrade_command(session: Session) -> None:
+def finalize_upgrade_command(session: CliSession) -> None:
     """Raise the cluster's feature level after a rolling upgrade. This cannot be undone.
 
     Every member must be running the new version. Afterwards older versions can neither join the cluster nor open its
@@ -94,7 +94,7 @@ def leader_group() -> None:
 @leader_group.command("transfer")
 @click.argument("node", required=False)
 @click.pass_obj
-def leader_transfer_command(session: Session, node: str | None) -> None:
+def leader_transfer_command(session: CliSession, node: str | None) -> None:
     """Transfer leadership and print the new leader. NODE defaults to the most up-to-date follower."""
     deadline = time.monotonic() + session.timeout
     with session.connect() as client:

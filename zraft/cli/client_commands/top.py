@@ -16,10 +16,10 @@ import click
 
 from zraft.bus.latencies import BOUNDS_MS
 from zraft.cli.client_commands.child.signals import cleanup_on_signals
-from zraft.cli.client_commands.health import troubles_in
+from zraft.cli.client_commands.health import cluster_problems
 from zraft.cli.shared.output import align, escape_lines
 from zraft.cli.shared.program import SECONDS, WholeNumber
-from zraft.cli.shared.session import Session, SessionCommand
+from zraft.cli.shared.session import CliSession, SessionCommand
 
 Status = Mapping[str, Any]
 
@@ -33,7 +33,7 @@ COLUMNS = ("NODE", "ROLE", "WRITES/s", "READS/s", "p99 ms", "SYNC ms", "WAITING"
 @click.option("--every", type=SECONDS, default=1.0, metavar="S", help="Refresh interval in seconds.")
 @click.option("--times", type=WholeNumber(min=1), metavar="N", help="Exit after N refreshes.")
 @click.pass_obj
-def top_command(session: Session, every: float, times: int | None) -> None:
+def top_command(session: CliSession, every: float, times: int | None) -> None:
     """Show the leader, request rates, latencies and problems, live. Press q or Ctrl-C to quit.
 
     p99 and SYNC are the 99th-percentile latencies of writes and of log fsyncs. WAITING counts pending requests, BEHIND
@@ -112,7 +112,7 @@ def render(nodes: Sequence[Status], before: Mapping[str, Status], seconds: float
                 str(sum(max(0, actor["incarnation"] - 1) for actor in node.get("actors", {}).values())),
             )
         )
-    return [title, "", *align(rows), "", *(f"! {line}" for line in troubles_in(nodes))]
+    return [title, "", *align(rows), "", *(f"! {line}" for line in cluster_problems(nodes))]
 
 
 def latencies(node: Status, before: Status, kinds: Sequence[str]) -> list[int]:

@@ -24,7 +24,7 @@ from zraft.cli.client_commands.key_values import Holder, fence_option
 from zraft.cli.shared import output
 from zraft.cli.shared.files import read_text
 from zraft.cli.shared.program import FILE, ExitStatus
-from zraft.cli.shared.session import Session, SessionCommand, given
+from zraft.cli.shared.session import CliSession, SessionCommand, given
 
 ATTRIBUTES = ("value", "version", "create_revision", "mod_revision", "lease", "count")
 OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
@@ -41,7 +41,7 @@ HINTS = {"set": 'did you mean "put"?', ">=": 'for ">= N" use ">" with N - 1;', "
 @fence_option
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
-def txn_command(session: Session, fence: Holder | None, file: Path) -> None:
+def txn_command(session: CliSession, fence: Holder | None, file: Path) -> None:
     """Run an atomic transaction: `then` if all comparisons hold, else `otherwise`. Reads JSON from FILE or stdin.
 
     \b

@@ -14,10 +14,10 @@ import click
 
 from zraft.cli.client_commands.child.process import running
 from zraft.cli.client_commands.child.signals import TERMINATING, cleanup_on_signals
-from zraft.cli.client_commands.child.watchdog import GRACE_SECONDS, Watchdog, now
+from zraft.cli.client_commands.child.watchdog import GRACE_SECONDS, CommandWatchdog, now
 from zraft.cli.shared import output
 from zraft.cli.shared.program import WholeNumber
-from zraft.cli.shared.session import RunningCommand, Session, given
+from zraft.cli.shared.session import CliSession, RunningCommand, given
 
 if TYPE_CHECKING:
     from zraft.client.requests import Change
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 @click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
 @click.pass_obj
 def watch_command(
-    session: Session,
+    session: CliSession,
     prefix: bool,
     since: int | None,
     previous: bool,
@@ -72,15 +72,15 @@ def watch_command(
 def _run_for_each(command: tuple[str, ...], changes: Iterable[Change]) -> None:
     with ExitStack() as stack:
         # One watchdog serves all runs, because it takes longer to start than most commands do.
-        watchdog = stack.enter_context(Watchdog())
+        watchdog = stack.enter_context(CommandWatchdog())
         for change in changes:
             if watchdog.poll() is not None:
                 stack.close()
-                watchdog = stack.enter_context(Watchdog())
+                watchdog = stack.enter_context(CommandWatchdog())
             _run(watchdog, command, change)
 
 
-def _run(watchdog: Watchdog, command: tuple[str, ...], change: Change) -> None:
+def _run(watchdog: CommandWatchdog, command: tuple[str, ...], change: Change) -> None:
     """Run the command for one change. A failure is reported, and the watch continues. Raises OSError if the command
     cannot be started."""
     variables = {

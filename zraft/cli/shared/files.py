@@ -48,7 +48,7 @@ def stdin() -> IO[bytes]:
 
 def read_text(file: Path) -> tuple[str, str]:
     """Return the display name and text of a file, or of stdin for -. Raises Failure if it cannot be decoded."""
-    from zraft.config.typed import decode_text  # YAML is slow to import, and `set` and `get` need none of this
+    from zraft.config.lenient import decode_text  # YAML is slow to import, and `set` and `get` need none of this
 
     source = name_of(file)
     data = stdin().read() if source == "stdin" else file.read_bytes()

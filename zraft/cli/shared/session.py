@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class Session:
+class CliSession:
     """The values of the global options."""
 
     endpoint: tuple[str, ...] = ()
@@ -84,12 +84,12 @@ def use_credentials(path: str) -> None:
             os.environ.pop(variable, None)
 
 
-def _with_credentials(session: Session, path: str) -> Session:
+def _with_credentials(session: CliSession, path: str) -> CliSession:
     use_credentials(path)
     return session
 
 
-def _with_legacy_key(session: Session, path: str) -> Session:
+def _with_legacy_key(session: CliSession, path: str) -> CliSession:
     # A script written for 0.2.0 may override ZRAFT_KEY in a child, so ZRAFT_CREDENTIALS must not shadow it.
     use_credentials("")
     os.environ["ZRAFT_KEY"] = path
@@ -99,7 +99,7 @@ def _with_legacy_key(session: Session, path: str) -> Session:
 class SessionOption(click.Option):
     """An option that updates the context's Session when it appears on the command line."""
 
-    def __init__(self, flags: Sequence[str], change: Callable[[Session, Any], Session], **settings: Any) -> None:
+    def __init__(self, flags: Sequence[str], change: Callable[[CliSession, Any], CliSession], **settings: Any) -> None:
         def callback(context: click.Context, parameter: click.Parameter, value: Any) -> None:
             if context.get_parameter_source(parameter.name or "") is ParameterSource.COMMANDLINE:
                 context.obj = change(context.obj, value)
@@ -110,7 +110,7 @@ class SessionOption(click.Option):
 CLUSTER = ("-e", "-c", "--credentials", "--key")
 JSON = ("-o", "--json")
 
-SESSION_SETTINGS = {**SETTINGS, "obj": Session()}
+SESSION_SETTINGS = {**SETTINGS, "obj": CliSession()}
 """The click context settings of programs that take global options."""
 
 
@@ -145,7 +145,7 @@ def session_options(*flags: str, hidden: bool = False, default: str = DEFAULT_CL
             ["--timeout"],
             lambda session, given: replace(session, timeout=given),
             type=SECONDS,
-            default=Session.timeout,
+            default=CliSession.timeout,
             metavar="S",
             help="Request timeout in seconds.",
         ),

@@ -10,7 +10,7 @@ from math import inf
 
 from zraft.client.protocol.calls import Calls
 from zraft.client.protocol.link import Call
-from zraft.client.protocol.outbox import Outbox
+from zraft.client.protocol.outbox import RequestOutbox
 from zraft.client.requests import CLOSE_SESSION, Request
 from zraft.statemachine.limits import MAX_SIGNED
 from zraft.statemachine.txn_schema import Field, Operator
@@ -23,7 +23,7 @@ REJECTION_SECONDS = 2.0
 class CarryOver:
     """Holds calls until their outcome in the old cluster is known. `settle` must be called by `due_at`."""
 
-    def __init__(self, calls: Calls, outbox: Outbox) -> None:
+    def __init__(self, calls: Calls, outbox: RequestOutbox) -> None:
         self.waiting: list[Call] = []
         self.due_at = inf
         self._calls = calls

@@ -173,7 +173,7 @@ class ClusterCheck:
         elif clusters:
             former, (self.cluster_id,) = self.cluster_id, clusters
             if former not in (0, self.cluster_id):
-                self._route.begin_anew()
+                self._route.start_over()
             self.is_agreed = True
             self.trouble, self._disputed_since = "", inf
         elif not self.is_agreed:

@@ -33,9 +33,9 @@ from zraft.client.protocol.carry_over import CarryOver, with_void_fences
 from zraft.client.protocol.cluster_check import ClusterCheck
 from zraft.client.protocol.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
-from zraft.client.protocol.outbox import Outbox, Outgoing, number, split_request_id, split_results
+from zraft.client.protocol.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.protocol.route import Random, Route, timeout_reason, trouble
-from zraft.client.protocol.session import Session
+from zraft.client.protocol.session import ClientSession
 from zraft.client.protocol.term_check import TermChecks
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
@@ -59,7 +59,7 @@ class ClientCore:
         self.given_endpoints = endpoints
         self._route = Route(endpoints, rng)
         self._discovery = Discovery(self._route)
-        self._outbox = Outbox()
+        self._outbox = RequestOutbox()
         self._checks = TermChecks(self._route)
         self._calls = Calls()
         self._cluster = ClusterCheck(self._route, self._calls)
@@ -302,7 +302,7 @@ class ClientCore:
         except (CodecError, WireError, LookupError, TypeError, ValueError, RecursionError) as error:
             self._calls.give_up(call, f"{link.endpoint} sent a malformed response ({error})")
             return
-        if call.request.tells_revision:
+        if call.request.returns_revision:
             self._cluster.revision_cluster_id = self._cluster.cluster_id
         self._calls.end(call)
         call.on_done(value, None)
@@ -473,7 +473,7 @@ class ClientCore:
         """Adopt the first cluster (`old_id` is 0) or a replacement, which invalidates sessions and revisions."""
         new_id = self._cluster.cluster_id
         pending = [call for call in self._calls.live if not call.pinned]
-        self._outbox.begin_anew(new_id)
+        self._outbox.start_over(new_id)
         self._checks = TermChecks(self._route)
         self._discovery.due_at = inf
         self.leases.close(are_lost=True)
@@ -509,7 +509,7 @@ class ClientCore:
     def _on_session(self, value: Any, error: Exception | None) -> None:
         self._opening = False
         if error is None:
-            self._outbox.session = Session(value)
+            self._outbox.session = ClientSession(value)
         elif isinstance(error, InvalidRequest):
             for call in self._outbox.take_writes():
                 self._calls.end(call)

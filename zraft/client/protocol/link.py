@@ -7,7 +7,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
-from zraft.client.protocol.session import Session
+from zraft.client.protocol.session import ClientSession
 from zraft.client.requests import Request
 from zraft.errors import ZraftError
 from zraft.wire import WATCH_MS
@@ -73,7 +73,7 @@ class Call:
         self.pinned = pinned
         """Whether the call is for one specific node rather than for the leader."""
         self.size_bytes = len(request.body)
-        self.session: Session | None = None
+        self.session: ClientSession | None = None
         self.number = 0
         self.done = False
         self.attempts_in_doubt = 0

@@ -9,7 +9,7 @@ from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from zraft.client.protocol.link import Call, Link
-from zraft.client.protocol.session import Session
+from zraft.client.protocol.session import ClientSession
 from zraft.client.protocol.term_check import MAX_CHECKED_READS, TermCheck
 from zraft.client.requests import COMMAND, OPEN_SESSION, WATCH, WRITE
 from zraft.statemachine.codec import (
@@ -74,7 +74,7 @@ class Outgoing(NamedTuple):
     calls: Sequence[Call]
 
 
-class Outbox:
+class RequestOutbox:
     """The queues of unsent calls.
 
     Retries and reads (`ready`) go to the leader first. New `writes` follow once the session has a sequence number
@@ -85,11 +85,11 @@ class Outbox:
 
     def __init__(self) -> None:
         self._last_id = 0
-        self.begin_anew(0)
+        self.start_over(0)
 
-    def begin_anew(self, cluster_id: int) -> None:
+    def start_over(self, cluster_id: int) -> None:
         """Switch to the given cluster, with empty queues and no session."""
-        self.session: Session | None = None
+        self.session: ClientSession | None = None
         self.watches: deque[Call] = deque()
         self.ready: deque[Call] = deque()
         self.writes: deque[Call] = deque()
@@ -230,7 +230,7 @@ def _pack_bare(endpoint: str, request_id: int, kind: int) -> Outgoing:
     return Outgoing(endpoint, pack_requests([(request_id << _MORE_BITS, kind, b"")]), ())
 
 
-def number(session: Session, call: Call) -> Call:
+def number(session: ClientSession, call: Call) -> Call:
     """Assign a write its sequence number in `session`. Nodes use it to deduplicate retries."""
     call.session = session
     call.number = session.next_number()

@@ -217,7 +217,7 @@ class Route:
         """Return the links to the known members in round-robin order, starting after the target."""
         return _after(self.target.endpoint, [self.links[known] for known in self._known])
 
-    def begin_anew(self) -> None:
+    def start_over(self) -> None:
         """Restart the search from the configured endpoints, because another cluster has replaced the previous one."""
         self._known = dict.fromkeys(self.given)
         for link in self.links.values():

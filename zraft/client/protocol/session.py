@@ -5,10 +5,10 @@ from __future__ import annotations
 # The window of sequence numbers above the low-water mark. A node caches at most 8,192 results above the last mark that
 # it received (`TOO_MANY_UNANSWERED`). Every command is within 4,096 of the mark that it carries, so no reordering can
 # exceed that limit.
-MAX_UNANSWERED = 4096
+MAX_CACHED_RESULTS = 4096
 
 
-class Session:
+class ClientSession:
     """Assigns sequence numbers to a client's writes, and tracks which results are no longer needed.
 
     Attributes:
@@ -27,7 +27,7 @@ class Session:
 
     def room(self) -> int:
         """Return how many more sequence numbers fit in the window."""
-        return MAX_UNANSWERED - (self._last - self.low_water)
+        return MAX_CACHED_RESULTS - (self._last - self.low_water)
 
     def next_number(self) -> int:
         """Allocate the next sequence number, starting at 1."""

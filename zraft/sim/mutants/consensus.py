@@ -7,7 +7,7 @@ from typing import Any
 from zraft.actors.applier.actor import Applier
 from zraft.actors.consensus import term_reads
 from zraft.actors.log_writer import LogWriter
-from zraft.client.protocol.outbox import Outbox
+from zraft.client.protocol.outbox import RequestOutbox
 from zraft.client.protocol.term_check import TermChecks
 from zraft.messages import Applied, EntryKind
 from zraft.raft import follower, identity, membership, replication
@@ -16,7 +16,7 @@ from zraft.raft.election import Election
 from zraft.raft.leader import Leader
 from zraft.raft.log import RaftLog
 from zraft.raft.membership import Membership
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 from zraft.raft.raft import Raft
 from zraft.raft.read_index import ReadIndex
 from zraft.sim.mutants.mutant import instead_of, mutant
@@ -135,7 +135,7 @@ def _double_counted_votes(patch: Any) -> None:
 
 @mutant("truncate-always", "truncate-only-on-conflict")
 @instead_of(follower, "append")
-def _truncate_always(original: Any, node: Node, prev: int, entries: Any) -> None:
+def _truncate_always(original: Any, node: RaftState, prev: int, entries: Any) -> None:
     """Truncates the log on every AppendEntries, even without a conflict."""
     if entries:
         if prev < node.log.last_index:
@@ -160,15 +160,15 @@ def _aba_ack(original: Any, self: RaftLog, first: int) -> None:
 
 
 @mutant("ack-before-durable", "durable-before-said")
-@instead_of(Node, "send_when_durable")
-def _ack_before_durable(original: Any, self: Node, peer: str, message: Any) -> None:
+@instead_of(RaftState, "send_when_durable")
+def _ack_before_durable(original: Any, self: RaftState, peer: str, message: Any) -> None:
     """Acknowledges entries that are not on disk yet."""
     self.send(peer, message)
 
 
 @mutant("vote-before-durable", "durable-before-said")
-@instead_of(Node, "send")
-def _vote_before_durable(original: Any, self: Node, peer: str, message: Any) -> None:
+@instead_of(RaftState, "send")
+def _vote_before_durable(original: Any, self: RaftState, peer: str, message: Any) -> None:
     """Sends terms and votes before they are durable."""
     self.output.messages.append((peer, message))
 
@@ -193,7 +193,7 @@ def _leader_counts_unsynced(original: Any, self: Leader) -> None:
 
 
 @mutant("apply-undurable", "index-order")
-@instead_of(Applying, "hand_on")
+@instead_of(Applying, "deliver")
 def _apply_undurable(original: Any, self: Applying, commit_index: int, output: Any) -> None:
     """Applies committed entries before they are durable on this node."""
     durable, self._log.durable_index = self._log.durable_index, self._log.last_index
@@ -203,7 +203,7 @@ def _apply_undurable(original: Any, self: Applying, commit_index: int, output: A
 
 @mutant("commit-past-append", "truncate-only-on-conflict")
 @instead_of(replication, "send_heartbeat")
-def _commit_past_append(original: Any, node: Node, peer: str, progress: Any, round_number: int) -> None:
+def _commit_past_append(original: Any, node: RaftState, peer: str, progress: Any, round_number: int) -> None:
     """Sends a commit index beyond the point up to which the follower's log is known to match."""
     match, progress.match_index = progress.match_index, node.commit_index
     original(node, peer, progress, round_number)
@@ -223,8 +223,8 @@ def _no_check_quorum(original: Any, self: Leader) -> str:
 # Detected when one follower loses its link to the leader but stays up to date, because there are few writes
 # (`one-link`).
 @mutant("no-stickiness", "check-quorum")
-@instead_of(Node, "is_sticky")
-def _no_stickiness(original: Any, self: Node) -> bool:
+@instead_of(RaftState, "is_sticky")
+def _no_stickiness(original: Any, self: RaftState) -> bool:
     """Grants votes despite recent contact with a leader."""
     return False
 
@@ -232,7 +232,7 @@ def _no_stickiness(original: Any, self: Node) -> bool:
 @mutant("leads-on-stalled-disk", "no-leader-without-disk")
 def _leads_on_stalled_disk(patch: Any) -> None:
     """Remains leader while the disk is stalled or full."""
-    patch(Node, "disk_stalled", lambda self: False)
+    patch(RaftState, "disk_stalled", lambda self: False)
     patch(Raft, "on_disk_full", lambda self, full: None)
 
 
@@ -356,8 +356,8 @@ def _first_election_by_majority(original: Any, self: Election) -> bool:
 
 
 @mutant("session-of-a-former-cluster", "exactly-once")
-@instead_of(Outbox, "begin_anew")
-def _session_of_a_former_cluster(original: Any, self: Outbox, cluster_id: int) -> None:
+@instead_of(RequestOutbox, "start_over")
+def _session_of_a_former_cluster(original: Any, self: RequestOutbox, cluster_id: int) -> None:
     """Makes the client reuse its session in a different cluster."""
     session = getattr(self, "session", None)
     original(self, cluster_id)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from zraft.actors.consensus.admission import Admission
+from zraft.actors.consensus.admission import JoinCheck
 from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.transport import Transport
 from zraft.messages import AppendReply, NodeFound
 from zraft.raft import election, reconfiguration
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 from zraft.raft.quorum import is_quorum, quorum_index
 from zraft.raft.raft import Raft
 from zraft.sim.mutants.mutant import instead_of, mutant
@@ -56,14 +56,14 @@ def _two_changes_at_once(original: Any, leader: Leader) -> str:
 
 
 @mutant("members-outlive-truncation", "one-change-at-a-time")
-@instead_of(Node, "truncate_configs")
-def _members_outlive_truncation(original: Any, self: Node, first: int) -> None:
+@instead_of(RaftState, "truncate_configs")
+def _members_outlive_truncation(original: Any, self: RaftState, first: int) -> None:
     """Keeps using a configuration whose log entry has been truncated."""
 
 
 @mutant("snapshot-without-members", "snapshot-names-members")
-@instead_of(Node, "adopt_snapshot")
-def _snapshot_without_members(original: Any, self: Node) -> None:
+@instead_of(RaftState, "adopt_snapshot")
+def _snapshot_without_members(original: Any, self: RaftState) -> None:
     """Ignores the membership in an installed snapshot."""
     known = self.configs[-1]
     original(self)
@@ -74,11 +74,11 @@ def _snapshot_without_members(original: Any, self: Node) -> None:
 def _members_when_committed(patch: Any) -> None:
     """Activates a configuration when it is committed instead of when it is appended."""
 
-    def membership(self: Node) -> Membership:
+    def membership(self: RaftState) -> Membership:
         committed = [members for index, members in self.configs if index <= self.commit_index]
         return committed[-1] if committed else self.configs[0][1]
 
-    patch(Node, "membership", property(membership))
+    patch(RaftState, "membership", property(membership))
 
 
 @mutant("without-joint", "majorities-of-voters")
@@ -169,7 +169,7 @@ def _joiner_votes(patch: Any) -> None:
     def step(self: Raft, sender: str, message: Any, store_id: int = 0, meant_for: int = 0) -> None:
         original(self, sender, message, store_id, meant_for if self.membership.voters else 0)
 
-    def on_request_vote(node: Node, candidate: str, request: Any) -> None:
+    def on_request_vote(node: RaftState, candidate: str, request: Any) -> None:
         waiting, configs = not node.membership.voters, node.configs
         if waiting:
             node.configs = [(0, node.membership._replace(voters={candidate: None}))]  # type: ignore[dict-item]
@@ -182,8 +182,8 @@ def _joiner_votes(patch: Any) -> None:
 
 
 @mutant("adds-anybody", "new-disk-is-a-new-node")
-@instead_of(Admission, "on_found")
-def _adds_anybody(original: Any, self: Admission, cluster_id: int, level: int, found: NodeFound) -> None:
+@instead_of(JoinCheck, "on_found")
+def _adds_anybody(original: Any, self: JoinCheck, cluster_id: int, level: int, found: NodeFound) -> None:
     """Adds any node that responds at the address, regardless of its identity and data."""
     if found.address in self._missing:
         node, client = self._missing[found.address]
@@ -215,14 +215,14 @@ def _removed_leader_leads_on(original: Any, leader: Leader) -> None:
 # out (`crash-in-change`).
 @mutant("silent-learner", "learners-answer-candidates")
 @instead_of(election, "on_request_vote")
-def _silent_learner(original: Any, node: Node, candidate: str, request: Any) -> None:
+def _silent_learner(original: Any, node: RaftState, candidate: str, request: Any) -> None:
     """Ignores vote requests while the node considers itself a learner."""
     if node.id not in node.membership.learners:
         original(node, candidate, request)
 
 
 @mutant("promotes-at-once", "learner-before-voter")
-@instead_of(reconfiguration, "close_learners")
+@instead_of(reconfiguration, "caught_up_learners")
 def _promotes_at_once(original: Any, leader: Leader) -> set[str]:
     """Promotes a learner without waiting for it to catch up."""
     return set(leader.node.membership.learners)

@@ -8,7 +8,7 @@ from typing import Any
 from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.messages import SnapshotSaved
 from zraft.raft import SavedSnapshot, follower, snapshots
-from zraft.raft.node import Node
+from zraft.raft.node import RaftState
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.storage import SnapshotHeader, SnapshotInfo, SnapshotParser, SnapshotStore
 
@@ -17,10 +17,10 @@ from zraft.storage import SnapshotHeader, SnapshotInfo, SnapshotParser, Snapshot
 def _adopts_any_snapshot(patch: Any) -> None:
     """Replaces the log with a snapshot even if the snapshot is not ahead of the commit index."""
 
-    def on_install_snapshot(node: Node, leader: str, message: Any) -> None:
-        node.output.snapshot_pieces.append((leader, message))
+    def on_install_snapshot(node: RaftState, leader: str, message: Any) -> None:
+        node.output.snapshot_chunks.append((leader, message))
 
-    def on_snapshot_saved(node: Node, saved: SavedSnapshot) -> None:
+    def on_snapshot_saved(node: RaftState, saved: SavedSnapshot) -> None:
         node.snapshot = saved
         if saved.index != node.applying.applied_index:
             node.log.reset(saved.index, saved.term)
@@ -32,8 +32,8 @@ def _adopts_any_snapshot(patch: Any) -> None:
 
 
 @mutant("keeps-conflicting-log", "no-snapshot-of-the-past")
-@instead_of(Node, "adopt_snapshot")
-def _keeps_conflicting_log(original: Any, self: Node) -> None:
+@instead_of(RaftState, "adopt_snapshot")
+def _keeps_conflicting_log(original: Any, self: RaftState) -> None:
     """Keeps a log that conflicts with the installed snapshot."""
     if self.log.last_index < self.snapshot.index:
         original(self)
@@ -80,7 +80,7 @@ def _trusts_snapshots(original: Any, self: SnapshotStore, index: int, on_progres
 
 @mutant("compacts-to-the-newest", "cut-only-torn-tails")
 @instead_of(snapshots, "compact")
-def _compacts_to_the_newest(original: Any, node: Node, followers: Any, away_ms: int) -> None:
+def _compacts_to_the_newest(original: Any, node: RaftState, followers: Any, away_ms: int) -> None:
     """Compacts entries that are needed to fall back to the previous snapshot."""
     saved = node.snapshot
     node.snapshot = saved._replace(older_index=saved.index)
@@ -90,7 +90,7 @@ def _compacts_to_the_newest(original: Any, node: Node, followers: Any, away_ms: 
 
 @mutant("compacts-unsaved", "index-order")
 @instead_of(snapshots, "compact")
-def _compacts_unsaved(original: Any, node: Node, followers: Any, away_ms: int) -> None:
+def _compacts_unsaved(original: Any, node: RaftState, followers: Any, away_ms: int) -> None:
     """Compacts all applied entries, even those that no snapshot covers."""
     through = min(node.applying.applied_index, node.log.durable_index)
     if through > node.log.base_index:
@@ -100,6 +100,6 @@ def _compacts_unsaved(original: Any, node: Node, followers: Any, away_ms: int) -
 
 @mutant("no-restore", "snapshot-survives-a-crash")
 @instead_of(snapshots, "restore")
-def _no_restore(original: Any, node: Node, index: int) -> None:
+def _no_restore(original: Any, node: RaftState, index: int) -> None:
     """Applies the entries after an installed snapshot without loading the snapshot first."""
     node.applying.on_restarted(index, node.output)

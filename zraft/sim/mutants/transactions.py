@@ -7,7 +7,7 @@ from typing import Any
 from zraft.raft.leader import Leader
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine import machine, txn_executor
-from zraft.statemachine.command_handlers import EFFECTS
+from zraft.statemachine.command_handlers import COMMAND_HANDLERS
 from zraft.statemachine.command_schema import Op
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.machine import StateMachine
@@ -53,13 +53,13 @@ def _renewal_without_effect(patch: Any) -> None:
         found = [writes.find_lease(lease) for lease in leases]
         return [0 if lease is None else lease.ttl_ms for lease in found], writes.revision
 
-    patch(machine, "EFFECTS", {**EFFECTS, Op.RENEW: renew})
+    patch(machine, "COMMAND_HANDLERS", {**COMMAND_HANDLERS, Op.RENEW: renew})
 
 
 @mutant("lease-waits-for-a-write", "leases-last", needs=("lease_holders",))
 def _lease_waits_for_a_write(patch: Any) -> None:
     """Expires a lease only when the next write arrives."""
-    patch(StateMachine, "next_lease_ends_ms", None)
+    patch(StateMachine, "next_lease_expiry_ms", None)
 
 
 @mutant("lease-from-the-last-tick", "leases-last", needs=("lease_holders",))

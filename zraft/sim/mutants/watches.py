@@ -22,9 +22,9 @@ def _answers_too_far(original: Any, self: History, *arguments: Any) -> ChangeBat
 @instead_of(WatchPosition, "take")
 def _repeats(original: Any, self: WatchPosition, batch: Any) -> None:
     """Resumes a watch from a revision that has already been delivered."""
-    before = self._asked_from
+    before = self._next_since
     original(self, batch)
-    self._asked_from = before + 1 if batch.revision - before > 5 else batch.revision
+    self._next_since = before + 1 if batch.revision - before > 5 else batch.revision
 
 
 @mutant("watch-forgets-what-a-snapshot-brought", "every-change-once", needs=("watchers",))

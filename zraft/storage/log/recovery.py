@@ -22,7 +22,7 @@ Progress = Callable[[int, int], None]
 _RECORD_DAMAGED = "a durable record is damaged or missing"
 
 
-class Recovered(NamedTuple):
+class RecoveredLog(NamedTuple):
     """The recovered log, all of it durable. `oldest` is the first segment's number, and `tail` is left open."""
 
     batches: BatchIndex
@@ -67,7 +67,7 @@ class Recovery:
         self._durable_claim = DATA_START
         self._base_is_known = True
 
-    def run(self, on_progress: Progress | None) -> Recovered:
+    def run(self, on_progress: Progress | None) -> RecoveredLog:
         """Recover the log, reporting the number of segments read to `on_progress(done, total)`.
 
         Raises `CorruptLog`, `UnsupportedVersion` or `OSError`.
@@ -95,7 +95,7 @@ class Recovery:
         tail = self._read_last(paths[-1], numbers[-1], headers[-1].file_bytes)
         if on_progress is not None:
             on_progress(len(paths), len(paths))
-        return Recovered(self._index, self._hard_state, numbers[0], tail)
+        return RecoveredLog(self._index, self._hard_state, numbers[0], tail)
 
     def _check_header(self, path: str, number: int, header: SegmentHeader) -> None:
         """Check that the segment belongs to this store and continues exactly where the previous one ended."""

@@ -12,7 +12,7 @@ from zraft.errors import StorageError, impossible
 from zraft.levels import LEVEL_1
 from zraft.storage.disk import Disk
 from zraft.storage.errors import DiskFull, WrongCluster, corrupt, is_full
-from zraft.storage.guard import Guard
+from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.log import format as layout
 from zraft.storage.log import meta as meta_file
 from zraft.storage.log.format import DATA_START, Batch, BatchFields, Encoder, HardState, SegmentHeader
@@ -20,7 +20,7 @@ from zraft.storage.log.index import BatchLocation
 from zraft.storage.log.meta import Meta
 from zraft.storage.log.opening import load_or_create, take_lock
 from zraft.storage.log.reader import Reader
-from zraft.storage.log.recovery import Progress, Recovered, Recovery
+from zraft.storage.log.recovery import Progress, RecoveredLog, Recovery
 from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
 
@@ -36,7 +36,7 @@ class WriteAheadLog:
     """
 
     def __init__(
-        self, disk: Disk, directory: str, lock: int, meta: Meta, recovered: Recovered, segment_bytes: int
+        self, disk: Disk, directory: str, lock: int, meta: Meta, recovered: RecoveredLog, segment_bytes: int
     ) -> None:
         self.hard_state = recovered.hard_state
         self._disk = disk
@@ -49,7 +49,7 @@ class WriteAheadLog:
         self._spare = Spare(disk, directory, segment_bytes)
         self._reader = Reader(disk, directory, meta.store_id)
         self._attempt = 0
-        self._guard = Guard(f"{directory}: the log")
+        self._guard = DiskErrorGuard(f"{directory}: the log")
         self._appending = self._guard("appending to", directory)
 
     @classmethod

@@ -21,7 +21,7 @@ from typing import Literal, NamedTuple
 from zraft.errors import StorageError, impossible
 from zraft.storage.disk import Disk
 from zraft.storage.errors import CorruptSnapshot, DiskFull, UnsupportedVersion
-from zraft.storage.guard import Guard
+from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 
 Kind = Literal["local", "received"]
@@ -86,7 +86,7 @@ class SnapshotStore:
         self._valid: dict[int, SnapshotInfo] = {}
         self._unfinished: dict[Kind, _Unfinished] = {}
         self._open_files: dict[int, _OpenFile] = {}  # the least recently used first
-        self._guard = Guard(f"{directory}: the snapshot store")
+        self._guard = DiskErrorGuard(f"{directory}: the snapshot store")
 
     @classmethod
     def open(cls, disk: Disk, directory: str, on_progress: Progress | None = None) -> SnapshotStore:

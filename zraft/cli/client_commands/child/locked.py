@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from zraft.cli.client_commands.child.process import running
-from zraft.cli.client_commands.child.watchdog import EXPIRED, GRACE_SECONDS, Watchdog, now
+from zraft.cli.client_commands.child.watchdog import EXPIRED, GRACE_SECONDS, CommandWatchdog, now
 from zraft.cli.shared.program import ExitStatus, Failure
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ def run_locked(lock: Line, name: str, ttl: float, command: Sequence[str]) -> int
     """Return the command's exit status, once its process group has ended. Raises Failure if the lock was lost."""
     deadlines = _deadlines(lock, ttl)
     variables = {"ZRAFT_LOCK_TOKEN": str(lock.token), "ZRAFT_FENCE": f"{lock.token}:{os.fsdecode(lock.key)}"}
-    with Watchdog() as watchdog, running(watchdog, command, variables, deadlines) as child:
+    with CommandWatchdog() as watchdog, running(watchdog, command, variables, deadlines) as child:
         while not child.finished and not lock.lost and watchdog.poll() is None:
             renewed = _deadlines(lock, ttl)
             if renewed[0] > deadlines[0]:

@@ -12,7 +12,7 @@ from math import inf
 
 from zraft.cli.client_commands.child.job_control import JOB_SIGNALS, JobControl
 from zraft.cli.client_commands.child.signals import FOR_THE_GROUP, FORWARDED, Signalled, signal_pipe
-from zraft.cli.client_commands.child.watchdog import EXPIRED, Watchdog, now, signal_group
+from zraft.cli.client_commands.child.watchdog import EXPIRED, CommandWatchdog, now, signal_group
 
 POLL_SECONDS = 0.05
 LINGER_SECONDS = 1.0
@@ -21,7 +21,7 @@ LINGER_SECONDS = 1.0
 
 @contextmanager
 def running(
-    watchdog: Watchdog,
+    watchdog: CommandWatchdog,
     command: Sequence[str],
     variables: Mapping[str, str],
     deadlines: tuple[float, float] = (inf, inf),
@@ -30,7 +30,7 @@ def running(
 ) -> Iterator[Child]:
     """Start a command, and terminate its process group at the end of the block. Raises `Signalled` after Ctrl-C.
 
-    `variables` extends the environment, `deadlines` is passed to `Watchdog.guard`, and a `stdin` of None inherits ours.
+    `variables` extends the environment, `deadlines` is passed to `CommandWatchdog.guard`, and a `stdin` of None inherits ours.
     With `shares_terminal`, zraft-cli stays in the foreground and receives Ctrl-C until the command uses the terminal.
     """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if our parent ignores it, exit statuses would be discarded
@@ -65,7 +65,7 @@ class Child:
     """A running command. The caller must keep calling `poll`, which records forwarded signals in `forwarded`."""
 
     def __init__(
-        self, process: subprocess.Popen[bytes], watchdog: Watchdog, job: JobControl, signals: int, stdin: bytes
+        self, process: subprocess.Popen[bytes], watchdog: CommandWatchdog, job: JobControl, signals: int, stdin: bytes
     ) -> None:
         self.group = process.pid
         self.watchdog = watchdog

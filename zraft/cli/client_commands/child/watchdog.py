@@ -41,7 +41,7 @@ def signal_group(group: int, number: int) -> bool:
     return True
 
 
-class Watchdog(subprocess.Popen[bytes]):
+class CommandWatchdog(subprocess.Popen[bytes]):
     """Starts and controls the watchdog process."""
 
     def __init__(self) -> None:
