@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulation.find_mutants import recorded_seeds, search, try_seed
 from tests.simulation.seeds import SHORT_MS, SHORT_SEEDS
-from zraft.sim.mutants import MUTANTS, planted
+from zraft.sim.mutants import MUTANTS, mutated
 from zraft.sim.runner import SimPlan, run
 
 pytestmark = pytest.mark.slow
@@ -49,6 +49,6 @@ def test_mutants_leave_nothing_behind() -> None:
     plan = SimPlan(3, faults_ms=300)
     before = run(plan, time.monotonic).sha256
     for name in MUTANTS:
-        with planted(name):
+        with mutated(name):
             pass
     assert run(plan, time.monotonic).sha256 == before

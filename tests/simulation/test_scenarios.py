@@ -19,7 +19,7 @@ from zraft.raft.log import RaftLog
 from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.raft import Raft
-from zraft.sim.mutants import planted
+from zraft.sim.mutants import mutated
 
 ROOT = Path(__file__).parents[2]
 
@@ -132,7 +132,7 @@ def transcript_matches(name: str) -> bool:
 @pytest.mark.parametrize(("mutant", "scenario"), MUTANTS.items())
 def test_a_mutant_changes_the_scenario(mutant: str, scenario: str) -> None:
     assert transcript_matches(scenario)
-    with planted(mutant):
+    with mutated(mutant):
         assert not transcript_matches(scenario)
 
 

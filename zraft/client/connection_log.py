@@ -12,7 +12,7 @@ log.addHandler(logging.NullHandler())  # otherwise Python prints warnings in pro
 
 
 class ConnectionLog:
-    """A client counts as connected while a leader serves it."""
+    """Logs when a client loses or regains contact with a leader."""
 
     def __init__(self) -> None:
         self._was_connected = False

@@ -61,7 +61,7 @@ class Request(NamedTuple):
             receives `(0, body)`.
         body: The encoded request. A write in a session is instead encoded from `op` and `arguments` when it is sent.
         repeatable: Whether the request may be retried while an earlier attempt can still take effect.
-        tells_revision: Whether the response contains a revision from which the caller may start a watch.
+        returns_revision: Whether the response contains a revision from which the caller may start a watch.
         origin: For a watch, the cluster to which its revisions refer.
         fences: The positions of a transaction's comparisons that must fail if another cluster replaces this one.
         accepted_code: A result code besides OK that is passed to `convert` instead of being raised.

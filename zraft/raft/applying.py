@@ -15,7 +15,7 @@ REPLAY_LOG_INTERVAL_MS = 1_000
 
 
 class Applying:
-    """The state machine's position in the log. Invariant: applied_index <= handed_index <= commit_index."""
+    """The state machine's position in the log. Invariant: applied_index <= delivered_index <= commit_index."""
 
     def __init__(self, log: RaftLog, applied: int | None) -> None:
         """`applied` is the state machine's last applied index, or None if it has not reported yet."""

@@ -20,7 +20,7 @@ from zraft.raft import progress
 from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
-from zraft.sim.mutants import MUTANTS, OPTIONAL, planted
+from zraft.sim.mutants import MUTANTS, OPTIONAL, mutated
 from zraft.sim.options import draw_options, nodes_of
 from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
@@ -102,7 +102,7 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
     with (
         small_sizes(options.chunk_bytes, options.large_bytes),
         recipes_in_virtual_time(),
-        planted(plan.mutant),
+        mutated(plan.mutant),
         _quiet_log() as package_log,
     ):
         cluster = SimCluster(plan.seed, options, trace)
@@ -141,7 +141,7 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
 
 def _run_histories(plan: SimPlan, nodes: int, trace: Trace) -> SimResult:
     invariant = what = ""
-    with planted(plan.mutant), _quiet_log() as package_log:
+    with mutated(plan.mutant), _quiet_log() as package_log:
         histories = Histories(plan.seed, nodes, trace)
         scheduler, counts = histories.site.scheduler, histories.site.shared.counts
         if trace.recording:

@@ -361,7 +361,7 @@ class StateDecoder:
 
 def _rows_of(values: list[Any], what: str) -> tuple[Any, ...]:
     if len(values) != 1 or type(values[0]) is not tuple or not values[0]:
-        raise SnapshotError(f"expected one array with at least one row: {what}")
+        raise SnapshotError(f"malformed snapshot section ({what}): expected a non-empty array")
     return values[0]
 
 

@@ -204,7 +204,7 @@ def fail_fsync_command(session: CliSession, node: str) -> None:
             click.echo(f"{node} stopped responding because the fsync failed; restart it")
             return
         raise
-    click.echo(f"{node} will exit when its next fsync fails; then restart it; until then, {_heal(node)}")
+    click.echo(f"{node} will fail its next fsync and exit; {_heal(node)}")
 
 
 # --- all

@@ -4,9 +4,9 @@ They are monkeypatched in for the duration of a `with` block, so production code
 """
 
 from zraft.sim.mutants import consensus, histories, membership, recipes, snapshots, transactions, watches
-from zraft.sim.mutants.mutant import MUTANTS, OPTIONAL, planted
+from zraft.sim.mutants.mutant import MUTANTS, OPTIONAL, mutated
 
 __all__ = [
     "MUTANTS", "OPTIONAL", "consensus", "histories",
-    "membership", "planted", "recipes", "snapshots", "transactions", "watches",
+    "membership", "mutated", "recipes", "snapshots", "transactions", "watches",
 ]  # fmt: skip

@@ -56,7 +56,7 @@ def instead_of(owner: Any, attribute: str) -> Callable[[Callable[..., Any]], Pla
 
 
 @contextmanager
-def planted(name: str) -> Iterator[None]:
+def mutated(name: str) -> Iterator[None]:
     """Apply the named mutant, if any, for the duration of the block. Raises KeyError for an unknown name."""
     with ExitStack() as undo:
         if name:

@@ -120,9 +120,7 @@ def test_disks(three):
     assert last_faults(three) == {"n1": {"op": "disk", "slow_ms": [50, 50]}}
     assert run("full-disk", "n2").stdout == "the disk of n2 is full; to undo: zraft-chaos heal n2\n"
     assert last_faults(three)["n2"] == {"op": "disk", "full": True}
-    assert run("fail-fsync", "n3").stdout == (
-        "n3 will exit when its next fsync fails; then restart it; until then, to undo: zraft-chaos heal n3\n"
-    )
+    assert run("fail-fsync", "n3").stdout == ("n3 will fail its next fsync and exit; to undo: zraft-chaos heal n3\n")
     assert last_faults(three)["n3"] == {"op": "disk", "fail_sync": True}
 
 

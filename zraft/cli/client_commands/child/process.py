@@ -30,7 +30,7 @@ def running(
 ) -> Iterator[Child]:
     """Start a command, and terminate its process group at the end of the block. Raises `Signalled` after Ctrl-C.
 
-    `variables` extends the environment, `deadlines` is passed to `CommandWatchdog.guard`, and a `stdin` of None inherits ours.
+    `variables` extends the environment, `deadlines` is passed to the watchdog, and a `stdin` of None inherits ours.
     With `shares_terminal`, zraft-cli stays in the foreground and receives Ctrl-C until the command uses the terminal.
     """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if our parent ignores it, exit statuses would be discarded
