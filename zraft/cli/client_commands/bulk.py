@@ -205,7 +205,7 @@ def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
     with open(path, "rb") as file:
         encoding = encoding_of(file.read(4))
     with open(path, encoding=encoding) as lines:
-        if plain := _plain_object(lines, source):
+        if (plain := _plain_object(lines, source)) is not None:
             yield from ((f"field {shown(key)}", {"key": key, "value": value}) for key, value in plain.items())
             return
         lines.seek(0)

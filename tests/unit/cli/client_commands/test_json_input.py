@@ -92,3 +92,8 @@ def test_import_accepts_a_plain_object(client, indent, encoding):
 def test_import_rejects_an_ambiguous_or_invalid_object(client, text, message):
     result = run_cli("import", stdin=text)
     assert (result.exit_code, client.made_with) == (2, []) and message in result.stderr
+
+
+@pytest.mark.parametrize("text", ["{}", "{\n}\n", "[]"])
+def test_import_accepts_an_empty_object_or_list(client, text):
+    assert outcome(run_cli("import", stdin=text)) == (0, "imported 0 keys\n", "")
