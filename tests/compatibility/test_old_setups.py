@@ -10,7 +10,7 @@ import msgpack
 import pytest
 
 from tests.compatibility.old_data import ask
-from zraft.testing import Node, NotInTime, SimCluster
+from zraft.testing import Cluster, Node, NotInTime
 
 EVERY_SETTING = """
 node: {node}
@@ -32,7 +32,7 @@ join: false
 
 
 def test_a_configuration_with_every_setting(tmp_path: Path) -> None:
-    with SimCluster(nodes=1, folder=tmp_path / "ports") as unused:  # for its free ports
+    with Cluster(nodes=1, folder=tmp_path / "ports") as unused:  # for its free ports
         (node,) = unused.nodes.values()
         names = {"node": "n1", "client": node.endpoint, "peer": node.peer, "json": node.config["json"]}
         node.config_path.write_text(EVERY_SETTING.format(**names))
@@ -43,7 +43,7 @@ def test_a_configuration_with_every_setting(tmp_path: Path) -> None:
         assert node.stop() == 0
 
 
-def test_every_kind_of_request(cluster: SimCluster) -> None:
+def test_every_kind_of_request(cluster: Cluster) -> None:
     """Uses the numeric codes from docs/PROTOCOL.md."""
     write, read, status, transfer, chaos, ping, compact, snapshot, members, endpoints, read_in_term, term, watch = (
         range(1, 14)
@@ -79,7 +79,7 @@ def test_every_kind_of_request(cluster: SimCluster) -> None:
     answer(99, b"", invalid)
 
 
-def test_json_lines(cluster: SimCluster) -> None:
+def test_json_lines(cluster: Cluster) -> None:
     lines = (
         '{"op":"set","key":"json","value":"v"}',
         '{"op":"get","key":"json"}',
@@ -101,7 +101,7 @@ def test_json_lines(cluster: SimCluster) -> None:
         assert [(answer["ok"], type(answer["error"])) for answer in answers[3:]] == [(False, str)] * 2
 
 
-def test_attributes_and_queries_of_a_test_cluster(cluster: SimCluster) -> None:
+def test_attributes_and_queries_of_a_test_cluster(cluster: Cluster) -> None:
     n1 = cluster.nodes["n1"]
     assert isinstance(n1, Node) and n1.name == "n1" and n1.endpoint == cluster.endpoints[0]
     assert n1.is_running and n1.pid and n1.log() and n1.peer.startswith("tcp://") and not n1.is_paused
@@ -113,7 +113,7 @@ def test_attributes_and_queries_of_a_test_cluster(cluster: SimCluster) -> None:
     assert cluster.complaints() == [] and "n1" in cluster.logs()
 
 
-def test_fault_injection_of_a_test_cluster(cluster: SimCluster) -> None:
+def test_fault_injection_of_a_test_cluster(cluster: Cluster) -> None:
     with cluster.client(timeout=15.0) as client:
         cluster.partition(["n1"], ["n2", "n3"])
         cluster.isolate("n1")
@@ -144,11 +144,11 @@ def test_fault_injection_of_a_test_cluster(cluster: SimCluster) -> None:
 
 
 def test_the_simulator() -> None:
-    from zraft.sim.cluster import SimCluster
+    from zraft.sim.cluster import Cluster
     from zraft.sim.options import Options
     from zraft.sim.transcript import Trace
 
     options = Options(faults=("kill-actor",), fault_interval_ms=10**9, think_ms=60, faults_ms=100)
-    cluster = SimCluster(5, options, Trace())
+    cluster = Cluster(5, options, Trace())
     cluster.run()
     assert cluster.scheduler.now_us >= 100_000

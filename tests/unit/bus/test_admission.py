@@ -98,7 +98,7 @@ def test_a_burst_of_connections_is_trimmed(context):
 def test_an_auth_failure_is_reported_when_its_events_are_read_separately(context, monkeypatch):
     told = []
     router = context.socket(zmq.ROUTER)
-    door = admission.JoinCheck(context, router, 4, told.append)
+    door = admission.Admission(context, router, 4, told.append)
     door.close()
     gone = 1_000_000  # no open file has this number
     events = [(zmq.EVENT_ACCEPTED, gone), (zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, 0), (zmq.EVENT_DISCONNECTED, gone)]

@@ -38,7 +38,10 @@ def test_complete_ordered_changes_pass():
         ((0, 1, 2, 3, 3, 4, 5, 6, 7), "'k' had version 2, then 2 at revision 4"),
         ((0, 3, 1, 2, 4, 5, 6, 7), "revision 3 was delivered after 4"),
         ((0, 1, 2, 3, 4, 6, 7), "after revision 5 the sum is 9000, not 10000: 4000 5000"),
-        (range(7), "'k' is Final(value='c', version=1), but the watch delivered Final(value=None, version=0)"),
+        (
+            range(7),
+            "'k' is FinalState(value='c', version=1), but the watch delivered FinalState(value=None, version=0)",
+        ),
     ],
 )
 def test_missing_repeated_reordered_or_partial_changes_fail(left, why):
