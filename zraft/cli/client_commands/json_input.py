@@ -6,8 +6,10 @@ import base64
 import binascii
 import difflib
 import json
+import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import accumulate
 from typing import Any
 
 from zraft.cli.shared.program import ExitStatus, Failure
@@ -15,6 +17,10 @@ from zraft.errors import InvalidRequest
 
 MAX_DIGITS = 19
 """The number of decimal digits in the largest signed 64-bit integer."""
+
+MAX_DEPTH = 100
+"""Far more than a valid transaction needs. Python's own recursion limits differ between versions."""
+_STRING_OR_BRACKET = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|([][{}])')
 
 
 class InputError(ValueError):
@@ -37,10 +43,18 @@ def parse(text: str, source: str, line: int = 1, hint: str = "") -> Any:
         raise Failure(f"{source} is empty", ExitStatus.USAGE)
     try:
         with input_errors_in(source):
+            _check_depth(text)
             return json.loads(text, object_pairs_hook=_reject_duplicates, parse_int=_integer)
     except json.JSONDecodeError as error:
         where = f"line {line + error.lineno - 1}, column {error.colno}"
         raise Failure(f"{source}: {where}: not JSON: {error.msg}{hint}", ExitStatus.USAGE) from error
+
+
+def _check_depth(text: str) -> None:
+    if text.count("[") + text.count("{") > MAX_DEPTH:
+        brackets = filter(None, _STRING_OR_BRACKET.findall(text))
+        if any(depth > MAX_DEPTH for depth in accumulate(1 if bracket in "[{" else -1 for bracket in brackets)):
+            raise InputError("too deeply nested")
 
 
 @contextmanager
@@ -50,8 +64,6 @@ def input_errors_in(source: str) -> Iterator[None]:
         yield
     except InputError as error:
         raise Failure(f"{source}: {error}", ExitStatus.USAGE) from error
-    except RecursionError as error:
-        raise Failure(f"{source}: too deeply nested", ExitStatus.USAGE) from error
 
 
 @contextmanager

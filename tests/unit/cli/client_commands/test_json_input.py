@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.cli.programs import outcome, run_cli
-from zraft.cli.client_commands.json_input import to_bytes
+from zraft.cli.client_commands.json_input import parse, to_bytes
 from zraft.cli.shared.output import json_bytes, print_json
 from zraft.errors import Unavailable
 from zraft.txn import TxnResult, put
@@ -97,3 +97,8 @@ def test_import_rejects_an_ambiguous_or_invalid_object(client, text, message):
 @pytest.mark.parametrize("text", ["{}", "{\n}\n", "[]"])
 def test_import_accepts_an_empty_object_or_list(client, text):
     assert outcome(run_cli("import", stdin=text)) == (0, "imported 0 keys\n", "")
+
+
+def test_brackets_in_strings_do_not_count_as_nesting():
+    value = ['\\"[{' * 200, *[[]] * 200]
+    assert parse(json.dumps(value), "stdin") == value
