@@ -54,7 +54,7 @@ def _check_depth(text: str) -> None:
     if text.count("[") + text.count("{") > MAX_DEPTH:
         brackets = filter(None, _STRING_OR_BRACKET.findall(text))
         if any(depth > MAX_DEPTH for depth in accumulate(1 if bracket in "[{" else -1 for bracket in brackets)):
-            raise InputError("too deeply nested")
+            raise InputError("", "too deeply nested")
 
 
 @contextmanager
