@@ -104,6 +104,10 @@ class LeaseExists(InvalidRequest):
     """The requested lease id is already in use."""
 
 
+class QuotaExceeded(InvalidRequest):
+    """The write would grow the store beyond its quota, and was not applied. It can succeed once keys are deleted."""
+
+
 class PermissionDenied(InvalidRequest):
     """The client's role does not allow the request, or its credentials were revoked. The request was not applied.
 

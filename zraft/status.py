@@ -74,6 +74,8 @@ class ApplierStatus(TypedDict, total=False):
     sessions: int
     leases: int
     locks: int
+    store_bytes: int  # the usage that counts against the quota
+    quota_bytes: int | None  # the cluster's quota; None if it is not enforced
     loading: bool  # a snapshot is being loaded
     taking_snapshot: int | None  # the index of the snapshot in progress
 
