@@ -432,6 +432,17 @@ class Watch(NamedTuple):
     leader: str = ""
 
 
+class CancelReads(NamedTuple):
+    """frontend -> applier: probably nobody waits for these reads and watches, because they are old or their client has
+    disconnected.
+
+    Response: Replies with BUSY for those that the applier drops. It finishes reads that have begun, and ignores unknown
+    tokens. Repeated while the requests are pending.
+    """
+
+    tokens: tuple[int, ...]
+
+
 class ChangeMembers(NamedTuple):
     """frontend -> consensus: change the cluster's members. Response: Replies, once the first entry of the change is
     committed. If lost, the frontend responds with UNKNOWN."""
@@ -720,5 +731,5 @@ BUS_MESSAGES = (
     StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,
     StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
     HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
-    LinkedPeers, Timestamps,
+    LinkedPeers, Timestamps, CancelReads,
 )  # fmt: skip

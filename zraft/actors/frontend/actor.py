@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zraft.actors.frontend.pending import PendingRequests
+from zraft.actors.tokens import lane_bits
 from zraft.auth.access import Access
 from zraft.bus.actor import Actor, Context
 from zraft.bus.status_gatherer import StatusGatherer
@@ -192,7 +193,7 @@ class Frontend(Actor):
 
     def gather(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         """Queue a request to be forwarded with others of its kind at the end of the batch."""
-        token = self.pending.add(connection, request_id, kind, len(body), self.now_ms)
+        token = self.pending.add(connection, request_id, kind, len(body), self.now_ms, lane_bits(connection))
         self.gathered[kind].append((token, body))
 
     def on_ping(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:

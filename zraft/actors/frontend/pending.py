@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 
+from zraft.actors.tokens import SERIAL_MASK
 from zraft.bus.latencies import Latencies
 from zraft.status import LatencyHistogram
 from zraft.wire import ReplyStatus, RequestKind
@@ -31,7 +32,7 @@ class PendingLimit:
 
 
 class PendingRequests:
-    """Pending requests by token. Tokens increase, and are unique across frontend incarnations."""
+    """Pending requests by token. Tokens are unique across frontend incarnations."""
 
     def __init__(self, incarnation: int) -> None:
         self.last_token = incarnation << 40
@@ -42,9 +43,9 @@ class PendingRequests:
         self.times: defaultdict[tuple[int, int], Latencies] = defaultdict(Latencies)  # by kind and status
         self.refused: Counter[str] = Counter()  # requests rejected on arrival, by reason
 
-    def add(self, connection: bytes, request_id: int, kind: int, size: int, now_ms: int) -> int:
+    def add(self, connection: bytes, request_id: int, kind: int, size: int, now_ms: int, lane: int = 0) -> int:
         """Add a request and return the token that identifies its response."""
-        self.last_token = token = self.last_token + 1
+        self.last_token = token = (self.last_token + 1) & SERIAL_MASK | lane
         self.by_token[token] = (connection, request_id, kind, size, now_ms)
         load = self.loads[kind]
         load.count += 1
