@@ -16,7 +16,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zraft.actors.frontend.pending import PendingRequests
-from zraft.actors.tokens import lane_bits
 from zraft.auth.access import Access
 from zraft.bus.actor import Actor, Context
 from zraft.bus.status_gatherer import StatusGatherer
@@ -52,6 +51,7 @@ from zraft.wire import (
     pack_replies,
     unpack_requests,
 )
+from zraft.wire.tokens import lane_bits
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.bus.ports import RouterPort
