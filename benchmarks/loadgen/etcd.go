@@ -36,7 +36,7 @@ func readOptions() options {
 	var o options
 	var warmUp, duration float64
 	flag.StringVar(&o.endpoint, "endpoint", "", "host:port")
-	flag.StringVar(&o.op, "op", "put", "put, get, or fill: put every key once")
+	flag.StringVar(&o.op, "op", "put", "put, get, newest (read the 10 newest keys), or fill (put every key once)")
 	flag.IntVar(&o.inFlight, "inflight", 64, "operations at a time")
 	flag.IntVar(&o.keys, "keys", 10000, "size of the key space")
 	flag.IntVar(&o.value, "value", 256, "bytes of a value")
@@ -60,6 +60,13 @@ func connect(endpoint string) pb.KVClient {
 func ask(client pb.KVClient, op string, key, value []byte) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
+	if op == "newest" {
+		_, err := client.Range(ctx, &pb.RangeRequest{
+			Key: []byte("bench/"), RangeEnd: []byte("bench0"), Limit: 10,
+			SortTarget: pb.RangeRequest_MOD, SortOrder: pb.RangeRequest_DESCEND,
+		})
+		return err
+	}
 	if op == "get" {
 		_, err := client.Range(ctx, &pb.RangeRequest{Key: key}) // linearizable unless Serializable is set
 		return err

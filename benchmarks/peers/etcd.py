@@ -58,7 +58,7 @@ class Etcd(Peer):
 
     def _find_leader(self) -> str | None:
         """Return the leader's client address, once all members follow it."""
-        reports = [self._status(client) for client in self._clients]
+        reports = [_post(client, "maintenance/status", {}, 2) for client in self._clients]
         leaders = {report.get("leader") for report in reports}
         if len(leaders) != 1 or None in leaders:
             return None
@@ -66,20 +66,29 @@ class Etcd(Peer):
         own = {report["header"]["member_id"]: client for report, client in zip(reports, self._clients, strict=True)}
         return own.get(leader)
 
-    def _status(self, client: str) -> dict[str, Any]:
-        request = urllib.request.Request(f"{client}/v3/maintenance/status", b"{}")
-        with urllib.request.urlopen(request, timeout=2) as answer:
-            status: dict[str, Any] = json.load(answer)
-            return status
+    def call(self, method: str, **fields: str) -> dict[str, Any]:
+        """Call a method of the JSON API on the leader."""
+        return _post(self._leader, method, fields, 30)
+
+    def generator(self, **options: object) -> list[str]:
+        """Return the command line of the load generator."""
+        options["endpoint"] = self._leader.removeprefix("http://")
+        return [str(self._loader), *(f"-{name}={value}" for name, value in options.items())]
 
     def run(self, operation: str, cell: Cell) -> Loaded:
-        options = {
-            "endpoint": self._leader.removeprefix("http://"),
-            "op": operation,
-            "inflight": cell.in_flight,
-            "warmup": cell.warm_up_s,
-            "duration": cell.duration_s,
-            "keys": self.keys,
-            "value": VALUE_BYTES,
-        }
-        return run_generator([self._loader, *(f"-{name}={value}" for name, value in options.items())], cell)
+        command = self.generator(
+            op=operation,
+            inflight=cell.in_flight,
+            warmup=cell.warm_up_s,
+            duration=cell.duration_s,
+            keys=self.keys,
+            value=VALUE_BYTES,
+        )
+        return run_generator(command, cell)
+
+
+def _post(address: str, method: str, fields: dict[str, str], timeout_s: float) -> dict[str, Any]:
+    request = urllib.request.Request(f"{address}/v3/{method}", json.dumps(fields).encode())
+    with urllib.request.urlopen(request, timeout=timeout_s) as response:
+        document: dict[str, Any] = json.load(response)
+        return document

@@ -1,0 +1,149 @@
+"""The heavy clients of overload.py and saturation.py. They use the public client and run in separate processes."""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import os
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+from uuid import uuid4
+
+from zraft import AsyncClient, Client, ZraftError
+from zraft.txn import entry, prefix, put
+
+ITEMS = 60_000
+EXPIRING_KEYS = 100_000
+EXPIRY_SECONDS = 30
+LARGE_VALUE = os.urandom(256 * 1024)
+TIMEOUT_SECONDS = 30
+
+Operation = Callable[[AsyncClient], Awaitable[int]]
+"""One step of a heavy client. Returns the number of operations that it completed."""
+
+
+class Load(NamedTuple):
+    """A heavy load, and the data that it needs."""
+
+    about: str
+    operations: dict[Operation, int]
+    """The number of tasks that repeat each operation, per connection."""
+    processes: int = 1
+    connections: int = 1
+    """Per process."""
+    prepare: Callable[[list[str]], None] | None = None
+    memory_bytes: int | None = None
+    """The memory limit of each node."""
+
+
+def write_items(endpoints: list[str]) -> None:
+    with Client(endpoints, timeout=TIMEOUT_SECONDS) as client:
+        for first in range(0, ITEMS, 5000):
+            client.set_many({f"item/{number}": "x" * 50 for number in range(first, first + 5000)})
+
+
+def write_expiring_keys(endpoints: list[str]) -> None:
+    """Write keys with separate leases that end together, and return a second before they do."""
+    expiry = time.monotonic() + EXPIRY_SECONDS
+
+    async def write() -> None:
+        async with AsyncClient(endpoints, timeout=TIMEOUT_SECONDS) as writer:
+            for first in range(0, EXPIRING_KEYS, 1000):
+                ttl = expiry - time.monotonic()
+                if ttl < 2:
+                    raise RuntimeError(f"only {first} keys were written in time; use an idle machine")
+                await asyncio.gather(*(writer.set(f"ttl/{first + number}", "x", ttl=ttl) for number in range(1000)))
+
+    asyncio.run(write())
+    time.sleep(max(0.0, expiry - 1 - time.monotonic()))
+
+
+async def read_newest(client: AsyncClient) -> int:
+    await client.range("item/", order=entry.mod_revision, descending=True, limit=10)
+    return 1
+
+
+async def read_everything(client: AsyncClient) -> int:
+    await client.range("item/")
+    return 1
+
+
+async def compare_range(client: AsyncClient) -> int:
+    await client.txn([prefix("item/").version > 0], then=[put("checked", "yes")])
+    return 1
+
+
+async def write_large_values(client: AsyncClient) -> int:
+    await client.set_many({f"bulk/{number}": LARGE_VALUE for number in range(64)})
+    return 64
+
+
+async def write_small_values(client: AsyncClient) -> int:
+    await client.set_many({f"small/{number}": LARGE_VALUE[:256] for number in range(64)})
+    return 64
+
+
+async def add_large_value(client: AsyncClient) -> int:
+    await client.set(f"blob/{uuid4()}", LARGE_VALUE)
+    return 1
+
+
+async def write_watched_key(client: AsyncClient) -> int:
+    await client.set("watched/key", LARGE_VALUE[:256])
+    return 1
+
+
+async def watch(client: AsyncClient) -> int:
+    async for _ in await client.watch("watched/", prefix=True):
+        pass
+    return 0
+
+
+LOADS = {
+    "sorted": Load("32 readers of the 10 newest of 60,000 keys", {read_newest: 32}, prepare=write_items),
+    "bulk": Load("16 programs with 64 writes of 256 KiB in flight", {write_large_values: 1}, processes=16),
+    "runaway": Load("a program fills nodes limited to 600 MiB", {add_large_value: 1}, memory_bytes=600 << 20),
+    "expiry": Load("100,000 keys expire together", {}, processes=0, prepare=write_expiring_keys),
+    "flood": Load("2 programs with 16,000 small writes in flight", {write_small_values: 250}, processes=2),
+    "scans": Load("8 clients read all of 60,000 keys", {read_everything: 1}, 2, 4, write_items),
+    "comparisons": Load("8 clients compare 60,000 keys in transactions", {compare_range: 2}, 1, 8, write_items),
+    "watchers": Load("2,000 watches of a busy prefix", {watch: 250, write_watched_key: 1}, 2, 4),
+}
+
+
+async def generate(load: Load, endpoints: list[str], count: Callable[[int], None]) -> None:
+    async def repeat(operation: Operation, client: AsyncClient) -> None:
+        while True:
+            with suppress(ZraftError):
+                count(await operation(client))
+
+    clients = [AsyncClient(endpoints, timeout=TIMEOUT_SECONDS) for _ in range(load.connections)]
+    operations = [operation for operation, tasks in load.operations.items() for _ in range(tasks)]
+    await asyncio.gather(*(repeat(operation, client) for client in clients for operation in operations))
+
+
+@contextmanager
+def running(load: Load, endpoints: list[str]) -> Iterator[Callable[[], int]]:
+    """Run the load until the block ends. Yields a function that returns the number of completed operations."""
+    context = multiprocessing.get_context("fork")
+    completed = context.RawArray("q", load.processes)
+
+    def run(slot: int) -> None:
+        def count(operations: int) -> None:
+            completed[slot] += operations
+
+        os.nice(10)  # real heavy clients run on other machines, and do not take CPU time from the light client
+        asyncio.run(generate(load, endpoints, count))
+
+    processes = [context.Process(target=run, args=(slot,), daemon=True) for slot in range(load.processes)]
+    for process in processes:
+        process.start()
+    try:
+        yield lambda: sum(completed)
+    finally:
+        for process in processes:
+            process.kill()
+        for process in processes:
+            process.join()
