@@ -70,6 +70,8 @@ class ApplierStatus(TypedDict, total=False):
     last_applied: int
     revision: int
     state_hash: str
+    recent_hashes: tuple[tuple[int, str], ...]  # (index, state hash), sampled at the same indexes on every node
+    minute_hash: tuple[int, str] | None
     keys: int
     sessions: int
     leases: int

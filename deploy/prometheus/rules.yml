@@ -51,3 +51,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.actor }} actor of {{ $labels.instance }} makes no progress."
+      # The index determines the hash, so there are more distinct hashes than distinct indexes only after divergence.
+      # The offset excludes scrapes that are still being stored.
+      - alert: ZraftDiverged
+        expr: |
+          max by (job, cluster_id) (max_over_time((
+            count by (job, cluster_id, at) (count_values by (job, cluster_id, at) ("value", zraft_state_hash))
+              - count by (job, cluster_id, at) (count_values by (job, cluster_id, at) ("value", zraft_state_index))
+          )[10m:7s] offset 30s)) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes of {{ $labels.job }} have different data at the same log index."

@@ -209,3 +209,24 @@ tests:
       - eval_time: 4m
         alertname: ZraftActorStalled
         exp_alerts: []
+  - name: a node lags, and later diverges
+    interval: 15s
+    input_series:
+      - series: 'zraft_state_index{job="zraft", instance="n1", cluster_id="c", at="minute"}'
+        values: '100x3 200x3 300x3 400x7'
+      - series: 'zraft_state_hash{job="zraft", instance="n1", cluster_id="c", at="minute"}'
+        values: '11x3 22x3 33x3 44x7'
+      - series: 'zraft_state_index{job="zraft", instance="n2", cluster_id="c", at="minute"}'
+        values: '100x4 200x3 300x10'
+      - series: 'zraft_state_hash{job="zraft", instance="n2", cluster_id="c", at="minute"}'
+        values: '11x4 22x3 99x10'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ZraftDiverged
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: ZraftDiverged
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zraft, cluster_id: c}
+            exp_annotations:
+              summary: "Nodes of zraft have different data at the same log index."

@@ -143,7 +143,15 @@ def test_status_describes_the_applied_state(scene):
     scene.say(entries(1, OPEN, put(1, 1, b"v")))
     [(to, reply)] = scene.say(StatusRequest(3))
     state_hash = scene.actor.machine.state_hash
-    fields = {"last_applied": 2, "revision": 1, "state_hash": state_hash, "keys": 1, "sessions": 1}
+    fields = {
+        "last_applied": 2,
+        "revision": 1,
+        "state_hash": state_hash,
+        "recent_hashes": (),
+        "minute_hash": None,
+        "keys": 1,
+        "sessions": 1,
+    }
     fields |= {"leases": 0, "locks": 0, "loading": False, "taking_snapshot": None}
     assert (to, reply) == ("consensus", StatusReply(3, fields))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 
+from zraft.actors.applier.hash_samples import HashSamples
 from zraft.actors.applier.reads import Reads
 from zraft.actors.applier.snapshot_loader import SnapshotLoader
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
@@ -100,6 +101,7 @@ class Applier(Actor):
 
     def use_machine(self, machine: StateMachine) -> None:
         self.machine = machine
+        self.hashes = HashSamples()
         machine.on_progress = self.context.report_progress
 
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
@@ -173,6 +175,8 @@ class Applier(Actor):
         tokens = dict(message.tokens)
         entries = unpack_rows(message.entries)
         for _, time_ms, kind, data in entries:
+            if time_ms >= self.hashes.due_ms:
+                self.hashes.take(machine, time_ms)
             if kind == _COMMAND:
                 result = machine.apply(index, time_ms, data)
                 if index in tokens:
@@ -276,6 +280,8 @@ class Applier(Actor):
             "last_applied": machine.last_applied,
             "revision": machine.revision,
             "state_hash": machine.state_hash,
+            "recent_hashes": tuple(self.hashes.recent),
+            "minute_hash": self.hashes.minute,
             "keys": machine.key_count,
             "sessions": machine.session_count,
             "leases": machine.lease_count,

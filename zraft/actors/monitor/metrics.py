@@ -49,6 +49,17 @@ def refusals(status: NodeStatus) -> Samples:
     return [({"reason": reason}, count) for reason, count in counts.items()]
 
 
+def hash_samples(value_of: Callable[[int, str], float]) -> Sampler:
+    """Return a sampler of the current state and of the minute's sample. `value_of` takes an index and a hash."""
+
+    def sampler(status: NodeStatus) -> Samples:
+        samples = {"applied": (status["last_applied"], status["state_hash"]), "minute": status["minute_hash"]}
+        cluster_id = status["cluster_id"]
+        return [({"cluster_id": cluster_id, "at": at}, value_of(*sample)) for at, sample in samples.items() if sample]
+
+    return sampler
+
+
 METRICS = (
     Metric("zraft_info", "gauge", "Always 1. The labels give the node's name, role and version.",
            lambda status: [({"node": status["node"], "role": status["role"], "version": status["version"]}, 1)]),
@@ -101,6 +112,9 @@ METRICS = (
            single(lambda status: status["snapshot_age_seconds"])),
     Metric("zraft_keys", "gauge", "Number of keys in the store.", single(lambda status: status["keys"])),
     Metric("zraft_revision", "gauge", "The current revision of the store.", single(lambda status: status["revision"])),
+    Metric("zraft_state_index", "gauge", "The log index of zraft_state_hash.", hash_samples(lambda index, _: index)),
+    Metric("zraft_state_hash", "gauge", "48 bits of the state hash, equal on all nodes at the same zraft_state_index.",
+           hash_samples(lambda _, state_hash: int(state_hash[:12], 16))),
     Metric("zraft_sessions", "gauge", "Number of client sessions.", single(lambda status: status["sessions"])),
     Metric("zraft_leases", "gauge", "Number of leases, including those used by locks.",
            single(lambda status: status["leases"])),

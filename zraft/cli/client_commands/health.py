@@ -108,8 +108,10 @@ def clusters_in(reports: Sequence[Report]) -> Mapping[str, list[str]]:
 
 def cluster_problems(reports: Sequence[Report]) -> list[str]:
     """Return one line per problem: cluster-wide problems first, then those of each node."""
+    from zraft.client.divergence import describe_divergence
+
     clusters = clusters_in(reports)
-    lines = []
+    lines = [divergence] if (divergence := describe_divergence(reports)) else []
     if len(clusters) > 1:
         parts = [f"{', '.join(nodes)} of cluster {cluster}" for cluster, nodes in clusters.items()]
         lines.append(f"these endpoints belong to {len(clusters)} clusters: {'; '.join(parts)}")
