@@ -141,7 +141,7 @@ def use_errors(given: Situation) -> None:
     with zraft.Client(given.endpoints) as client:
         error = raised(zraft.InvalidRequest, client.set, bytes(4097), "v")
         assert str(error) and "\n" not in str(error)
-        raised(zraft.InvalidRequest, client.set, "k", bytes(1024 * 1024 + 1))
+        raised(zraft.InvalidRequest, client.set, "k", bytes(1536 * 1024 + 1))
         raised(zraft.InvalidRequest, client.get, bytes(4097))
         raised(zraft.InvalidRequest, client.watch, "k", since=-1)
         raised(TypeError, client.set, "k", 1)
@@ -281,7 +281,7 @@ async def use_async_keys_and_values(given: Situation) -> None:
         assert await client.delete("async/a") is True and await client.delete(key="async/a", timeout=5.0) is False
         revisions = await asyncio.gather(*(client.set(f"async/{number}", "1") for number in range(50)))
         assert len(set(revisions)) == 50
-        await araised(zraft.InvalidRequest, client.set("k", bytes(1024 * 1024 + 1)))
+        await araised(zraft.InvalidRequest, client.set("k", bytes(1536 * 1024 + 1)))
     await araised(zraft.Unavailable, client.get("k"))
     client = zraft.AsyncClient(endpoints=",".join(given.endpoints), timeout=5.0)
     assert await client.get("async/b") == b"2"

@@ -24,7 +24,7 @@ from zraft.cli.shared.session import (
     session_options,
     use_credentials,
 )
-from zraft.statemachine.limits import MAX_VALUE_BYTES
+from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
 
 if TYPE_CHECKING:
     from zraft.bench.run import Measured
@@ -72,7 +72,7 @@ def load_options(function: Function) -> Function:
                      help="Seconds of load before the measurement starts."),
         click.option("--duration", "duration_s", type=Number(min=0.1), default=10.0, metavar="S",
                      help="Seconds to measure."),
-        click.option("--value-size", "value_bytes", type=WholeNumber(0, MAX_VALUE_BYTES), default=256,
+        click.option("--value-size", "value_bytes", type=WholeNumber(0, MAX_LARGE_VALUE_BYTES), default=256,
                      metavar="BYTES", help="Size of each value. Keys are 16 bytes."),
         click.option("--keys", type=WholeNumber(1, MAX_KEYS), default=10_000, metavar="N",
                      help="Number of keys. Each is written once before the measurement."),

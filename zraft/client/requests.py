@@ -31,7 +31,7 @@ from zraft.errors import (
 from zraft.net.addresses import WILDCARD_HOSTS, split_endpoint
 from zraft.statemachine.codec import CodecError, Op, Query, ResultCode, encode_command, encode_query
 from zraft.statemachine.command_schema import check_arguments
-from zraft.statemachine.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES
+from zraft.statemachine.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_chunk
 
@@ -127,9 +127,9 @@ def checked_key(data: Data) -> bytes:
 
 
 def checked_value(data: Data) -> bytes:
-    if type(data) is bytes and len(data) <= MAX_VALUE_BYTES:
+    if type(data) is bytes and len(data) <= MAX_LARGE_VALUE_BYTES:
         return data
-    return _checked("value", data, MAX_VALUE_BYTES)
+    return _checked("value", data, MAX_LARGE_VALUE_BYTES)
 
 
 def checked_bound(data: Data) -> bytes:

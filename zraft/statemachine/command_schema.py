@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
+from functools import partial
 
 from zraft.enums import direct_members
 from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3
@@ -61,11 +62,9 @@ def check_arguments(op: int, arguments: Arguments, level: int = HIGHEST_LEVEL) -
 
     Raises `CodecError` if their count, types or sizes are wrong, or if `op` is unknown at this feature level.
     """
-    check = _ARGUMENT_CHECKS.get(op)
+    check = _CHECKS_BY_LEVEL[level].get(op)
     if check is None or (op in _LEVEL_2_OPS and level < LEVEL_2):
         raise unknown_command(op) if level < LEVEL_2 else unknown_level_2_command(op)
-    if op == Op.GRANT and level >= LEVEL_3:
-        check = _check_level_3_grant
     return check(arguments) or arguments
 
 
@@ -99,15 +98,19 @@ def _check_compact_history(arguments: Arguments) -> None:
     check_integer("revision", arguments[0], 0, MAX_SIGNED)
 
 
-_ARGUMENT_CHECKS: dict[int, Callable[[Arguments], Arguments | None]] = {
-    Op.OPEN_SESSION: check_no_arguments,
-    Op.CLOSE_SESSION: check_no_arguments,
-    Op.SET: check_set,
-    Op.DELETE: check_single_key,
-    Op.CAS: check_cas,
-    Op.TRANSACTION: parse_transaction,
-    Op.GRANT: _check_grant,
-    Op.RENEW: _check_renew,
-    Op.REVOKE: _check_revoke,
-    Op.FORGET: _check_compact_history,
-}
+def _checks_at(level: int) -> dict[int, Callable[[Arguments], Arguments | None]]:
+    return {
+        Op.OPEN_SESSION: check_no_arguments,
+        Op.CLOSE_SESSION: check_no_arguments,
+        Op.SET: partial(check_set, level=level),
+        Op.DELETE: check_single_key,
+        Op.CAS: partial(check_cas, level=level),
+        Op.TRANSACTION: partial(parse_transaction, level=level),
+        Op.GRANT: _check_level_3_grant if level >= LEVEL_3 else _check_grant,
+        Op.RENEW: _check_renew,
+        Op.REVOKE: _check_revoke,
+        Op.FORGET: _check_compact_history,
+    }
+
+
+_CHECKS_BY_LEVEL = {level: _checks_at(level) for level in range(LEVEL_1, HIGHEST_LEVEL + 1)}

@@ -13,9 +13,11 @@ from __future__ import annotations
 from typing import Any
 
 from zraft.errors import ZraftError
+from zraft.levels import LEVEL_3
 
 MAX_KEY_BYTES = 4096
-MAX_VALUE_BYTES = 1024 * 1024
+MAX_VALUE_BYTES = 1024 * 1024  # at feature levels 1 and 2
+MAX_LARGE_VALUE_BYTES = 1536 * 1024  # from feature level 3 on
 
 # A range bound may be the successor of the longest key (`key + b"\0"`): that is how a reader asks for the next page.
 MAX_BOUND_BYTES = MAX_KEY_BYTES + 1
@@ -57,14 +59,14 @@ def check_no_arguments(arguments: Arguments) -> None:
     check_count("opening or closing a session", arguments, 0, "none")
 
 
-def check_set(arguments: Arguments) -> None:
+def check_set(arguments: Arguments, level: int) -> None:
     if len(arguments) != 2:
         check_count("set", arguments, 2, "key, value")
     key, value = arguments
     if type(key) is not bytes or len(key) > MAX_KEY_BYTES:
         check_key(key)
     if type(value) is not bytes or len(value) > MAX_VALUE_BYTES:
-        check_value(value)
+        check_value(value, level)
 
 
 def check_single_key(arguments: Arguments) -> None:
@@ -73,12 +75,12 @@ def check_single_key(arguments: Arguments) -> None:
     check_key(arguments[0])
 
 
-def check_cas(arguments: Arguments) -> None:
+def check_cas(arguments: Arguments, level: int) -> None:
     check_count("cas", arguments, 3, "key, expected, new")
     check_key(arguments[0])
     if arguments[1] is not None:
-        check_value(arguments[1])
-    check_value(arguments[2])
+        check_value(arguments[1], level)
+    check_value(arguments[2], level)
 
 
 def check_key(key: object) -> None:
@@ -86,9 +88,14 @@ def check_key(key: object) -> None:
     check_bytes("key", key, MAX_KEY_BYTES)
 
 
-def check_value(value: object) -> None:
-    """Raise `CodecError` unless `value` is bytes of at most `MAX_VALUE_BYTES`."""
-    check_bytes("value", value, MAX_VALUE_BYTES)
+def max_value_bytes(level: int) -> int:
+    """Return the size limit of a value at this feature level."""
+    return MAX_LARGE_VALUE_BYTES if level >= LEVEL_3 else MAX_VALUE_BYTES
+
+
+def check_value(value: object, level: int) -> None:
+    """Raise `CodecError` unless `value` is bytes within the size limit of this feature level."""
+    check_bytes("value", value, max_value_bytes(level))
 
 
 def check_bytes(name: str, field: object, limit_bytes: int) -> None:
@@ -148,3 +155,12 @@ class LimitExceeded(CodecError):
 def unknown_level_2_command(op: int) -> CodecError:
     """Return the rejection of an unknown op at feature level 2 or above."""
     return CodecError(f"unknown command {op}")
+
+
+# ---- from feature level 3 on: bulk deletes ------------------------------------------------------------------------
+
+# Range deletes and revocations per log entry, and the keys of one lease. Values do not count: they are not copied.
+MAX_DELETED_KEYS = 131_072
+
+# A log entry expires leases until they and their keys add up to this number, and at most this many sessions.
+MAX_EXPIRED = 256

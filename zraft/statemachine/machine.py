@@ -346,7 +346,7 @@ class StateMachine:
     def _execute(self, op: int, arguments: Arguments, writes: WriteSet) -> bytes:
         try:
             if op == _SET:  # fast path for by far the most common command
-                check_set(arguments)
+                check_set(arguments, self._store.level)
                 writes.set_all(arguments[:1], arguments[1:])
                 return encode_revision(writes.revision)
             checked = check_arguments(op, arguments, self._store.level)

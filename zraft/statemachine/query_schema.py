@@ -7,6 +7,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from zraft.enums import direct_members
+from zraft.levels import HIGHEST_LEVEL
 from zraft.statemachine.limits import (
     Arguments,
     CodecError,
@@ -124,7 +125,7 @@ def _check_position(arguments: Arguments) -> None:
     check_count("position", arguments, 2, "key, skip")
     check_key(arguments[0])
     if arguments[1] is not None:
-        check_value(arguments[1])
+        check_value(arguments[1], HIGHEST_LEVEL)
 
 
 _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {

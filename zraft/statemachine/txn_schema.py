@@ -10,6 +10,7 @@ from types import NoneType
 from typing import Any, NamedTuple
 
 from zraft.enums import direct_members
+from zraft.levels import HIGHEST_LEVEL
 from zraft.statemachine.limits import (
     MAX_LIST,
     MAX_NESTING,
@@ -163,9 +164,9 @@ def parse_read(fields: Arguments) -> Read:
     return read._replace(conditions=conditions)
 
 
-def parse_transaction(fields: Arguments) -> Transaction:
+def parse_transaction(fields: Arguments, level: int = HIGHEST_LEVEL) -> Transaction:
     """Parse the arguments of a TRANSACTION command. Raises `CodecError` if they are invalid."""
-    transaction, _ = _Parser().transaction(fields, MAX_NESTING)
+    transaction, _ = _Parser(level).transaction(fields, MAX_NESTING)
     return transaction
 
 
@@ -189,7 +190,8 @@ class _Writes(NamedTuple):
 class _Parser:
     """Parses a transaction recursively, enforcing the limit on its total number of elements."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int) -> None:
+        self._level = level
         self._count = 0
 
     def transaction(self, fields: Any, depth: int) -> tuple[Transaction, _Writes]:
@@ -222,7 +224,7 @@ class _Parser:
             put = _shaped(Put, rest)
             check_key(put.key)
             if put.value is not None:
-                check_value(put.value)
+                check_value(put.value, self._level)
             if put.lease is not None:
                 check_lease(put.lease, or_none=True)
             return put, _Writes({put.key}, [])

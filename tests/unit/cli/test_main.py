@@ -48,7 +48,7 @@ def test_non_utf8_arguments_are_stored_unchanged(client):
 def test_set_stops_reading_stdin_at_the_value_limit():
     command = f"ulimit -v 4000000; {sys.executable} -m zraft.cli.main set k - </dev/zero"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=30)
-    assert (done.returncode, done.stderr) == (1, "zraft-cli: the value is too large: the limit is 1,048,576 bytes\n")
+    assert (done.returncode, done.stderr) == (1, "zraft-cli: the value is too large: the limit is 1,572,864 bytes\n")
 
 
 def test_a_value_that_begins_with_a_dash(client):

@@ -9,6 +9,7 @@ from zraft.client.protocol.route import MAX_PROBES
 from zraft.client.protocol.session import MAX_CACHED_RESULTS
 from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.statemachine.codec import MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, ResultCode, encode_result
+from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
 from zraft.txn import prefix
 from zraft.wire import ReplyStatus, RequestKind
 
@@ -160,8 +161,8 @@ def test_a_canceled_call_gets_no_result_while_others_do(script):
 def test_oversized_keys_and_values_are_rejected_locally():
     for build in (
         lambda: requests.set_key(b"k" * (MAX_KEY_BYTES + 1), b""),
-        lambda: requests.set_key(b"k", b"v" * (MAX_VALUE_BYTES + 1)),
-        lambda: requests.compare_and_set(b"k", b"v" * (MAX_VALUE_BYTES + 1), b""),
+        lambda: requests.set_key(b"k", b"v" * (MAX_LARGE_VALUE_BYTES + 1)),
+        lambda: requests.compare_and_set(b"k", b"v" * (MAX_LARGE_VALUE_BYTES + 1), b""),
         lambda: requests.get_value("k" * (MAX_KEY_BYTES + 1)),
         lambda: prefix("k" * (MAX_KEY_BYTES + 1)),
         lambda: requests.set_key("\udcff", b""),

@@ -162,8 +162,8 @@ def test_an_unreachable_cluster_raises_unavailable_at_the_deadline():
 
 
 def test_the_value_size_limit_is_enforced(client):
-    with pytest.raises(zraft.InvalidRequest, match="value has 1048577 bytes; the limit is 1048576"):
-        client.set("k", b"x" * (1024 * 1024 + 1))
+    with pytest.raises(zraft.InvalidRequest, match="value has 1572865 bytes; the limit is 1572864"):
+        client.set("k", b"x" * (1536 * 1024 + 1))
     assert client.set("k", b"x" * (1024 * 1024)) == 2
     assert len(client.get("k") or b"") == 1024 * 1024
 

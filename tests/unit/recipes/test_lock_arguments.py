@@ -45,7 +45,7 @@ def test_the_wrong_kind_of_client(closed, name):
         (lambda client: Election(client, "a").campaign(5), TypeError, "value"),
         (lambda client: Election(client, "a").run(None), TypeError, "requires a function"),
         (lambda client: Election(client, "a").run(AsyncClient.close), TypeError, "use AsyncElection"),
-        (lambda client: Party(client, "a").join(bytes(2**20 + 1)), InvalidRequest, "value"),
+        (lambda client: Party(client, "a").join(bytes(1536 * 1024 + 1)), InvalidRequest, "value"),
     ],
 )
 def test_invalid_arguments(closed, call, error, message):

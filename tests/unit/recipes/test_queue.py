@@ -172,7 +172,7 @@ def test_take_survives_an_outage_and_ends_with_its_client(node, other):
         (lambda client: Queue(client, "q", retry_delay="1s"), "retry_delay must be"),
         (lambda client: Queue(client, "q").put("", delay=-1), "delay must be"),
         (lambda client: Queue(client, "q").put("", delay=float("inf")), "delay must be"),
-        (lambda client: Queue(client, "q").put(bytes(2**20 + 1), delay=1), "the limit is"),
+        (lambda client: Queue(client, "q").put(bytes(1536 * 1024 + 1), delay=1), "the limit is"),
         (lambda client: Queue(client, "q").take(float("nan")), "timeout must be"),
     ],
 )

@@ -13,7 +13,7 @@ from zraft.cli.shared.files import stdin
 from zraft.cli.shared.program import TTL, ExitStatus, Failure, Parsed, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand, given
 from zraft.errors import InvalidRequest, ZraftError
-from zraft.statemachine.limits import MAX_VALUE_BYTES
+from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -81,9 +81,9 @@ def set_command(
     if not key:
         click.echo("the key is empty: is a shell variable unset?", err=True)
     options = _put_options(ttl, lease, fence)
-    data = stdin().read(MAX_VALUE_BYTES + 1) if value == "-" else os.fsencode(value)
-    if len(data) > MAX_VALUE_BYTES:
-        raise Failure(f"the value is too large: the limit is {MAX_VALUE_BYTES:,} bytes", ExitStatus.FAILED)
+    data = stdin().read(MAX_LARGE_VALUE_BYTES + 1) if value == "-" else os.fsencode(value)
+    if len(data) > MAX_LARGE_VALUE_BYTES:
+        raise Failure(f"the value is too large: the limit is {MAX_LARGE_VALUE_BYTES:,} bytes", ExitStatus.FAILED)
     with session.connect() as client:
         revision = client.set(os.fsencode(key), data, **options)
     session.print({"revision": revision}, revision)
