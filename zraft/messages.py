@@ -159,6 +159,12 @@ class StallNotice(NamedTuple):
     actors: str  # separated by spaces
 
 
+class QuotaNotice(NamedTuple):
+    """consensus -> a peer's consensus: the sender's storage quota. Repeated until the configuration has it."""
+
+    quota_bytes: int
+
+
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------
 
 
@@ -716,7 +722,7 @@ class HandedOver(NamedTuple):
 
 PEER_MESSAGES = (
     RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
-    InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice,
+    InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice,
 )  # fmt: skip
 
 # Replies count only if they come from a member.

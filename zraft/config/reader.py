@@ -35,10 +35,12 @@ from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 MIN_HISTORY_BYTES = 4 * 1024 * 1024
 """A node must keep more history than a snapshot contains, because watchers may need it after a leader change."""
 
+MIN_QUOTA_BYTES, MAX_QUOTA_BYTES = 1024 * 1024, 1 << 53
+
 _REQUIRED = ("node", "data_dir", "cluster")
 _OPTIONAL = (
     "join", "insecure", "json", "bind", "election_timeout_ms", "heartbeat_ms", "snapshot", "chaos", "profile",
-    "threads", "history_bytes", "http", "log", "auth_dir", "json_role",
+    "threads", "history_bytes", "http", "log", "auth_dir", "json_role", "quota_bytes",
 )  # fmt: skip
 _ALIASES: dict[_Key, str] = {("keys",): "auth_dir"}
 OWN_PORTS = ("json", "http")
@@ -106,6 +108,7 @@ class _Reader:
             snapshot_bytes=self._integer(("snapshot", "bytes"), snapshot.get("bytes", 64 * 1024 * 1024), minimum=1),
             snapshot_keep=self._integer(("snapshot", "keep"), snapshot.get("keep", 5000), minimum=0),
             history_bytes=self._number("history_bytes", 32 * 1024 * 1024, minimum=MIN_HISTORY_BYTES),
+            quota_bytes=self._quota_bytes(),
             chaos=self._flag("chaos"),
             profile=self._number("profile", 0, minimum=0),
             threads=self._threads(),
@@ -212,6 +215,12 @@ class _Reader:
 
     def _number(self, name: str, default: int, *, minimum: int) -> int:
         return self._integer((name,), self._values.get(name, default), minimum=minimum)
+
+    def _quota_bytes(self) -> int | None:
+        if "quota_bytes" not in self._values:
+            return None
+        # Anything larger means "unlimited" as well, and would not fit into a message.
+        return min(self._number("quota_bytes", 0, minimum=MIN_QUOTA_BYTES), MAX_QUOTA_BYTES)
 
     def _any_text(self, key: _Key, value: object, expected: str) -> str:
         """Validate a free-form string, and suggest quotes if YAML parsed it as another type."""

@@ -99,6 +99,8 @@ class Config:
     """The directory with `cluster.key` and the access list, or None if authentication is disabled."""
     json_may_write: bool = True
     """Whether the JSON lines port accepts `set`."""
+    quota_bytes: int | None = None
+    """How much this node can store, or None to derive that from the available memory."""
 
     @property
     def keys(self) -> Path | None:

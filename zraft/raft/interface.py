@@ -31,6 +31,7 @@ class Settings(NamedTuple):
     snapshot_keep: int = 5_000  # how many entries before a snapshot stay in the log, for followers that lag
     level: int = HIGHEST_LEVEL  # the highest feature level that this node supports
     bootstrap_level: int = HIGHEST_LEVEL  # caps a new cluster's level, to simulate upgraded clusters
+    quota_bytes: int = 0  # how much this node can store; 0 means no limit
 
     @property
     def disk_stall_ms(self) -> int:

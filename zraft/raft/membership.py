@@ -50,6 +50,14 @@ class Membership(NamedTuple):
     provisional_id: int = 0
     """The id that `restore` derived from the backup and the members; 0 if the cluster was not restored."""
 
+    quotas: Mapping[str, int] = {}
+    """The storage quota of each member that has announced one, from feature level 3 on (see `quotas`)."""
+
+    @property
+    def quota_bytes(self) -> int:
+        """The cluster's quota, which is the smallest among the voters, or 0 if there is none."""
+        return min((self.quotas[node] for node in self.electorate if node in self.quotas), default=0)
+
     @property
     def is_provisional(self) -> bool:
         """Whether `restore` wrote this configuration, and no leader has founded the cluster yet."""
@@ -110,7 +118,7 @@ class Membership(NamedTuple):
             fields["stores"] = dict(self.stores)
         if self.level > LEVEL_1:
             fields["level"] = self.level
-        for name in ("epoch", "provisional_id"):
+        for name in ("epoch", "provisional_id", "quotas"):
             if getattr(self, name):
                 fields[name] = getattr(self, name)
         return json.dumps(fields, sort_keys=True).encode()
@@ -124,7 +132,8 @@ class Membership(NamedTuple):
         target, stores = tuple(fields.get("target", ())), dict(fields.get("stores", {}))
         level = fields.get("level", LEVEL_1)
         epoch, provisional_id = fields.get("epoch", 0), fields.get("provisional_id", 0)
-        return cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id)
+        quotas = dict(fields.get("quotas", {}))
+        return cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id, quotas)
 
 
 def level_of(config: bytes) -> int:
@@ -135,6 +144,11 @@ def level_of(config: bytes) -> int:
 def epoch_of(config: bytes) -> int:
     """Return the epoch in the data of a CONFIG entry; 0 if the cluster was founded below feature level 3."""
     return int(json.loads(config).get("epoch", 0)) if b'"epoch"' in config else 0
+
+
+def quota_of(config: bytes) -> int:
+    """Return the cluster's quota according to the data of a CONFIG entry, or 0 if it has none."""
+    return Membership.decode(config).quota_bytes if b'"quotas"' in config else 0
 
 
 def _decode_nodes(nodes: Any) -> Addresses:

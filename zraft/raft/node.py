@@ -7,11 +7,12 @@ from random import Random
 from typing import Any
 
 from zraft.errors import NodeMustStop
-from zraft.levels import LEVEL_1
-from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind
+from zraft.levels import LEVEL_1, LEVEL_3
+from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, QuotaNotice
 from zraft.raft.applying import Applying
 from zraft.raft.interface import Durable, Output, Role, Settings, Write
 from zraft.raft.membership import Membership
+from zraft.raft.quotas import Quotas
 
 
 class RaftState:
@@ -46,6 +47,7 @@ class RaftState:
         # initial one, at index 0. The last is the active one, whether it is committed or not (dissertation 4.1).
         self.configs: list[tuple[int, Membership]] = [(0, membership)]
         self.levels: dict[str, int] = {}  # The highest feature level that each peer has announced.
+        self.quotas = Quotas(self.id, settings.quota_bytes)
         # The store ids seen in peers' requests, where they differ from the active configuration.
         self.unknown_stores: dict[str, int] = {}
         self.noted_peers: set[str] = set()  # Peers for which an identity mismatch has already been logged.
@@ -120,8 +122,20 @@ class RaftState:
         """The highest feature level that all members have announced to this node."""
         return min(map(self.level_of, (self.id, *self.membership.members)))
 
+    def announce_quota(self, peer: str) -> None:
+        """Tell a peer this node's quota, unless the configuration has it."""
+        if self.membership.quotas.get(self.id, 0) == self.settings.quota_bytes or self.level_of(peer) < LEVEL_3:
+            return
+        if self.quotas.is_notice_due(peer, self.now_ms):
+            self.output.messages.append((peer, QuotaNotice(self.settings.quota_bytes)))
+
+    def on_quota_notice(self, peer: str, notice: QuotaNotice, store_id: int) -> None:
+        if peer in self.membership.members and self.membership.is_store(peer, store_id):
+            self.quotas.on_notice(peer, notice, self.now_ms)
+
     def adopt_config(self, index: int, membership: Membership) -> None:
         """Activate a newly appended configuration. Raises NodeMustStop if its feature level is unsupported."""
+        self.quotas.on_config(self.membership, membership)
         if membership.level > self.settings.level:
             raise NodeMustStop(
                 f"{self.id}: the cluster uses feature level {membership.level} since entry {index}, but this version "

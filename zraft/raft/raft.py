@@ -111,6 +111,7 @@ class Raft(RaftState):
             self.become_follower(self.current_term, None, silence)
         else:
             self.leader.tick()
+            reconfiguration.record_quotas(self.leader)
 
     def shift_deadlines(self, missed_ms: int) -> None:
         """Postpone all deadlines by the duration of a process pause."""
@@ -198,7 +199,7 @@ class Raft(RaftState):
         self.note(f"became leader of term {self.current_term}, elected by {', '.join(sorted(won.votes))}")
         leader = self.leader = Leader(self)
         if self.log.last_index == 0 or self.membership.is_provisional:
-            initial = founding.first_config(self, won.votes)
+            initial = self.quotas.recorded_in(founding.first_config(self, won.votes), self.now_ms)
             self.adopt_config(leader.append(EntryKind.CONFIG, [initial.encode()]), initial)
         else:
             leader.append(EntryKind.NOOP, [b""])

@@ -81,11 +81,21 @@ def caught_up_learners(leader: Leader) -> set[str]:
 
 def append_config(leader: Leader, membership: Membership) -> int:
     """Append a configuration, which is active from then on. Returns its index."""
+    membership = leader.node.quotas.recorded_in(membership, leader.node.now_ms)
     leader.set_members(membership)
     index = leader.append(EntryKind.CONFIG, [membership.encode()])
     leader.node.adopt_config(index, membership)
     leader.finish_read_round()  # the nodes that have acknowledged the round may be a quorum now
     return index
+
+
+def record_quotas(leader: Leader) -> None:
+    """Append a configuration if a voter's quota has changed. That of a learner is recorded when it is promoted."""
+    node, membership = leader.node, leader.node.membership
+    latest = node.quotas.recorded_in(membership, node.now_ms).quotas
+    has_changed = any(latest.get(voter) != membership.quotas.get(voter) for voter in membership.voters)
+    if has_changed and node.is_voter and not membership.outgoing and not why_no_change(leader):
+        append_config(leader, membership)
 
 
 def raise_level(leader: Leader, level: int) -> bool:

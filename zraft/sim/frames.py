@@ -10,6 +10,7 @@ from zraft.messages import (
     AppendReply,
     Heartbeat,
     IAm,
+    QuotaNotice,
     Removed,
     RequestVote,
     StallNotice,
@@ -21,7 +22,7 @@ from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
 from zraft.wire.peers import peek_bodies, peek_peer
 
-_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice)
+_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice)
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
 

@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 
 from zraft.levels import LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.messages import Entry, EntryKind
-from zraft.raft.membership import epoch_of, level_of
+from zraft.raft.membership import epoch_of, level_of, quota_of
+from zraft.sim.quota_model import QuotaModel
 from zraft.statemachine.codec import CodecError, Op, decode_command
 from zraft.statemachine.limits import MAX_BATCH_COMMANDS
 from zraft.statemachine.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
@@ -68,6 +69,7 @@ class Reference:
         self._detached: set[int] = set()  # leases that lost a key in this entry
         self._sessions: dict[int, set[int]] = {}
         self._marks: dict[int, int] = {}
+        self._quota = QuotaModel()
 
     def take(self, index: int, entry: Entry) -> None:
         """Apply entry `index`, which is committed."""
@@ -86,6 +88,9 @@ class Reference:
             if all(state.lease != lease for state in self._values.values()):
                 self._end_lease(lease)
         self._detached.clear()
+        quota_bytes = quota_of(entry.data) if entry.kind == EntryKind.CONFIG else self._quota.quota_bytes
+        if quota_bytes or self._quota.quota_bytes:
+            self._quota.end_entry(self._stored(), len(self.leases), quota_bytes)
         if index == 1:
             self._last_id = epoch_of(entry.data)
         self.revision_at.append(self._revision)
@@ -128,6 +133,10 @@ class Reference:
             wanted, ttl_ms, *options = arguments
             if options and self.level < LEVEL_3:
                 return
+            if wanted in self.leases or (
+                self._quota.quota_bytes and not self._quota.grant(self._stored(), any(options))
+            ):
+                return
             lease = wanted or self._next_id() or self._index * MAX_BATCH_COMMANDS
             while not wanted and lease in self.leases:
                 lease += 1
@@ -147,7 +156,19 @@ class Reference:
         else:
             key, *expected, new = arguments
             if op == Op.SET or self._values.get(key, ABSENT).value == expected[0]:
-                self._change({key: (new, 0)})
+                self._write({key: (new, 0)})
+
+    def _stored(self) -> Changed:
+        return {key: (state.value or b"", state.lease) for key, state in self._values.items()}
+
+    def _write(self, changed: Changed) -> None:
+        """Make these changes if the quota admits them."""
+        abandoned = self._quota.judge(self._stored(), changed, self._auto_revoked) if self._quota.quota_bytes else None
+        if abandoned is None:
+            self._change(changed)
+        else:
+            for lease in sorted(abandoned - {state.lease for state in self._values.values()}):
+                self._end_lease(lease)
 
     def _change(self, changed: Changed) -> None:
         """Make these changes in one revision, if there are any."""
@@ -168,7 +189,7 @@ class Reference:
     def _transact(self, transaction: Transaction) -> None:
         changed: Changed = {}
         if self._run(transaction, changed):
-            self._change(changed)
+            self._write(changed)
         if not any(transaction):
             self._revision = self._revision or 1
 

@@ -11,6 +11,7 @@ from zraft.statemachine.codec import Rejected, ResultCode
 from zraft.statemachine.command_schema import Op
 from zraft.statemachine.leases import Lease
 from zraft.statemachine.limits import LimitExceeded
+from zraft.statemachine.quota import OverQuota, admit_grant, admit_set
 from zraft.statemachine.txn_executor import execute
 from zraft.statemachine.txn_schema import Field, Transaction
 from zraft.statemachine.view import field_of
@@ -33,13 +34,20 @@ def _delete(writes: WriteSet, key: bytes) -> Values:
 def _cas(writes: WriteSet, key: bytes, expected: bytes | None, new: bytes) -> Values:
     is_expected = field_of(key, writes.find(key), Field.VALUE) == expected
     if is_expected:
+        admit_set(writes, key, new)
         writes.set_all((key,), (new,))
     return is_expected, writes.revision
 
 
 def _transact(writes: WriteSet, *fields: Any) -> Values:
     transaction = Transaction(*fields)
-    holds, results = _within_capacity(writes, lambda capacity: execute(writes, transaction, capacity))
+    try:
+        holds, results = _within_capacity(writes, lambda capacity: execute(writes, transaction, capacity))
+    except OverQuota as rejection:
+        for lease_id in rejection.leases:
+            if not writes.keys_of_lease(lease_id):
+                writes.leases[lease_id] = None
+        raise
     if not writes.revision and not any(transaction):
         # The etcd gateway sends an empty transaction to advance past revision 0, which etcd clients treat as "no
         # revision". At feature level 2, raising the level has already advanced it.
@@ -51,6 +59,7 @@ def _transact(writes: WriteSet, *fields: Any) -> Values:
 def _grant(writes: WriteSet, lease_id: int, ttl_ms: int, auto_revoke: bool = False) -> Values:
     if lease_id and writes.has_lease(lease_id):
         raise Rejected(ResultCode.LEASE_EXISTS, lease_id)
+    admit_grant(writes, auto_revoke)
     lease_id = lease_id or writes.new_lease_id()
     writes.leases[lease_id] = Lease(ttl_ms, writes.now_ms + ttl_ms, auto_revoke)
     return lease_id, ttl_ms, writes.revision

@@ -7,6 +7,10 @@ from sortedcontainers import SortedList
 from zraft.levels import LEVEL_1
 from zraft.statemachine.leases import Leases
 
+# The approximate memory of a key's and a lease's Python objects. The quota depends on them, so they must never change.
+RECORD_OVERHEAD_BYTES = 220
+LEASE_BYTES = 768
+
 
 class Contents:
     """All keys with their records, and all leases.
@@ -16,7 +20,11 @@ class Contents:
     - `last_id`: the latest session or lease id, counted from the cluster's epoch; 0 if there is no epoch, in which
       case ids are derived from the log index;
     - `oldest`: the compaction revision, below which reads are rejected. It is the same on all nodes, but a node's own
-      history may not reach back that far.
+      history may not reach back that far;
+    - `used_bytes`: the size of all keys, records and leases, including their overhead;
+    - `quota_bytes`: the limit on `used_bytes`, or 0 if there is none (see `quota`);
+    - `excess_bytes`: how much was already above the quota when that was set, and has not been deleted since. It does
+      not count against the reserve, so that an overfull queue can drain too.
     """
 
     def __init__(self) -> None:
@@ -24,6 +32,7 @@ class Contents:
         self.level = LEVEL_1
         self.last_id = 0
         self.oldest = 0
+        self.used_bytes = self.quota_bytes = self.excess_bytes = 0
         # Not a SortedDict: overwriting an existing key is the common case and must be as fast as in a plain dict.
         self.records: dict[bytes, bytes] = {}  # see `zraft.statemachine.record`
         self.order: SortedList[bytes] = SortedList()

@@ -6,6 +6,7 @@ Machines that applied the same entries have the same state, results and `state_h
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import chain
 
 from zraft.errors import impossible
 from zraft.levels import LEVEL_1, LEVEL_2
@@ -26,6 +27,7 @@ from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.limits import MAX_CACHED_BYTES, Arguments, check_set, failed_command
 from zraft.statemachine.query_handlers import encode_changes, execute_query
 from zraft.statemachine.query_schema import WatchDetails
+from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
 from zraft.statemachine.sessions import Answers, Session, Sessions
 from zraft.statemachine.snapshot_encoder import StateEncoder, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
@@ -77,6 +79,7 @@ class StateMachine:
         """Create a machine from restored state. It takes ownership of `store` and `sessions`."""
         machine = cls()
         machine._store, machine._sessions = store, sessions
+        sessions.max_cached_bytes = result_cache_bytes(store.quota_bytes)
         machine.last_applied, machine.log_time_ms = last_applied, log_time_ms
         return machine
 
@@ -98,6 +101,15 @@ class StateMachine:
     @property
     def key_count(self) -> int:
         return len(self._store)
+
+    @property
+    def store_bytes(self) -> int:
+        """The usage that counts against the quota."""
+        return self._store.used_bytes
+
+    @property
+    def quota_bytes(self) -> int | None:
+        return self._store.quota_bytes or None
 
     @property
     def session_count(self) -> int:
@@ -177,6 +189,14 @@ class StateMachine:
         if level > self._store.level:
             self._store.raise_level(level)
 
+    def set_quota(self, quota_bytes: int) -> None:
+        """Enforce the quota of the CONFIG entry that was just skipped. 0 means no quota."""
+        store = self._store
+        if quota_bytes != store.quota_bytes:
+            store.quota_bytes = quota_bytes
+            store.excess_bytes = quota_bytes and max(0, store.used_bytes - quota_bytes)
+            self._sessions.max_cached_bytes = result_cache_bytes(quota_bytes)
+
     def start_epoch(self, epoch: int) -> None:
         """Assign future session and lease ids above `epoch`, unless they have already reached it.
 
@@ -196,6 +216,7 @@ class StateMachine:
         if index < self.last_applied:
             raise impossible("cannot jump back to an earlier index", index=index, last_applied=self.last_applied)
         self._store.level = max(level, self._store.level)
+        self.set_quota(0)  # the new cluster has its own
         self._store.restart_history(self._store.revision)
         self.last_applied = index
 
@@ -347,6 +368,8 @@ class StateMachine:
         try:
             if op == _SET:  # fast path for by far the most common command
                 check_set(arguments, self._store.level)
+                if not writes.has_room(KEY_BYTES + len(arguments[0]) + len(arguments[1])):
+                    admit_set(writes, *arguments)
                 writes.set_all(arguments[:1], arguments[1:])
                 return encode_revision(writes.revision)
             checked = check_arguments(op, arguments, self._store.level)
@@ -374,7 +397,7 @@ def _execute_sets(
     """Execute the common kind of batch, new and valid SETs only, in one pass. Returns None for any other batch."""
     count = len(commands)
     columns = columns_of_sets(commands) if session.expects(first, count) else None
-    if columns is None:
+    if columns is None or not writes.has_room(KEY_BYTES * count + sum(map(len, chain(*columns)))):
         return None
     try:
         answers = encode_revisions(writes.revision + 1, count)

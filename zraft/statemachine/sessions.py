@@ -1,8 +1,9 @@
 """Client sessions, which make a retried command take effect exactly once (Ongaro's dissertation, 6.3).
 
 A session caches each command's result until the client acknowledges it. Caching only the latest result is not enough,
-because many commands may be in flight and arrive in any order (exactly-once). The number of sessions is bounded, and
-idle sessions expire. Both eviction and expiry depend only on the log (expiry-follows-the-log).
+because many commands may be in flight and arrive in any order (exactly-once). Idle sessions expire, and their number
+is bounded. With a quota, so is the total size of their results. Both eviction and expiry depend only on the
+log (expiry-follows-the-log).
 """
 
 from __future__ import annotations
@@ -19,6 +20,9 @@ from zraft.statemachine.limits import MAX_CACHED_RESULTS, MAX_SESSIONS, SESSION_
 # The size of a snapshot row without its result: up to four integers and the msgpack headers.
 _ROW_OVERHEAD_BYTES = 40
 
+# The memory of a cached result beyond its length. Eviction depends on it, so it must never change.
+_RESULT_OVERHEAD_BYTES = 100
+
 Answers = dict[int, bytes]
 """Encoded command results by sequence number."""
 
@@ -33,15 +37,17 @@ class Session:
     - `session_id`: see `Contents.last_id`;
     - `acknowledged`: the client has received all results up to this sequence number;
     - `answers`: the cached results above `acknowledged`;
+    - `size_bytes`: the memory of those results;
     - `last_used_index`, `last_used_ms`: the index and log time of the last entry that used the session.
     """
 
-    __slots__ = ("_digest", "acknowledged", "answers", "last_used_index", "last_used_ms", "session_id")
+    __slots__ = ("_digest", "acknowledged", "answers", "last_used_index", "last_used_ms", "session_id", "size_bytes")
 
     def __init__(self, session_id: int, index: int, now_ms: int) -> None:
         self.session_id = session_id
         self.acknowledged = 0
         self.answers: Answers = {}
+        self.size_bytes = 0
         self.last_used_index = index
         self.last_used_ms = now_ms
         self._digest: int | None = None
@@ -92,6 +98,8 @@ class Sessions:
         # session is used, because that only postpones expiry.
         self._earliest_expiry_ms = 0
         self._frozen: FrozenSessions | None = None
+        self.cached_bytes = 0  # the sum of all `Session.size_bytes`
+        self.max_cached_bytes = 0  # 0 means no limit
 
     def __len__(self) -> int:
         return len(self._by_use)
@@ -116,6 +124,7 @@ class Sessions:
 
     def close(self, session_id: int) -> None:
         session = self._by_use.pop(session_id)
+        self.cached_bytes -= session.size_bytes
         if self._frozen is not None:
             self._frozen.keep_ended(session)
 
@@ -133,18 +142,39 @@ class Sessions:
         session.last_used_index = index
         session.last_used_ms = now_ms
         session._digest = None
-        answers, before = session.answers, session.acknowledged
+        answers, before, size_bytes = session.answers, session.acknowledged, session.size_bytes
         if acknowledged > before:
             session.acknowledged = acknowledged
             if acknowledged - before < len(answers):
                 for number in range(before + 1, acknowledged + 1):
-                    answers.pop(number, None)
+                    if number in answers:
+                        size_bytes -= _RESULT_OVERHEAD_BYTES + len(answers.pop(number))
             elif answers and max(answers) > acknowledged:
                 for number in [number for number in answers if number <= acknowledged]:
-                    del answers[number]
+                    size_bytes -= _RESULT_OVERHEAD_BYTES + len(answers.pop(number))
             else:
                 answers.clear()
+                size_bytes = 0
         answers.update(new_answers)
+        for answer in new_answers.values():
+            size_bytes += _RESULT_OVERHEAD_BYTES + len(answer)
+        self.cached_bytes += size_bytes - session.size_bytes
+        session.size_bytes = size_bytes
+        if self.cached_bytes > self.max_cached_bytes > 0:
+            self._evict_large()
+
+    def _evict_large(self) -> None:
+        """Free a quarter of the result cache by closing the least recently used sessions that exceed their share.
+
+        Waiting for acknowledgments would not do: an idle or crashed client holds its last result until it expires.
+        """
+        target = self.max_cached_bytes * 3 // 4
+        share = target // len(self._by_use)
+        for session in list(self._by_use.values())[:-1]:
+            if self.cached_bytes <= target:
+                break
+            if session.size_bytes > share:
+                self.close(session.session_id)
 
     def expire(self, now_ms: int) -> None:
         """Remove every session that has been idle for `SESSION_TIMEOUT_MS` at log time `now_ms`."""
@@ -168,6 +198,8 @@ class Sessions:
     def load(self, session: Session) -> None:
         """Add a session from a snapshot. Sessions must be loaded least recently used first."""
         self._by_use[session.session_id] = session
+        session.size_bytes = sum(map(len, session.answers.values())) + _RESULT_OVERHEAD_BYTES * len(session.answers)
+        self.cached_bytes += session.size_bytes
 
     def discard(self, count: int) -> int:
         """Free about `count` sessions and cached results of a discarded machine, and return the number freed."""
@@ -178,9 +210,7 @@ class Sessions:
         return freed
 
     def _remove_oldest(self) -> None:
-        _, session = self._by_use.popitem(last=False)
-        if self._frozen is not None:
-            self._frozen.keep_ended(session)
+        self.close(next(iter(self._by_use)))
 
 
 SessionRow = tuple[int, int, int, int]

@@ -12,6 +12,7 @@ from typing import Any
 from zraft.errors import ZraftError
 from zraft.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import CodecError, decode_chunk
+from zraft.statemachine.contents import LEASE_BYTES
 from zraft.statemachine.history import History, Run, bytes_of, has_distinct_revisions, joined
 from zraft.statemachine.leases import Lease
 from zraft.statemachine.limits import (
@@ -166,6 +167,11 @@ class StateDecoder:
         if self._format == LEVEL_2_FORMAT and len(numbers) == len(names) + 1:
             self._store.last_id = numbers.pop()
             _check_integer("latest id", self._store.last_id, 1, MAX_SIGNED)
+        elif self._format == LEVEL_2_FORMAT and len(numbers) == len(names) + 3:
+            *numbers, self._store.last_id, self._store.quota_bytes, self._store.excess_bytes = numbers
+            _check_integer("latest id", self._store.last_id, 0, MAX_SIGNED)
+            _check_integer("quota", self._store.quota_bytes, 1, MAX_INTEGER)
+            _check_integer("excess over the quota", self._store.excess_bytes, 0, MAX_INTEGER)
         if len(numbers) != len(names):
             raise SnapshotError(f"the header must have {len(names)} numbers, not {len(numbers)}")
         for name, number in zip(names, numbers, strict=True):
@@ -243,6 +249,7 @@ class StateDecoder:
             _check_integer("expires_ms", expires_ms, ttl_ms, self._log_time_ms + ttl_ms)
             self._store.leases.update({lease_id: Lease(ttl_ms, expires_ms, auto_revoke)})
             self._last_lease = lease_id
+            self._store.used_bytes += LEASE_BYTES
 
     def _load_sessions(self, values: list[Any]) -> None:
         for row in _rows_of(values, "sessions and their results"):

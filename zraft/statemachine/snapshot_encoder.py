@@ -5,7 +5,8 @@ what they apply in the meantime. `snapshot_decoder` reads them. Keys and ids asc
 
     head      [1, format, last_applied, log_time_ms, revision, key count, session count, revision before the history]
                             feature level 2 adds the lease count, the level and the compaction revision;
-                            a cluster with an epoch adds the latest session or lease id
+                            a cluster with an epoch adds the latest session or lease id;
+                            one with a quota adds that id (or 0), the quota and the excess over it
     keys      [2, keys, records]    two parallel arrays; see `record`
     sessions  [3, rows]     each session as [id, acknowledged, last_used_index, last_used_ms], followed by its cached
                             results as [number, result] in ascending order, which may span chunks
@@ -46,12 +47,14 @@ _MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 
 def hashed_numbers(store: Store, log_time_ms: int) -> tuple[int, ...]:
     """Return the inputs to `hash_state` other than the session digests."""
-    numbers = (store.revision, log_time_ms, store.digest_sum, *_last_id(store))
+    numbers = (store.revision, log_time_ms, store.digest_sum, *_optional(store))
     return numbers if store.level < LEVEL_2 else (*numbers, store.level, store.oldest, store.leases.digest_sum)
 
 
-def _last_id(store: Store) -> tuple[int, ...]:
-    """Return (last_id,), or () without an epoch so that hashes and snapshots match those of older versions."""
+def _optional(store: Store) -> tuple[int, ...]:
+    """Return the numbers that are omitted if unused, so that hashes and snapshots match those of older versions."""
+    if store.quota_bytes:
+        return store.last_id, store.quota_bytes, store.excess_bytes
     return (store.last_id,) if store.last_id else ()
 
 
@@ -82,7 +85,7 @@ class StateEncoder:
         numbers = (last_applied, log_time_ms, store.revision, len(store), len(sessions), self._history_begin)
         level_2_numbers = (len(self._leases), store.level, store.oldest) if self._has_level_2 else ()
         state_format = LEVEL_2_FORMAT if self._has_level_2 else STATE_FORMAT
-        self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_last_id(store))
+        self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_optional(store))
         self._is_done = False
         self.is_over = False
         """Whether encoding has finished or was aborted."""

@@ -17,7 +17,7 @@ from sortedcontainers import SortedList
 from zraft.errors import impossible
 from zraft.levels import LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import MAX_CHUNK_ROWS, Entry
-from zraft.statemachine.contents import Contents
+from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, runs_of
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
@@ -70,14 +70,23 @@ class Store(Contents):
         self.revision = writes.revision
         for run in runs:
             self.history.add(run)
+        self.used_bytes += writes.size_change
+        if writes.leases or writes.has_leased:
+            self._commit_leases(writes)
+        if self.excess_bytes:
+            self.excess_bytes = max(0, min(self.excess_bytes, self.used_bytes - self.quota_bytes))
+        if writes.oldest > self.oldest:
+            self.forget(writes.oldest)
+
+    def _commit_leases(self, writes: WriteSet) -> None:
+        charged = len(self.leases) + writes.granted
         if writes.leases:
             self.leases.update(writes.leases)
             self.last_id = writes.last_id
         if writes.has_leased:
             for step in writes.steps:  # a key can pass through several leases in one entry
                 self.leases.revoke_emptied(step.replaced)
-        if writes.oldest > self.oldest:
-            self.forget(writes.oldest)
+        self.used_bytes -= LEASE_BYTES * (charged - len(self.leases))
 
     def _move_between_leases(self, planned: dict[bytes, bytes | None]) -> None:
         for key, record in planned.items():
@@ -170,6 +179,7 @@ class Store(Contents):
         """Add records from a snapshot without changing the revision. Keys must arrive in ascending order."""
         self.records.update(zip(keys, records, strict=True))
         self.order.update(keys)
+        self.used_bytes += sum(map(len, keys)) + sum(map(len, records)) + RECORD_OVERHEAD_BYTES * len(keys)
         self._digest_sum += sum([fields_of(record)[0] for record in records])
 
     def discard(self, limit: int) -> int:

@@ -8,6 +8,7 @@ from typing import Any
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode
 from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS, CodecError
+from zraft.statemachine.quota import admit_transaction
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
 from zraft.statemachine.txn_schema import Delete, Put, Read, Transaction
 from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES
@@ -22,6 +23,7 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
     Raises `Rejected` or `CodecError` if the transaction is rejected, leaving `writes` unchanged.
     """
     branches = list(_decide(writes, transaction, capacity))
+    size_before = writes.size_change
     with AtomicChanges(writes, capacity) as changes:
         execution = _Execution(writes, changes, capacity, iter(branches))
         result = execution.run(transaction)
@@ -29,6 +31,8 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
             raise CodecError(
                 f"a lease has {MAX_CHANGED_KEYS} keys at most, and {MAX_CHANGED_BYTES} bytes of keys and values"
             )
+        if execution.written:
+            admit_transaction(writes, writes.size_change - size_before, execution.written)
     return result
 
 
@@ -55,6 +59,8 @@ class _Execution:
         self._branches = branches
         self.leases: set[int] = set()
         """The leases to which the transaction has attached keys."""
+        self.written: list[tuple[bytes, bytes | None]] = []
+        """The keys that it has put, each with its previous record."""
 
     def run(self, transaction: Transaction) -> tuple[bool, list[Result]]:
         """Run a top-level or nested transaction, and return whether its comparisons held and its results."""
@@ -82,6 +88,7 @@ class _Execution:
         if lease and writes.find_lease(lease) is None:
             raise Rejected(ResultCode.LEASE_UNKNOWN, lease)
         self._changes.put(key, value, lease)
+        self.written.append((key, old))
         if lease:
             self.leases.add(lease)
         return (self._entry(key, old) if previous and old is not None else None,)

@@ -7,7 +7,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from zraft.statemachine.capacity import Capacity
-from zraft.statemachine.contents import Contents
+from zraft.statemachine.contents import RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.leases import Lease
 from zraft.statemachine.limits import MAX_BATCH_COMMANDS, MAX_CHANGED_BYTES, MAX_CHANGED_KEYS, MAX_KEY_BYTES
 from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head
@@ -43,14 +43,16 @@ class WriteSet(View):
     - `has_leased`: whether any changed key has or had a lease;
     - `steps`: the changes in order;
     - `digest_change`: the change in the sum of record digests;
+    - `size_change`: the change in `used_bytes`, except for revoked leases, which count from the next entry on;
+    - `granted`: the number of new leases;
     - `leases`: granted and renewed leases, and None for revoked ones;
     - `revision`, `oldest`, `last_id`: the new values of these `Contents` fields;
     - `capacity`: the entry's remaining budget, or None if it may not execute transactions.
     """
 
     __slots__ = (
-        "capacity", "created_keys", "digest_change", "has_deleted", "has_leased", "index",
-        "last_id", "leases", "now_ms", "oldest", "revision", "steps",
+        "capacity", "created_keys", "digest_change", "granted", "has_deleted", "has_leased", "index",
+        "last_id", "leases", "now_ms", "oldest", "revision", "size_change", "steps",
     )  # fmt: skip
 
     def __init__(self, contents: Contents, index: int, now_ms: int) -> None:
@@ -62,7 +64,7 @@ class WriteSet(View):
         self.created_keys: list[bytes] = []
         self.steps: list[Step] = []
         self.has_deleted = self.has_leased = False
-        self.digest_change = 0
+        self.digest_change = self.size_change = self.granted = 0
         self.revision = contents.revision
         self.oldest = contents.oldest
         self.last_id = contents.last_id
@@ -71,10 +73,20 @@ class WriteSet(View):
         if contents.leases.by_id:
             self._expire_leases()
 
+    @property
+    def contents(self) -> Contents:
+        """The store as it was before this entry."""
+        return self._contents
+
+    def has_room(self, growth: int) -> bool:
+        """Whether the store stays within its quota if it grows by `growth` bytes beyond what is staged."""
+        store = self._contents
+        return store.used_bytes + self.size_change + growth <= store.quota_bytes or not store.quota_bytes
+
     def set_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Set each key in order and detach it from any lease. Writing an unchanged value still creates a revision."""
         records = self.records
-        revision, digest_change = self.revision, self.digest_change
+        revision, digest_change, size_change = self.revision, self.digest_change, self.size_change
         replaced = look_up(self._contents.records, keys)
         changed_before: list[bytes | None] | None = None
         new_records: list[bytes] = []
@@ -86,10 +98,12 @@ class WriteSet(View):
                 old = changed_before[len(new_records)] = records[key]
             if old is None:
                 create_revision, version = revision, 1
+                size_change += RECORD_OVERHEAD_BYTES + len(key)
             else:
                 digest, key_bytes, create_revision, _, version = fields_of(old)
                 version += 1
                 digest_change -= digest
+                size_change -= len(old)
                 if key_bytes > MAX_KEY_BYTES:
                     self.has_leased = True
             head = pack_head(len(key), create_revision, revision, version)  # `make_record`, inlined
@@ -100,10 +114,11 @@ class WriteSet(View):
                 self.created_keys.append(key)
             records[key] = record = digest_bytes + head + value
             new_records.append(record)
+            size_change += len(record)
             digest_change += _from_bytes(digest_bytes, "little")
         step = (self.revision + 1, revision, keys, changed_before or replaced, tuple(new_records))
         self.steps.append(_new(Step, step))
-        self.revision, self.digest_change = revision, digest_change
+        self.revision, self.digest_change, self.size_change = revision, digest_change, size_change
 
     # --- leases
 
@@ -178,6 +193,7 @@ class AtomicChanges:
         # For rollback: the records that the write set had already staged for the changed keys.
         self._before: dict[bytes, bytes | None] = {}
         self._created, self._digest_change = len(writes.created_keys), writes.digest_change
+        self._size_change = writes.size_change
 
     def __enter__(self) -> AtomicChanges:
         return self
@@ -217,9 +233,11 @@ class AtomicChanges:
         self._records.append(new)
         if old is not None:
             writes.digest_change -= fields_of(old)[0]
+            writes.size_change -= RECORD_OVERHEAD_BYTES + len(key) + len(old)
             writes.has_leased = writes.has_leased or lease_of(old) != 0
         if new:
             writes.digest_change += fields_of(new)[0]
+            writes.size_change += RECORD_OVERHEAD_BYTES + len(key) + len(new)
             writes.has_leased = writes.has_leased or lease_of(new) != 0
         else:
             writes.has_deleted = True
@@ -240,7 +258,7 @@ class AtomicChanges:
             else:
                 del writes.records[key]
         del writes.created_keys[self._created :]
-        writes.digest_change = self._digest_change
+        writes.digest_change, writes.size_change = self._digest_change, self._size_change
 
 
 def look_up(records: dict[bytes, bytes], keys: Sequence[bytes]) -> Sequence[bytes | None]:

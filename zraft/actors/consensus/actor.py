@@ -43,6 +43,7 @@ from zraft.messages import (
     NodeFound,
     Outbound,
     Propose,
+    QuotaNotice,
     Read,
     ReadAt,
     ReadInTerm,
@@ -235,6 +236,7 @@ class Consensus(Actor):
         if self.round_trips.waiting:
             self.round_trips.on_frames(message.frames)
         for peer, store_id, meant_for, bodies in message.frames:
+            self.raft.announce_quota(peer)
             for body in bodies:
                 try:
                     decoded = unpack_peer(body)
@@ -244,6 +246,8 @@ class Consensus(Actor):
                     continue
                 if type(decoded) is StallNotice:
                     self.stalls.on_notice(self.raft, peer, decoded)
+                elif type(decoded) is QuotaNotice:
+                    self.raft.on_quota_notice(peer, decoded, store_id)
                 else:
                     self.raft.step(peer, decoded, store_id, meant_for)
 
