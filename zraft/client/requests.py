@@ -222,13 +222,24 @@ def watch(
     share an `origin`. Without `details`, the request uses the basic query that every version supports. Raises
     `InvalidRequest` if `since` is not a valid revision.
     """
-    kind, more = (Query.WATCH, ()) if details is None else (Query.CHANGES, details)
+    kind, more = (Query.WATCH, ()) if details is None else (Query.CHANGES, tuple(details))
+    if details is not None and details.offset is None:
+        more = more[:-1]  # 0.2.0 nodes reject the field
     request = query("watch", _to_batch, kind, since, start, end, *more)
     return request._replace(kind=WATCH, returns_revision=True, origin=origin or Origin())
 
 
-def _to_batch(result: tuple[Any, ...]) -> ChangeBatch:
-    return ChangeBatch(list(map(_to_change, result[1])), int(result[2]))
+class WatchFragment(NamedTuple):
+    """Some changes of the revision after `revision`. A watch request with this `offset` returns the next ones."""
+
+    changes: list[Change]
+    revision: int
+    offset: int
+
+
+def _to_batch(result: tuple[Any, ...]) -> ChangeBatch | WatchFragment:
+    changes, revision = list(map(_to_change, result[1])), int(result[2])
+    return WatchFragment(changes, revision, int(result[3])) if len(result) > 3 else ChangeBatch(changes, revision)
 
 
 def _to_change(fields: tuple[Any, ...]) -> Change:

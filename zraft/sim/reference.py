@@ -15,7 +15,7 @@ from zraft.messages import Entry, EntryKind
 from zraft.raft.membership import epoch_of, level_of, quota_of
 from zraft.sim.quota_model import QuotaModel
 from zraft.statemachine.codec import CodecError, Op, decode_command
-from zraft.statemachine.limits import MAX_BATCH_COMMANDS
+from zraft.statemachine.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP
 from zraft.statemachine.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
 
 Changed = dict[bytes, tuple[bytes, int] | None]
@@ -75,9 +75,7 @@ class Reference:
         """Apply entry `index`, which is committed."""
         self._index = index
         self._now_ms = max(self._now_ms, entry.time_ms)
-        for ends_ms, lease in sorted((ends_ms, lease) for lease, (_, ends_ms) in self.leases.items()):
-            if ends_ms <= self._now_ms:
-                self._end_lease(lease)
+        self._expire_leases(MAX_EXPIRED_BY_COMMAND if entry.kind == EntryKind.COMMAND else MAX_EXPIRED_BY_NO_OP)
         if entry.kind == EntryKind.COMMAND:
             self._apply(index, entry.data)
         elif entry.kind == EntryKind.CONFIG and level_of(entry.data) > self.level:
@@ -94,6 +92,20 @@ class Reference:
         if index == 1:
             self._last_id = epoch_of(entry.data)
         self.revision_at.append(self._revision)
+
+    def _expire_leases(self, budget: int) -> None:
+        """End overdue leases. Level 3 ends only as many as fit the budget, and prefers those without `auto_revoke`."""
+        overdue = sorted((ends_ms, lease) for lease, (_, ends_ms) in self.leases.items() if ends_ms <= self._now_ms)
+        chosen: list[tuple[int, int]] = []
+        for ends_ms, lease in sorted(overdue, key=lambda each: each[1] in self._auto_revoked):
+            budget -= 1 + sum(state.lease == lease for state in self._values.values())
+            if budget >= 0 or not chosen or self.level < LEVEL_3:
+                chosen.append((ends_ms, lease))
+        for _, lease in sorted(chosen):
+            self._end_lease(lease)
+
+    def _is_live(self, lease: int) -> bool:
+        return lease in self.leases and self.leases[lease][1] > self._now_ms
 
     def _apply(self, index: int, data: bytes) -> None:
         try:
@@ -145,11 +157,11 @@ class Reference:
             self.leases.setdefault(lease, (ttl_ms, self._now_ms + ttl_ms))
         elif op == Op.RENEW:
             for lease in arguments[0]:
-                if lease in self.leases:
+                if self._is_live(lease):
                     ttl_ms, _ = self.leases[lease]
                     self.leases[lease] = ttl_ms, self._now_ms + ttl_ms
         elif op == Op.REVOKE:
-            if arguments[0] in self.leases:
+            if self._is_live(arguments[0]):
                 self._end_lease(arguments[0])
         elif op == Op.DELETE:
             self._change({arguments[0]: None} if arguments[0] in self._values else {})
@@ -201,7 +213,7 @@ class Reference:
                 old = self._values.get(operation.key, ABSENT)
                 value = old.value if operation.value is None else operation.value
                 lease = old.lease if operation.lease is None else operation.lease
-                if value is None or (operation.lease is None and old is ABSENT) or (lease and lease not in self.leases):
+                if value is None or (operation.lease is None and old is ABSENT) or (lease and not self._is_live(lease)):
                     return False
                 changed[operation.key] = value, lease
             elif isinstance(operation, Delete):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from zraft.statemachine.limits import (
     MAX_CHANGED_BYTES,
     MAX_CHANGED_KEYS,
+    MAX_DELETED_KEYS,
     MAX_RESPONSE_BYTES,
     MAX_SCANNED_KEYS,
     LimitExceeded,
@@ -17,11 +18,12 @@ class Capacity:
     The methods raise `LimitExceeded` when it is exhausted. Their messages are replicated state and must never change.
     """
 
-    __slots__ = ("changed_bytes", "changed_keys", "lookups", "response_bytes")
+    __slots__ = ("changed_bytes", "changed_keys", "deleted_keys", "lookups", "response_bytes")
 
     def __init__(self, response_bytes: int = MAX_RESPONSE_BYTES) -> None:
         self.changed_keys = MAX_CHANGED_KEYS
         self.changed_bytes = MAX_CHANGED_BYTES
+        self.deleted_keys = MAX_DELETED_KEYS
         self.response_bytes = response_bytes
         self.lookups = MAX_SCANNED_KEYS
 
@@ -31,6 +33,7 @@ class Capacity:
         return (
             self.lookups == MAX_SCANNED_KEYS
             and self.changed_keys == MAX_CHANGED_KEYS
+            and self.deleted_keys == MAX_DELETED_KEYS
             and self.response_bytes == MAX_RESPONSE_BYTES
         )
 
@@ -51,6 +54,12 @@ class Capacity:
             raise LimitExceeded(
                 f"one command changes {MAX_CHANGED_KEYS} keys at most, and {MAX_CHANGED_BYTES} bytes of keys and values"
             )
+
+    def delete(self, keys: int) -> None:
+        """Charge the budget for deleting `keys` keys. Below feature level 3, deletes are charged with `change`."""
+        self.deleted_keys -= keys
+        if self.deleted_keys < 0:
+            raise LimitExceeded(f"one command deletes {MAX_DELETED_KEYS} keys at most: delete smaller ranges")
 
     def respond(self, size_bytes: int) -> None:
         """Charge the budget for adding `size_bytes` to the response."""

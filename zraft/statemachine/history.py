@@ -4,6 +4,10 @@ Snapshots include the newest changes, so that a watch can resume on a node that 
 include depends only on the log. A node also retains older changes that it applied itself, up to a memory limit.
 
 From feature level 2 on, the history also keeps the replaced records, which reads at past revisions need.
+
+From level 3 on, a range delete or the end of a lease can make a *bulk revision*, which is too large for one response.
+Watches receive it in fragments. If it would crowd out the rest of the history, its replaced records are dropped, and
+then its keys. It is then compacted only for the watches and reads that need what was dropped.
 """
 
 from __future__ import annotations
@@ -15,7 +19,9 @@ from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from zraft.statemachine.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS
+from zraft.statemachine.bulk_index import BulkIndex
+from zraft.statemachine.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
+from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.record import FullEntry, create_revision_and_version_of, full_entry_of, lease_of, value_of
 from zraft.statemachine.write_set import Step
@@ -93,6 +99,20 @@ class ChangeBatch(NamedTuple):
     revision: int
 
 
+class Withheld(ChangeBatch):
+    """An empty batch that ends before a bulk revision which the watch cannot receive. It is reported as compacted."""
+
+
+class Fragment(NamedTuple):
+    """Some changes of the bulk revision that follows `revision`. The next one is at position `offset` of its run."""
+
+    changes: list[FullChange]
+    revision: int
+    offset: int
+
+
+WatchResult = ChangeBatch | Fragment
+
 _ALL = WatchDetails()
 _EVICTED = Run(0, 0, (), (), (), 0, 0)
 _last = itemgetter(Run._fields.index("last"))
@@ -138,6 +158,13 @@ def bytes_of(records: Sequence[bytes | None]) -> int:
     return sum(map(len, filter(None, records)))
 
 
+def _is_bulk(run: Run) -> bool:
+    """Whether a revision exceeds the limits of feature level 2, within which it fits into one response."""
+    if len(run.keys) > MAX_CHANGED_KEYS:
+        return True
+    return bytes_of(run.keys) + bytes_of(run.records) + run.replaced_bytes > MAX_CHANGED_BYTES
+
+
 def _split_run(run: Run) -> Iterator[Run]:
     """Split a run into parts that fit into the rows of a snapshot. All but the first have size 0."""
     first, last, keys, records, replaced, size_bytes, _ = run
@@ -174,20 +201,35 @@ class History:
         # A list with a head offset instead of a deque, because a lagging watcher needs random access.
         self._runs: list[Run] = []
         self._head = 0
+        self._bulk: dict[int, BulkIndex] = {}  # by revision, in ascending order
 
     def __len__(self) -> int:
         return len(self._runs) - self._head
 
     def add(self, run: Run) -> None:
         """Append a run, evicting old ones if the memory limit is exceeded."""
-        _, last, keys, _, replaced, size_bytes, replaced_bytes = run
-        self._runs.append(run)
-        if keys and not replaced:
-            self.readable = last
+        first, last, keys, _, replaced, size_bytes, replaced_bytes = run
         self.added_bytes += size_bytes
+        if first == last and len(keys) > 1 and _is_bulk(run):
+            run = self._fit_bulk(run)
+            size_bytes, replaced_bytes = run.size_bytes, run.replaced_bytes
+        elif keys and not replaced:
+            self.readable = last
+        self._runs.append(run)
         self._free_bytes -= size_bytes + replaced_bytes
         if self._free_bytes < 0:
             self._evict_oldest()
+
+    def _fit_bulk(self, run: Run) -> Run:
+        """Index a bulk revision, and return as much of it as leaves an eighth of the history to other changes."""
+        index = self._bulk[run.last] = BulkIndex(run.keys)
+        key_bytes = bytes_of(run.keys)  # `size_bytes` covers only the keys that the command spells out
+        room_bytes = self.max_bytes * 7 // 8 - run.size_bytes - key_bytes
+        if room_bytes < 0:
+            return Run(run.first, run.last, (), (), (), _ENTRY_BYTES + index.size_bytes, 0)
+        if room_bytes < run.replaced_bytes:
+            return run._replace(replaced=(), replaced_bytes=key_bytes)
+        return run._replace(replaced_bytes=run.replaced_bytes + key_bytes)
 
     def _evict_oldest(self) -> None:
         """Evict the oldest runs, several at a time to amortize the cost.
@@ -220,6 +262,7 @@ class History:
         else:
             runs[self._head : head] = [_EVICTED] * (head - self._head)
         self._head = head
+        self._bulk = {revision: index for revision, index in self._bulk.items() if revision > self.begin}
 
     def since(
         self,
@@ -229,14 +272,14 @@ class History:
         present: int,
         details: WatchDetails | None = None,
         oldest: int = 0,
-    ) -> ChangeBatch:
+    ) -> WatchResult:
         """Return the changes to keys in [start, end) after `revision`, which must be at least `begin`.
 
         `present` is the store's current revision. With `details`, changes are filtered and returned as `FullChange`;
         otherwise all are returned as `Change`. Previous entries are omitted for changes up to revision `oldest`.
 
         One call scans about `MAX_SCANNED_CHANGES` and returns about `MAX_WATCH_BYTES` at most. The first matching
-        change is returned regardless of its size, and a revision is never split.
+        change is returned regardless of its size, and only a bulk revision is ever split.
         """
         changes: list[Any] = []
         left_bytes, left = MAX_WATCH_BYTES, MAX_SCANNED_CHANGES
@@ -245,8 +288,16 @@ class History:
         single_key = start if end == start + b"\0" else None
         for run in self._runs_since(revision):
             keys = run.keys
-            if single_key is None or single_key in keys:
-                for at, number in enumerate(run.revisions):
+            if run.last in self._bulk:
+                if self._bulk[run.last].may_overlap(start, end):
+                    if changes:
+                        return ChangeBatch(changes, run.last - 1)
+                    return self._bulk_changes(run, start, end, details, oldest)
+                keys = ()  # skipped without a scan
+            elif single_key is None or single_key in keys:
+                # A revision that another node began to send in fragments is smaller here, if it came from a snapshot.
+                offset = details.offset if details and run.last == revision + 1 else None
+                for at, number in islice(enumerate(run.revisions), offset, None):
                     key = keys[at]
                     if number <= revision or key < start or (end is not None and key >= end):
                         continue
@@ -262,6 +313,28 @@ class History:
                 return ChangeBatch(changes, run.last)
         return ChangeBatch(changes, present)
 
+    def _bulk_changes(
+        self, run: Run, start: bytes, end: bytes | None, details: WatchDetails | None, oldest: int
+    ) -> WatchResult:
+        """Return the matching changes of a bulk revision, or the next fragment if the watch accepts fragments."""
+        wanted, before = details or _ALL, run.last - 1
+        if not run.keys:
+            return Withheld([], before)
+        changes: list[Any] = []
+        left_bytes = MAX_WATCH_BYTES
+        for at in self._bulk[run.last].positions(run.keys, start, end, wanted.offset or 0):
+            change = change_of(run, at, run.last, wanted, oldest)
+            if change is None:
+                continue
+            if wanted.previous and not run.replaced:
+                return Withheld([], before)
+            # A fragment ends only before a matching change, so the request for the next one never has to wait.
+            if left_bytes < 0 or len(changes) == MAX_SCANNED_CHANGES:
+                return Withheld([], before) if wanted.offset is None else Fragment(changes, before, at)
+            left_bytes -= _response_bytes(change)
+            changes.append(change if details else change[:5])
+        return ChangeBatch(changes, run.last)
+
     def replaced_since(self, revision: int, start: bytes, end: bytes | None) -> dict[bytes, bytes | None]:
         """Return the records at `revision` of the keys in [start, end) that have changed since.
 
@@ -269,7 +342,7 @@ class History:
         """
         old_records: dict[bytes, bytes | None] = {}
         single_key = start if end == start + b"\0" else None
-        for run in self._runs_since(revision, len(self._runs)):
+        for run in self.runs_to_undo(revision, start, end):
             if single_key is not None and single_key not in run.keys:
                 continue
             skipped = 0 if run.first > revision else revision - run.first + 1
@@ -277,6 +350,24 @@ class History:
                 if key >= start and (end is None or key < end):
                     old_records.setdefault(key, old)
         return old_records
+
+    def runs_to_undo(self, revision: int, start: bytes, end: bytes | None) -> Sequence[Run]:
+        """Return the runs that a read of [start, end) at `revision` must undo, oldest first.
+
+        Raises `Rejected` if a bulk revision has dropped replaced records of that range.
+        """
+        runs = list(self._runs_since(revision, len(self._runs)))
+        for last, index in self._bulk.items():
+            if last <= revision:
+                continue
+            at = bisect_right(runs, last - 1, key=_last)
+            keys = runs[at].keys
+            overlaps = next(index.positions(keys, start, end), -1) >= 0 if keys else index.may_overlap(start, end)
+            if not overlaps:
+                del runs[at]
+            elif not runs[at].replaced:
+                raise Rejected(ResultCode.FORGOTTEN, last)
+        return runs
 
     def _runs_since(self, revision: int, limit: int | None = None) -> Sequence[Run]:
         """Return up to `limit` runs (by default `MAX_SCANNED_CHANGES`), from the first change after `revision`."""
@@ -288,6 +379,10 @@ class History:
 
     def _from_newest(self) -> Iterator[Run]:
         return islice(reversed(self._runs), len(self))
+
+    def lists_keys_since(self, revision: int) -> bool:
+        """Whether `keys_since` is complete and cheap, which it is not after compaction or a bulk revision."""
+        return revision >= max(self.begin, next(reversed(self._bulk), 0))
 
     def keys_since(self, revision: int) -> list[bytes]:
         """Return the keys of all retained changes after `revision`, which must be the last revision of a log entry."""
@@ -307,7 +402,7 @@ class History:
         left, left_replaced = SAVED_WEIGHT, SAVED_REPLACED_BYTES
         newest: deque[Run] = deque()
         for run in self._from_newest():
-            if left <= 0:
+            if left <= 0 or (run.last in self._bulk and not run.keys):  # a snapshot cannot express a gap
                 break
             left -= run.weight
             left_replaced -= run.replaced_bytes

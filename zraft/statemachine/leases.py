@@ -8,18 +8,25 @@ Each key's record stores its lease id. The key sets and the lock index in this m
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
-from heapq import heapify, heappop, heappush
+from heapq import heapify, heappop, heappush, heapreplace, merge
 from struct import Struct
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from zraft.statemachine.contenders import Contenders
+from zraft.statemachine.limits import LimitExceeded
 from zraft.statemachine.record import lease_of
 
 _SUM_MASK = (1 << 64) - 1
 _FIELDS = Struct("<qQQ").pack
 _MAX_STALE = 64  # stale heap entries tolerated before a rebuild, in addition to one per lease
+_SORTED_AT_ONCE = 8192
+
+MAX_LISTED_BYTES = 7 * 1024 * 1024
+"""The keys of a lease are listed in one response, which must fit into a frame."""
+
+T = TypeVar("T", bytes, int)
 
 
 class Lease(NamedTuple):
@@ -51,8 +58,9 @@ class Leases:
         self.digest_sum = 0
         self._keys: dict[int, LeasedKeys] = {}  # only for leases that have keys
         self.contenders = Contenders()
-        # A heap of (time, id). The time is a lower bound on the expiry, because renewals do not update the heap.
-        self._queue: list[tuple[int, int]] = []
+        # Heaps of (time, id), indexed by `auto_revoke`. The time is a lower bound on the expiry, because renewals do
+        # not update the heaps.
+        self._queues: tuple[list[tuple[int, int]], ...] = ([], [])
 
     def __len__(self) -> int:
         return len(self.by_id)
@@ -66,35 +74,60 @@ class Leases:
         """Return the keys attached to a lease. The caller must not modify them."""
         return self._keys.get(lease_id) or LeasedKeys()
 
-    def due(self, now_ms: int) -> list[int]:
-        """Return the ids of the leases expired at `now_ms`, in order of expiry. Only `update` removes them."""
-        queue = self._queue
-        if not queue or queue[0][0] > now_ms:
-            return []
+    def listed_keys(self, lease_id: int) -> list[bytes]:
+        """Return the keys attached to a lease, in order. Raises `LimitExceeded` if they do not fit into a response."""
+        keys = self.keys_of(lease_id).keys
+        if sum(map(len, keys)) > MAX_LISTED_BYTES:
+            raise LimitExceeded(
+                f"cannot list the {len(keys)} keys of lease {lease_id} ({MAX_LISTED_BYTES} bytes at most): "
+                "read them by prefix instead"
+            )
+        return list(in_order(keys))
+
+    def due(self, now_ms: int, budget: int) -> list[int]:
+        """Return the ids of the next leases to expire at `now_ms`, in order of expiry. Only `update` removes them.
+
+        Each lease and each of its keys counts toward `budget`, but the first lease always fits. Leases without
+        `auto_revoke` are chosen first, so that a lock does not wait behind a backlog of keys written with `ttl=`.
+        """
         due: dict[int, int] = {}
-        while queue and queue[0][0] <= now_ms:
-            _, lease_id = heappop(queue)
-            lease = self.by_id.get(lease_id)
-            if lease is not None and lease.expires_ms <= now_ms:
-                due[lease_id] = lease.expires_ms
-            elif lease is not None:
-                heappush(queue, (lease.expires_ms, lease_id))
+        for auto_revoke, queue in enumerate(self._queues):
+            while budget > 0 and queue and queue[0][0] <= now_ms:
+                expires_ms = self._first_expiry_ms(auto_revoke)
+                if expires_ms is None or expires_ms > now_ms:
+                    break
+                lease_id = queue[0][1]
+                if lease_id not in due:  # an id that was revoked and granted again is queued twice
+                    budget -= 1 + len(self.keys_of(lease_id).keys)
+                    if budget < 0 and due:
+                        break
+                    due[lease_id] = expires_ms
+                heappop(queue)
+        if not due:
+            return []
         for lease_id, expires_ms in due.items():
-            heappush(queue, (expires_ms, lease_id))
+            heappush(self._queues[self.by_id[lease_id].auto_revoke], (expires_ms, lease_id))
         return sorted(due, key=lambda lease_id: (due[lease_id], lease_id))
 
     @property
     def next_due_ms(self) -> int | None:
         """The log time at which the next lease expires, or None if there are no leases."""
-        queue = self._queue
+        if not self.by_id:
+            return None
+        return min(filter(None, map(self._first_expiry_ms, (False, True))))
+
+    def _first_expiry_ms(self, auto_revoke: int) -> int | None:
+        """Replace the stale entries at the top of a heap, and return the time of the first valid one."""
+        queue = self._queues[auto_revoke]
         while queue:
             time_ms, lease_id = queue[0]
             lease = self.by_id.get(lease_id)
-            if lease is not None and lease.expires_ms == time_ms:
+            if lease is None or lease.auto_revoke != auto_revoke:
+                heappop(queue)
+            elif lease.expires_ms != time_ms:
+                heapreplace(queue, (lease.expires_ms, lease_id))
+            else:
                 return time_ms
-            heappop(queue)
-            if lease is not None:
-                heappush(queue, (lease.expires_ms, lease_id))
         return None
 
     def update(self, changed: Mapping[int, Lease | None]) -> None:
@@ -107,14 +140,16 @@ class Leases:
             if lease is not None:
                 self.digest_sum += _digest_of(lease_id, lease)
                 by_id[lease_id] = lease
-                if old is None or lease.expires_ms < old.expires_ms:  # earlier if revoked and granted again
-                    heappush(self._queue, (lease.expires_ms, lease_id))
+                # The last two cases arise if one entry revokes an id and grants it again.
+                if old is None or lease.expires_ms < old.expires_ms or lease.auto_revoke != old.auto_revoke:
+                    heappush(self._queues[lease.auto_revoke], (lease.expires_ms, lease_id))
             elif old is not None:
                 del by_id[lease_id]
         self.digest_sum &= _SUM_MASK
-        if len(self._queue) > 2 * len(by_id) + _MAX_STALE:
-            self._queue = [(lease.expires_ms, lease_id) for lease_id, lease in by_id.items()]
-            heapify(self._queue)
+        for auto_revoke, queue in enumerate(self._queues):
+            if len(queue) > 2 * len(by_id) + _MAX_STALE:
+                queue[:] = [(each.expires_ms, at) for at, each in by_id.items() if each.auto_revoke == auto_revoke]
+                heapify(queue)
 
     def attach(self, key: bytes, record: bytes) -> None:
         """Index `key` under the lease in its new record, if any."""
@@ -145,9 +180,13 @@ class Leases:
 
     def rows(self) -> list[tuple[int, ...]]:
         """Return (id, ttl_ms, expires_ms) of each lease, followed by True for `auto_revoke`, in the order of ids."""
-        return sorted(
-            [(lease_id, *(lease if lease.auto_revoke else lease[:2])) for lease_id, lease in self.by_id.items()]
-        )
+        return list(self.frozen_rows())
+
+    def frozen_rows(self) -> Iterator[tuple[int, ...]]:
+        """Iterate over the current `rows`, unaffected by later changes. Each row is built on demand."""
+        by_id = self.by_id.copy()
+        leases = ((lease_id, by_id[lease_id]) for lease_id in in_order(by_id))
+        return ((lease_id, *(lease if lease.auto_revoke else lease[:2])) for lease_id, lease in leases)
 
     def ids_with_keys(self) -> Iterable[int]:
         return self._keys.keys()
@@ -162,6 +201,14 @@ class Leases:
                 rest.popitem()
                 freed += 1
         return freed
+
+
+def in_order(items: Iterable[T]) -> Iterable[T]:
+    """Sort in slices, because one call of `sorted` holds the GIL for as long as it takes."""
+    listed = list(items)
+    if len(listed) <= _SORTED_AT_ONCE:
+        return sorted(listed)
+    return merge(*[sorted(listed[at : at + _SORTED_AT_ONCE]) for at in range(0, len(listed), _SORTED_AT_ONCE)])
 
 
 def _digest_of(lease_id: int, lease: Lease) -> int:

@@ -157,10 +157,13 @@ def unknown_level_2_command(op: int) -> CodecError:
     return CodecError(f"unknown command {op}")
 
 
-# ---- from feature level 3 on: bulk deletes ------------------------------------------------------------------------
+# ---- from feature level 3 on: bulk deletes and expiry -------------------------------------------------------------
 
 # Range deletes and revocations per log entry, and the keys of one lease. Values do not count: they are not copied.
 MAX_DELETED_KEYS = 131_072
 
-# A log entry expires leases until they and their keys add up to this number, and at most this many sessions.
-MAX_EXPIRED = 256
+# An entry expires leases until they and their keys add up to this number. Many commands can be waiting at once, so
+# each gets a small share. The leader's no-ops, at most one per tick, work off a backlog.
+MAX_EXPIRED_BY_COMMAND = 32
+MAX_EXPIRED_BY_NO_OP = 1024
+MAX_EXPIRED_SESSIONS = 64

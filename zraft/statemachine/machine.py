@@ -23,8 +23,15 @@ from zraft.statemachine.codec import (
 )
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
 from zraft.statemachine.command_schema import Op, check_arguments
-from zraft.statemachine.history import ChangeBatch, History
-from zraft.statemachine.limits import MAX_CACHED_BYTES, Arguments, check_set, failed_command
+from zraft.statemachine.history import History, WatchResult
+from zraft.statemachine.limits import (
+    MAX_CACHED_BYTES,
+    MAX_EXPIRED_BY_COMMAND,
+    MAX_EXPIRED_BY_NO_OP,
+    Arguments,
+    check_set,
+    failed_command,
+)
 from zraft.statemachine.query_handlers import encode_changes, execute_query
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
@@ -163,8 +170,10 @@ class StateMachine:
         if session is not None:
             self._sessions.use(session, index, now_ms, acknowledged, new_answers)
         self.commands += commands
-        self._sessions.expire(now_ms)
+        self._sessions.expire(now_ms, self._store.level)
         self.log_time_ms, self.last_applied = now_ms, index
+        if writes.has_deleted:
+            writes.release()
         return answer
 
     def expect(self, index: int, time_ms: int, data: bytes) -> None:
@@ -185,7 +194,7 @@ class StateMachine:
         if index != self.last_applied + 1:
             raise impossible("an entry was skipped out of order", index=index, last_applied=self.last_applied)
         self.start_epoch(epoch)
-        self._advance(index, max(self.log_time_ms, time_ms))
+        self._advance(index, max(self.log_time_ms, time_ms), MAX_EXPIRED_BY_NO_OP)
         if level > self._store.level:
             self._store.raise_level(level)
 
@@ -229,11 +238,11 @@ class StateMachine:
 
     def changes_since(
         self, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
-    ) -> ChangeBatch | None:
+    ) -> WatchResult | None:
         """Return the changes to keys in [start, end) after revision `since`, or None if some were compacted."""
         return self._store.changes_since(since, start, end, details)
 
-    def encode_changes(self, batch: ChangeBatch | None) -> bytes:
+    def encode_changes(self, batch: WatchResult | None) -> bytes:
         """Encode the return value of `changes_since` as a watch result."""
         return encode_changes(self._store, batch)
 
@@ -265,11 +274,13 @@ class StateMachine:
             self._sessions.discard(count - freed)
         return bool(self._store or self._store.history or self._sessions)
 
-    def _advance(self, index: int, now_ms: int) -> None:
+    def _advance(self, index: int, now_ms: int, max_expired: int) -> None:
         """Advance the index and log time without executing a command. Leases and sessions may still expire."""
-        self._store.commit(WriteSet(self._store, index, now_ms))
-        self._sessions.expire(now_ms)
+        writes = WriteSet(self._store, index, now_ms, max_expired)
+        self._store.commit(writes)
+        self._sessions.expire(now_ms, self._store.level)
         self.log_time_ms, self.last_applied = now_ms, index
+        writes.release()
 
     def _plan(self, index: int, now_ms: int, data: bytes) -> Effect | None:
         """Compute an entry's effect without applying it. Returns None if the entry opens or closes a session."""
@@ -307,7 +318,7 @@ class StateMachine:
         else:
             session_id = self._store.last_id + 1 if self._store.last_id else index
             result = encode_result(_OK, session_id)
-        self._advance(index, now_ms)
+        self._advance(index, now_ms, MAX_EXPIRED_BY_COMMAND)
         if op == _OPEN_SESSION and not arguments:
             self._sessions.open(session_id, index, now_ms)
             if self._store.last_id:
@@ -326,7 +337,8 @@ class StateMachine:
         """Execute a batch and return its write set and encoded result. `writes` must not contain any commands yet."""
         answers = _execute_sets(session, first, commands, writes, new_answers)
         if answers is None:
-            writes = WriteSet(self._store, writes.index, writes.now_ms)  # the fast path may have staged some SETs
+            if columns_of_sets(commands):  # the fast path may have staged some of them
+                writes = WriteSet(self._store, writes.index, writes.now_ms)
             if self._store.level >= LEVEL_2 and session.cached_bytes(acknowledged) > MAX_CACHED_BYTES:
                 writes.capacity = None
             max_new = session.free_result_slots(acknowledged, len(commands))

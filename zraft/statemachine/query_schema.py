@@ -9,6 +9,7 @@ from typing import NamedTuple
 from zraft.enums import direct_members
 from zraft.levels import HIGHEST_LEVEL
 from zraft.statemachine.limits import (
+    MAX_SIGNED,
     Arguments,
     CodecError,
     check_bounds,
@@ -51,13 +52,15 @@ class WatchDetails(NamedTuple):
     """The options of a CHANGES query.
 
     `puts` and `deletes` select the kinds of change, `previous` adds each key's previous entry, and `keys_only` omits
-    values.
+    values. With an `offset`, the watch accepts a bulk revision in fragments: it is 0, or the offset of the last
+    fragment received.
     """
 
     previous: bool = False
     keys_only: bool = False
     puts: bool = True
     deletes: bool = True
+    offset: int | None = None
 
 
 def parse_query(query: int, arguments: Arguments) -> Arguments:
@@ -97,10 +100,13 @@ def _parse_read(arguments: Arguments) -> Arguments:
 
 def _parse_changes(arguments: Arguments) -> Arguments:
     fields = arguments[3:]
-    if len(fields) > len(WatchDetails._fields) or not set(map(type, fields)) <= {bool}:
-        raise CodecError(f"changes takes since, start, end, and for {', '.join(WatchDetails._fields)} true or false")
+    if len(fields) > len(WatchDetails._fields) or not set(map(type, fields[:4])) <= {bool}:
+        raise CodecError("changes takes since, start, end, and for previous, keys_only, puts, deletes true or false")
     _check_watch(arguments[:3])
-    return *arguments[:3], WatchDetails(*fields)
+    details = WatchDetails(*fields)
+    if details.offset is not None:
+        check_integer("changes offset", details.offset, 0, MAX_SIGNED)
+    return *arguments[:3], details
 
 
 def _check_one_lease(arguments: Arguments) -> None:

@@ -14,8 +14,9 @@ from copy import copy
 from hashlib import blake2b
 from struct import Struct
 
+from zraft.levels import LEVEL_3
 from zraft.statemachine.codec import MAX_CHUNK_ROWS
-from zraft.statemachine.limits import MAX_CACHED_RESULTS, MAX_SESSIONS, SESSION_TIMEOUT_MS
+from zraft.statemachine.limits import MAX_CACHED_RESULTS, MAX_EXPIRED_SESSIONS, MAX_SESSIONS, SESSION_TIMEOUT_MS
 
 # The size of a snapshot row without its result: up to four integers and the msgpack headers.
 _ROW_OVERHEAD_BYTES = 40
@@ -176,13 +177,18 @@ class Sessions:
             if session.size_bytes > share:
                 self.close(session.session_id)
 
-    def expire(self, now_ms: int) -> None:
-        """Remove every session that has been idle for `SESSION_TIMEOUT_MS` at log time `now_ms`."""
+    def expire(self, now_ms: int, level: int) -> None:
+        """Remove the sessions that have been idle for `SESSION_TIMEOUT_MS` at log time `now_ms`.
+
+        From feature level 3 on, one call removes only a few. `find` already treats the others as expired.
+        """
         if now_ms < self._earliest_expiry_ms:
             return
         by_use = self._by_use
-        while by_use and next(iter(by_use.values())).last_used_ms + SESSION_TIMEOUT_MS <= now_ms:
+        left = MAX_EXPIRED_SESSIONS if level >= LEVEL_3 else MAX_SESSIONS
+        while left and by_use and next(iter(by_use.values())).last_used_ms + SESSION_TIMEOUT_MS <= now_ms:
             self._remove_oldest()
+            left -= 1
         oldest_ms = next(iter(by_use.values())).last_used_ms if by_use else now_ms
         self._earliest_expiry_ms = oldest_ms + SESSION_TIMEOUT_MS
 

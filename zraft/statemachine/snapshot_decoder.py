@@ -23,9 +23,9 @@ from zraft.statemachine.limits import (
     MAX_SESSIONS,
     MAX_SIGNED,
     MAX_TTL_MS,
-    MAX_VALUE_BYTES,
     MIN_SIGNED,
     MIN_TTL_MS,
+    max_value_bytes,
 )
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import (
@@ -224,7 +224,8 @@ class StateDecoder:
 
     @property
     def _max_record_bytes(self) -> int:
-        return MAX_VALUE_BYTES + (LEASED_FIELDS_BYTES if self._format == LEVEL_2_FORMAT else FIELDS_BYTES)
+        fields_bytes = LEASED_FIELDS_BYTES if self._format == LEVEL_2_FORMAT else FIELDS_BYTES
+        return max_value_bytes(self._store.level) + fields_bytes
 
     def _attach_leased(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Validate the records that are marked as leased, and attach their keys to the leases."""

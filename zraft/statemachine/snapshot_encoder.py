@@ -23,6 +23,7 @@ holds each key's old record, nil if the key did not exist, or b"" to refer to it
 from __future__ import annotations
 
 from hashlib import blake2b
+from itertools import islice
 from struct import pack
 
 from zraft.errors import impossible
@@ -80,10 +81,10 @@ class StateEncoder:
         # Sessions are hashed as they are encoded, because hashing them all here would block too long.
         self._hashed_numbers = hashed_numbers(store, log_time_ms)
         self._history_begin = runs[0].first - 1 if runs else store.revision
-        self._leases = store.leases.rows()
+        self._leases = store.leases.frozen_rows()
         self._has_level_2 = store.level >= LEVEL_2
         numbers = (last_applied, log_time_ms, store.revision, len(store), len(sessions), self._history_begin)
-        level_2_numbers = (len(self._leases), store.level, store.oldest) if self._has_level_2 else ()
+        level_2_numbers = (len(store.leases), store.level, store.oldest) if self._has_level_2 else ()
         state_format = LEVEL_2_FORMAT if self._has_level_2 else STATE_FORMAT
         self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_optional(store))
         self._is_done = False
@@ -111,8 +112,8 @@ class StateEncoder:
         rows = self._rows.take(max_bytes)
         if rows:
             return encode_chunk(SESSIONS, rows)
-        if self._leases:
-            leases, self._leases = self._leases[:MAX_CHUNK_ROWS], self._leases[MAX_CHUNK_ROWS:]
+        leases = list(islice(self._leases, MAX_CHUNK_ROWS))
+        if leases:
             return encode_chunk(LEASES, leases)
         runs = take_runs(self._runs, MAX_CHUNK_ROWS, max_bytes)
         if runs:
@@ -135,4 +136,4 @@ class StateEncoder:
             self.is_over = True
             self._store.unfreeze()
             self._sessions.unfreeze()
-            del self._keys, self._rows, self._runs
+            del self._keys, self._rows, self._runs, self._leases

@@ -18,7 +18,7 @@ from zraft.errors import impossible
 from zraft.levels import LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import MAX_CHUNK_ROWS, Entry
 from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
-from zraft.statemachine.history import ChangeBatch, History, Run, runs_of
+from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
 from zraft.statemachine.view import View
@@ -144,7 +144,7 @@ class Store(Contents):
 
     def changes_since(
         self, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
-    ) -> ChangeBatch | None:
+    ) -> WatchResult | None:
         """Return the changes to keys in [start, end) after revision `since`, or None if some were compacted.
 
         `History.since` limits the size of the batch.
@@ -222,8 +222,9 @@ class FrozenKeys:
                 if key >= bound:
                     kept.setdefault(key, record)
         if writes.has_deleted:
-            removed = {key for key, record in writes.records.items() if record is None and kept.get(key) is not None}
-            self._deleted.update(removed.difference(self._deleted))
+            # A list keeps the keys of a range delete in order, so that sorting them does not hold the GIL for long.
+            removed = [key for key, record in writes.records.items() if record is None and kept.get(key) is not None]
+            self._deleted.update([key for key in removed if key not in self._deleted])
 
     def take(self, max_bytes: int) -> tuple[list[bytes], list[bytes]] | None:
         """Return the keys and records of the next chunk, or None at the end.

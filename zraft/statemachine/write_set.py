@@ -6,10 +6,17 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import NamedTuple
 
+from zraft.levels import LEVEL_3
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import RECORD_OVERHEAD_BYTES, Contents
-from zraft.statemachine.leases import Lease
-from zraft.statemachine.limits import MAX_BATCH_COMMANDS, MAX_CHANGED_BYTES, MAX_CHANGED_KEYS, MAX_KEY_BYTES
+from zraft.statemachine.leases import Lease, in_order
+from zraft.statemachine.limits import (
+    MAX_BATCH_COMMANDS,
+    MAX_CHANGED_BYTES,
+    MAX_CHANGED_KEYS,
+    MAX_EXPIRED_BY_COMMAND,
+    MAX_KEY_BYTES,
+)
 from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head
 from zraft.statemachine.view import View
 
@@ -34,7 +41,8 @@ class Step(NamedTuple):
 class WriteSet(View):
     """The staged changes of one log entry. Each command sees the writes of earlier ones, but the store is untouched.
 
-    A write set starts by revoking the leases that have expired at the entry's time.
+    A write set starts by revoking the leases that have expired at the entry's time. From feature level 3 on,
+    `max_expired` bounds their number, including their keys.
 
     - `index`, `now_ms`: the entry's index and log time;
     - `records`: the new record of each changed key, or None if it is deleted;
@@ -55,7 +63,7 @@ class WriteSet(View):
         "last_id", "leases", "now_ms", "oldest", "revision", "size_change", "steps",
     )  # fmt: skip
 
-    def __init__(self, contents: Contents, index: int, now_ms: int) -> None:
+    def __init__(self, contents: Contents, index: int, now_ms: int, max_expired: int = MAX_EXPIRED_BY_COMMAND) -> None:
         # View.__init__ is inlined, because this runs for every entry.
         self._contents = contents
         self.records: dict[bytes, bytes | None] = {}
@@ -71,7 +79,14 @@ class WriteSet(View):
         self.leases: dict[int, Lease | None] = {}
         self.capacity: Capacity | None = _FULL_CAPACITY
         if contents.leases.by_id:
-            self._expire_leases()
+            self._expire_leases(max_expired if contents.level >= LEVEL_3 else MAX_CHANGED_KEYS)
+
+    def release(self) -> None:
+        """Drop the replaced records after the commit, one by one: freeing gigabytes in one call would hold the GIL."""
+        replaced = [record for step in self.steps for record in step.replaced]
+        self.steps = []
+        while replaced:
+            replaced.pop()
 
     @property
     def contents(self) -> Contents:
@@ -144,7 +159,7 @@ class WriteSet(View):
         """Return the keys attached to a lease, in order."""
         keys = self._contents.leases.keys_of(lease_id).keys
         added = [key for key, record in self.records.items() if record is not None and lease_of(record) == lease_id]
-        return sorted(keys.difference(self.records).union(added))
+        return list(in_order([key for key in keys if key not in self.records] + added))
 
     def is_lease_full(self, lease_id: int) -> bool:
         """Whether a lease has more keys than one entry may change."""
@@ -167,14 +182,14 @@ class WriteSet(View):
                 changes.delete(key)
         self.leases[lease_id] = None
 
-    def _expire_leases(self) -> None:
-        """Revoke expired leases, each in its own revision. Those beyond `MAX_CHANGED_KEYS` wait for the next entry."""
-        left = MAX_CHANGED_KEYS
-        for lease_id in self._contents.leases.due(self.now_ms):
-            left -= 1 + len(self._contents.leases.keys_of(lease_id).keys)
-            if left < 0 and self.leases:
-                return
-            self.revoke_lease(lease_id, None)
+    def _expire_leases(self, budget: int) -> None:
+        """Revoke expired leases, each in its own revision. Those beyond the budget wait for the next entry."""
+        leases = self._contents.leases
+        for lease_id in leases.due(self.now_ms, budget):
+            with AtomicChanges(self) as changes:
+                for key in in_order(leases.keys_of(lease_id).keys):  # no command has moved a key yet
+                    changes.delete(key)
+            self.leases[lease_id] = None
 
 
 class AtomicChanges:

@@ -115,4 +115,4 @@ def test_expiry_heap_stays_bounded(user):
         user.do(Op.GRANT, 7, 1 << 40)
         user.do(Op.RENEW, (7,))
         user.do(Op.REVOKE, 7)
-    assert len(user.machine._store.leases._queue) < 200
+    assert sum(map(len, user.machine._store.leases._queues)) < 200

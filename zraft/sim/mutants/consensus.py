@@ -273,7 +273,7 @@ def _expiry_by_use(patch: Any) -> None:
     original = Sessions.expire
     calls = [0]  # shared by all simulated nodes; like a clock, it is independent of the log
 
-    def expire(self: Sessions, now_ms: int) -> None:
+    def expire(self: Sessions, now_ms: int, level: int) -> None:
         calls[0] += 1
         if calls[0] % 97 == 0 and len(self) > 1:
             self.close(next(iter(self._by_use)))
