@@ -6,6 +6,7 @@ from sortedcontainers import SortedList
 
 from zraft.levels import LEVEL_1
 from zraft.statemachine.leases import Leases
+from zraft.statemachine.range_bounds import RangeBounds
 
 # The approximate memory of a key's and a lease's Python objects. The quota depends on them, so they must never change.
 RECORD_OVERHEAD_BYTES = 220
@@ -37,3 +38,4 @@ class Contents:
         self.records: dict[bytes, bytes] = {}  # see `zraft.statemachine.record`
         self.order: SortedList[bytes] = SortedList()
         self.leases = Leases()
+        self.bounds = RangeBounds()

@@ -335,22 +335,6 @@ class History:
             changes.append(change if details else change[:5])
         return ChangeBatch(changes, run.last)
 
-    def replaced_since(self, revision: int, start: bytes, end: bytes | None) -> dict[bytes, bytes | None]:
-        """Return the records at `revision` of the keys in [start, end) that have changed since.
-
-        `revision` must be at least `begin`.
-        """
-        old_records: dict[bytes, bytes | None] = {}
-        single_key = start if end == start + b"\0" else None
-        for run in self.runs_to_undo(revision, start, end):
-            if single_key is not None and single_key not in run.keys:
-                continue
-            skipped = 0 if run.first > revision else revision - run.first + 1
-            for key, old in islice(zip(run.keys, run.replaced, strict=True), skipped, None):
-                if key >= start and (end is None or key < end):
-                    old_records.setdefault(key, old)
-        return old_records
-
     def runs_to_undo(self, revision: int, start: bytes, end: bytes | None) -> Sequence[Run]:
         """Return the runs that a read of [start, end) at `revision` must undo, oldest first.
 

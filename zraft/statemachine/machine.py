@@ -32,12 +32,13 @@ from zraft.statemachine.limits import (
     check_set,
     failed_command,
 )
-from zraft.statemachine.query_handlers import encode_changes, execute_query
+from zraft.statemachine.query_handlers import encode_changes, start_query
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
 from zraft.statemachine.sessions import Answers, Session, Sessions
 from zraft.statemachine.snapshot_encoder import StateEncoder, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
+from zraft.statemachine.work import STEP_KEYS, Work, finish
 from zraft.statemachine.write_set import WriteSet
 
 # Plain integers for the hot path, where an enum lookup would cost more than the comparison.
@@ -99,6 +100,11 @@ class StateMachine:
     def revision(self) -> int:
         """The revision of the store. It grows with every command that changes a key."""
         return self._store.revision
+
+    @property
+    def compacted_revision(self) -> int:
+        """The revision of the latest history compaction that a client requested, or 0."""
+        return self._store.oldest
 
     @property
     def highest_number(self) -> int:
@@ -234,7 +240,12 @@ class StateMachine:
 
         Pass `now_ms` if the current log time is known to be ahead of `log_time_ms`.
         """
-        return execute_query(self._store, data, max(self.log_time_ms, now_ms))
+        work = self.start_query(data, now_ms)
+        return work if isinstance(work, bytes) else finish(work)
+
+    def start_query(self, data: bytes, now_ms: int = 0, step: int = STEP_KEYS) -> bytes | Work[bytes]:
+        """Like `query`, but return work unless the query is trivial. Entries may be applied between its steps."""
+        return start_query(self._store, data, now_ms if now_ms > self.log_time_ms else self.log_time_ms, step)
 
     def changes_since(
         self, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None

@@ -2,65 +2,129 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode, decode_query, encode_result
-from zraft.statemachine.history import ChangeBatch
-from zraft.statemachine.limits import MAX_RESPONSE_BYTES, CodecError
+from zraft.statemachine.history import WatchResult, Withheld
+from zraft.statemachine.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
+from zraft.statemachine.pinned_view import PinnedView
 from zraft.statemachine.query_schema import Query, WatchDetails
 from zraft.statemachine.store import Store
-from zraft.statemachine.txn_schema import Read
+from zraft.statemachine.txn_schema import Read, Transaction
 from zraft.statemachine.view import View
+from zraft.statemachine.work import CALL_UNITS, Work, pack_array, pack_rows, smallest
+
+MAX_LEASES = 10_000
+"""The maximum number of leases in one response."""
 
 _OK = int(ResultCode.OK)
 _GET = int(Query.GET)
 
 
-def execute_query(store: Store, data: bytes, now_ms: int) -> bytes:
-    """Execute a query at log time `now_ms`. Invalid `data` produces an error result, never an exception."""
+def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Work[bytes]:
+    """Return the result of a query at log time `now_ms`, or the work that computes it in steps of about `step` keys.
+
+    The work reads the state as of its first step. Invalid `data` produces an error result, never an exception.
+    """
     try:
         query, arguments = decode_query(data)
-        if query == _GET:
-            return encode_result(_OK, store.get(*arguments), store.revision)
+    except CodecError as error:
+        return encode_result(ResultCode.BAD_COMMAND, str(error))
+    if query == _GET:
+        return encode_result(_OK, store.get(*arguments), store.revision)
+    return _execute(store, query, arguments, now_ms, step)
+
+
+def _execute(store: Store, query: int, arguments: Arguments, now_ms: int, step: int) -> Work[bytes]:
+    try:
+        if query == Query.READ:
+            return (yield from _read(store, step, *arguments))
         if query == Query.RANGE:
-            return _range(store, *arguments)
+            return (yield from _range(store, step, *arguments))
+        if query == Query.TRANSACTION:
+            view = PinnedView(store, store.revision)
+            return (yield from view.run(_transact(view, step, arguments[0], store.revision), step))
         if query == Query.WATCH:  # WATCH reports a future revision as compacted
             return encode_changes(store, store.changes_since(*arguments) if arguments[0] <= store.revision else None)
         if query == Query.CHANGES:
             return _changes(store, *arguments)
-        if query == Query.READ:
-            return _read(store, *arguments)
         if query == Query.LEASE:
-            return _lease(store, arguments[0], now_ms)
+            return (yield from _lease(store, step, arguments[0], now_ms))
         if query == Query.CONTENDERS:
             return encode_result(_OK, *store.leases.contenders.oldest(store.records, *arguments), store.revision)
         if query == Query.POSITION:
             return encode_result(_OK, store.leases.contenders.position(store.records, *arguments), store.revision)
         after, limit = arguments
-        return _leases(store, after, limit, now_ms)
+        return (yield from _leases(store, step, after, limit, now_ms))
     except CodecError as error:
         return encode_result(ResultCode.BAD_COMMAND, str(error))
     except Rejected as rejection:
         return encode_result(rejection.code, rejection.value)
 
 
-def encode_changes(store: Store, batch: ChangeBatch | None) -> bytes:
+def encode_changes(store: Store, batch: WatchResult | None) -> bytes:
     """Encode a watch result: [OK, changes, revision], or [FORGOTTEN, start of the history] if `batch` is None."""
+    if isinstance(batch, Withheld):
+        return encode_result(ResultCode.FORGOTTEN, batch.revision + 1)
     return encode_result(ResultCode.FORGOTTEN, store.history.begin) if batch is None else encode_result(_OK, *batch)
 
 
-def _range(store: Store, start: bytes, end: bytes | None, limit: int, max_bytes: int) -> bytes:
-    page = View(store, {}).read(Read(start, end, limit), Capacity(min(max_bytes, MAX_RESPONSE_BYTES)), whole=False)
-    return encode_result(_OK, [entry[:5] for entry in page.entries], page.more, store.revision)
+def _range(store: Store, step: int, start: bytes, end: bytes | None, limit: int, max_bytes: int) -> Work[bytes]:
+    present, capacity = store.revision, Capacity(min(max_bytes, MAX_RESPONSE_BYTES))
+    view = PinnedView(store, present, start, end)
+    page = yield from view.run(view.read_in_steps(Read(start, end, limit), capacity, False, step), step)
+    rows = []
+    for at in range(0, len(page.entries), step):
+        rows += [entry[:5] for entry in page.entries[at : at + step]]
+        yield len(rows) - at
+    return pack_array(_OK, (yield from pack_rows(rows, step)), page.more, present)
 
 
-def _read(store: Store, revision: int, max_bytes: int, read: Read) -> bytes:
+def _read(store: Store, step: int, revision: int, max_bytes: int, read: Read) -> Work[bytes]:
     if revision > store.revision:
         raise Rejected(ResultCode.FUTURE, store.revision)
     if revision and revision < store.oldest_readable:
         raise Rejected(ResultCode.FORGOTTEN, store.oldest_readable)
-    view = store.view(revision or store.revision, read.start, read.end)
-    page = view.read(read, Capacity(min(max_bytes, MAX_RESPONSE_BYTES)), whole=False)
-    return encode_result(_OK, *page, store.revision)
+    present, capacity = store.revision, Capacity(min(max_bytes, MAX_RESPONSE_BYTES))
+    if not revision and read.end == read.start + b"\0":  # fast path: one key needs no pinning
+        return encode_result(_OK, *View(store, {}).read(read, capacity, whole=False), present)
+    view = PinnedView(store, revision or present, read.start, read.end)
+    entries, total, more = yield from view.run(view.read_in_steps(read, capacity, False, step), step)
+    return pack_array(_OK, (yield from pack_rows(entries, step)), total, more, present)
+
+
+def _transact(view: View, step: int, transaction: Transaction, revision: int) -> Work[bytes]:
+    """Execute a read-only transaction, with the result and the limits that it would have as a command."""
+    capacity = Capacity()
+    branches = yield from _decide(view, step, transaction, capacity)
+    return pack_array(_OK, revision, *(yield from _run(view, step, transaction, capacity, iter(branches))))
+
+
+def _decide(view: View, step: int, transaction: Transaction, capacity: Capacity) -> Work[list[bool]]:
+    """Return the outcome of the comparisons, followed by those of the nested transactions that will run."""
+    holds = True
+    for comparison in transaction.comparisons:
+        holds = holds and (yield from view.holds_in_steps(comparison, capacity, step))
+    branches = [holds]
+    for operation in transaction.then if holds else transaction.otherwise:
+        if isinstance(operation, Transaction):
+            branches += yield from _decide(view, step, operation, capacity)
+    return branches
+
+
+def _run(
+    view: View, step: int, transaction: Transaction, capacity: Capacity, branches: Iterator[bool]
+) -> Work[tuple[bool, bytes]]:
+    holds, results = next(branches), []
+    for operation in transaction.then if holds else transaction.otherwise:
+        yield CALL_UNITS
+        if isinstance(operation, Transaction):
+            results.append(pack_array(*(yield from _run(view, step, operation, capacity, branches))))
+        else:
+            entries, total, more = yield from view.read_in_steps(operation, capacity, True, step)
+            results.append(pack_array((yield from pack_rows(entries, step)), total, more))
+    return holds, pack_array(*results)
 
 
 def _changes(store: Store, since: int, start: bytes, end: bytes | None, details: WatchDetails) -> bytes:
@@ -69,21 +133,23 @@ def _changes(store: Store, since: int, start: bytes, end: bytes | None, details:
     return encode_changes(store, store.changes_since(since, start, end, details))
 
 
-def _lease(store: Store, lease_id: int, now_ms: int) -> bytes:
+def _lease(store: Store, step: int, lease_id: int, now_ms: int) -> Work[bytes]:
     lease = store.leases.by_id.get(lease_id)
     if lease is None or lease.expires_ms <= now_ms:
         raise Rejected(ResultCode.LEASE_UNKNOWN, lease_id)
-    keys = sorted(store.leases.keys_of(lease_id).keys)
-    return encode_result(_OK, lease.ttl_ms, lease.expires_ms - now_ms, keys, store.revision)
+    revision, keys = store.revision, store.leases.listed_keys(lease_id)
+    yield len(keys) // 8  # for the copy
+    keys = yield from smallest(keys, len(keys), step)
+    return pack_array(_OK, lease.ttl_ms, lease.expires_ms - now_ms, (yield from pack_rows(keys, step)), revision)
 
 
-def _leases(store: Store, after: int | None, limit: int, now_ms: int) -> bytes:
-    rows = [row for row in store.leases.rows() if (after is None or row[0] > after) and row[2] > now_ms]
-    page = [
-        (lease_id, ttl_ms, expires_ms - now_ms) for lease_id, ttl_ms, expires_ms, *_ in rows[: min(limit, MAX_LEASES)]
-    ]
-    return encode_result(_OK, page, len(rows) > len(page), store.revision)
-
-
-MAX_LEASES = 10_000
-"""The maximum number of leases in one response."""
+def _leases(store: Store, step: int, after: int | None, limit: int, now_ms: int) -> Work[bytes]:
+    revision, leases, limit = store.revision, store.leases.by_id.copy(), min(limit, MAX_LEASES)
+    yield len(leases) // 8  # for the copy
+    ids = (
+        lease_id if (after is None or lease_id > after) and lease.expires_ms > now_ms else None
+        for lease_id, lease in leases.items()
+    )
+    found = yield from smallest(ids, limit + 1, step)
+    rows = [(lease_id, leases[lease_id].ttl_ms, leases[lease_id].expires_ms - now_ms) for lease_id in found[:limit]]
+    return pack_array(_OK, (yield from pack_rows(rows, step)), len(found) > limit, revision)

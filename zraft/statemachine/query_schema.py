@@ -19,7 +19,7 @@ from zraft.statemachine.limits import (
     check_single_key,
     check_value,
 )
-from zraft.statemachine.txn_schema import check_lease, parse_read
+from zraft.statemachine.txn_schema import Read, Transaction, check_lease, parse_read, parse_transaction
 
 
 @direct_members
@@ -35,6 +35,7 @@ class Query(IntEnum):
     - LEASES: lease id to continue after (None for the first page), limit
     - CONTENDERS: name of a lock, limit
     - POSITION: key of a contender, value of the contenders to skip (or None)
+    - TRANSACTION: comparisons, then, otherwise, all without puts and deletes
     """
 
     GET = 1
@@ -46,6 +47,7 @@ class Query(IntEnum):
     LEASES = 7
     CONTENDERS = 8
     POSITION = 9
+    TRANSACTION = 10
 
 
 class WatchDetails(NamedTuple):
@@ -134,6 +136,20 @@ def _check_position(arguments: Arguments) -> None:
         check_value(arguments[1], HIGHEST_LEVEL)
 
 
+def is_read_only(operation: object) -> bool:
+    """Whether an operation is a read, or a transaction that cannot write in any branch."""
+    if isinstance(operation, Transaction):
+        return all(map(is_read_only, (*operation.then, *operation.otherwise)))
+    return isinstance(operation, Read)
+
+
+def _parse_transaction(arguments: Arguments) -> Arguments:
+    transaction = parse_transaction(arguments)
+    if not is_read_only(transaction):
+        raise CodecError("a transaction that puts or deletes must be sent as a command, not as a query")
+    return (transaction,)
+
+
 _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.GET: check_single_key,
     Query.RANGE: _check_range,
@@ -144,4 +160,5 @@ _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.LEASES: _check_leases,
     Query.CONTENDERS: _check_contenders,
     Query.POSITION: _check_position,
+    Query.TRANSACTION: _parse_transaction,
 }

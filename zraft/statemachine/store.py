@@ -7,7 +7,7 @@ that can fail belongs in the first phase (state-and-index-move-together).
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import accumulate, compress, islice
 from operator import add
 from typing import Any, cast
@@ -21,8 +21,7 @@ from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Cont
 from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
-from zraft.statemachine.view import View
-from zraft.statemachine.write_set import WriteSet, look_up
+from zraft.statemachine.write_set import Step, WriteSet, look_up
 
 _SUM_MASK = (1 << 64) - 1
 
@@ -36,6 +35,8 @@ class Store(Contents):
         self.history = History(max_bytes=history_bytes)
         self._digest_sum = 0
         self._frozen: FrozenKeys | None = None
+        self.observers: dict[object, Callable[[list[Step]], None]] = {}
+        """The suspended reads, each with a callback for committed changes (see `PinnedView`)."""
 
     def __len__(self) -> int:
         return len(self.records)
@@ -56,6 +57,8 @@ class Store(Contents):
         runs = runs_of(writes.steps, command_bytes, self.level >= LEVEL_2)
         if self._frozen is not None:
             self._frozen.keep(writes)
+        if self.bounds.cached:
+            self.bounds.on_changed(list(changed))
         removed: Sequence[bytes] = ()
         if writes.created_keys or writes.has_deleted:
             changed = {key: record for key, record in changed.items() if record is not None}
@@ -68,6 +71,9 @@ class Store(Contents):
         records.update(changed)
         self._digest_sum += writes.digest_change
         self.revision = writes.revision
+        if self.observers:
+            for notify in list(self.observers.values()):
+                notify(writes.steps)
         for run in runs:
             self.history.add(run)
         self.used_bytes += writes.size_change
@@ -160,11 +166,6 @@ class Store(Contents):
     def oldest_readable(self) -> int:
         """The oldest revision that this node can read."""
         return max(self.oldest, self.history.begin, self.history.readable)
-
-    def view(self, revision: int, start: bytes, end: bytes | None) -> View:
-        """Return a view of the keys in [start, end) at `revision`, which must be readable."""
-        replaced = self.history.replaced_since(revision, start, end) if revision < self.revision else {}
-        return View(self, replaced)
 
     def freeze(self) -> FrozenKeys:
         """Return a copy-on-write view of the keys for a snapshot. Only one may be active."""

@@ -2,22 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from heapq import merge
-from operator import eq, gt, lt, ne
+from itertools import compress, islice
+from operator import itemgetter
 from typing import Any, NamedTuple
 
+from sortedcontainers import SortedList
+
+from zraft.statemachine import range_bounds
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
+from zraft.statemachine.fields import OPERATORS, match_units, matches, numbers_of, satisfies
 from zraft.statemachine.limits import LimitExceeded
-from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
-from zraft.statemachine.txn_schema import Comparison, Field, Operator, Read
+from zraft.statemachine.record import LEASED_FIELDS_BYTES, FullEntry, full_entry_of
+from zraft.statemachine.txn_schema import Comparison, Field, Read
+from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_KEYS, Work, finish
 
 # The size of an entry in a response, excluding key and value: its integers and the msgpack headers.
 ENTRY_OVERHEAD_BYTES = 60
 
-_KEY, _VALUE, _LEASE = int(Field.KEY), int(Field.VALUE), int(Field.LEASE)
-_OPERATORS = {int(Operator.EQUAL): eq, int(Operator.UNEQUAL): ne, int(Operator.LESS): lt, int(Operator.GREATER): gt}
+_KEY, _COUNT = int(Field.KEY), int(Field.COUNT)
+_FIRST_CHUNK_KEYS = 64  # chunks start small, because many scans end early
+
+Chunk = tuple[list[bytes], list[bytes], int]
+"""Some keys, their records, and the work units spent on finding them."""
 
 
 class Page(NamedTuple):
@@ -58,27 +67,51 @@ class View:
         """Count the keys in [start, end). An `end` of None means unbounded."""
         if end == start + b"\0":
             return int(self.find(start) is not None)
-        last = len(self._contents.order) if end is None else self._contents.order.bisect_left(end)
-        count = max(0, last - self._contents.order.bisect_left(start))
+        count = count_between(self._contents.order, start, end)
         for key in self._replaced(start, end):
             count += (self.records[key] is not None) - (key in self._contents.records)
         return count
 
+    def chunks(self, start: bytes, end: bytes | None, descending: bool, size: int, max_size: int) -> Iterator[Chunk]:
+        """Iterate in order over [start, end), in chunks that grow from `size` to `max_size` keys."""
+        rest = self.keys(start, end, descending)
+        while keys := list(islice(rest, size)):
+            yield keys, self._records_of(keys), len(keys)
+            size = min(2 * size, max_size)
+
     def holds(self, comparison: Comparison, capacity: Capacity) -> bool:
         """Evaluate a comparison. Raises `LimitExceeded` if it would scan too many keys."""
         start, end, field, operator, operand = comparison
-        condition = field, operator, operand
-        if field == Field.COUNT:
-            return bool(_OPERATORS[operator](self.count(start, end), operand))
+        if field != _COUNT and end == start + b"\0":  # fast path
+            return satisfies(self.find(start), field, operator, operand)
+        if field != _COUNT and range_bounds.MIN_KEYS <= (total := self.count(start, end)) <= capacity.lookups:
+            contents = self._contents
+            holds = contents.bounds.decide(comparison, contents.records, contents.order, self.records)
+            if holds is not None:
+                capacity.look_up(total)  # the budget is replicated state, so it must not depend on the cache
+                staged = filter(None, map(self.records.get, self._replaced(start, end)))
+                return holds and all(matches(staged, field, operator, operand))
+        return finish(self.holds_in_steps(comparison, capacity, STEP_KEYS))
+
+    def holds_in_steps(self, comparison: Comparison, capacity: Capacity, step: int) -> Work[bool]:
+        """Like `holds`, in steps of about `step` keys."""
+        start, end, field, operator, operand = comparison
+        yield CALL_UNITS
+        total = self.count(start, end)
+        if field == _COUNT:
+            return bool(OPERATORS[operator](total, operand))
         if end == start + b"\0":
-            return _satisfies(start, self.find(start), *condition)
-        capacity.look_up(self.count(start, end))
-        keys = list(self.keys(start, end))
-        return (
-            all(_satisfies(key, self.find(key), *condition) for key in keys)
-            if keys
-            else _satisfies(b"", None, *condition)
-        )
+            return satisfies(self.find(start), field, operator, operand)
+        capacity.look_up(total)
+        if not total:
+            return satisfies(None, field, operator, operand)
+        weight = match_units(operand)
+        size = max(1, step // weight)
+        for _, records, units in self.chunks(start, end, False, min(size, _FIRST_CHUNK_KEYS), size):
+            if not all(matches(records, field, operator, operand)):
+                return False
+            yield units * weight
+        return True
 
     def read(self, read: Read, capacity: Capacity, whole: bool) -> Page:
         """Return the entries that match `read`. Raises `LimitExceeded` if that exceeds `capacity`.
@@ -86,52 +119,93 @@ class View:
         With `whole`, all matches must fit into one response. Otherwise the page may end after any entry, and the client
         continues from its last key. Pagination requires key order, so in any other order all matches must fit.
         """
-        start, end, limit, order, descending, keys_only, conditions = read
-        total = self.count(start, end)
-        keys: Iterable[bytes] = self.keys(start, end, descending and order == _KEY)
-        if order != _KEY or conditions:
+        return finish(self.read_in_steps(read, capacity, whole, STEP_KEYS))
+
+    def read_in_steps(self, read: Read, capacity: Capacity, whole: bool, step: int) -> Work[Page]:
+        """Like `read`, in steps of about `step` keys."""
+        total = self.count(read.start, read.end)
+        if read.order != _KEY or read.conditions:
             capacity.look_up(total)
-            keys = [key for key in keys if all(_satisfies(key, self.find(key), *each) for each in conditions)]
-        if order != _KEY:
-            keys = sorted(keys, key=lambda key: field_of(key, self.find(key), order), reverse=descending)
+        chunks = self._matching(read, step)
         entries: list[FullEntry] = []
-        find = self.find if self.records else self._contents.records.get
-        for key in keys:
-            record = find(key)
-            if record is None:
-                continue
-            size_bytes = ENTRY_OVERHEAD_BYTES + len(key) + (0 if keys_only else len(record))
-            if len(entries) == limit:
+        for keys, records, units in chunks if read.order == _KEY else _sorted(chunks, read, step):
+            count, free_bytes = len(entries), capacity.response_bytes
+            is_full = _fill_page(entries, keys, records, read, capacity, whole)
+            yield units + ROW_UNITS * (len(entries) - count) + (free_bytes - capacity.response_bytes) // BYTES_PER_UNIT
+            if is_full:
                 return Page(entries, total, True)
-            if whole:
-                capacity.respond(size_bytes)
-            elif size_bytes > capacity.response_bytes and entries:
-                if order == _KEY:
-                    return Page(entries, total, True)
-                raise LimitExceeded(
-                    "a read sorted by another field than the key must fit into one answer: it needs a limit"
-                )
-            else:
-                capacity.response_bytes -= size_bytes  # below 0 if the first entry is larger than a page
-            entry = full_entry_of(key, record)
-            entries.append((key, None, *entry[2:]) if keys_only else entry)
         return Page(entries, total, False)
+
+    def _matching(self, read: Read, step: int) -> Iterator[Chunk]:
+        """Iterate over the keys that satisfy the conditions of a read."""
+        start, end, limit, order, descending, _, conditions = read
+        if end == start + b"\0" and not conditions:  # fast path
+            if (record := self.find(start)) is not None:
+                yield [start], [record], 1
+            return
+        weight = 1 + sum([match_units(operand) for _, _, operand in conditions])
+        size = max(1, step // weight)
+        first_size = min(size, _FIRST_CHUNK_KEYS, size if limit is None else limit + 1)
+        for keys, records, units in self.chunks(start, end, descending and order == _KEY, first_size, size):
+            for condition in conditions:
+                selected = list(matches(records, *condition))
+                keys, records = list(compress(keys, selected)), list(compress(records, selected))
+            yield keys, records, units * weight
+
+    def _records_of(self, keys: list[bytes]) -> list[Any]:
+        stored = map(self._contents.records.get, keys)
+        return list(map(self.records.get, keys, stored) if self.records else stored)
 
     def _replaced(self, start: bytes, end: bytes | None) -> list[bytes]:
         return [key for key in self.records if key >= start and (end is None or key < end)]
 
 
-def field_of(key: bytes, record: bytes | None, field: int) -> Any:
-    """Return a field of a key's entry. The value of an absent key is None, and its numbers are 0."""
-    if field == _KEY:
-        return key
-    if record is None:
-        return None if field == _VALUE else 0
-    if field == _VALUE:
-        return value_of(record)
-    return lease_of(record) if field == _LEASE else fields_of(record)[field]
+def count_between(keys: SortedList[bytes], start: bytes, end: bytes | None) -> int:
+    """Count the keys in [start, end). An `end` of None means unbounded."""
+    last = len(keys) if end is None else keys.bisect_left(end)
+    return max(0, last - keys.bisect_left(start))
 
 
-def _satisfies(key: bytes, record: bytes | None, field: int, operator: int, operand: bytes | int) -> bool:
-    found = field_of(key, record, field)
-    return found is not None and bool(_OPERATORS[operator](found, operand))
+def _sorted(chunks: Iterator[Chunk], read: Read, step: int) -> Iterator[Chunk]:
+    """Sort chunks by `read.order`, with ties in key order. Empty chunks report the cost until the first key is known.
+
+    Only the top of each chunk can reach the page, and the merge stops when the page is full.
+    """
+    wanted = step if read.limit is None else min(step, read.limit + 1)
+    runs = []
+    for keys, records, units in chunks:
+        numbers = list(numbers_of(records, read.order))
+        top = sorted(range(len(keys)), key=numbers.__getitem__, reverse=read.descending)[:wanted]
+        # Columns instead of rows, because the garbage collector would have to visit a tuple per key.
+        columns = [numbers[at] for at in top], [keys[at] for at in top], [records[at] for at in top]
+        runs.append(zip(*columns, strict=True))
+        yield [], [], units + len(top)
+    ordered = merge(*runs, key=itemgetter(0), reverse=read.descending)
+    while rows := list(islice(ordered, wanted)):
+        yield [row[1] for row in rows], [row[2] for row in rows], ROW_UNITS * len(rows)
+
+
+def _fill_page(
+    entries: list[FullEntry], keys: list[bytes], records: list[bytes], read: Read, capacity: Capacity, whole: bool
+) -> bool:
+    """Append keys to the entries of a page, and return whether one had to be omitted."""
+    limit, keys_only = read.limit, read.keys_only
+    for key, record in zip(keys, records, strict=True):
+        size_bytes = ENTRY_OVERHEAD_BYTES + len(key) + (0 if keys_only else len(record))
+        if len(entries) == limit:
+            return True
+        if whole:
+            capacity.respond(size_bytes)
+        elif size_bytes > capacity.response_bytes and entries:
+            if read.order == _KEY:
+                return True
+            raise LimitExceeded(
+                "a read sorted by another field than the key must fit into one answer: it needs a limit"
+            )
+        else:
+            capacity.response_bytes -= size_bytes  # below 0 if the first entry is larger than a page
+        if keys_only:
+            entries.append((key, None, *full_entry_of(key, record[:LEASED_FIELDS_BYTES])[2:]))
+        else:
+            entries.append(full_entry_of(key, record))
+    return False

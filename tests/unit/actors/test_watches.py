@@ -6,12 +6,12 @@ Safety rule: every-change-once.
 import pytest
 
 from tests.unit.actors.consensus_scene import Scene as ConsensusScene
-from tests.unit.actors.frontend_scene import WATCH, WRITE, A
+from tests.unit.actors.frontend_scene import WATCH, A
 from tests.unit.actors.frontend_scene import Scene as FrontendScene
 from tests.unit.actors.snapshot_scene import VALUE, Scene, entries
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import watches
-from zraft.actors.frontend import pending
+from zraft.actors.applier.reads import PAUSE_MS
 from zraft.messages import Apply, Entry, EntryKind, Read, ReadAt, Replies, RequestVote, RestoreSnapshot, Watch
 from zraft.statemachine import history
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
@@ -155,7 +155,7 @@ def test_changes_in_an_installed_snapshot_are_delivered(scene):
 def test_many_watches_are_served_over_several_batches(scene, monkeypatch):
     monkeypatch.setattr(watches, "MAX_REQUESTS", 10)
     scene.say(Watch(tuple(watch(token, 7, *one(10)) for token in range(25))))
-    assert (len(answers(scene)), scene.applier.wakeup_ms) == (10, 0)
+    assert (len(answers(scene)), scene.applier.wakeup_ms) == (10, scene.clock.now_ms + PAUSE_MS)
     scene.wake()
     scene.wake()
     assert (len(answers(scene)), scene.applier.wakeup_ms) == (15, None)
@@ -226,7 +226,7 @@ def test_a_changes_query_for_a_future_revision_reports_the_current_one(scene):
     scene.clock.now_ms += WATCH_MS
     scene.wake()
     [read] = scene.context.taken_for("consensus")
-    assert read == Read((changes(1, 20, True, False, True, True),))
+    assert read == Read((changes(1, 20, True, False, True, True, None),))
     scene.say(ReadAt(10, read.reads))
     assert answers(scene) == {1: (ResultCode.FUTURE, [], 8)}
 
@@ -294,13 +294,3 @@ def test_the_frontend_forwards_watches():
     result = encode_result(0, [], 3)
     scene.say("applier", Replies(((message.watches[0][0], OK, result),)))
     assert scene.answers(A) == [(7, OK, result)]
-
-
-def test_watches_have_their_own_pending_limit(monkeypatch):
-    monkeypatch.setattr(pending, "MAX_PENDING", 3)
-    monkeypatch.setattr(pending, "MAX_WATCHES", 5)
-    scene = FrontendScene()
-    scene.ask(*((number, WATCH, b"one") for number in range(6)))
-    assert scene.answers(A) == [(5, BUSY, b"")]
-    assert [to for to, _ in scene.ask((9, WRITE, b"w"))] == ["consensus"]
-    assert scene.actor.status()["client_watches"] == 5

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 
 from zraft.actors.applier.hash_samples import HashSamples
-from zraft.actors.applier.reads import Reads
+from zraft.actors.applier.reads import PAUSE_MS, Reads
 from zraft.actors.applier.snapshot_loader import SnapshotLoader
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.snapshot_taker import SnapshotTaker
@@ -19,6 +19,7 @@ from zraft.errors import impossible
 from zraft.messages import (
     Applied,
     Apply,
+    CancelReads,
     EntryKind,
     Expect,
     Read,
@@ -36,6 +37,7 @@ from zraft.messages import (
 from zraft.raft.applying import MAX_APPLYING_RUNS
 from zraft.raft.membership import epoch_of, level_of
 from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.work import STEP_KEYS
 from zraft.status import ApplierStatus
 from zraft.storage.snapshots.format import SnapshotHeader
 from zraft.wire import ReplyStatus
@@ -62,6 +64,8 @@ class Applier(Actor):
     """
 
     name = "applier"
+    step_keys = STEP_KEYS
+    """The size of a step of a long read. The simulator uses tiny steps."""
 
     def __init__(self, context: Context, policy: SnapshotPolicy, history_bytes: int | None = None) -> None:
         super().__init__(context)
@@ -70,9 +74,10 @@ class Applier(Actor):
         self.term = 0  # of the last applied entry
         self.config = b""  # the data of the last applied CONFIG entry
         self.replies: list[tuple[int, int, bytes]] = []  # shared with `reads` and `taker`
-        self.reads = Reads(context, self.replies)
+        self.reads = Reads(context, self.replies, self.step_keys)
         self.watches = Watches()
-        self.watches_deferred = False  # for lack of credit, so `watches.next_ms` ignores the latest changes
+        self.watches_deferred = False  # for lack of credit
+        self.watches_resume_ms = 0  # the end of the pause after a full slice of watch responses
         self.loader = SnapshotLoader(context, history_bytes)
         self.taker = SnapshotTaker(context, policy, self.replies)
         self.expected: Expect | None = None  # the entry to precompute next
@@ -85,6 +90,7 @@ class Applier(Actor):
             Expect: self.on_expect,
             ReadAt: self.on_read_at,
             Watch: self.on_watch,
+            CancelReads: self.on_cancel_reads,
             RestoreSnapshot: self.on_restore_snapshot,
             SnapshotRead: self.on_snapshot_read,
             SnapshotWritten: lambda _, message: self.taker.on_written(message),
@@ -129,6 +135,7 @@ class Applier(Actor):
             self.answer_consensus()
         else:
             self.taker.stop("the leader's snapshot replaces this node's state")
+            self.reads.restart()
             self.loader.discard(self.machine)
             self.use_machine(StateMachine(self.history_bytes))
             self.watches.recheck_all()
@@ -220,13 +227,25 @@ class Applier(Actor):
         else:
             self.replies += self.watches.dismiss(message.leader)
 
+    def on_cancel_reads(self, sender: str, message: CancelReads) -> None:
+        """Drop reads and watches that no client waits for."""
+        self.reads.cancel(message.tokens)
+        self.replies += self.watches.cancel(message.tokens)
+
     def answer_watches(self) -> None:
         """Respond to watch requests that have matching changes or have timed out."""
         self.watches_deferred = not self.context.has_credit("frontend")
-        if self.loader.loading is None and not self.watches_deferred:
-            self.replies += self.watches.answer(self.machine, self.context.now_ms())
-            if ahead := self.watches.take_ahead():
-                self.context.send("consensus", Read(ahead))
+        if self.loader.loading is not None:
+            return
+        now_ms = self.context.now_ms()
+        if self.watches_deferred or now_ms < self.watches_resume_ms:
+            self.watches.observe(self.machine)
+            return
+        self.replies += self.watches.answer(self.machine, now_ms)
+        if self.watches.next_ms == 0:  # without a pause, other responses would queue behind the whole fan-out
+            self.watches_resume_ms = self.context.now_ms() + PAUSE_MS
+        if ahead := self.watches.take_ahead():
+            self.context.send("consensus", Read(ahead))
 
     # --- restarts, and the end of a batch
 
@@ -246,6 +265,7 @@ class Applier(Actor):
         """Continue deferred work."""
         self.precompute()
         self.reads.answer(self.machine)
+        self.reads.run_slice(self.machine, now_ms)
         self.taker.on_wakeup(now_ms)
         self.loader.discard_slice()
         if self.watches:
@@ -254,7 +274,7 @@ class Applier(Actor):
     def end_batch(self) -> None:
         """Start a snapshot if one is due, send this batch's responses and schedule the next wakeup."""
         machine, is_complete = self.machine, self.loader.loading is None
-        self.reads.answer_bytes = 0
+        self.reads.end_batch()
         if self.watches_deferred:
             self.answer_watches()
         if is_complete and self.config and self.taker.is_due(machine):
@@ -268,11 +288,14 @@ class Applier(Actor):
         if is_complete and (self.unannounced_runs >= ANNOUNCED_RUNS or self.is_lease_time_outdated):
             self.announce(0)
         if not self.context.has_credit("frontend"):
+            self.reads.run_slice(machine, self.context.now_ms())  # batches postpone the wakeup, but reads hold memory
             self.wakeup_ms = self.context.now_ms() + CREDIT_RETRY_MS
-        elif self.expected is not None or self.reads.has_more or self.loader.discarded:
+        elif self.expected is not None or self.loader.discarded:
             self.wakeup_ms = 0  # continue right after the queued messages
         else:
-            self.wakeup_ms = earliest(self.taker.next_ms, self.watches.next_ms if is_complete else None)
+            watches_ms = self.watches.next_ms if is_complete else None
+            watches_ms = None if watches_ms is None else max(watches_ms, self.watches_resume_ms)
+            self.wakeup_ms = earliest(self.taker.next_ms, self.reads.next_ms, watches_ms)
 
     def status(self) -> ApplierStatus:
         machine, taking = self.machine, self.taker.taking

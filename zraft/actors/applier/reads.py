@@ -1,31 +1,79 @@
-"""Queues reads until the state machine has applied their read index."""
+"""Schedules reads between log entries, so that expensive ones delay neither writes nor cheap reads.
+
+Once its read index is applied, a read gets a short first attempt, in which most finish. The others are *long*: they run
+in slices, one at a time per connection. Connections share both stages by cost.
+"""
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
+from collections.abc import Iterable
+from typing import NamedTuple
 
+from zraft.actors.applier.fair_queue import FairQueue
 from zraft.bus.actor import Context
 from zraft.messages import ReadAt
 from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, Work
 from zraft.wire import ReplyStatus
+from zraft.wire.tokens import lane_of
 
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 """The response size limit per batch. Responses are sent before any more are computed."""
 
-_OK = int(ReplyStatus.OK)
-_IN_TERM = int(ReplyStatus.IN_TERM)
+MAX_RUNNING = 8
+"""The number of long reads in progress. It bounds their memory, because queued reads hold only their query."""
+
+# Budgets in steps (see `statemachine.work`): of one first attempt, of all first attempts in a batch, and of a slice.
+ATTEMPT_STEPS = 2
+BATCH_STEPS = 16
+SLICE_STEPS = 8
+
+PAUSE_MS = 2
+"""The pause after a slice while the node has other requests. The other actors need the GIL to serve those."""
+CONTENDED_MS = 50
+"""How long the node counts as having other requests after a write or a cheap read."""
+
+DOUBLING_BYTES = 16 * 1024 * 1024
+"""A running read retains the records that writes replace. To bound them, its slices double after this much."""
+
+_GET_UNITS = 8
+_OK, _IN_TERM, _BUSY = int(ReplyStatus.OK), int(ReplyStatus.IN_TERM), int(ReplyStatus.BUSY)
+
+PendingRead = tuple[int, int, bytes, bytes, int]
+"""(read index, token, query, condition, log time): see `messages.ReadAt`."""
+
+
+class _Running(NamedTuple):
+    read: PendingRead
+    work: Work[bytes]
+    added_bytes: int  # of the history, when the read started
 
 
 class Reads:
-    """The queue of pending reads. Responses are appended to `replies` in the format of `messages.Replies`."""
+    """The pending reads. Responses are appended to `replies` in the format of `messages.Replies`."""
 
-    def __init__(self, context: Context, replies: list[tuple[int, int, bytes]]) -> None:
+    def __init__(self, context: Context, replies: list[tuple[int, int, bytes]], step: int) -> None:
         self.context = context
         self.replies = replies
-        # (read index, token, query, condition, log time): see `messages.ReadAt`.
-        self.waiting: deque[tuple[int, int, bytes, bytes, int]] = deque()
-        self.answer_bytes = 0  # in this batch
-        self.has_more = False  # some reads are ready but did not fit in this batch
+        self.waiting: deque[PendingRead] = deque()  # for their read index
+        self._step = step
+        self._ready: dict[int, PendingRead] = {}  # by token; they wait for their first attempt
+        self._ready_turns = FairQueue(step)
+        self._queued: OrderedDict[int, OrderedDict[int, PendingRead]] = OrderedDict()  # long reads by lane and token
+        self._running: dict[int, _Running] = {}  # by lane
+        self._running_turns = FairQueue(step)
+        self._batch_units = self._batch_bytes = 0
+        self._cheap_reads = 0
+        self._activity = 0, 0  # (applied index, cheap reads) at the last slice
+        self._contended_until_ms = self._resume_ms = 0
+
+    @property
+    def next_ms(self) -> int | None:
+        """When the next batch is due, or None if no read can proceed."""
+        if self._ready:
+            return 0
+        return self._resume_ms if self._running or self._queued else None
 
     def add(self, message: ReadAt, machine: StateMachine | None) -> None:
         """Queue reads. Those without a read index use the current state; `machine` is None while a snapshot loads."""
@@ -36,23 +84,130 @@ class Reads:
             # Require index 1, because the state may be replaced by one that is empty until its snapshot is loaded.
             self.waiting.extendleft((1, *read, condition, time_ms) for read in reads)
         else:
-            self.replies += [(token, int(ReplyStatus.BUSY), b"") for token, _ in reads]
+            self.replies += [(token, _BUSY, b"") for token, _ in reads]
 
     def answer(self, machine: StateMachine) -> None:
-        """Serve the reads whose index has been applied, in arrival order."""
-        waiting = self.waiting
-        self.has_more = False
+        """Attempt the reads whose index has been applied, as far as this batch's budget allows."""
+        waiting, ready, turns = self.waiting, self._ready, self._ready_turns
+        budget = BATCH_STEPS * self._step if self.context.has_credit("frontend") else 0
         while waiting and waiting[0][0] <= machine.last_applied:
-            if self.answer_bytes > MAX_RESPONSE_BYTES or not self.context.has_credit("frontend"):
-                self.has_more = True
-                return
-            _, token, query, condition, time_ms = waiting.popleft()
-            result = machine.query(query, time_ms)
+            read = waiting.popleft()
+            if not ready and self._batch_units < budget and self._batch_bytes <= MAX_RESPONSE_BYTES:
+                self._attempt(machine, read)
+            else:
+                ready[read[1]] = read
+                turns.add(read[1])
+        while ready and self._batch_units < budget and self._batch_bytes <= MAX_RESPONSE_BYTES:
+            token, before = turns.first(), self._batch_units
+            turns.discard(token)
+            self._attempt(machine, ready.pop(token))
+            turns.charge(token, self._batch_units - before)
+
+    def run_slice(self, machine: StateMachine, now_ms: int) -> None:
+        """Continue the long reads, unless they are pausing."""
+        if not (self._running or self._queued) or now_ms < self._resume_ms:
+            return
+        written = [machine.history.added_bytes - running.added_bytes for running in self._running.values()]
+        budget = self._batch_units + (SLICE_STEPS * self._step << max([0, *written]) // DOUBLING_BYTES)
+        self._start_queued(machine)
+        while self._running and self._batch_units < budget and self._batch_bytes <= MAX_RESPONSE_BYTES:
+            token, before = self._running_turns.first(), self._batch_units
+            read, work, _ = self._running[lane_of(token)]
+            if self._advance(read, work, self._step):
+                del self._running[lane_of(token)]
+                self._running_turns.discard(token)
+                self._start_queued(machine)
+            self._running_turns.charge(token, self._batch_units - before)
             self.context.report_progress()
-            self.answer_bytes += len(result)
-            self.replies.append((token, _IN_TERM, condition + result) if condition else (token, _OK, result))
+        if self._activity != (activity := (machine.last_applied, self._cheap_reads)):
+            self._activity, self._contended_until_ms = activity, now_ms + CONTENDED_MS
+        self._resume_ms = self.context.now_ms() + PAUSE_MS if now_ms < self._contended_until_ms else 0
+
+    def end_batch(self) -> None:
+        self._batch_units = self._batch_bytes = 0
+
+    def cancel(self, tokens: Iterable[int]) -> None:
+        """Respond with BUSY to these reads. Running ones continue, so that even a very slow read can finish."""
+        wanted = dict.fromkeys(tokens)
+        dropped = [read[1] for read in self.waiting if read[1] in wanted]
+        if dropped:
+            self.waiting = deque(read for read in self.waiting if read[1] not in wanted)
+        for token in wanted:
+            if self._ready.pop(token, None) or self._unqueue(token):
+                self._ready_turns.discard(token)
+                dropped.append(token)
+        self.replies += [(token, _BUSY, b"") for token in dropped]
+
+    def restart(self) -> None:
+        """Release the state, which is about to be replaced. Unfinished reads start again on the new state."""
+        reads = [running.read for running in self._running.values()]
+        reads += [read for lane in self._queued.values() for read in lane.values()]
+        reads += [*self._ready.values(), *self.waiting]
+        self.forget()
+        self.waiting += reads
 
     def forget(self) -> None:
         """Drop all reads after consensus has restarted. The frontend responds to them."""
-        self.waiting.clear()
-        self.has_more = False
+        for running in self._running.values():
+            running.work.close()
+        for reads in (self.waiting, self._ready, self._ready_turns, self._queued, self._running, self._running_turns):
+            reads.clear()
+
+    def _attempt(self, machine: StateMachine, read: PendingRead) -> None:
+        _, token, query, _, time_ms = read
+        work = machine.start_query(query, time_ms, self._step)
+        self.context.report_progress()
+        if isinstance(work, bytes):
+            self._cheap_reads += 1
+            self._respond(read, work)
+            return
+        self._batch_units += CALL_UNITS + min(len(query), self._step * SLICE_STEPS)  # for parsing
+        if self._advance(read, work, ATTEMPT_STEPS * self._step):
+            self._cheap_reads += 1
+        elif self._queued or lane_of(token) in self._running or len(self._running) >= MAX_RUNNING:
+            work.close()
+            self._queued.setdefault(lane_of(token), OrderedDict())[token] = read
+        else:
+            self._run(machine, read, work)
+
+    def _start_queued(self, machine: StateMachine) -> None:
+        while len(self._running) < MAX_RUNNING and self.context.has_credit("frontend"):
+            lane = next((lane for lane in self._queued if lane not in self._running), None)
+            if lane is None:
+                return
+            self._queued.move_to_end(lane)
+            _, token, query, _, time_ms = read = next(iter(self._queued[lane].values()))
+            self._unqueue(token)
+            work = machine.start_query(query, time_ms, self._step)
+            assert not isinstance(work, bytes), "it would have finished in its first attempt"
+            self._run(machine, read, work)
+
+    def _unqueue(self, token: int) -> bool:
+        reads = self._queued.get(lane_of(token))
+        if reads is None or reads.pop(token, None) is None:
+            return False
+        if not reads:
+            del self._queued[lane_of(token)]
+        return True
+
+    def _run(self, machine: StateMachine, read: PendingRead, work: Work[bytes]) -> None:
+        self._running[lane_of(read[1])] = _Running(read, work, machine.history.added_bytes)
+        self._running_turns.add(read[1])
+
+    def _advance(self, read: PendingRead, work: Work[bytes], units: int) -> bool:
+        """Spend about `units` on a read, and return whether it has finished."""
+        limit = self._batch_units + units
+        try:
+            while self._batch_units < limit:
+                self._batch_units += next(work)
+        except StopIteration as stop:
+            self._respond(read, stop.value)
+            return True
+        return False
+
+    def _respond(self, read: PendingRead, result: bytes) -> None:
+        _, token, _, condition, _ = read
+        size = len(result)
+        self._batch_bytes += size
+        self._batch_units += _GET_UNITS + size // BYTES_PER_UNIT
+        self.replies.append((token, _IN_TERM, condition + result) if condition else (token, _OK, result))

@@ -7,14 +7,16 @@ resume from. Nodes therefore keep no state between a watcher's requests, and any
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from zraft.actors.applier.fair_queue import FairQueue
 from zraft.statemachine.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.query_schema import WatchDetails
+from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_KEYS
 from zraft.wire import WATCH_MS, ReplyStatus
 
 PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
@@ -23,8 +25,9 @@ history saved in a snapshot, and the watcher must not fall behind that.
 """
 
 # Limits of one call of `answer`; the applier reads its mailbox between two calls.
-MAX_REQUESTS = 256
-MAX_CHANGES = 2 * MAX_SCANNED_CHANGES
+MAX_REQUESTS = 128
+MAX_PROGRESS_RESPONSES = 512
+MAX_CHANGES = 2048
 MAX_RESPONSE_BYTES = 1024 * 1024
 
 _OK = int(ReplyStatus.OK)
@@ -61,12 +64,13 @@ class Watches:
     def __init__(self) -> None:
         self._requests: dict[int, WatchRequest] = {}  # by token
         # Requests whose keys may have changed. All others have no matching change up to revision `_seen`.
-        self._unchecked: dict[int, None] = {}
+        self._unchecked = FairQueue(STEP_KEYS)
         # Token -> (deadline, limit for the history's `added_bytes`), in deadline order. It is set at the first check.
         self._deadlines: dict[int, tuple[int, int]] = {}
         self._by_key: dict[bytes, dict[int, None]] = {}  # the tokens of single-key requests
-        self._ranges: dict[int, None] = {}  # the tokens of range requests
+        self._ranges: dict[tuple[bytes, bytes | None], dict[int, None]] = {}  # the tokens of range requests
         self._seen = 0
+        self._compacted = 0
         self._ahead: list[tuple[int, bytes]] = []
 
     def __len__(self) -> int:
@@ -88,33 +92,51 @@ class Watches:
                 if kind not in (Query.WATCH, Query.CHANGES):
                     raise CodecError("only the queries WATCH and CHANGES can wait for changes")
                 self._requests[token] = WatchRequest(token, *arguments)
-                self._unchecked[token] = None
+                self._unchecked.add(token)
             except CodecError as error:
                 replies.append((token, _OK, encode_result(ResultCode.BAD_COMMAND, str(error))))
         return replies
+
+    def cancel(self, tokens: Iterable[int]) -> list[Reply]:
+        """Remove the requests with these tokens, if any, and return a BUSY response for each."""
+        return [(self._remove(token).token, int(ReplyStatus.BUSY), b"") for token in tokens if token in self._requests]
+
+    def observe(self, machine: StateMachine) -> None:
+        """Take note of applied entries before the history can evict them. `answer` includes this."""
+        self._find_changed(machine)
+        if self._compacted != machine.compacted_revision:
+            # Idle watchers need a newer revision now: after a leader change they could not resume from their old one.
+            self._compacted = machine.compacted_revision
+            idle = {token: (0, 0) for token in self._deadlines if self._requests[token].since <= self._seen}
+            self._deadlines = {**idle, **self._deadlines, **idle}  # moves them to the front
 
     def answer(self, machine: StateMachine, now_ms: int) -> list[Reply]:
         """Return responses for the requests that have matching changes or have timed out.
 
         The timeout frees the requests of disconnected clients. Live clients simply poll again.
         """
-        self._find_changed(machine)
+        self.observe(machine)
         replies: list[Reply] = []
         added_bytes = machine.history.added_bytes
         bodies: dict[tuple[object, ...], bytes] = {}  # shared by identical queries; b"" means no changes yet
         left_bytes, left_changes = MAX_RESPONSE_BYTES, MAX_CHANGES
-        for token in list(islice(self._unchecked, MAX_REQUESTS)):
-            if left_bytes < 0 or left_changes < 0:
+        for _ in range(MAX_REQUESTS):
+            if not self._unchecked or left_bytes < 0 or left_changes < 0:
                 break
+            token, changes_before = self._unchecked.first(), left_changes
             request = self._requests[token]
             body = bodies.get(request[1:])
             if body is None:
                 batch = machine.changes_since(*request[1:])
                 is_empty = batch is not None and not batch.changes
-                if not (is_empty and request.is_single_key):  # an unchanged key rarely needs a history scan
-                    left_changes -= max(0, min(machine.revision - request.since, MAX_SCANNED_CHANGES))
+                scanned = max(0, min(machine.revision - request.since, MAX_SCANNED_CHANGES))
+                if is_empty and request.is_single_key:  # an unchanged key needs a fast scan, or none
+                    scanned //= 16
+                left_changes -= max(scanned, len(batch.changes) if batch else 0)
                 is_idle = batch is not None and is_empty and batch.revision >= machine.revision
                 body = bodies[request[1:]] = b"" if is_idle else machine.encode_changes(batch)
+            units = CALL_UNITS + ROW_UNITS * (changes_before - left_changes) + len(body) // BYTES_PER_UNIT
+            self._unchecked.charge(token, units)
             if body:
                 self._remove(token)
                 replies.append((token, _OK, body))
@@ -153,24 +175,27 @@ class Watches:
         seen, self._seen = self._seen, machine.revision
         if seen == self._seen or not self._deadlines:
             return
-        if machine.history.begin > seen:  # the oldest of the new changes have already been compacted
+        if not machine.history.lists_keys_since(seen):
             self.recheck_all(seen)
             return
         keys = machine.history.keys_since(seen)
-        tokens = [token for key in keys if key in self._by_key for token in self._by_key[key]]
+        groups = [self._by_key.pop(key) for key in filter(self._by_key.__contains__, keys)]
         if self._ranges:
             keys.sort()
-            for token in self._ranges:
-                _, _, start, end, _ = self._requests[token]
-                at = bisect_left(keys, start)
-                if at < len(keys) and (end is None or keys[at] < end):
-                    tokens.append(token)
-        for token in tokens:
-            self._check_again(token, seen)
+            changed = [
+                (start, end)
+                for start, end in self._ranges
+                if (at := bisect_left(keys, start)) < len(keys) and (end is None or keys[at] < end)
+            ]
+            groups += map(self._ranges.pop, changed)
+        # The requests leave the index until they are checked, so further changes cost nothing per watcher.
+        for tokens in groups:
+            for token in tokens:
+                self._check_again(token, seen)
 
     def _check_again(self, token: int, seen: int) -> None:
         if token not in self._unchecked:
-            self._unchecked[token] = None
+            self._unchecked.add(token)
             request = self._requests[token]
             if seen > request.since:
                 self._requests[token] = request._replace(since=seen)
@@ -182,32 +207,33 @@ class Watches:
         response.
         """
         token = request.token
-        del self._unchecked[token]
-        if token not in self._deadlines:
-            self._deadlines[token] = due_ms, due_bytes
-            if request.is_single_key:
-                self._by_key.setdefault(request.start, {})[token] = None
-            else:
-                self._ranges[token] = None
+        self._unchecked.discard(token)
+        self._deadlines.setdefault(token, (due_ms, due_bytes))
+        index, name = self._index_of(request)
+        index.setdefault(name, {})[token] = None
 
     def _remove(self, token: int) -> WatchRequest:
         request = self._requests.pop(token)
-        self._unchecked.pop(token, None)
-        if self._deadlines.pop(token, None) is not None and token not in self._ranges:
-            tokens = self._by_key[request.start]
-            del tokens[token]
+        self._unchecked.discard(token)
+        self._deadlines.pop(token, None)
+        index, name = self._index_of(request)
+        if (tokens := index.get(name)) is not None:
+            tokens.pop(token, None)
             if not tokens:
-                del self._by_key[request.start]
-        self._ranges.pop(token, None)
+                del index[name]
         return request
+
+    def _index_of(self, request: WatchRequest) -> tuple[dict[Any, dict[int, None]], object]:
+        return (self._by_key, request.start) if request.is_single_key else (self._ranges, (request.start, request.end))
 
     def _answer_due(self, added_bytes: int, now_ms: int) -> list[Reply]:
         """Respond to timed-out requests that there were no matching changes up to revision `_seen`."""
         due = []
-        for token, (due_ms, due_bytes) in self._deadlines.items():
-            if token in self._unchecked or (now_ms < due_ms and added_bytes < due_bytes):
+        for token, (due_ms, due_bytes) in islice(self._deadlines.items(), MAX_PROGRESS_RESPONSES):
+            if now_ms < due_ms and added_bytes < due_bytes:
                 break
-            due.append(token)
+            if token not in self._unchecked:
+                due.append(token)
         requests = list(map(self._remove, due))
         self._ahead += [request.as_read() for request in requests if request.since > self._seen]
         body = encode_result(ResultCode.OK, (), self._seen)

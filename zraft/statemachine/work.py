@@ -1,0 +1,68 @@
+"""Work that can be suspended: a generator that yields the cost of each step and returns its result.
+
+Cost is counted in work units instead of time, which keeps the simulator deterministic. One unit is the cost of scanning
+one key, about 0.2 microseconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Sequence
+from heapq import merge
+from itertools import islice
+from typing import Any, TypeVar
+
+from zraft.statemachine.codec import Packer
+
+T = TypeVar("T")
+Work = Generator[int, None, T]
+
+STEP_KEYS = 1024
+"""The number of keys per step. It also bounds the calls into C, during which no other thread gets the GIL."""
+
+ROW_UNITS = 4
+"""The cost of handling one entry or change in Python."""
+CALL_UNITS = 32
+"""The fixed cost of a query, or of an operation in a transaction."""
+BYTES_PER_UNIT = 256
+
+
+def finish(work: Work[T]) -> T:
+    """Run work to completion and return its result."""
+    try:
+        while True:
+            next(work)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+
+
+def smallest(items: Iterable[Any], limit: int, step: int) -> Work[list[Any]]:
+    """Return the `limit` smallest items in order, skipping None. `items` must not change meanwhile."""
+    runs, rest = [], iter(items)
+    while chunk := list(islice(rest, step)):
+        runs.append(sorted([item for item in chunk if item is not None])[:limit])
+        yield ROW_UNITS * len(chunk)
+    found: list[Any] = []
+    ordered = islice(merge(*runs), limit)
+    while chunk := list(islice(ordered, step)):
+        found += chunk
+        yield ROW_UNITS * len(chunk)
+    return found
+
+
+def pack_rows(rows: Sequence[object], step: int) -> Work[bytes]:
+    """Encode a long array with msgpack."""
+    packer = Packer()
+    parts = [packer.pack_array_header(len(rows))]
+    for at in range(0, len(rows), step):
+        chunk = rows[at : at + step]
+        parts.append(packer.pack(chunk)[len(packer.pack_array_header(len(chunk))) :])
+        yield len(chunk) + len(parts[-1]) // BYTES_PER_UNIT
+    return b"".join(parts)
+
+
+def pack_array(*fields: bytes | int) -> bytes:
+    """Encode an array of numbers, booleans and fields that are already encoded."""
+    packer = Packer()
+    parts = [field if isinstance(field, bytes) else packer.pack(field) for field in fields]
+    return b"".join([packer.pack_array_header(len(parts)), *parts])
