@@ -30,7 +30,7 @@ from zraft.client.txn import Keys
 from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import TASKS
 from zraft.client.watch import WatchPosition
-from zraft.errors import Closed, InvalidRequest, Unsupported, ZraftError
+from zraft.errors import Closed, InvalidRequest, ZraftError
 from zraft.statemachine.query_schema import WatchDetails
 
 # The timeout of the request that `request_progress` sends.
@@ -442,15 +442,13 @@ class AsyncWatch:
                 return None
             self._response = None
             batch, error = response.result()
-            if isinstance(error, Unsupported):
-                position.fall_back(error)
-            elif error is not None:
+            if error is None:
+                position.take(batch)
+            elif not position.recovers_from(error):
                 try:
                     raise error
                 finally:
                     del response, error  # breaks a reference cycle, which would keep the caller's variables alive
-            else:
-                position.take(batch)
             self._response = self._request_changes()  # prefetch while the caller handles these changes
         raise Closed("this watch is closed")
 

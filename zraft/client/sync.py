@@ -28,7 +28,7 @@ from zraft.client.txn import Keys
 from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import THREADS, finish
 from zraft.client.watch import WatchPosition
-from zraft.errors import Closed, Unavailable, Unsupported, ZraftError
+from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.statemachine.query_schema import WatchDetails
 
 P = ParamSpec("P")
@@ -445,8 +445,9 @@ class Watch:
                 self._response = None  # if an exception interrupts this, the next call repeats the request
                 try:
                     position.take(response.take())
-                except Unsupported as error:
-                    position.fall_back(error)
+                except ZraftError as error:
+                    if not position.recovers_from(error):
+                        raise
                 self._response = self._request_changes()  # prefetch while the caller handles these changes
             elif left <= 0:
                 return None

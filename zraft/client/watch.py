@@ -3,6 +3,10 @@
 A watch is a sequence of long-poll requests, served by `zraft.actors.applier.watches`. Each request starts at the
 revision where the previous response ended, so a watch survives lost connections and elections without gaps or
 duplicates.
+
+A node reports a revision that is too large for one response as compacted, which clients of all versions understand. The
+watch then asks again for fragments, and delivers the revision once it is complete. Fragment offsets are the same on all
+nodes, so any leader can send the next one.
 """
 
 from __future__ import annotations
@@ -10,11 +14,13 @@ from __future__ import annotations
 from collections import deque
 
 from zraft.client import txn
-from zraft.client.requests import READ, Data, Origin, Request, watch
+from zraft.client.requests import READ, Data, Origin, Request, WatchFragment, watch
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
-from zraft.errors import Unsupported
+from zraft.errors import Compacted, InvalidRequest, Unsupported, ZraftError
 from zraft.statemachine.query_schema import WatchDetails
+
+_NO_FRAGMENTS = "changes takes since"  # how a 0.2.0 node rejects a request for fragments
 
 
 class WatchPosition:
@@ -29,6 +35,9 @@ class WatchPosition:
         self._details = details
         self._uses_basic_query = False
         self._changes: deque[Change] = deque()
+        self._offset: int | None = None  # of the next fragment, or None while the watch does not ask for fragments
+        self._fragments: tuple[WatchFragment, ...] = ()
+        self._compacted_since = 0  # from the error that made the watch ask for fragments
         self._has_batch = False  # whether `next_batch` has yet to return the last response
         self._origin = Origin(None if since else 0)  # revision 0 is the same in every cluster
         self._next_since = self.revision = since
@@ -36,22 +45,40 @@ class WatchPosition:
     def next_request(self, at_once: bool = False) -> Request:
         """Build the next request. With `at_once`, the node responds immediately even if nothing has changed."""
         details = None if self._uses_basic_query else self._details
+        if details is not None and self._offset is not None:
+            details = details._replace(offset=self._offset)
         request = watch(self._next_since, self._keys.start, self._keys.end, self._origin, details)
         return request._replace(kind=READ) if at_once else request
 
-    def take(self, batch: ChangeBatch) -> None:
-        changes = deque((*self._changes, *batch.changes))
-        # A single assignment, so that an exception from a signal handler cannot leave a partial update.
+    def take(self, batch: ChangeBatch | WatchFragment) -> None:
+        """Buffer a response. No call separates the assignments, so a signal handler cannot leave a partial update."""
+        if isinstance(batch, WatchFragment):
+            self._fragments, self._offset, self._next_since = (*self._fragments, batch), batch.offset, batch.revision
+            return
+        if self._fragments and batch.revision <= self._next_since:
+            return  # a new leader has yet to apply the fragmented revision
+        earlier = [change for fragment in self._fragments for change in fragment.changes]
+        changes = deque((*self._changes, *earlier, *batch.changes))
         self._changes, self._next_since, self._has_batch = changes, batch.revision, True
+        self._fragments, self._offset = (), None
         if not changes:
             self.revision = batch.revision
             self._uses_basic_query = False  # the nodes may have been upgraded
 
-    def fall_back(self, error: Unsupported) -> None:
-        """Fall back to the basic query for an older node. Raise `error` if that query cannot serve this watch."""
-        if self._uses_basic_query or self._details != WatchDetails():
-            raise error
-        self._uses_basic_query = True
+    def recovers_from(self, error: ZraftError) -> bool:
+        """Adapt the next request to this error. Return False if no other request would succeed."""
+        if self._offset == 0 and isinstance(error, InvalidRequest) and _NO_FRAGMENTS in str(error):
+            self._offset = None
+            raise Compacted(self._compacted_since) from None
+        if self._uses_basic_query or self._details is None:
+            return False
+        if isinstance(error, Unsupported) and self._details == WatchDetails():  # a 0.1.0 node
+            self._uses_basic_query = True
+            return True
+        if type(error) is Compacted and self._offset is None and error.since > self._next_since:
+            self._offset, self._compacted_since = 0, error.since
+            return True
+        return False
 
     def next(self) -> Change | None:
         """Return the next buffered change, or None if the buffer is empty."""

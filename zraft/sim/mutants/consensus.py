@@ -277,7 +277,7 @@ def _expiry_by_use(patch: Any) -> None:
         calls[0] += 1
         if calls[0] % 97 == 0 and len(self) > 1:
             self.close(next(iter(self._by_use)))
-        original(self, now_ms)
+        original(self, now_ms, level)
 
     patch(Sessions, "expire", expire)
 
