@@ -2,33 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import os
-import re
-from collections import Counter
+import sys
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from zraft.cli.client_commands.json_input import (
-    InputError,
-    check_fields,
-    checked_at,
-    input_errors_in,
-    parse,
-    shown,
-    to_bytes,
-    to_integer,
-)
+from zraft.cli.client_commands.import_file import ImportFile
+from zraft.cli.client_commands.import_formats import DECODERS
 from zraft.cli.client_commands.key_values import Holder, fence_option, revision_option
 from zraft.cli.shared import output
 from zraft.cli.shared.files import name_of, progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionCommand, given
-from zraft.config.lenient import encoding_of
 from zraft.errors import RevisionCompacted, ZraftError
 
 if TYPE_CHECKING:
@@ -39,10 +27,6 @@ PAGE_KEYS = 4096
 MAX_PUTS = 128
 MAX_BYTES = 1024 * 1024
 """The size limit of one import transaction. A larger value gets a transaction of its own."""
-FIELDS = ("key", "value", "create_revision", "mod_revision", "version", "lease")
-"""The fields of an import record. Only key and value are required; `range -o json` and `export` add the others."""
-ONE_LINE = '; write each object on one line, as `jq -c` does, or in a list ("key" or "value" marks a record)'
-_RECORD_FIELD = re.compile(r'"(key|value)"\s*:', re.IGNORECASE)
 
 
 # --- export
@@ -142,15 +126,22 @@ def inspect_command(session: CliSession, file: Path) -> None:
 # --- import
 
 
-@click.command("import", cls=SessionCommand, short_help="Import keys from JSON.")
+@click.command("import", cls=SessionCommand, short_help="Import keys from JSON, etcd or Consul.")
 @fence_option
+@click.option("--format", "format_name", type=click.Choice(list(DECODERS)), help="Input format. Default: detect it.")
+@click.option("--allow-empty-values", is_flag=True, help="Accept an etcd export in which no key has a value.")
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
-def import_command(session: CliSession, fence: Holder | None, file: Path) -> None:
+def import_command(
+    session: CliSession, fence: Holder | None, format_name: str | None, allow_empty_values: bool, file: Path
+) -> None:
     """Import keys from FILE, or from stdin.
 
     The input is records such as {"key": "a", "value": "1"}, one per line or in a JSON list. A single object such as
     {"a": "1", "b": "2"} also works, unless it has a field named "key" or "value".
+
+    The output of `etcdctl get --prefix "" -w json` and `consul kv export` is recognized, and its base64 is decoded.
+    Records that were extracted from it, for example with jq, need --format.
 
     The whole input is validated first, but a large import is not atomic. Other keys are left unchanged. Keys that were
     attached to a lease are skipped; their owners must set them again.
@@ -159,14 +150,16 @@ def import_command(session: CliSession, fence: Holder | None, file: Path) -> Non
 
     source = name_of(file)
     with seekable_input(file) as path:
-        counts = Counter(put is not None for put in _puts(path, source))
-        total, left_out = counts[True], counts[False]
         if not path.stat().st_size:
             raise Failure(f"{source} is empty: there is nothing to import", ExitStatus.FAILED)
+        if sys.stderr.isatty():
+            output.echo(f"validating {source}", err=True)
+        records = ImportFile(path, source, format_name, allow_empty_values)
+        total, warnings = records.check()
         done = 0
         with session.connect() as client, progress_bar(f"{total} keys") as show:
             try:
-                for puts in _batches(filter(None, _puts(path, source))):
+                for puts in _batches(records.puts()):
                     client.txn([], [put(key, value) for key, value in puts.items()], **given(fence=fence))
                     done += len(puts)
                     show(done, total)
@@ -175,60 +168,8 @@ def import_command(session: CliSession, fence: Holder | None, file: Path) -> Non
                     click.echo(f"{done} keys were imported; run the same command again to continue", err=True)
                 raise
     session.print({"imported": done}, f"imported {done} keys")
-    if left_out:
-        message = "keys were skipped because they were attached to a lease; their owners must set them again"
-        click.echo(f"{left_out} {message}", err=True)
-
-
-def _puts(path: Path, source: str) -> Iterator[tuple[bytes, bytes] | None]:
-    """Yield each key and value in the file, or None for a leased key. Raises Failure at the first invalid record."""
-    from zraft.client.requests import checked_key, checked_value
-
-    try:
-        for location, data in _entries(path, source):
-            with input_errors_in(f"{source}: {location}"):
-                fields = check_fields(data, "", FIELDS)
-                for name in ("key", "value"):
-                    if name not in fields:
-                        raise InputError("", f'the field "{name}" is missing')
-                with checked_at(""):
-                    key = checked_key(to_bytes(fields["key"], "key"))
-                    value = checked_value(to_bytes(fields["value"], "value"))
-                belongs_to_lease = to_integer(fields.get("lease", 0), "lease")
-            yield None if belongs_to_lease else (key, value)
-    except UnicodeDecodeError as error:
-        raise Failure(f"{source}: not UTF-8: {error.reason}", ExitStatus.USAGE) from error
-
-
-def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
-    """Yield the location and data of each record: a line, a list item, or a field of a plain object."""
-    with open(path, "rb") as file:
-        encoding = encoding_of(file.read(4))
-    with open(path, encoding=encoding) as lines:
-        if (plain := _plain_object(lines, source)) is not None:
-            yield from ((f"field {shown(key)}", {"key": key, "value": value}) for key, value in plain.items())
-            return
-        lines.seek(0)
-        for number, line in enumerate(lines, 1):
-            if line.lstrip().startswith("["):
-                items = parse(line + lines.read(), source, number)
-                yield from ((f"item {location}", item) for location, item in enumerate(items, 1))
-            elif line.strip():
-                yield f"line {number}", parse(line, source, number, ONE_LINE)
-
-
-def _plain_object(file: IO[str], source: str) -> dict[str, Any] | None:
-    """Return the file's contents if they are a single object that cannot be a record, even a misspelled one."""
-    first = next((line for line in file if line.strip()), "")
-    if not first.lstrip().startswith("{") or _RECORD_FIELD.search(first):
-        return None  # decided by the first line, so that a large export is never loaded whole
-    file.seek(0)
-    text = file.read()
-    with suppress(ValueError, RecursionError):  # `parse` reports these with their location
-        fields, end = json.JSONDecoder().raw_decode(text.strip())
-        if end < len(text.strip()) or any(name.lower() in ("key", "value") for name in fields):
-            return None
-    return dict(parse(text, source))
+    for warning in warnings:
+        click.echo(warning, err=True)
 
 
 def _batches(puts: Iterable[tuple[bytes, bytes]]) -> Iterator[dict[bytes, bytes]]:

@@ -9,6 +9,7 @@ import json
 import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
@@ -30,7 +31,7 @@ class InputError(ValueError):
         super().__init__(f"{location}: {message}" if location else message)
 
 
-def parse(text: str, source: str, line: int = 1, hint: str = "") -> Any:
+def parse(text: str, source: str, line: int = 1, hint: str = "", max_digits: int = MAX_DIGITS) -> Any:
     """Parse JSON. Raises Failure for a syntax error or a duplicate field.
 
     Args:
@@ -38,13 +39,14 @@ def parse(text: str, source: str, line: int = 1, hint: str = "") -> Any:
         source: The name of the input, for error messages.
         line: The line number in `source` at which `text` starts.
         hint: Advice to append to a syntax error.
+        max_digits: The length of the longest integer to accept.
     """
     if not text.strip():
         raise Failure(f"{source} is empty", ExitStatus.USAGE)
     try:
         with input_errors_in(source):
             _check_depth(text)
-            return json.loads(text, object_pairs_hook=_reject_duplicates, parse_int=_integer)
+            return json.loads(text, object_pairs_hook=_reject_duplicates, parse_int=partial(_integer, max_digits))
     except json.JSONDecodeError as error:
         where = f"line {line + error.lineno - 1}, column {error.colno}"
         raise Failure(f"{source}: {where}: not JSON: {error.msg}{hint}", ExitStatus.USAGE) from error
@@ -75,8 +77,8 @@ def checked_at(location: str) -> Iterator[None]:
         raise InputError(location, str(error)) from error
 
 
-def _integer(digits: str) -> int:
-    if len(digits.lstrip("-")) > MAX_DIGITS:
+def _integer(max_digits: int, digits: str) -> int:
+    if len(digits.lstrip("-")) > max_digits:
         raise InputError("", f"{digits[:40]} is too large")
     return int(digits)
 

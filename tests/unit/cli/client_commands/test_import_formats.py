@@ -1,0 +1,109 @@
+"""`import` of etcd and Consul exports. tests/interop/test_migration.py uses the real etcdctl."""
+
+import json
+
+import pytest
+
+from tests.unit.cli.programs import outcome, run_cli
+from zraft.txn import put
+
+HEADER = {"cluster_id": 14841639068965178418, "member_id": 10276657743932975437, "revision": 5, "raft_term": 2}
+REVISIONS = {"create_revision": 2, "mod_revision": 2, "version": 1}
+COLOR = {"key": "YXBwL2NvbG9y", **REVISIONS, "value": "Ymx1ZQ=="}
+EMPTY = {"key": "YXBwL2VtcHR5", **REVISIONS}
+BINARY = {"key": "YXBwL/8=", **REVISIONS, "value": "/wA="}
+LEASED = {"key": "YXBwL2xvY2s=", **REVISIONS, "value": "eA==", "lease": 7587899806349534473}
+KVS = [COLOR, EMPTY, LEASED, BINARY]
+
+
+def response(*kvs, **fields):
+    return {"header": HEADER, "kvs": kvs, "count": len(kvs), **fields}
+
+
+def lines(*objects):
+    return "".join(json.dumps(data) + "\n" for data in objects)
+
+
+def puts(*pairs):
+    return [put(*pair).fields for pair in pairs]
+
+
+@pytest.fixture
+def stored(client):
+    operations = []
+    client.txn = lambda _self, compare, then: operations.extend(operation.fields for operation in then)
+    return operations
+
+
+@pytest.mark.parametrize(
+    ("text", "options"),
+    [
+        pytest.param(lines(response(*KVS)), [], id="etcdctl"),
+        pytest.param(json.dumps(response(*KVS), indent=2, sort_keys=True), [], id="jq -S"),
+        pytest.param(lines(response(*KVS)).replace("\n", "\r\n").encode("utf-16"), [], id="PowerShell"),
+        pytest.param(lines({"header": HEADER}, response(*KVS[:2]), response(*KVS[2:])), [], id="appended"),
+        pytest.param(lines(json.loads(lines(response(*KVS)), parse_int=str)), [], id="HTTP API"),
+        pytest.param(lines(KVS), ["--format", "etcd"], id="jq .kvs"),
+        pytest.param(lines(*KVS), ["--format", "etcd"], id="jq -c .kvs[]"),
+    ],
+)
+def test_an_etcd_export_is_decoded(stored, text, options):
+    assert run_cli("import", *options, stdin=text).stderr.startswith("1 keys were skipped")
+    assert stored == puts(("app/color", "blue"), ("app/empty", ""), (b"app/\xff", b"\xff\0"))
+
+
+def test_a_consul_export_is_decoded(stored):
+    export = [{"key": "app/", "flags": 0, "value": ""}, {"key": "Zm9v", "flags": 2**64 - 1, "value": "/wA="}]
+    result = run_cli("import", stdin=json.dumps(export, indent="\t"))
+    assert "1 keys were imported without their Consul flags" in result.stderr
+    assert stored == puts(("app/", ""), ("Zm9v", b"\xff\0"))
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (lines(KVS), "--format etcd"),
+        (lines(BINARY), "--format etcd"),
+        (json.dumps(KVS, sort_keys=True), "--format etcd"),
+        (lines({"key": "Zm9v", "value": "YmFy"}), "--format etcd"),
+        (lines({"YXBwL2NvbG9y": "/wA="}), "--format etcd"),
+        (lines({"key": "a", "value": "1"}, response(COLOR)), "line 2: this is an etcd export"),
+        (lines(response(COLOR, more=True, count=4)), "only 1 of 4 keys"),
+        (lines({"header": HEADER, "count": 4}), "only 0 of 4 keys"),
+        (lines(response(COLOR), response(EMPTY)), "--keys-only"),
+        (lines(response(*KVS))[:-30], "truncated"),
+        (lines(response(COLOR, {"key": "app-1", "value": ""})), "kvs[1]: key: expected base64"),
+        (lines(response(7)), "expected a list of objects"),
+        ("app/color\nblue\n", "-w json"),
+        (lines([{"key": "a", "flags": 0, "value": "é"}]), "item 1: value: expected base64"),
+        (lines([{"LockIndex": 0, "Key": "a", "Flags": 0, "Value": "eA=="}]), "consul kv export"),
+    ],
+)
+def test_ambiguous_or_incomplete_input_writes_nothing(stored, text, message):
+    result = run_cli("import", stdin=text)
+    assert (result.exit_code, stored) == (2, []) and message in result.stderr
+
+
+def test_an_export_without_values_needs_its_own_option(stored):
+    assert "--allow-empty-values" in run_cli("import", "--format", "etcd", stdin=lines(EMPTY)).stderr
+    run_cli("import", "--allow-empty-values", stdin=lines(response(EMPTY)))
+    assert stored == puts(("app/empty", ""))
+
+
+@pytest.mark.parametrize(
+    ("record", "options"),
+    [
+        ({"key": "user", "value": "true"}, []),
+        ({"key": "cmds", "value": "1234"}, []),
+        ({"key": "Zm9v", "value": "YmFy", **REVISIONS}, []),
+        (COLOR, ["--format", "zraft"]),
+    ],
+)
+def test_native_records_are_never_decoded(stored, record, options):
+    assert outcome(run_cli("import", *options, stdin=lines(record))) == (0, "imported 1 keys\n", "")
+    assert stored == puts((record["key"], record["value"]))
+
+
+def test_base64_values_under_plain_keys_cause_a_warning(stored):
+    assert "--format consul" in run_cli("import", stdin=lines({"header": "Ymx1ZQ=="})).stderr
+    assert stored == puts(("header", "Ymx1ZQ=="))

@@ -1,0 +1,135 @@
+"""Reads the input of `zraft-cli import`: zraft's own records, and the exports of etcd and Consul."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import IO, Any
+
+from zraft.cli.client_commands.import_formats import DECODERS, Base64Detector, format_of, is_etcd_response, kvs_in
+from zraft.cli.client_commands.json_input import InputError, checked_at, input_errors_in, parse, shown
+from zraft.cli.shared.program import ExitStatus, Failure
+from zraft.config.lenient import encoding_of
+
+ONE_LINE = '; write each object on one line, as `jq -c` does, or in a list ("key" or "value" marks a record)'
+_RECORD_FIELD = re.compile(r'"(key|value)"\s*:', re.IGNORECASE)
+_parse = partial(parse, max_digits=20)  # etcd's cluster IDs and Consul's flags are unsigned 64-bit integers
+
+
+class ImportFile:
+    """A file of keys. `check` validates all of it without keeping the keys, and `puts` reads it again."""
+
+    def __init__(self, path: Path, source: str, format_name: str | None, allow_empty_values: bool) -> None:
+        self._path = path
+        self._source = source
+        self._format = format_name
+        self._allow_empty_values = allow_empty_values
+
+    def check(self) -> tuple[int, list[str]]:
+        """Return the number of keys to import, and warnings. Raises Failure for invalid or ambiguous input."""
+        from zraft.client.requests import checked_key, checked_value
+
+        detector = Base64Detector()
+        total = leased = flagged = value_bytes = 0
+        format_name = self._format
+        with input_errors_in(self._source):
+            for format_name, location, data in self._records():
+                if format_name == "zraft" and self._format is None:
+                    detector.add(data)
+                with input_errors_in(f"{self._source}: {location}"):
+                    record = DECODERS[format_name](data)
+                    if record.is_leased:
+                        leased += 1
+                        continue
+                    with checked_at(""):
+                        checked_key(record.key)
+                        checked_value(record.value)
+                total += 1
+                flagged += record.has_flags
+                value_bytes += len(record.value)
+            warnings = detector.finish()
+            if format_name == "etcd" and total and not value_bytes:
+                self._reject_keys_only()
+        if leased:
+            reason = "they were attached to a lease; their owners must set them again"
+            warnings.append(f"{leased} keys were skipped because {reason}")
+        if flagged:
+            warnings.append(f"{flagged} keys were imported without their Consul flags, which zraft does not store")
+        return total, warnings
+
+    def puts(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield each key that is not attached to a lease, with its value."""
+        with input_errors_in(self._source):
+            for format_name, _, data in self._records():
+                record = DECODERS[format_name](data)
+                if not record.is_leased:
+                    yield record.key, record.value
+
+    def _records(self) -> Iterator[tuple[str, str, Any]]:
+        """Yield each record's format, location and data. The first entry determines the format of the whole file."""
+        format_name = self._format
+        try:
+            for location, data in _entries(self._path, self._source):
+                format_name = format_name or format_of(data)
+                if not is_etcd_response(data):
+                    yield format_name, location, data
+                    continue
+                if format_name != "etcd":
+                    raise InputError(location, "this is an etcd export; import it separately, with --format etcd")
+                kvs = kvs_in(data, location)
+                if not any("value" in kv for kv in kvs) and not all("lease" in kv for kv in kvs):
+                    self._reject_keys_only()
+                yield from (("etcd", f"{location}: kvs[{index}]", kv) for index, kv in enumerate(kvs))
+        except UnicodeDecodeError as error:
+            hint = "expected JSON, not a backup or snapshot"
+            raise Failure(f"{self._source}: not UTF-8: {error.reason}; {hint}", ExitStatus.USAGE) from error
+
+    def _reject_keys_only(self) -> None:
+        """etcd omits empty values, so the output of --keys-only looks like data, and would erase existing values."""
+        if not self._allow_empty_values:
+            remedy = "export again without --keys-only, or pass --allow-empty-values if all values are empty"
+            raise InputError("", f"the etcd export has no values; {remedy}")
+
+
+def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
+    """Yield the location and data of each line, list item, etcd response, or field of a plain object."""
+    with open(path, "rb") as file:
+        encoding = encoding_of(file.read(4))
+    with open(path, encoding=encoding) as lines:
+        if (fields := _single_object(lines, source)) is not None:
+            if is_etcd_response(fields):
+                yield "line 1", fields
+            else:
+                yield from ((f"field {shown(key)}", {"key": key, "value": value}) for key, value in fields.items())
+            return
+        lines.seek(0)
+        for number, line in enumerate(lines, 1):
+            if line.lstrip().startswith("["):
+                items = _parse(line + lines.read(), source, number)
+                yield from ((f"item {location}", item) for location, item in enumerate(items, 1))
+            elif line.strip():
+                yield f"line {number}", _parse(line, source, number, _syntax_hint(line))
+
+
+def _syntax_hint(line: str) -> str:
+    if line.startswith('{"header"'):
+        return "; the etcd export is truncated or its line was wrapped: redirect etcdctl's output to a file"
+    return ONE_LINE if line.lstrip().startswith("{") else "; to export from etcd, use `etcdctl get -w json`"
+
+
+def _single_object(file: IO[str], source: str) -> dict[str, Any] | None:
+    """Return the file's contents if they are a single object that cannot be a record, even a misspelled one."""
+    first = next((line for line in file if line.strip()), "")
+    if not first.lstrip().startswith("{") or _RECORD_FIELD.search(first):
+        return None  # decided by the first line, so that a large export is never loaded whole
+    file.seek(0)
+    text = file.read()
+    with suppress(ValueError, RecursionError):  # `parse` reports these with their location
+        fields, end = json.JSONDecoder().raw_decode(text.strip())
+        if end < len(text.strip()) or any(name.lower() in ("key", "value") for name in fields):
+            return None
+    return dict(_parse(text, source))
