@@ -18,7 +18,6 @@ MIN_PYTHON = (3, 10)
 
 EXTRAS = ("plain", "etcd", "test")
 """The extras from setup.cfg, each of which includes the ones before it. "plain" means no extra."""
-PROGRAM_EXTRAS = {"zraft-etcd": "etcd"}
 
 NO_NETWORK_SIGNS = (
     "NewConnectionError",
@@ -39,8 +38,14 @@ def run(program):
 
     This avoids `python -m`, which would search the current directory for modules first.
     """
-    ensure_venv(PROGRAM_EXTRAS.get(program, "plain"))
+    ensure_venv(extra_for(program, sys.argv[1:]))
     os.execv(VENV_PYTHON, [VENV_PYTHON, os.path.join(VENV, "bin", program)] + sys.argv[1:])
+
+
+def extra_for(program, arguments):
+    """Return the extra that this command needs."""
+    starts_gateways = program == "zraft-cluster" and any(argument.startswith("--etcd") for argument in arguments)
+    return "etcd" if program == "zraft-etcd" or starts_gateways else "plain"
 
 
 def ensure_venv(extra):

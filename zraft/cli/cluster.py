@@ -28,6 +28,7 @@ from zraft.cli.shared.program import (
 from zraft.cli.shared.session import use_credentials
 from zraft.config import Config, load_config
 from zraft.local.configs import FIRST_PORT, write_configs
+from zraft.local.gateway_ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import GatewayProcess, NodeProcess, Signals, stop_all
 
 if TYPE_CHECKING:
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
 PROGRAM = "zraft-cluster"
 
 _POLL_SECONDS = 0.5
-ETCD_PORTS = (2379, 22379, 32379)
-"""The gateways' ports, which match the local clusters in etcd's documentation."""
 SILENT_POLLS = 3
 """Polls before a member is reported as down. This leaves time to reconnect after a dropped connection."""
 
@@ -69,10 +68,25 @@ SILENT_POLLS = 3
 @click.option(
     "--etcd",
     is_flag=True,
-    help=f"Also run an etcd gateway for each node, on ports {', '.join(map(str, ETCD_PORTS))}.",
+    help=f"Also run an etcd gateway for each node, on ports {', '.join(map(str, ETCD_PORTS))}. If one of them is "
+    f"in use, each gateway listens on its node's client port plus {PORT_OFFSET}.",
+)
+@click.option(
+    "--etcd-port",
+    type=click.IntRange(1024, 65_000),
+    metavar="N",
+    help="Run the etcd gateways on consecutive ports from N. Implies --etcd.",
 )
 @version_option(PROGRAM)
-def cli(configs: tuple[Path, ...], init: Path | None, port: int | None, auth: bool, keys: bool, etcd: bool) -> None:
+def cli(
+    configs: tuple[Path, ...],
+    init: Path | None,
+    port: int | None,
+    auth: bool,
+    keys: bool,
+    etcd: bool,
+    etcd_port: int | None,
+) -> None:
     """Run all nodes of a cluster in this terminal and show their status until Ctrl-C.
 
     A node that crashes is reported but not restarted; restart it with `zraft-node CONFIG`. Each node logs to NODE.log,
@@ -80,15 +94,18 @@ def cli(configs: tuple[Path, ...], init: Path | None, port: int | None, auth: bo
     """
     if init is not None:
         paths = write_configs(init, port or FIRST_PORT, auth or keys)
-        echo(f"wrote {', '.join(map(str, paths))}; next: {how_to_run(PROGRAM)} --configs {shell_path(init)}")
+        gateways = f" --etcd-port {etcd_port}" if etcd_port else " --etcd" * etcd
+        command = f"{how_to_run(PROGRAM)} --configs {shell_path(init)}{gateways}"
+        echo(f"wrote {', '.join(map(str, paths))}; next: {command}")
         return
     if port is not None:
         raise click.UsageError("--port requires --init; an existing cluster's ports are in its configuration files")
     if auth or keys:
         raise click.UsageError("--auth requires --init")
     settings = _load(configs)
+    urls = gateway_urls(settings, etcd_port) if etcd or etcd_port else {}
     with Signals() as signals:
-        status = ClusterRunner(settings, signals, etcd).run()
+        status = ClusterRunner(settings, signals, urls).run()
     sys.exit(status)
 
 
@@ -143,13 +160,11 @@ class Row(NamedTuple):
 class ClusterRunner:
     """Runs the node processes of a cluster and displays their status."""
 
-    def __init__(self, settings: Sequence[Config], signals: Signals, with_etcd: bool = False) -> None:
+    def __init__(self, settings: Sequence[Config], signals: Signals, gateways: Mapping[str, str] | None = None) -> None:
         self._settings = settings
         self._signals = signals
         self._nodes = [NodeProcess(config) for config in settings]
-        urls = [f"http://127.0.0.1:{port}" for port in ETCD_PORTS]
-        members = dict(zip((config.node for config in settings), urls, strict=False)) if with_etcd else {}
-        self._gateways = [GatewayProcess(config, members) for config in settings if config.node in members]
+        self._gateways = [GatewayProcess(config, gateways) for config in settings] if gateways else []
         self._status: dict[str, Mapping[str, Any]] = {}
         self._had_leader = False
         self._ended: set[str] = set()

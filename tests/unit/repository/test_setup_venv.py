@@ -78,3 +78,18 @@ def test_each_wrapper_starts_the_installed_program_with_its_name(program, monkey
     monkeypatch.setitem(sys.modules, "setup_venv", SimpleNamespace(run=started.append))
     runpy.run_path(str(program))
     assert started == [program.name]
+
+
+@pytest.mark.parametrize(
+    ("command", "extra"),
+    [
+        ("zraft-cluster", "plain"),
+        ("zraft-cluster --configs other --etcd", "etcd"),
+        ("zraft-cluster --etcd-port=4000", "etcd"),
+        ("zraft-etcd", "etcd"),
+        ("zraft-cli set -- flag --etcd", "plain"),
+    ],
+)
+def test_only_commands_that_start_a_gateway_install_its_extra(set_up, command, extra):
+    program, *arguments = command.split()
+    assert set_up.extra_for(program, arguments) == extra

@@ -1,0 +1,33 @@
+"""The ports of the gateways that `zraft-cluster --etcd` starts."""
+
+import socket
+
+import pytest
+
+from tests.unit.cli.programs import run_cluster
+from zraft.config import load_config
+from zraft.local import gateway_ports
+from zraft.local.configs import write_configs
+
+
+@pytest.mark.parametrize(
+    ("in_use", "first_port", "expected"),
+    [(None, None, [2379, 22379, 32379]), (22379, None, [8401, 8402, 8403]), (None, 4000, [4000, 4001, 4002])],
+)
+def test_choice_of_ports(tmp_path, monkeypatch, in_use, first_port, expected):
+    monkeypatch.setattr(gateway_ports, "_is_free", lambda port: port != in_use)
+    urls = gateway_ports.gateway_urls(list(map(load_config, write_configs(tmp_path, 8101))), first_port)
+    assert list(urls.values()) == [f"http://127.0.0.1:{port}" for port in expected]
+
+
+def test_a_port_conflict_is_reported_before_anything_starts(tmp_path):
+    write_configs(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        result = run_cluster("--configs", tmp_path, "--etcd-port", port)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert f"port {port} is not available" in result.stderr
+
+
+def test_init_repeats_the_option_in_the_next_command(tmp_path):
+    assert run_cluster("--init", tmp_path, "--etcd").stdout.endswith(" --etcd\n")
