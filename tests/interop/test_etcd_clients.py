@@ -17,7 +17,7 @@ CLIENTS = Path(__file__).parent / "clients"
 GO_PACKAGES = Path("/usr/share/gocode")
 """Where Debian's golang-etcd-server-dev installs its Go packages."""
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(scope="module")
@@ -42,6 +42,7 @@ def test_etcdctl(gateways: Gateways) -> None:
     run("bash", CLIENTS / "etcdctl.sh", ",".join(gateways.urls))
 
 
+@pytest.mark.long
 @pytest.mark.skipif(
     shutil.which("go") is None or not (GO_PACKAGES / "src/go.etcd.io/etcd").is_dir(), reason="needs Go's client of etcd"
 )
@@ -63,11 +64,13 @@ def test_locks_of_etcdctl_and_of_the_recipes_exclude_each_other(gateways: Gatewa
                 subprocess.run([*lock, "true"], timeout=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("client", ["etcd3gw_client", "python_etcd3", "tooz_locks"])
 def test_python_clients(gateways: Gateways, python: str, client: str) -> None:
     run(python, CLIENTS / f"{client}.py", gateways.urls[0])
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not list(Path("/usr/lib/postgresql").glob("*/bin")), reason="needs PostgreSQL")
 @pytest.mark.parametrize("is_all_at_once", [False, True])
 def test_patroni_fails_over(gateways: Gateways, python: str, is_all_at_once: bool) -> None:
