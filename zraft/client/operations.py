@@ -22,7 +22,7 @@ from zraft.client.survey import members_of
 from zraft.client.txn import Attribute, Comparison, Keys, Operation, TxnResult
 from zraft.client.values import Entries, KeyValue
 from zraft.client.writes import Fence as Fence
-from zraft.client.writes import commit, commit_each
+from zraft.client.writes import commit, commit_each, read_or_commit
 from zraft.errors import InvalidRequest, LeaseNotFound, LockLost, Unavailable, Unsupported
 from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 
@@ -358,6 +358,7 @@ class Operations:
         otherwise: Iterable[Operation] = (),
         *,
         fence: Fence | None = None,
+        stale: bool = False,
         timeout: Duration | None = None,
     ) -> Steps[TxnResult]:
         """Execute an atomic transaction, built from the comparisons and operations in `zraft.txn`.
@@ -368,12 +369,15 @@ class Operations:
         transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 items, and a
         transaction can change at most 4,096 keys or 4 MiB.
 
+        A transaction without puts, deletes and checks of a lock is a linearizable read, which skips the log.
+
         Args:
             compare: The conditions to check.
             then: The operations to execute if all comparisons hold.
             otherwise: The operations to execute if any comparison fails.
             fence: A lock, election or queue item from `zraft.recipes` that must still be held when the write is
                 applied.
+            stale: For such a read, accept a response from any node. It may miss recent writes, but needs no leader.
             timeout: The time limit for this call. Defaults to the client's timeout.
 
         Returns:
@@ -384,7 +388,7 @@ class Operations:
             LeaseNotFound: A put refers to a lease that does not exist.
             LockLost: `fence` is no longer held; neither branch was executed.
         """
-        return (yield from commit("txn", txn.txn(compare, then, otherwise), fence))
+        return (yield from read_or_commit(txn.txn(compare, then, otherwise), fence, stale))
 
     # ---- leases --------------------------------------------------------------------------------------------------
 

@@ -13,11 +13,12 @@ from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from zraft.client import leases, txn
-from zraft.client.requests import Request, command, refusal
+from zraft.client.requests import READ, READ_HERE, Request, command, query, refusal
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
-from zraft.errors import InvalidRequest, LockLost, ZraftError
-from zraft.statemachine.codec import Op, ResultCode
-from zraft.statemachine.txn_schema import Put, Transaction
+from zraft.errors import InvalidRequest, LockLost, Unsupported, ZraftError
+from zraft.statemachine.codec import Op, Query, ResultCode
+from zraft.statemachine.query_schema import is_read_only
+from zraft.statemachine.txn_schema import Put, Transaction, fields_of_transaction
 
 T = TypeVar("T")
 Steps = Generator[Request | list[Request], Any, T]
@@ -32,6 +33,23 @@ class Fence(Protocol):
     @property
     def held(self) -> Comparison:
         """A comparison that is true only while the caller holds the claim."""
+
+
+def read_or_commit(transaction: Operation, fence: Fence | None, stale: bool) -> Steps[TxnResult]:
+    """Execute a transaction, as a query that skips the log if it cannot write."""
+    fields = transaction.fields
+    assert isinstance(fields, Transaction)
+    # A log entry first expires the leases that are due, which a check of a lock relies on.
+    is_query = fence is None and not transaction.fences and is_read_only(fields)
+    if stale and not is_query:
+        raise InvalidRequest("txn: `stale` needs a transaction without puts, deletes and checks of a lock")
+    if is_query and (any(fields) or stale):  # an empty command is how callers raise the feature level
+        arguments = fields_of_transaction(fields)
+        request = query("txn", lambda result: transaction.convert(result[2:], result[1]), Query.TRANSACTION, *arguments)
+        with suppress(Unsupported):  # nodes before 0.3.0 have only the command
+            result: TxnResult = yield request._replace(kind=READ_HERE if stale else READ, returns_revision=True)
+            return result
+    return (yield from commit("txn", transaction, fence))
 
 
 def commit(name: str, transaction: Operation, fence: Fence | None) -> Steps[TxnResult]:

@@ -99,10 +99,16 @@ class EagerPolicy(SnapshotPolicy):
         return entries >= self.entries
 
 
+class TinyStepApplier(Applier):
+    """Suspends reads after every key, so that entries and faults interleave with reads of a small state."""
+
+    step_keys = 1
+
+
 class SimCluster:
     """One simulated cluster. Tests can override `classes` to substitute actor implementations."""
 
-    classes = ActorClasses()
+    classes = ActorClasses(applier=TinyStepApplier)
 
     def __init__(self, seed: int, options: Options, trace: Trace) -> None:
         self.shared = shared = Shared(seed, options, trace)
