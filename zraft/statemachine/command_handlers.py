@@ -97,7 +97,7 @@ def _within_capacity(writes: WriteSet, act: Callable[[Capacity], Any]) -> Any:
     Exceeding a limit is a permanent rejection only if the full budget was available. Otherwise it raises the retryable
     `RetryLater`, so that a command's result does not depend on how it was batched.
     """
-    if writes.capacity is None:
+    if writes.capacity is None or writes.is_crowded:
         raise RetryLater
     capacity = copy(writes.capacity)
     try:

@@ -75,14 +75,14 @@ class Leases:
         return self._keys.get(lease_id) or LeasedKeys()
 
     def listed_keys(self, lease_id: int) -> list[bytes]:
-        """Return the keys attached to a lease, in order. Raises `LimitExceeded` if they do not fit into a response."""
+        """Return the keys attached to a lease, unsorted. Raises `LimitExceeded` if they do not fit into a response."""
         keys = self.keys_of(lease_id).keys
         if sum(map(len, keys)) > MAX_LISTED_BYTES:
             raise LimitExceeded(
                 f"cannot list the {len(keys)} keys of lease {lease_id} ({MAX_LISTED_BYTES} bytes at most): "
                 "read them by prefix instead"
             )
-        return list(in_order(keys))
+        return list(keys)
 
     def due(self, now_ms: int, budget: int) -> list[int]:
         """Return the ids of the next leases to expire at `now_ms`, in order of expiry. Only `update` removes them.

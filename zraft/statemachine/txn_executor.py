@@ -7,7 +7,6 @@ from typing import Any
 
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode
-from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS, CodecError
 from zraft.statemachine.quota import admit_transaction
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
 from zraft.statemachine.txn_schema import Delete, Put, Read, Transaction
@@ -27,10 +26,8 @@ def execute(writes: WriteSet, transaction: Transaction, capacity: Capacity) -> t
     with AtomicChanges(writes, capacity) as changes:
         execution = _Execution(writes, changes, capacity, iter(branches))
         result = execution.run(transaction)
-        if any(map(writes.is_lease_full, execution.leases)):
-            raise CodecError(
-                f"a lease has {MAX_CHANGED_KEYS} keys at most, and {MAX_CHANGED_BYTES} bytes of keys and values"
-            )
+        for lease_id in execution.leases:
+            writes.check_lease_size(lease_id)
         if execution.written:
             admit_transaction(writes, writes.size_change - size_before, execution.written)
     return result
@@ -94,12 +91,9 @@ class _Execution:
         return (self._entry(key, old) if previous and old is not None else None,)
 
     def _delete(self, start: bytes, end: bytes | None, previous: bool) -> Result:
-        deleted = []
-        for key in self._writes.keys(start, end):
-            record = self._changes.delete(key)
-            if record is not None:
-                deleted.append((key, record))
-        return len(deleted), [self._entry(*each) for each in deleted] if previous else []
+        keys = self._writes.keys_to_delete(start, end)
+        records = self._changes.delete_all(keys)
+        return len(keys), list(map(self._entry, keys, records)) if previous else []
 
     def _entry(self, key: bytes, record: bytes) -> Result:
         self._capacity.respond(ENTRY_OVERHEAD_BYTES + len(key) + len(record))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from heapq import merge
+from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -14,8 +16,10 @@ from zraft.statemachine.limits import (
     MAX_BATCH_COMMANDS,
     MAX_CHANGED_BYTES,
     MAX_CHANGED_KEYS,
+    MAX_DELETED_KEYS,
     MAX_EXPIRED_BY_COMMAND,
     MAX_KEY_BYTES,
+    CodecError,
 )
 from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head
 from zraft.statemachine.view import View
@@ -23,6 +27,7 @@ from zraft.statemachine.view import View
 _from_bytes = int.from_bytes
 _new = tuple.__new__  # faster than a NamedTuple's own constructor
 _FULL_CAPACITY = Capacity()  # never modified: commands charge a copy
+_LEVEL_2_LEASE_FULL = f"a lease has {MAX_CHANGED_KEYS} keys at most, and {MAX_CHANGED_BYTES} bytes of keys and values"
 
 
 class Step(NamedTuple):
@@ -80,6 +85,26 @@ class WriteSet(View):
         self.capacity: Capacity | None = _FULL_CAPACITY
         if contents.leases.by_id:
             self._expire_leases(max_expired if contents.level >= LEVEL_3 else MAX_CHANGED_KEYS)
+
+    @property
+    def allows_bulk(self) -> bool:
+        """Whether deletes and leases are limited only by `MAX_DELETED_KEYS`."""
+        return self._contents.level >= LEVEL_3
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether a bulk delete has staged so many keys that further transactions, which scan them, would be slow."""
+        return len(self.records) > MAX_CHANGED_KEYS and self.allows_bulk
+
+    def keys_to_delete(self, start: bytes, end: bytes | None) -> list[bytes]:
+        """Return the keys in [start, end) in order, or enough of them to exceed the limit.
+
+        Unlike `keys`, this does not scan the staged deletes, of which earlier operations may have made many.
+        """
+        stored = islice(View(self._contents, {}).keys(start, end), MAX_DELETED_KEYS + len(self.records) + 1)
+        created = sorted([key for key in self.created_keys if key >= start and (end is None or key < end)])
+        staged = self.records.get
+        return [key for key in (merge(stored, created) if created else stored) if staged(key, b"") is not None]
 
     def release(self) -> None:
         """Drop the replaced records after the commit, one by one: freeing gigabytes in one call would hold the GIL."""
@@ -161,10 +186,12 @@ class WriteSet(View):
         added = [key for key, record in self.records.items() if record is not None and lease_of(record) == lease_id]
         return list(in_order([key for key in keys if key not in self.records] + added))
 
-    def is_lease_full(self, lease_id: int) -> bool:
-        """Whether a lease has more keys than one entry may change."""
+    def check_lease_size(self, lease_id: int) -> None:
+        """Raise `CodecError` if a lease has more keys than one entry may delete."""
         leased = self._contents.leases.keys_of(lease_id)
         count, size_bytes = len(leased.keys), leased.size_bytes
+        if self.allows_bulk and count + len(self.records) <= MAX_DELETED_KEYS:
+            return
         for key, record in self.records.items():
             old = self._contents.records.get(key)
             if old is not None and lease_of(old) == lease_id:
@@ -173,13 +200,15 @@ class WriteSet(View):
             if record is not None and lease_of(record) == lease_id:
                 count += 1
                 size_bytes += len(key) + len(record)
-        return count > MAX_CHANGED_KEYS or size_bytes > MAX_CHANGED_BYTES
+        if count > MAX_DELETED_KEYS:
+            raise CodecError(f"a lease has {MAX_DELETED_KEYS} keys at most: attach further keys to another lease")
+        if not self.allows_bulk and (count > MAX_CHANGED_KEYS or size_bytes > MAX_CHANGED_BYTES):
+            raise CodecError(_LEVEL_2_LEASE_FULL)
 
-    def revoke_lease(self, lease_id: int, capacity: Capacity | None) -> None:
-        """Revoke a lease and delete its keys in one revision, charging `capacity` unless it is None."""
+    def revoke_lease(self, lease_id: int, capacity: Capacity) -> None:
+        """Revoke a lease and delete its keys in one revision."""
         with AtomicChanges(self, capacity) as changes:
-            for key in self.keys_of_lease(lease_id):
-                changes.delete(key)
+            changes.delete_all(self.keys_of_lease(lease_id))
         self.leases[lease_id] = None
 
     def _expire_leases(self, budget: int) -> None:
@@ -195,7 +224,7 @@ class WriteSet(View):
 class AtomicChanges:
     """A context manager for atomic changes that share one revision. They are rolled back if the block raises.
 
-    Each change is charged to `capacity`, unless that is None.
+    `put` and `delete_all` charge `capacity`, unless that is None.
     """
 
     def __init__(self, writes: WriteSet, capacity: Capacity | None = None) -> None:
@@ -226,10 +255,22 @@ class AtomicChanges:
         if old is not None:
             _, _, create_revision, _, version = fields_of(old)
             version += 1
-        self._change(key, old, make_record(key, value, create_revision, self._revision, version, lease))
+        new = make_record(key, value, create_revision, self._revision, version, lease)
+        if self._capacity is not None:
+            self._capacity.change(len(key) + len(old or b"") + len(new))
+        self._change(key, old, new)
+
+    def delete_all(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Delete these existing keys and return their old records."""
+        if self._capacity is not None and self._writes.allows_bulk:
+            self._capacity.delete(len(keys))
+        elif self._capacity is not None:
+            for key in keys:
+                self._capacity.change(len(key) + len(self._writes.find(key) or b""))
+        return list(filter(None, map(self.delete, keys)))
 
     def delete(self, key: bytes) -> bytes | None:
-        """Delete `key` and return its old record, or None if it does not exist."""
+        """Delete `key` without charge and return its old record, or None if it does not exist."""
         old = self._writes.find(key)
         if old is not None:
             self._change(key, old, b"")
@@ -237,8 +278,6 @@ class AtomicChanges:
 
     def _change(self, key: bytes, old: bytes | None, new: bytes) -> None:
         writes = self._writes
-        if self._capacity is not None:
-            self._capacity.change(len(key) + len(old or b"") + len(new))
         if key in writes.records:
             self._before[key] = writes.records[key]
         elif old is None:
