@@ -33,6 +33,7 @@ from zraft.bus.zap_port import ZapPort
 from zraft.config import Config
 from zraft.errors import ZraftError
 from zraft.linux.allocator import release_large_blocks
+from zraft.linux.memory import default_quota_bytes, usable_memory_bytes
 from zraft.linux.open_files import RESERVED_FILES, connection_limits, raise_limit
 from zraft.linux.service_manager import find_notifier
 from zraft.linux.time_slices import short_time_slices
@@ -193,12 +194,13 @@ class NodeRuntime:
         self.listens_on = {"clients": clients.endpoints, "peers": peers.endpoints}
         devices = Devices(context, config, peers)
         self.faults = devices.faults
+        quota = config.quota_bytes or default_quota_bytes(usable_memory_bytes(), config.history_bytes)
         parts = NodeParts(
             node=config.node,
             own=own,
             founding=Membership(0, {} if config.join else members),
             addresses=members,
-            settings=Settings(config.election_timeout_ms, config.heartbeat_ms, config.snapshot_keep),
+            settings=Settings(config.election_timeout_ms, config.heartbeat_ms, config.snapshot_keep, quota_bytes=quota),
             snapshot_policy=SnapshotPolicy(config.snapshot_entries, config.snapshot_bytes, config.snapshot_keep),
             history_bytes=config.history_bytes,
             open_log=Opener(partial(open_log, config), devices.log_disk),

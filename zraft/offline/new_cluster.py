@@ -234,6 +234,7 @@ def _replay(state: State, write_ahead_log: WriteAheadLog) -> State:
                 elif entry.kind == EntryKind.CONFIG:
                     members = Membership.decode(entry.data)
                     machine.skip(index, entry.time_ms, members.level, members.epoch)
+                    machine.set_quota(members.quota_bytes)
                 else:
                     machine.skip(index, entry.time_ms)
                 term = entry.term

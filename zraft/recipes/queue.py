@@ -30,7 +30,7 @@ from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
 from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
-from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, Unavailable, ZraftError
+from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.adapters import awaited, check_client, guard, sync_method
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
@@ -111,7 +111,10 @@ class _Item:
             seconds = queue._delay_after(self.attempts)
         if self.attempts == 1 and not seconds:
             return await self._release([])
-        return await queue._schedule(self._entry.value, seconds, self.attempts, self._move)
+        try:
+            return await queue._schedule(self._entry.value, seconds, self.attempts, self._move)
+        except QuotaExceeded:  # a delay needs space, and without one the queue can still drain
+            return await queue._schedule(self._entry.value, 0.0, self.attempts, self._move)
 
     async def _move(self, insert: list[Operation]) -> bool:
         # The comparison keeps an item that an operator has deleted from coming back.

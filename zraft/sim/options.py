@@ -111,6 +111,7 @@ class Options(NamedTuple):
     nodes: int = 3  # initial members of the cluster
     spares: int = 3  # machines that may join it later
     bootstrap_level: int = HIGHEST_LEVEL  # the feature level that the cluster starts at
+    quota_bytes: int = 0  # of each node; 0 means none
     finalizes_upgrade: bool = False  # whether an operator raises it to the highest during the faults
     clients: int = 4
     watchers: int = 0  # how many of the clients also watch all keys
@@ -188,6 +189,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         fault_interval_ms=rng.choice([800, 1_500, 3_000] if is_quiet else [150, 500, 1_500, 4_000]),
         spares=rng.choice([1, 2, 3]),
         burst=burst.choice([2, 3, 5]) if burst.random() < 0.2 else 1,
+        quota_bytes=rng_for("quota").choice([0, 1 << 30]),  # replicated, but never reached
         bootstrap_level=rng_for("level").choice([LEVEL_1, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_3]),
         finalizes_upgrade=rng_for("upgrade").random() < 0.4,
         watchers=rng_for("watchers").choice([0, 0, 1, 2]),

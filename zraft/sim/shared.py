@@ -38,6 +38,7 @@ class Shared:
             options.heartbeat_ms,
             options.snapshot_keep,
             bootstrap_level=options.bootstrap_level,
+            quota_bytes=options.quota_bytes,
         )
         self.invariants = Invariants(self.founding, self.counts)
         self.answers = ConditionalReadChecker()

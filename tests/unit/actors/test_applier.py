@@ -153,6 +153,7 @@ def test_status_describes_the_applied_state(scene):
         "sessions": 1,
     }
     fields |= {"leases": 0, "locks": 0, "loading": False, "taking_snapshot": None}
+    fields |= {"store_bytes": 258, "quota_bytes": None}
     assert (to, reply) == ("consensus", StatusReply(3, fields))
 
 

@@ -35,7 +35,7 @@ from zraft.messages import (
     Watch,
 )
 from zraft.raft.applying import MAX_APPLYING_RUNS
-from zraft.raft.membership import epoch_of, level_of
+from zraft.raft.membership import epoch_of, level_of, quota_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
 from zraft.status import ApplierStatus
@@ -190,6 +190,7 @@ class Applier(Actor):
                     self.replies.append((tokens[index], _OK, result))
             elif kind == _CONFIG:
                 machine.skip(index, time_ms, level_of(data), epoch_of(data))
+                machine.set_quota(quota_of(data))
                 self.config = data
             else:
                 machine.skip(index, time_ms)
@@ -309,6 +310,8 @@ class Applier(Actor):
             "sessions": machine.session_count,
             "leases": machine.lease_count,
             "locks": machine.lock_count,
+            "store_bytes": machine.store_bytes,
+            "quota_bytes": machine.quota_bytes,
             "loading": self.loader.loading is not None,
             "taking_snapshot": None if taking is None else taking.index,
         }

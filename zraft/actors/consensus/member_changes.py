@@ -77,6 +77,9 @@ class MemberChanges:
         """Propose the changes whose joining nodes have all been validated."""
         for admission in [each for each in self._admissions() if each.is_complete and raft.leader is not None]:
             self.waiting.remove(admission)
+            if _is_recording_quotas(raft):  # no operator started that change, so the client should just retry
+                self.answers.refuse(raft, [admission.token])
+                continue
             try:
                 index = raft.change_members(parse_change(raft.membership, admission.data), admission.stores)
                 self.waiting.append(ProposedChange(index, raft.current_term, admission.token))
@@ -110,3 +113,11 @@ class MemberChanges:
 
     def _refuse(self, token: int, refusal: ChangeRefused) -> None:
         self.answers.add(ReplyStatus.REFUSED, [token], str(refusal).encode())
+
+
+def _is_recording_quotas(raft: Raft) -> bool:
+    """Whether the active configuration is uncommitted and changes nothing but quotas."""
+    if raft.config_index <= raft.commit_index or len(raft.configs) < 2:
+        return False
+    _, previous = raft.configs[-2]
+    return previous._replace(quotas=raft.membership.quotas) == raft.membership

@@ -16,6 +16,7 @@ Report = Mapping[str, Any]
 _NO_CLUSTER_ID = "0" * 16
 MAX_LAG_ENTRIES = 10_000
 """A node is reported as lagging when it has more than this many committed entries left to apply."""
+QUOTA_WARNING_PERCENT = 80
 
 
 class Members(NamedTuple):
@@ -128,8 +129,22 @@ def cluster_problems(reports: Sequence[Report]) -> list[str]:
         lines.append(f"no leader: reads and writes fail until {needed}")
     elif is_read_only(reports):
         lines.append(READ_ONLY)
+    if warning := quota_warning(members_in(reports).best):
+        lines.append(warning)
     members = members_in(reports)
     return lines + [line for report in reports if (line := node_problems(report, members))]
+
+
+def quota_warning(report: Report) -> str:
+    """Return a warning if a node's status shows that the store is nearly full, or else ""."""
+    used, quota = report.get("store_bytes", 0), report.get("quota_bytes")
+    if not quota or 100 * used < QUOTA_WARNING_PERCENT * quota:
+        return ""
+    consequence = ", so writes that grow it fail" if used >= quota else ""
+    return (
+        f"the store uses {100 * used // quota}% of its quota ({used:,} of {quota:,} bytes){consequence}: "
+        "delete keys, or raise `quota_bytes`"
+    )
 
 
 READ_ONLY = "writes fail: no quorum of members is reachable and has free disk space"

@@ -5,14 +5,16 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from zraft.cli.client_commands.health import Members, Report, cluster_problems, members_in, node_problems
+from zraft.cli.client_commands.health import Members, Report, cluster_problems, members_in, node_problems, quota_warning
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_response
 from zraft.cli.shared.session import CliSession, SessionCommand, SessionGroup
+from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.levels import LEVEL_3
 
 if TYPE_CHECKING:
@@ -83,6 +85,10 @@ def finalize_upgrade_command(session: CliSession) -> None:
     """
     with session.connect() as client:
         level = client.finalize_upgrade()
+        with suppress(Unavailable, OutcomeUnknown):  # the level is raised regardless
+            client.revision()  # waits until the leader has applied the quota
+            if warning := quota_warning(leader_in(client.status(all_members=True)) or {}):
+                output.echo(f"warning: {warning}", err=True)
     session.print({"feature_level": level}, f"the cluster is at feature level {level}")
 
 
