@@ -62,3 +62,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Nodes of {{ $labels.job }} have different data at the same log index."
+      - alert: ZraftQuotaNearlyFull
+        expr: max by (job) (zraft_store_bytes / (zraft_quota_bytes > 0)) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota."

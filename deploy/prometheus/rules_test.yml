@@ -230,3 +230,23 @@ tests:
           - exp_labels: {severity: critical, job: zraft, cluster_id: c}
             exp_annotations:
               summary: "Nodes of zraft have different data at the same log index."
+  - name: a store has no quota, then a large one, then one that it nearly fills
+    interval: 1m
+    input_series:
+      - series: 'zraft_store_bytes{job="zraft", instance="n1"}'
+        values: '90x8'
+      - series: 'zraft_quota_bytes{job="zraft", instance="n1"}'
+        values: '0x2 120x2 100x2'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ZraftQuotaNearlyFull
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: ZraftQuotaNearlyFull
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: ZraftQuotaNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft}
+            exp_annotations:
+              summary: "The store of zraft uses 90% of its quota."
