@@ -25,8 +25,9 @@ TIMEOUT_SECONDS = 5.0
 MAX_LINE_BYTES = 2 * 1024 * 1024
 MAX_WAITING_LINES = 10_000  # a connection is closed if it queues more lines than this
 MAX_WAITING_BYTES = 8 * 1024 * 1024  # or more bytes than this
+MAX_BUFFERED_BYTES = 128 * 1024 * 1024  # the input of all connections together; beyond it the largest is closed
 SEND_BYTES = 64 * 1024  # the approximate amount of response data per send
-RETRY_MS = 50  # the delay before retrying a send to a slow reader
+RETRY_MS = 50  # the delay before retrying a send to a slow reader, or an accept on a full port
 FIELDS = {
     "get": ("key", "value"),  # the value is ignored: some programs send the same fields with every request
     "set": ("key", "value"),
@@ -52,6 +53,9 @@ class Connection:
         self.ended = False  # the client has finished sending; queued requests still get responses
         self.closing = False  # further input is ignored after a protocol violation
 
+    def buffered_bytes(self) -> int:
+        return len(self.buffer) + self.waiting_bytes
+
     def respond(self, fields: dict[str, Any]) -> None:
         self.busy = False
         answer = json.dumps(fields, ensure_ascii=False)
@@ -76,6 +80,7 @@ class JsonGateway(Actor):
         self.core = ClientCore(endpoints, context.rng)
         self.connections: dict[int, Connection] = {}
         self.dropped = 0
+        self.tcp.is_busy = lambda number: number in self.connections and self.connections[number].busy
 
     def on_start(self) -> None:
         """Close the previous incarnation's connections.
@@ -95,6 +100,9 @@ class JsonGateway(Actor):
             return
         for number, data in frames:
             self.on_bytes(number, data)
+        while sum(map(Connection.buffered_bytes, self.connections.values())) > MAX_BUFFERED_BYTES:
+            largest = max(self.connections.values(), key=Connection.buffered_bytes)
+            self.drop(largest, f"busy: more than {MAX_BUFFERED_BYTES} bytes are queued on this port: retry later")
 
     def on_bytes(self, number: int, data: bytes) -> None:
         """Split received bytes into lines. Empty data signals end of file."""
@@ -125,8 +133,10 @@ class JsonGateway(Actor):
         connection.closing = True
         connection.buffer.clear()
         connection.lines.clear()
+        connection.waiting_bytes = 0
         connection.request_id = ""
-        connection.respond({"ok": False, "error": why})
+        outcome = {"outcome": "unknown"} if connection.busy else {}  # the running request may still be applied
+        connection.respond({"ok": False, "error": why, **outcome})
 
     def on_line(self, connection: Connection, line: bytes) -> None:
         connection.waiting_bytes -= len(line)
@@ -193,7 +203,10 @@ class JsonGateway(Actor):
                 self.core.on_send_failed(outgoing, now)
         wakeup = self.core.next_wakeup(now)
         core_ms = None if wakeup is None else int(wakeup * 1000) + 1
-        self.wakeup_ms = earliest(core_ms, self.context.now_ms() + RETRY_MS if any(blocked) else None)
+        retry_ms = (self.context.now_ms() + RETRY_MS) if any(blocked) else None
+        # An earlier wakeup is kept, or steady traffic would postpone `resume` forever.
+        resume_ms = earliest(self.wakeup_ms, self.context.now_ms() + RETRY_MS) if self.tcp.is_paused else None
+        self.wakeup_ms = earliest(core_ms, retry_ms, resume_ms)
 
     def serve(self, number: int, connection: Connection) -> bool:
         """Start a connection's queued requests and send its responses. Return False if the socket is full."""
@@ -213,7 +226,8 @@ class JsonGateway(Actor):
         return True
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Do nothing: `end_batch` follows every wakeup and runs the client core's timers."""
+        """Retry waiting connections. `end_batch` follows every wakeup and runs the client core's timers."""
+        self.tcp.resume()
 
     def now(self) -> float:
         return self.context.now_ms() / 1000

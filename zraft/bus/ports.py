@@ -102,6 +102,7 @@ class RouterPort:
         self._socket = context.socket(zmq.ROUTER)
         set_options(self._socket, hwm, security)
         self._socket.setsockopt(zmq.RCVHWM, backlog)
+        self._socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # so that dropped frames are not counted as queued
         self._socket.setsockopt(zmq.BACKLOG, min(512, connections or 512))
         self._admission: Admission | None = None
         if connections:
@@ -128,28 +129,23 @@ class RouterPort:
         who = "a client" if self._is_ours is None else "a node"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", who, reason)
 
-    def _drop_misdirected(self, descriptor: int) -> None:
+    def _drop_misdirected(self, address: str) -> None:
         self.surplus_parts += 1
-        address = ""
-        if self._admission is not None:
-            address = self._admission.serve_last(descriptor)
-            self._admission.update()
         reason = "it does not use the peer protocol; clients must connect to this node's `client` address"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", "a program", reason)
 
     def watch(self, listen: Listen) -> None:
-        if self._admission is not None:  # first, so that a new connection is known before its frames are read
-            listen(self._admission.descriptor, self._admission.update)
+        if self._admission is not None:
+            self._admission.start()
+            listen(self._admission.descriptor, self._admission.resume)
         listen(self._socket)
 
     def drain(self, limit: int) -> list[tuple[bytes, bytes]]:
         """As `Port.drain`, but stops after MAX_FRAME_BYTES."""
         frames: list[tuple[bytes, bytes]] = []
-        refused: set[int] = set()
-        if self._admission is not None:
-            refused = self._admission.refused
-            if self.surplus_connections and not refused:
-                self.surplus_connections.clear()
+        admission = self._admission
+        if admission is not None and not admission.refused:
+            self.surplus_connections.clear()
         socket = self._socket
         size = 0
         self.may_have_frames = True
@@ -161,24 +157,28 @@ class RouterPort:
                 break
             identity = socket.recv(zmq.NOBLOCK)
             part = socket.recv(zmq.NOBLOCK, copy=False)
-            if part.more:
+            frame, descriptor, is_multipart = part.bytes, _source_of(part), part.more
+            length = len(frame)
+            while part.more:
+                part = socket.recv(zmq.NOBLOCK, copy=False)
+                length += len(part)
+            size += length
+            is_ours = self._is_ours is None or self._is_ours(frame)
+            address = "" if admission is None else admission.on_frame(descriptor, identity, length, is_ours)
+            if is_multipart:
                 self.surplus_parts += 1
-                while part.more:
-                    part = socket.recv(zmq.NOBLOCK, copy=False)
                 continue
             if self._requires_auth:
                 identity = connection_of(identity, part.get("User-Id"))
                 if not identity:
                     self.surplus_parts += 1
                     continue
-            if refused:
-                is_surplus = _source_of(part) in refused
-                (self.surplus_connections.add if is_surplus else self.surplus_connections.discard)(identity)
-            frame = part.bytes
-            if self._is_ours is not None and not self._is_ours(frame):
-                self._drop_misdirected(_source_of(part))
+            if not is_ours:
+                self._drop_misdirected(address)
                 continue
-            size += len(frame)
+            if admission is not None and admission.refused:
+                is_surplus = descriptor in admission.refused
+                (self.surplus_connections.add if is_surplus else self.surplus_connections.discard)(identity)
             frames.append((identity, frame))
         return frames
 
@@ -187,11 +187,16 @@ class RouterPort:
         self.may_have_frames = True
         if self._requires_auth:
             identity = identity_of(identity)
+        if self._admission is not None and not self._admission.reserve(identity, len(frame)):
+            return
         try:
             self._socket.send(identity, _MORE_FOLLOWS)
             self._socket.send(frame, zmq.NOBLOCK)
-        except zmq.Again:
-            pass
+        except zmq.ZMQError as error:
+            if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
+                raise
+            if self._admission is not None:
+                self._admission.release(identity, len(frame))
 
     def close(self) -> None:
         if self._admission is not None:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import errno
 import selectors
 import socket
+import time
+from collections.abc import Callable
 from typing import Any
 
 from zraft.bus.ports import Listen
@@ -17,6 +19,9 @@ from zraft.net.listening import PortInUse, bind_address
 
 READ_BYTES = 64 * 1024
 MAX_CONNECTIONS = 256
+FIRST_REQUEST_SECONDS = 1.0
+IDLE_SECONDS = 10.0
+"""On a full port, a connection keeps its slot this long after a response. Incomplete requests do not extend that."""
 MAX_LINGERING = 16
 """The maximum number of connections that linger after the response, waiting for the client to close them."""
 MAX_IGNORED_BYTES = 16 * 1024 * 1024
@@ -30,6 +35,7 @@ class _Connection:
         self.ended = False  # the other end has finished sending
         self.close_when_sent = False
         self.ignored_bytes = 0  # received after the response
+        self.idle_at = time.monotonic() + FIRST_REQUEST_SECONDS
 
 
 class TcpPort:
@@ -45,9 +51,10 @@ class TcpPort:
     ) -> None:
         """Listen on `address` (``tcp://host:port``), or raise PortInUse naming the setting `what`.
 
-        At the limit of `connections`, a new connection evicts the oldest if `newest_first` is true. Otherwise it waits
-        in the kernel's accept queue, possibly forever.
+        At the limit of `connections`, a new connection evicts an idle one. If there is none, it waits in the kernel's
+        accept queue until `resume`, unless `newest_first` is true: then it always evicts one.
         """
+        self.is_busy: Callable[[int], bool] = lambda number: False  # whether the actor owes a connection a response
         self._newest_first = newest_first
         self._max_connections = connections
         self._selector = selectors.DefaultSelector()
@@ -86,11 +93,7 @@ class TcpPort:
         for key, events in self._selector.select(0)[:limit]:
             number = key.data
             if number is None:
-                self._accept(key.fileobj)
-                if len(self._connections) > self._max_connections:
-                    oldest = next(iter(self._connections))
-                    self._drop(oldest)
-                    frames.append((oldest, b""))
+                frames += self._admit(key.fileobj)
                 continue
             if number in self._lingering:
                 self._discard_input(number)
@@ -124,6 +127,14 @@ class TcpPort:
             connection.close_when_sent = True
             self._flush(number, connection)
 
+    @property
+    def is_paused(self) -> bool:
+        """Whether a connection is waiting for a slot or a descriptor. The actor must then call `resume` shortly."""
+        return not self._accepts
+
+    def resume(self) -> None:
+        self._accept_more(True)
+
     def is_open(self, number: int) -> bool:
         return number in self._connections
 
@@ -148,12 +159,27 @@ class TcpPort:
                 else:
                     self._selector.unregister(listener)
 
+    def _admit(self, listener: Any) -> list[tuple[int, bytes]]:
+        """Accept a connection if there is room. Return the EOF frame of the connection that it evicts, if any."""
+        if len(self._connections) < self._max_connections:
+            self._accept(listener)
+            return []
+        is_busy, idle_at, victim = min(
+            (self.is_busy(number), connection.idle_at, number) for number, connection in self._connections.items()
+        )
+        if not self._newest_first and (is_busy or time.monotonic() < idle_at):
+            self._accept_more(False)
+            return []
+        self._drop(victim)
+        self._accept(listener)
+        return [(victim, b"")]
+
     def _accept(self, listener: Any) -> None:
         try:
             peer, _ = listener.accept()
         except OSError as error:
-            if error.errno in (errno.EMFILE, errno.ENFILE) and self._connections:
-                self._accept_more(False)  # avoids a busy loop; `_drop` resumes accepting
+            if error.errno in (errno.EMFILE, errno.ENFILE):
+                self._accept_more(False)  # avoids a busy loop
             return
         try:
             peer.setblocking(False)
@@ -164,8 +190,6 @@ class TcpPort:
             return
         self._last_number += 1
         self._connections[self._last_number] = _Connection(peer)
-        if len(self._connections) >= self._max_connections and not self._newest_first:
-            self._accept_more(False)
 
     def _read(self, number: int, connection: _Connection) -> bytes | None:
         """Return the available data, or None if reading would block. Close the connection on any error."""
@@ -186,6 +210,7 @@ class TcpPort:
             while connection.outgoing:
                 sent = connection.socket.send(connection.outgoing)
                 connection.outgoing = connection.outgoing[sent:]
+                connection.idle_at = time.monotonic() + IDLE_SECONDS
         except BlockingIOError:
             pass
         except OSError:

@@ -1,6 +1,5 @@
 """Connection limits: the oldest connections are served, and the rest get an error or cannot connect."""
 
-import struct
 import time
 
 import zmq
@@ -50,6 +49,7 @@ def test_one_client_over_the_limit_is_rejected_and_logged(context, caplog):
     assert [clients.ask(client) for client in first] == [b"served"] * 16
     assert clients.ask(clients.connect()) == b"busy"
     assert "the client port has 16 connections, the maximum for the open file limit" in caplog.text
+    clients.port.close()
 
 
 def test_a_rejected_client_is_served_after_others_disconnect(context, monkeypatch):
@@ -95,25 +95,14 @@ def test_a_burst_of_connections_is_trimmed(context):
     clients.port.close()
 
 
-def test_an_auth_failure_is_reported_when_its_events_are_read_separately(context, monkeypatch):
+def test_an_auth_failure_is_reported_when_its_events_are_read_separately(context):
     told = []
     router = context.socket(zmq.ROUTER)
     door = admission.Admission(context, router, 4, told.append)
     door.close()
     gone = 1_000_000  # no open file has this number
-    events = [(zmq.EVENT_ACCEPTED, gone), (zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, 0), (zmq.EVENT_DISCONNECTED, gone)]
-
-    class Monitor:
-        def poll(self, timeout):
-            return events
-
-        def recv_multipart(self):
-            return [struct.pack("=Hi", *events.pop(0))]
-
-    door.monitor = Monitor()
-    there_is_one = iter([True, True, False, True, False])
-    monkeypatch.setattr(admission, "zmq_poll", lambda waiting, timeout: next(there_is_one))
-    door.update()
-    assert (told, len(events)) == ([], 1)
-    door.update()
+    door._on_event(zmq.EVENT_ACCEPTED, gone)
+    door._on_event(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, 0)
+    assert told == []
+    door._on_event(zmq.EVENT_DISCONNECTED, gone)
     assert told == [""]

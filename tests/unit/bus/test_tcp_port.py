@@ -163,6 +163,7 @@ def test_a_spurious_wakeup_is_not_eof(bench, monkeypatch):
 
 def test_more_connections_than_the_limit_wait_their_turn(bench, monkeypatch):
     monkeypatch.setattr(bench.port, "_max_connections", 2)
+    monkeypatch.setattr(tcp_port, "FIRST_REQUEST_SECONDS", 600.0)
     for number in range(3):
         bench.connect().sendall(b"%d" % number)
     frames = bench.drain_until(lambda frames: len(frames) == 2)

@@ -70,6 +70,7 @@ class Monitor(Actor):
         """Close the previous incarnation's connections, which would never get a response."""
         if self.tcp is not None:
             self.tcp.drop_all()
+            self.tcp.is_busy = self.asked.__contains__
         if self.notify is not None:
             self.announce_ms = self.context.now_ms()
             self.wakeup_ms = self.announce_ms
@@ -79,6 +80,8 @@ class Monitor(Actor):
 
     def on_wakeup(self, now_ms: int) -> None:
         self.statuses.on_wakeup(now_ms)
+        if self.tcp is not None:
+            self.tcp.resume()
 
     def end_batch(self) -> None:
         """Start one status query for all pending requests, and schedule the next wakeup."""
@@ -91,8 +94,10 @@ class Monitor(Actor):
             pending, self.pending = self.pending, []
             self.statuses.ask(lambda fields, missing: self.on_status(pending, fields, missing))
         announce_ms = None if self.notify is None else self.announce_ms
+        is_paused = self.tcp is not None and self.tcp.is_paused
+        resume_ms = earliest(self.wakeup_ms, now_ms + QUERY_INTERVAL_MS) if is_paused else None
         self.wakeup_ms = earliest(
-            self.statuses.next_wakeup(), self.next_query_ms if self.pending else None, announce_ms
+            self.statuses.next_wakeup(), self.next_query_ms if self.pending else None, announce_ms, resume_ms
         )
 
     def announce(self, fields: NodeStatus, missing: set[str]) -> None:
