@@ -9,11 +9,14 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 MAX_FREE_BYTES = (1 << 63) - 1  # some file systems report more than fits into a message
 
 OPEN_RETRY_SECONDS = 0.05
+LARGE_READ_BYTES = 16 * 1024 * 1024
+
+Result = TypeVar("Result")
 
 log = logging.getLogger(__name__)
 
@@ -86,11 +89,15 @@ def _choose_sync() -> Callable[[int], None]:
 
 
 def _open(path: str, flags: int) -> int:
-    """Open a file, retrying while file descriptors are exhausted, which is temporary and not a disk failure."""
+    return _with_descriptor(path, lambda: os.open(path, flags, 0o600))  # owner only: the files contain user data
+
+
+def _with_descriptor(path: str, call: Callable[[], Result]) -> Result:
+    """Retry `call` while file descriptors are exhausted, which is temporary and not a disk failure."""
     warned = False
     while True:
         try:
-            return os.open(path, flags, 0o600)  # owner only, because the files contain user data
+            return call()
         except OSError as error:
             if error.errno not in (errno.EMFILE, errno.ENFILE):
                 raise
@@ -120,7 +127,7 @@ class RealDisk:
         self.sync_directory(parent)
 
     def list_directory(self, path: str) -> list[str]:
-        return os.listdir(path)
+        return _with_descriptor(path, lambda: os.listdir(path))
 
     def sync_directory(self, path: str) -> None:
         for directory, handle in tuple(self._locked.values()):
@@ -165,6 +172,8 @@ class RealDisk:
         return os.fstat(handle).st_size
 
     def read(self, handle: int, offset: int, length: int) -> bytes:
+        if length > LARGE_READ_BYTES:  # pread allocates the whole length, which may come from a corrupt file
+            length = max(0, min(length, self.size(handle) - offset))
         data = os.pread(handle, length, offset)
         if len(data) == length:
             return data

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import reprlib
 from typing import NamedTuple
 from zlib import crc32
 
@@ -62,14 +63,17 @@ def _decode(path: str, data: bytes) -> Meta:
         fields = json.loads(data)
         version, checksum = fields["format"], fields.pop("crc32")
         meta = Meta(fields["node_id"], fields["store_id"], fields["cluster_id"])
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise corrupt(path, 0, "invalid JSON or missing fields") from error
     if version != VERSION:
         raise UnsupportedVersion(
-            f"{path}: format version {version}, but this zraft supports only {VERSION}: start the version that wrote it"
+            f"{path}: format version {reprlib.repr(version)}, but this zraft supports only {VERSION}: "
+            "start the version that wrote it"
         )
     if checksum != _checksum(fields):
         raise corrupt(path, 0, "checksum mismatch")
+    if type(meta.node_id) is not str or not all(type(number) is int and 0 <= number < 1 << 64 for number in meta[1:]):
+        raise corrupt(path, 0, "invalid node, store or cluster id")
     return meta
 
 

@@ -50,7 +50,7 @@ def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, 
         _create_store(disk, directory, meta, segment_numbers(names), segment_bytes)
     if meta.node_id != node_id:
         raise WrongNode(
-            f"{directory}: belongs to node {meta.node_id!r}, not {node_id!r}: "
+            f"{directory}: belongs to node {meta.node_id[:80]!r}, not {node_id!r}: "
             "check `node` and `data_dir` in the configuration, or use an empty directory"
         )
     return meta

@@ -5,6 +5,7 @@ See the safety rules failed-sync-stops-the-node and cut-only-torn-tails.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -41,6 +42,8 @@ def read_header(disk: Disk, path: str) -> SegmentHeader:
             f"{path}: format version {error.version}, but this zraft supports only {layout.VERSION}: "
             "start the version that wrote it"
         ) from error
+    except UnicodeDecodeError:
+        header = None
     finally:
         disk.close(handle)
     if header is None:
@@ -168,6 +171,8 @@ class Recovery:
         offset = DATA_START
         self._durable_claim = DATA_START
         while (record := layout.record_at(data, offset, identity, self._crc)) is not None:
+            if record.durable > offset:
+                raise corrupt(path, offset, "a record claims to have been durable before it was written")
             self._replay_record(path, number, offset, data, record)
             self._durable_claim = record.durable
             self._crc = record.crc
@@ -185,6 +190,8 @@ class Recovery:
                 self._base_is_known = True
             else:
                 raise layout.UnknownVersion(record.kind)
+        except (struct.error, ValueError, OverflowError) as error:
+            raise corrupt(path, offset, "a record has a valid checksum, but invalid fields") from error
         except ImpossibleState as error:
             raise corrupt(path, offset, str(error)) from error
         except layout.UnknownVersion as error:
