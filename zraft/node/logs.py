@@ -6,6 +6,7 @@ import json
 import logging
 import os
 import re
+import select
 import sys
 import time
 from datetime import datetime
@@ -16,6 +17,7 @@ BURST_LINES = 5
 FIRST_PAUSE_S = 10.0
 MAX_PAUSE_S = 3600.0
 MAX_KINDS = 1000
+WRITE_TIMEOUT_MS = 20
 
 _NUMBER = re.compile(r"\d+")
 
@@ -90,7 +92,43 @@ class RepeatFilter(logging.Filter):
         return True
 
 
-class JournalHandler(logging.StreamHandler):
+class NonBlockingHandler(logging.StreamHandler):
+    """Drops records while nobody reads the stream. A blocked write would stall every actor, and the supervisor too.
+
+    O_NONBLOCK is not an option, because it would also affect the other processes that share the pipe or terminal.
+    """
+
+    _dropped = 0
+    _unwritten = b""  # the rest of a record that did not fit
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            descriptor = self.stream.fileno()
+        except (OSError, ValueError, AttributeError):  # not a file, so it cannot block
+            super().emit(record)
+            return
+        try:
+            if not self._write(descriptor, 0):
+                self._dropped += 1
+                return
+            if self._dropped:
+                record.msg, record.args = f"{record.getMessage()} ({self._dropped} lines dropped: stderr was full)", ()
+                self._dropped = 0
+            self._unwritten = f"{self.format(record)}\n".encode(self.stream.encoding, "backslashreplace")
+            self._write(descriptor, WRITE_TIMEOUT_MS)
+        except Exception:
+            self.handleError(record)
+
+    def _write(self, descriptor: int, timeout_ms: int) -> bool:
+        """Write as much as fits, and return whether that was everything."""
+        poll = select.poll()
+        poll.register(descriptor, select.POLLOUT)
+        while self._unwritten and poll.poll(timeout_ms):  # a writable pipe has room for PIPE_BUF bytes
+            self._unwritten = self._unwritten[os.write(descriptor, self._unwritten[: select.PIPE_BUF]) :]
+        return not self._unwritten
+
+
+class JournalHandler(NonBlockingHandler):
     """Prefixes each record with its syslog priority for the systemd journal. See sd-daemon(3)."""
 
     PRIORITIES: ClassVar = {"DEBUG": 7, "INFO": 6, "WARNING": 4, "ERROR": 3, "CRITICAL": 2}
@@ -110,7 +148,7 @@ def is_journal(stream: TextIO) -> bool:
 
 def configure_logging(node: str, level: str, as_json: bool = False) -> None:
     """Configure logging to stderr at `level` and above, as text or JSON."""
-    handler = (JournalHandler if is_journal(sys.stderr) else logging.StreamHandler)(sys.stderr)
+    handler = (JournalHandler if is_journal(sys.stderr) else NonBlockingHandler)(sys.stderr)
     text = Formatter(f"%(asctime)s %(levelname)-7s {node} %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter(node) if as_json else text)
     if level != "debug":

@@ -67,3 +67,16 @@ def test_journal_lines_have_a_priority_prefix(tmp_path, monkeypatch):
         assert logs.is_journal(stream) and not logs.is_journal(other)
         logs.JournalHandler(stream).emit(record("the disk is full", logging.WARNING))
     assert (tmp_path / "journal").read_text() == "<4>the disk is full\n"
+
+
+def test_a_full_pipe_drops_whole_lines_instead_of_blocking():
+    reading, writing = os.pipe()
+    with open(reading, "rb", buffering=0) as reader, open(writing, "w") as stream:
+        handler = logs.NonBlockingHandler(stream)
+        for _ in range(200):
+            handler.emit(record("x" * 10_000))
+        text = reader.read(1 << 21)
+        handler.emit(record("next"))
+        *lines, last = (text + reader.read(1 << 21)).decode().splitlines()
+    assert set(lines) == {"x" * 10_000}
+    assert last == f"next ({200 - len(lines)} lines dropped: stderr was full)"
