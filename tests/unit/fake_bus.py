@@ -30,6 +30,10 @@ class FakePort:
         self.surplus_connections = set()
         self.dropped = []
         self.on_send = on_send
+        self.gone = set()  # the connections that have ended
+
+    def is_connected(self, connection):
+        return connection not in self.gone
 
     def drain(self, limit):
         return [self.inbox.popleft() for _ in range(min(limit, len(self.inbox)))]
@@ -60,8 +64,11 @@ class FakeTcpPort(FakePort):
     def __init__(self):
         super().__init__()
         self.finished = []
-        self.gone = set()
         self.drops = 0
+        self.is_paused = False
+
+    def resume(self):
+        self.is_paused = False
 
     def finish(self, number):
         self.finished.append(number)

@@ -18,11 +18,11 @@ from zraft.bus.tcp_port import TcpPort
 from zraft.client import requests, txn
 from zraft.client.pages import read_pages
 from zraft.client.protocol.core import ClientCore
-from zraft.errors import InvalidRequest, OutcomeUnknown, ZraftError
+from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, ZraftError
 from zraft.status import JsonGatewayStatus
 
 TIMEOUT_SECONDS = 5.0
-MAX_LINE_BYTES = 2 * 1024 * 1024
+MAX_LINE_BYTES = 5 * 1024 * 1024  # a cas with two of the largest values, and room for escapes
 MAX_WAITING_LINES = 10_000  # a connection is closed if it queues more lines than this
 MAX_WAITING_BYTES = 8 * 1024 * 1024  # or more bytes than this
 MAX_BUFFERED_BYTES = 128 * 1024 * 1024  # the input of all connections together; beyond it the largest is closed
@@ -177,6 +177,8 @@ class JsonGateway(Actor):
                 return
             if isinstance(error, OutcomeUnknown):
                 connection.respond({"ok": False, "error": str(error), "outcome": "unknown"})
+            elif isinstance(error, QuotaExceeded):
+                connection.respond({"ok": False, "error": str(error), "code": "quota_exceeded"})
             elif error is not None:
                 connection.respond({"ok": False, "error": str(error)})
             else:

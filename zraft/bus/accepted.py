@@ -29,7 +29,8 @@ class Accepted:
 
     def __init__(self, descriptor: int, ports: Container[int]) -> None:
         self.descriptor = descriptor
-        self.identity = b""  # its routing ID, known from the first frame
+        # Its routing ID, and that of any earlier connection with this descriptor whose frames were read late.
+        self.identities: set[bytes] = set()
         self.consumed = self.queued = 0  # bytes that the actor has read and written
         self.received = self.sent = self.idle_ms = 0  # the kernel's counters at the last `refresh`
         self._peer: tuple[str, int] = ("", 0)

@@ -12,7 +12,7 @@ import select
 import struct
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count, islice
@@ -84,6 +84,7 @@ class Admission:
         self._active: Pool = {}
         self._congested: Pool = {}  # those with more than SMALL_QUEUE_BYTES in a queue
         self._by_identity: dict[bytes, Accepted] = {}
+        self._untracked: deque[bytes] = deque(maxlen=1024)  # old ZMTP versions, for which libzmq reports no descriptor
         self._per_address: Counter[str] = Counter()
         self._unswept: list[int] = []
         self._abandoned_bytes = 0  # unread input of evicted connections, which libzmq keeps until the actor reads it
@@ -129,16 +130,19 @@ class Admission:
                 self._abandoned_bytes = 0
                 os.read(self.descriptor, 1)
 
-    def on_frame(self, descriptor: int, identity: bytes, size: int, is_valid: bool) -> str:
-        """Record that the actor has read a frame. Return the sender's IP address, or "" if unknown."""
+    def on_frame(self, descriptor: int, identity: bytes, size: int, is_valid: bool) -> None:
+        """Record that the actor has read a frame. `descriptor` is -1 if unknown."""
         with self._lock:
             connection = self._active.get(descriptor)
-            if connection is None or connection.identity != identity:
+            if connection is None or identity not in connection.identities:
                 connection = self._classify(descriptor, identity, is_valid)
-            if connection is None:
-                return ""  # already closed, or an old ZMTP version for which libzmq reports no descriptor
-            connection.consumed += size + FRAMING_BYTES
-            return connection.address
+            if connection is not None:
+                connection.consumed += size + FRAMING_BYTES
+            elif descriptor < 0 and identity not in self._untracked:
+                self._untracked.append(identity)
+
+    def is_connected(self, identity: bytes) -> bool:
+        return identity in self._by_identity or identity in self._untracked
 
     def reserve(self, identity: bytes, size: int) -> bool:
         """Count `size` bytes toward a connection's send queue, or return False if there is no room."""
@@ -227,8 +231,7 @@ class Admission:
         if descriptor in self._handshaking:
             return None  # the frame is from an earlier connection with this descriptor
         self._move(connection, self._active if is_valid else self._misdirected)
-        self._by_identity.pop(connection.identity, None)
-        connection.identity = identity
+        connection.identities.add(identity)
         self._by_identity[identity] = connection
         self._limit_active()
         if not self._may_accept():
@@ -265,7 +268,9 @@ class Admission:
         self._move(connection, None)
         del self._all[connection.descriptor]
         self._congested.pop(connection.descriptor, None)
-        self._by_identity.pop(connection.identity, None)
+        for identity in connection.identities:
+            if self._by_identity.get(identity) is connection:  # a client may choose its ID, and reconnect with it
+                del self._by_identity[identity]
         self._per_address[connection.address] -= 1
         if not self._per_address[connection.address]:
             del self._per_address[connection.address]

@@ -129,8 +129,11 @@ class RouterPort:
         who = "a client" if self._is_ours is None else "a node"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", who, reason)
 
-    def _drop_misdirected(self, address: str) -> None:
+    def _drop_misdirected(self, part: zmq.Frame) -> None:
         self.surplus_parts += 1
+        address = ""
+        with suppress(zmq.ZMQError):  # old ZMTP versions provide none
+            address = str(part.get("Peer-Address"))
         reason = "it does not use the peer protocol; clients must connect to this node's `client` address"
         self._refusals.add(time.monotonic_ns() // 1_000_000, address or "an unknown address", "a program", reason)
 
@@ -164,7 +167,8 @@ class RouterPort:
                 length += len(part)
             size += length
             is_ours = self._is_ours is None or self._is_ours(frame)
-            address = "" if admission is None else admission.on_frame(descriptor, identity, length, is_ours)
+            if admission is not None:
+                admission.on_frame(descriptor, identity, length, is_ours)
             if is_multipart:
                 self.surplus_parts += 1
                 continue
@@ -174,13 +178,19 @@ class RouterPort:
                     self.surplus_parts += 1
                     continue
             if not is_ours:
-                self._drop_misdirected(address)
+                self._drop_misdirected(part)
                 continue
             if admission is not None and admission.refused:
                 is_surplus = descriptor in admission.refused
                 (self.surplus_connections.add if is_surplus else self.surplus_connections.discard)(identity)
             frames.append((identity, frame))
         return frames
+
+    def is_connected(self, identity: bytes) -> bool:
+        """Return whether the sender of an earlier frame is still connected, or True if that is unknown."""
+        if self._requires_auth:
+            identity = identity_of(identity)
+        return self._admission is None or self._admission.is_connected(identity)
 
     def send(self, identity: bytes, frame: bytes) -> None:
         """Send to one connection. The frame is dropped if the connection has ended or its queue is full."""

@@ -25,6 +25,9 @@ class SimPort:
         self.peers: dict[str, str] = {}
         self.send = carry  # the method of bus.ports.PeerPort and RouterPort
 
+    def is_connected(self, identity: bytes) -> bool:
+        return True
+
     def drain(self, limit: int) -> list[Any]:
         inbox = self.inbox
         if len(inbox) <= limit:

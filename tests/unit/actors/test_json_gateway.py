@@ -367,3 +367,18 @@ def test_the_gateway_discovers_new_members_and_drops_removed_ones(scene):
     assert scene.responses() == [{"ok": True, "revision": 1}]
     assert scene.actor.core.endpoints == [HERE, THERE, NEW]
     assert set(scene.cluster.dropped) == {THERE}
+
+
+def test_the_largest_sender_is_closed_when_all_buffers_together_are_full(scene, monkeypatch):
+    monkeypatch.setattr(module, "MAX_BUFFERED_BYTES", 100)
+    scene.bytes_in((1, b"x" * 30), (2, b"x" * 60), (3, b"x" * 30))
+    assert scene.tcp.finished == [2]
+    assert scene.responses(2)[0]["error"].startswith("busy: ")
+
+
+def test_a_full_port_is_retried_despite_steady_traffic(scene):
+    scene.tcp.is_paused = True
+    for _ in range(RETRY_MS):
+        scene.bytes_in((1, b" "))
+        scene.pass_time(0.002)
+    assert not scene.tcp.is_paused

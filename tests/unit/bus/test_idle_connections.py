@@ -139,10 +139,16 @@ def test_responses_to_a_client_that_does_not_read_are_bounded(scene, monkeypatch
     for _ in range(50):
         scene.port.send(frames[0][0], bytes(MIB))
     assert scene.is_served(scene.client())
-    received = 0
-    while not slow.poll(50) or (received := received + 1) and slow.recv() != b"end":
-        scene.port.send(frames[0][0], b"end")
-    assert 2 <= received <= 10
+    sizes = []
+    while 0 not in sizes:
+        if slow.poll(50):
+            sizes.append(len(slow.recv()))
+        else:
+            scene.port.send(frames[0][0], b"")  # arrives once the queue has room again
+    assert 2 <= sizes.count(MIB) <= 10
+    assert scene.port.is_connected(frames[0][0])
+    slow.close()
+    eventually(lambda: not scene.port.is_connected(frames[0][0]))
 
 
 @pytest.mark.parametrize("newest_first", [False, True], ids=["json", "http"])
