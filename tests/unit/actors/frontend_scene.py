@@ -8,7 +8,17 @@ from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE) = RequestKind  # fmt: skip
 OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN = ReplyStatus
-REASONS = ("not_leader", "busy", "invalid", "refused", "other_cluster", "forbidden", "surplus_connection", "no_key")
+REASONS = (
+    "not_leader",
+    "busy",
+    "invalid",
+    "refused",
+    "other_cluster",
+    "forbidden",
+    "surplus_connection",
+    "no_key",
+    "overload",
+)
 ACTORS = ("log_writer", "consensus", "frontend")
 A, B = b"client A", b"client B"
 

@@ -35,7 +35,7 @@ from tests.unit.actors.frontend_scene import (
     Scene,
 )
 from zraft.actors.frontend import pending as module
-from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, REPLY_FRAME_BYTES
+from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, OVERLOADED, REPLY_FRAME_BYTES
 from zraft.bus.status_gatherer import DISK_STATUS_TIMEOUT_MS, STATUS_TIMEOUT_MS
 from zraft.messages import (
     ChangeMembers,
@@ -149,7 +149,7 @@ def test_requests_beyond_the_pending_limit_get_busy(monkeypatch):
     scene = Scene()
     [(_, propose)] = scene.ask((1, WRITE, b""), (2, WRITE, b""), (3, WRITE, b""), (4, READ, b""), (5, PING, b""))
     assert len(propose.proposals) == 2
-    assert scene.answers() == [(3, BUSY, b""), (4, BUSY, b""), (5, OK, b"")]
+    assert scene.answers() == [(3, BUSY, OVERLOADED), (4, BUSY, OVERLOADED), (5, OK, b"")]
     scene.say("applier", Replies(((tokens_of(propose)[0], OK, b""),)))
     assert len(scene.ask((6, WRITE, b""))) == 1, "there is room again"
 
@@ -241,8 +241,8 @@ def test_the_latest_endpoints_are_returned_immediately(scene):
 def test_endpoint_requests_bypass_the_pending_limit(monkeypatch):
     monkeypatch.setattr(module, "MAX_PENDING", 0)
     scene = Scene()
-    scene.ask((1, ENDPOINTS, b""), (2, MEMBERS, b"{}"))
-    assert scene.answers() == [(1, OK, b"[]"), (2, BUSY, b"")]
+    scene.ask((1, ENDPOINTS, b""), (2, READ, b""))
+    assert scene.answers() == [(1, OK, b"[]"), (2, BUSY, OVERLOADED)]
 
 
 # --- cluster ID checks

@@ -8,7 +8,7 @@ from zraft.client.protocol.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYT
 from zraft.client.protocol.route import MAX_PROBES
 from zraft.client.protocol.session import MAX_CACHED_RESULTS
 from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
-from zraft.statemachine.codec import MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, ResultCode, encode_result
+from zraft.statemachine.codec import MAX_KEY_BYTES, Op, ResultCode, encode_result
 from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
 from zraft.txn import prefix
 from zraft.wire import ReplyStatus, RequestKind
@@ -113,11 +113,9 @@ def test_frames_are_bounded_in_number_and_size(script):
     assert len(script.sent()) == 4 * MAX_CALLS_PER_FRAME + 1
     assert script.frames == frames + 5
     for _ in range(5):
-        script.set(b"x" * MAX_VALUE_BYTES)
-    attempts = script.sent()
-    assert [attempt.number for attempt in attempts] == [2, 3, 4, 5, 6]
+        script.submit(requests.get_value(b"k")._replace(body=bytes(MAX_FRAME_BODY_BYTES // 3)))
+    assert len(script.sent()) == 5
     assert script.frames == frames + 7
-    assert 3 * MAX_VALUE_BYTES < MAX_FRAME_BODY_BYTES < 4 * len(attempts[0].body)
 
 
 def test_numbers_stay_within_the_window_above_the_low_water_mark(script):

@@ -1,4 +1,4 @@
-"""Receives client requests, forwards commands and queries without decoding them, and sends the responses.
+"""Receives client requests, admits and schedules them, forwards them still encoded, and sends the responses.
 
 The frontend's only state is the set of pending requests, which a crash loses. Each incarnation puts a new `epoch` in
 its frames, so clients notice the restart and retry.
@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zraft.actors.frontend.pending import PendingRequests
+from zraft.actors.frontend.scheduler import WriteScheduler
 from zraft.auth.access import Access
 from zraft.bus.actor import Actor, Context
 from zraft.bus.status_gatherer import StatusGatherer
@@ -56,13 +57,14 @@ from zraft.wire.tokens import lane_bits
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.bus.ports import RouterPort
 
-MAX_COMMAND_BYTES = 2_200_000  # a cas with the longest key and the two largest values, and their envelope
+MAX_COMMAND_BYTES = 3_200_000  # a cas with the longest key and the two largest values, and their envelope
 
 REPLY_FRAME_BYTES = 1024 * 1024
 
 BACKUP_CHUNK_BYTES = 256 * 1024
 MAX_INTEGER = (1 << 63) - 1  # in the JSON of a request
 TOO_MANY_CLIENTS = b"too many clients for its limit of open files"
+OVERLOADED = b"too many requests or bytes in flight"
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE) = map(int, RequestKind)  # fmt: skip
@@ -103,6 +105,7 @@ class Frontend(Actor):
         self.port: RouterPort = context.ports["clients"]
         self.epoch = context.rng.getrandbits(62)
         self.pending = PendingRequests(context.incarnation)
+        self.writes = WriteScheduler()
         self.now_ms = 0  # the arrival time of the latest frames
         self.endpoints = b"[]"  # the response to ENDPOINTS requests
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
@@ -174,12 +177,15 @@ class Frontend(Actor):
             self.reject_invalid(connection, request_id, f"too large: {len(body)} bytes (at most {MAX_COMMAND_BYTES})")
         elif route.answered_by[0] in self.statuses.stalled:
             self.reject(connection, request_id, ReplyStatus.BUSY, f"its {route.answered_by[0]} is stalled".encode())
+        elif self.has_room(connection, kind, body):
+            route.handler(self, connection, request_id, kind, body)
         else:
-            load = self.pending.loads[kind]
-            if load.count >= load.max_count or load.size_bytes > load.max_bytes:
-                self.reject(connection, request_id, ReplyStatus.BUSY)
-            else:
-                route.handler(self, connection, request_id, kind, body)
+            self.reject(connection, request_id, ReplyStatus.BUSY, OVERLOADED, "overload")
+
+    def has_room(self, connection: bytes, kind: int, body: bytes) -> bool:
+        if self.pending.loads[kind].has_room(connection, BACKUP_CHUNK_BYTES if kind == SNAPSHOT else len(body)):
+            return True
+        return kind == COMMAND and self.writes.is_light_renewal(connection, body)
 
     def token(self, connection: bytes, request_id: int, kind: int, size: int = 0) -> int:
         """Register a pending request and return the token that identifies its response."""
@@ -189,12 +195,14 @@ class Frontend(Actor):
         """Respond to a request if it is still pending."""
         pending = self.pending.take(token)
         if pending is not None:
+            self.writes.remove(token)
             self.reply(pending[0], pending[1], status, body)
 
     def gather(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        """Queue a request to be forwarded with others of its kind at the end of the batch."""
+        """Queue a request to be forwarded with others of its kind after this batch, or when it is its turn."""
         token = self.pending.add(connection, request_id, kind, len(body), self.now_ms, lane_bits(connection))
-        self.gathered[kind].append((token, body))
+        if kind not in (WRITE, COMMAND) or self.writes.add(connection, token, kind, body, self.now_ms):
+            self.gathered[kind].append((token, body))
 
     def on_ping(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         self.reply(connection, request_id, ReplyStatus.OK, b"")
@@ -305,14 +313,17 @@ class Frontend(Actor):
     def on_replies(self, sender: str, message: Replies) -> None:
         """Forward responses to clients and record their latencies."""
         answered: dict[tuple[int, int, int], int] = {}
+        now_ms = self.context.now_ms()
         for token, status, body in message.replies:
             pending = self.pending.take(token)
             if pending is not None:
                 connection, request_id, kind, _, arrived_ms = pending
+                if kind in (WRITE, COMMAND):
+                    self.writes.remove(token, now_ms if status == ReplyStatus.OK else None)
                 self.reply(connection, request_id, status, body)
                 group = kind, status, arrived_ms
                 answered[group] = answered.get(group, 0) + 1
-        self.pending.count_times(answered, self.context.now_ms())
+        self.pending.count_times(answered, now_ms)
 
     def reply(self, connection: bytes, request_id: int, status: int, body: bytes) -> None:
         """Queue a response until the end of the batch."""
@@ -325,6 +336,9 @@ class Frontend(Actor):
     def end_batch(self) -> None:
         """Send one message for each kind of request, and one frame to each client, or more if they are large."""
         self.wakeup_ms = self.statuses.next_wakeup() if self.statuses.queries else None
+        if self.writes.queued:
+            for token, kind, body in self.writes.take_due(self.context.now_ms()):
+                self.gathered[kind].append((token, body))
         if self.gathered:
             for kind, requests in self.gathered.items():
                 receiver, make_message = GATHERED[kind]
@@ -370,7 +384,7 @@ class Frontend(Actor):
         counts["client_dropped_in"] += self.port.surplus_parts
         return {
             **counts,
-            "client_pending": self.pending.load.count,
+            "client_pending": self.pending.load.count + self.pending.control_load.count,
             "client_watches": self.pending.watch_load.count,
             "client_surplus": len(self.port.surplus_connections),
             "requests": self.pending.report_times(),

@@ -10,7 +10,7 @@ from math import inf
 
 from zraft.client.protocol.link import Call
 from zraft.client.requests import COMMAND, failure
-from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Unsupported, ZraftError
+from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
 from zraft.wire import ReplyStatus
 
 CLOSED = "this client is closed"
@@ -58,7 +58,8 @@ class Calls:
             text = f"{endpoint} runs an older version that does not support this request: upgrade it first"
         elif call.request.kind != COMMAND or status != ReplyStatus.REFUSED:
             self.end(call)
-            call.on_done(None, InvalidRequest(f"{call.request.name}: {text}"))
+            error = QuotaExceeded if text.startswith("quota exceeded") else InvalidRequest
+            call.on_done(None, error(f"{call.request.name}: {text}"))
             return
         call.attempts_in_doubt -= 1
         if call.attempts_in_doubt and call.request.kind == COMMAND:

@@ -35,7 +35,7 @@ from zraft.client.protocol.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.protocol.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
 from zraft.client.protocol.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
 from zraft.client.protocol.route import Random, Route, timeout_reason, trouble
-from zraft.client.protocol.session import ClientSession
+from zraft.client.protocol.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.protocol.term_check import TermChecks
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
@@ -145,12 +145,21 @@ class ClientCore:
             link, call = self._discovery.ask(now)
             self._calls.add(call)
             yield outbox.pack_alone(link, call, now)
-        if not self._cluster.is_agreed:
-            return
-        if outbox.writes and outbox.session is None and not self._opening:
+        if self._cluster.is_agreed:
+            yield from self._frames_for_leader(now)
+
+    def _frames_for_leader(self, now: float) -> Iterator[Outgoing]:
+        route, outbox = self._route, self._outbox
+        if (outbox.writes or outbox.renewals) and outbox.session is None and not self._opening:
             self._open_session(now)
         if route.is_searching and (outbox.watches or any(link.is_silent for link in route.links.values())):
             self._look_for_leader(now)
+        # A leader that is too busy for other requests still admits renewals.
+        while outbox.renewals and (now >= route.hold_until or not route.is_searching) and route.target.may_send(now):
+            outgoing = outbox.pack_renewals(route.target, route.room(route.target, RENEWAL_RESERVE), now)
+            if outgoing is None:
+                break
+            yield outgoing
         while (outbox.ready or outbox.writes) and now >= route.hold_until and route.target.may_send(now):
             check = self._checks.begin(outbox.ready_calls(), outbox.new_request_id, now)
             outgoing = outbox.pack(route.target, route.room(route.target), now, check)
@@ -215,9 +224,12 @@ class ClientCore:
         link.heard(now)
         if self._discovery.due_at == inf and self._cluster.is_agreed:
             self._discovery.due_at = now
+        oldest_id = next(iter(link.pending), 0)
         for wire_id, status, body in items:
             request_id, count = split_request_id(wire_id)
             link.reached_id = max(link.reached_id, request_id)
+            if request_id == oldest_id:
+                link.advanced_at = now
             if count == 1:
                 self._on_reply(link, request_id, status, body, now)
                 continue
@@ -368,6 +380,7 @@ class ClientCore:
         elif status == ReplyStatus.OTHER_CLUSTER:
             self._route.lost(link, now)
         else:
+            link.window.on_busy(call.request_id)
             self._route.busy(link, now)
 
     def _on_frontend_restart(self, link: Link, life: int) -> None:
@@ -386,7 +399,7 @@ class ClientCore:
             self._expire(now)
         target = self._route.target
         unreachable = target.refused_at is not None and not target.pending and target.may_send(now)
-        if unreachable and (self._outbox.ready or self._outbox.writes):
+        if unreachable and (self._outbox.ready or self._outbox.writes or self._outbox.renewals):
             self._fail_over(target, now)
         if now >= self._checks.due_at:
             self._settle_checks(now)

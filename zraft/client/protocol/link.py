@@ -7,6 +7,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
+from zraft.client.protocol.byte_window import ByteWindow
 from zraft.client.protocol.session import ClientSession
 from zraft.client.requests import Request
 from zraft.errors import ZraftError
@@ -109,6 +110,7 @@ class Link:
     """The state of the connection to one endpoint. Times are in monotonic seconds."""
 
     __slots__ = (
+        "advanced_at",
         "connected",
         "dead_until",
         "endpoint",
@@ -127,12 +129,16 @@ class Link:
         "scan_at",
         "trouble",
         "watches",
+        "window",
     )
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self.pending: dict[int, Call] = {}
         """The calls that await a response, by request id, in the order in which they were sent."""
+        self.window = ByteWindow(self.pending)
+        self.advanced_at = -inf
+        """When the oldest pending call last got a response. While that goes on, later calls are queued, not lost."""
         self.watches: dict[int, Call] = {}
         """The pending watches. They are separate because they are long polls, and exempt from the in-flight limit."""
         self.lost: dict[int, Call] = {}
@@ -227,7 +233,8 @@ class Link:
             return []
         self.scan_at = now + SCAN_EVERY_SECONDS
         arrived = [call for call in self.pending.values() if call.request_id < self.reached_id]
-        overdue = [call for call in arrived if call.is_overdue(now)]
+        is_advancing = now - self.advanced_at < REPEAT_AFTER_SECONDS
+        overdue = [] if is_advancing else [call for call in arrived if call.is_overdue(now)]
         for call in overdue:
             call.backoff_factor = min(2 * call.backoff_factor, MAX_BACKOFF_FACTOR)
         latest = now - WATCH_SECONDS - REPEAT_AFTER_SECONDS

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, NamedTuple
 
+from zraft.client.protocol.byte_window import SMALL_BYTES
 from zraft.client.protocol.link import Call, Link
-from zraft.client.protocol.session import ClientSession
+from zraft.client.protocol.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.protocol.term_check import MAX_CHECKED_READS, TermCheck
 from zraft.client.requests import COMMAND, OPEN_SESSION, WATCH, WRITE
 from zraft.statemachine.codec import (
     CodecError,
+    Op,
     ResultCode,
     batch_results,
     decode_result,
@@ -61,6 +63,7 @@ def split_results(body: bytes, count: int) -> Sequence[bytes]:
 
 
 _READ_IN_TERM, _CLUSTER = int(RequestKind.READ_IN_TERM), int(RequestKind.CLUSTER)
+_RENEW = int(Op.RENEW)
 
 Item = tuple[int, int, bytes]
 """A request in the form that `wire.pack_requests` expects: id, kind and body."""
@@ -78,7 +81,8 @@ class RequestOutbox:
     """The queues of unsent calls.
 
     Retries and reads (`ready`) go to the leader first. New `writes` follow once the session has a sequence number
-    available. `watches` are sent in separate frames, and pinned calls are queued on their link.
+    available. `watches` are sent in separate frames, and pinned calls are queued on their link. New lease
+    `renewals` overtake all of them, in frames of their own so that they are not batched with expensive commands.
 
     Every frame for the leader begins with the id of the cluster that it is meant for.
     """
@@ -93,6 +97,7 @@ class RequestOutbox:
         self.watches: deque[Call] = deque()
         self.ready: deque[Call] = deque()
         self.writes: deque[Call] = deque()
+        self.renewals: deque[Call] = deque()
         self._cluster_id = cluster_id
         self._heading: Item = (0, _CLUSTER, cluster_text(cluster_id).encode())  # no call has the id 0
 
@@ -101,7 +106,9 @@ class RequestOutbox:
     def add(self, call: Call) -> None:
         """Append a call for the leader to the appropriate queue. Only writes that need a session wait for one."""
         if call.request.kind in (WRITE, COMMAND) and call.session is None and call.request is not OPEN_SESSION:
-            self.writes.append(call)
+            (self.renewals if call.request.op == _RENEW else self.writes).append(call)
+        elif call.request.op == _RENEW:
+            self.ready.appendleft(call)
         elif call.request.kind == WATCH:
             self.watches.append(call)
         else:
@@ -118,18 +125,19 @@ class RequestOutbox:
 
     def is_waiting(self) -> bool:
         """Return whether any call for the leader is queued."""
-        return bool(self.ready or self.writes or self.watches)
+        return bool(self.ready or self.writes or self.renewals or self.watches)
 
     def take_writes(self) -> list[Call]:
         """Remove and return the writes that have no sequence number yet."""
-        writes = [call for call in self.writes if not call.done]
+        writes = [call for call in (*self.renewals, *self.writes) if not call.done]
+        self.renewals.clear()
         self.writes.clear()
         return writes
 
     def take_all(self) -> list[Call]:
         """Remove and return all queued calls for the leader."""
-        calls = [call for call in (*self.ready, *self.writes, *self.watches) if not call.done]
-        for queue in (self.ready, self.writes, self.watches):
+        calls = [call for call in (*self.ready, *self.renewals, *self.writes, *self.watches) if not call.done]
+        for queue in (self.ready, self.renewals, self.writes, self.watches):
             queue.clear()
         return calls
 
@@ -137,6 +145,7 @@ class RequestOutbox:
         """Remove completed calls, which would otherwise hold memory until they reach the front of their queue."""
         self.ready = deque(call for call in self.ready if not call.done)
         self.writes = deque(call for call in self.writes if not call.done)
+        self.renewals = deque(call for call in self.renewals if not call.done)
         self.watches = deque(call for call in self.watches if not call.done)
 
     # ---- frames --------------------------------------------------------------------------------------------------
@@ -177,12 +186,21 @@ class RequestOutbox:
                 call.request.origin.cluster_id = self._cluster_id
         return _frame(link, [self._heading], calls) if calls else None
 
+    def pack_renewals(self, link: Link, room: int, now: float) -> Outgoing | None:
+        """Pack up to `room` new renewals and mark them as sent to `link`. Return None if none can be sent."""
+        if self.session is None:
+            return None
+        numbered = map(partial(number, self.session), _taken(self.renewals))
+        calls = self._send(link, numbered, min(room, self.session.room(RENEWAL_RESERVE)), link.pending, now)
+        return _frame(link, [self._heading], calls) if calls else None
+
     def pack(self, link: Link, room: int, now: float, check: TermCheck | None = None) -> Outgoing | None:
         """Pack up to `room` calls for the leader and mark them as sent to `link`. Return None if none can be sent.
 
         If `check` is given, the calls must all be reads, and they join that term check.
         """
-        calls = self._send(link, self._take(), room, link.pending, now)
+        queue = self._take(_taken if link.window.has_room() else _taken_while_small)
+        calls = self._send(link, queue, room, link.pending, now)
         if check is not None:
             for call in calls:
                 call.in_term_id = call.request_id
@@ -215,15 +233,18 @@ class RequestOutbox:
             call.attempts_in_doubt += 1
             waiting[request_id] = call
             calls.append(call)
+            if call.size_bytes > SMALL_BYTES and call.session is not None:
+                link.window.add(request_id, call.size_bytes)
+                if not link.window.has_room():
+                    break
         self._last_id = request_id
         return calls
 
-    def _take(self) -> Iterator[Call]:
+    def _take(self, taken: Callable[[deque[Call]], Iterator[Call]]) -> Iterator[Call]:
         """Lazily dequeue the calls for the leader, assigning sequence numbers to new writes."""
-        ready, session = _taken(self.ready), self.session
-        if session is None:
-            return ready
-        return chain(ready, map(partial(number, session), islice(_taken(self.writes), session.room())))
+        yield from taken(self.ready)
+        if self.session is not None and not self.ready:  # new writes must not overtake retries
+            yield from map(partial(number, self.session), islice(taken(self.writes), self.session.room()))
 
 
 def _pack_bare(endpoint: str, request_id: int, kind: int) -> Outgoing:
@@ -301,3 +322,12 @@ def _taken(queue: deque[Call]) -> Iterator[Call]:
         call = queue.popleft()
         if not call.done:
             yield call
+
+
+def _taken_while_small(queue: deque[Call]) -> Iterator[Call]:
+    """Like `_taken`, but stop before the first write that needs room in the `ByteWindow`."""
+    for call in _taken(queue):
+        if _WRITE_OVERHEAD_BYTES + _size_of(call.request.arguments) > SMALL_BYTES:
+            queue.appendleft(call)
+            return
+        yield call

@@ -24,7 +24,7 @@ DEAD_SECONDS = 1.0
 LAST_RESORT_SECONDS = 1.0
 
 # The limits on requests in flight. During a search the limit is low, because each follower would reject a full window
-# in turn. Otherwise it matches the node's own limit, above which it responds with BUSY.
+# in turn. Otherwise it is half of the node's own limit, above which it responds with BUSY.
 MAX_PROBES = 32
 MAX_IN_FLIGHT = 4096
 
@@ -77,10 +77,10 @@ class Route:
             self.links[endpoint] = Link(endpoint)
         return self.links[endpoint]
 
-    def room(self, link: Link) -> int:
+    def room(self, link: Link, reserve: int = 0) -> int:
         """Return how many more requests may be sent to `link` now."""
         limit = MAX_PROBES if self.is_searching and link is self.target else MAX_IN_FLIGHT
-        return max(0, limit - len(link.pending))
+        return max(0, limit + reserve - len(link.pending))
 
     # ---- the leader ----------------------------------------------------------------------------------------------
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 # The window of sequence numbers above the low-water mark. A node caches at most 8,192 results above the last mark that
-# it received (`TOO_MANY_UNANSWERED`). Every command is within 4,096 of the mark that it carries, so no reordering can
+# it received (`TOO_MANY_UNANSWERED`). Every command is within 4,608 of the mark that it carries, so no reordering can
 # exceed that limit.
 MAX_CACHED_RESULTS = 4096
+RENEWAL_RESERVE = 512  # lease renewals may exceed the windows by this much, so that bulk writes cannot delay them
 
 
 class ClientSession:
@@ -25,9 +26,9 @@ class ClientSession:
         self._last = 0
         self._settled: set[int] = set()
 
-    def room(self) -> int:
+    def room(self, reserve: int = 0) -> int:
         """Return how many more sequence numbers fit in the window."""
-        return MAX_CACHED_RESULTS - (self._last - self.low_water)
+        return max(0, MAX_CACHED_RESULTS + reserve - (self._last - self.low_water))
 
     def next_number(self) -> int:
         """Allocate the next sequence number, starting at 1."""

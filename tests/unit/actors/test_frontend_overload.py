@@ -1,0 +1,190 @@
+"""Fair scheduling of commands, and backpressure."""
+
+from collections import Counter, deque
+
+import pytest
+
+from tests.unit.actors.frontend_scene import (
+    BUSY,
+    COMMAND,
+    MEMBERS,
+    NOT_LEADER,
+    OK,
+    READ,
+    STATUS,
+    TRANSFER,
+    UNKNOWN,
+    WATCH,
+    WRITE,
+    A,
+    B,
+    Scene,
+)
+from zraft import txn
+from zraft.actors.frontend import pending
+from zraft.actors.frontend.actor import OVERLOADED
+from zraft.actors.frontend.costs import SCAN_COST, estimate
+from zraft.actors.frontend.scheduler import LIGHT_COST, WriteScheduler
+from zraft.client.txn import transaction
+from zraft.messages import Propose, Replies
+from zraft.statemachine.codec import Op, pack_batch, pack_command
+
+
+def write(size, number=1):
+    return pack_command(1, number, 0, Op.SET, (b"k", bytes(size)))
+
+
+def encoded(comparisons, *operations):
+    return pack_command(1, 1, 0, Op.TRANSACTION, transaction(txn.txn(comparisons, operations)).arguments)
+
+
+SMALL, LARGE = write(10), write(256 * 1024)
+RENEWAL = pack_command(1, 1, 0, Op.RENEW, ((7,),))
+SCAN = encoded([txn.prefix("a").version > 0])
+
+
+def proposed(sent):
+    return [proposal for _, message in sent if type(message) is Propose for proposal in message.proposals]
+
+
+def flood(scene, bodies, client=A, kind=WRITE):
+    return proposed(
+        [sent for number, body in enumerate(bodies) for sent in scene.ask((number, kind, body), client=client)]
+    )
+
+
+def drain(scene, proposals, status=OK):
+    """Respond to each proposal in turn, and return all commands in log order."""
+    for token, _ in proposals:
+        proposals.extend(proposed(scene.say("applier", Replies(((token, status, b""),)))))
+    return [body for _, body in proposals]
+
+
+@pytest.fixture
+def scene():
+    return Scene()
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        SCAN,
+        encoded([], txn.range("a", order=txn.entry.mod_revision, limit=1)),
+        encoded([], txn.range("a")),
+        encoded([], txn.txn([txn.prefix("a").version > 0], [])),
+        pack_batch(1, 1, 0, [(Op.RENEW, (7,)), (Op.TRANSACTION, (), (), ((2, b"a", None, False),))]),
+    ],
+    ids=["comparison", "sorted read", "unlimited read", "nested", "range delete in a batch"],
+)
+def test_commands_that_scan_are_expensive(body):
+    cost, is_renewal = estimate(body)
+    assert cost >= SCAN_COST and not is_renewal
+
+
+def test_the_transactions_of_a_lock_are_light():
+    assert estimate(encoded([], txn.put("a/1", "x", lease=7), txn.range("a/", limit=0)))[0] <= LIGHT_COST
+    assert estimate(encoded([txn.key("a/1").version > 0], txn.delete("a/1")))[0] <= LIGHT_COST
+
+
+def test_malformed_commands_have_a_positive_cost():
+    body = encoded([txn.key("a").version > 0], txn.range("a", limit=3))
+    for position in range(len(body)):
+        for byte in range(256):
+            cost, _ = estimate(body[:position] + bytes([byte]) + body[position + 1 :])
+            assert type(cost) is int and cost > 0
+
+
+def test_light_connections_and_renewals_bypass_the_queue(scene):
+    assert len(flood(scene, [LARGE] * 20)) == 2
+    assert flood(scene, [SMALL], client=B)
+    assert flood(scene, [RENEWAL], kind=COMMAND)
+    assert not flood(scene, [SMALL]), "it must not overtake the writes of its own connection"
+
+
+@pytest.mark.parametrize("status", [OK, NOT_LEADER])
+def test_a_connection_keeps_its_order(scene, status):
+    bodies = [write(300_000 * (number % 3), number) for number in range(1, 30)]
+    assert drain(scene, flood(scene, bodies), status) == bodies
+    assert len(scene.answers()) == len(bodies)
+    assert not scene.actor.writes._lanes and not scene.actor.pending.load.by_connection
+
+
+def test_connections_get_equal_shares_of_cost(scene):
+    quarter = write(64 * 1024)
+    first = flood(scene, [LARGE] * 40) + flood(scene, [quarter] * 80, client=B)
+    counts = Counter(drain(scene, first)[2:52])
+    assert (counts[LARGE], counts[quarter]) == (10, 40)
+
+
+@pytest.mark.parametrize("actor", ["consensus", "applier"])
+def test_a_restart_empties_the_window_and_the_queue(scene, actor):
+    flood(scene, [LARGE] * 10)
+    assert scene.restarted(actor) == []
+    assert scene.answers() == [(number, UNKNOWN, b"") for number in range(10)]
+    assert len(flood(scene, [LARGE] * 10)) == 2
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "kind", "body"),
+    [
+        ("MAX_PENDING", 10, READ, b""),
+        ("MAX_PENDING_PER_CONNECTION", 8, READ, b""),
+        ("MAX_PENDING_BYTES", 20_000, WRITE, bytes(2000)),
+        ("MAX_WATCHES", 10, WATCH, b""),
+    ],
+    ids=["requests", "per connection", "bytes", "watches"],
+)
+def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, body):
+    monkeypatch.setattr(pending, limit, value)
+    scene = Scene()
+    flood(scene, [body] * 10, kind=kind)
+    assert scene.answers() == [(8, BUSY, OVERLOADED), (9, BUSY, OVERLOADED)]
+    assert scene.actor.status()["refusals"]["overload"] == 2
+    assert scene.ask((1, kind, body), client=B)
+
+
+def test_a_full_node_admits_watches_administration_and_a_bounded_number_of_renewals(monkeypatch):
+    monkeypatch.setattr(pending, "MAX_PENDING", 0)
+    scene = Scene()
+    assert not scene.ask((1, COMMAND, SMALL))
+    for kind in (WATCH, STATUS, MEMBERS, TRANSFER):
+        assert scene.ask((1, kind, b""))
+    assert 100 < len(flood(scene, [RENEWAL] * 300, kind=COMMAND)) < 200
+
+
+def saturate(body, work_ms, delays_ms):
+    """Keep a pipeline full for 30 s per delay. Return its utilization and its worst latency in the last 10 s."""
+    scheduler, in_flight, free_ms, latencies = WriteScheduler(), deque(), 0, []
+    scheduler.window.on_applied(0, 0, 0, delays_ms[0])  # the session was opened
+    end_ms = 30_000 * len(delays_ms)
+    for now_ms in range(end_ms):
+        while in_flight and in_flight[0][1] <= now_ms:
+            token, _ = in_flight.popleft()
+            scheduler.remove(token, now_ms)
+        tokens = [token for token, _, _ in scheduler.take_due(now_ms)]
+        if len(scheduler.queued) < 50 and scheduler.add(A, now_ms, COMMAND, body, now_ms):
+            tokens.append(now_ms)
+        for token in tokens:
+            free_ms = max(free_ms, now_ms + delays_ms[now_ms // 30_000]) + work_ms
+            in_flight.append((token, free_ms))
+            if now_ms >= end_ms - 10_000:
+                latencies.append(free_ms - now_ms)
+    return len(latencies) * work_ms / 10_000, max(latencies)
+
+
+@pytest.mark.parametrize(
+    ("body", "work_ms", "delays_ms", "max_latency_ms"),
+    [
+        (LARGE, 4, [1], 30),
+        (LARGE, 4, [150], 330),
+        (LARGE, 4, [1, 150], 330),
+        (LARGE, 15, [1], 60),
+        (SCAN, 80, [1], 85),
+        (SCAN, 3, [30], 90),
+    ],
+    ids=["LAN", "WAN", "the disk slows down", "slow CPU", "long scans", "short scans on a WAN"],
+)
+def test_the_window_keeps_the_pipeline_busy_and_short(body, work_ms, delays_ms, max_latency_ms):
+    utilization, latency_ms = saturate(body, work_ms, delays_ms)
+    assert utilization > 0.95
+    assert latency_ms <= max_latency_ms
