@@ -20,6 +20,7 @@ MAX_LEASES = 10_000
 
 _OK = int(ResultCode.OK)
 _GET = int(Query.GET)
+_SHORT_GET = bytes((0x92, _GET, 0xC4))  # msgpack for [GET, key], followed by the key's length in one byte
 
 
 def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Work[bytes]:
@@ -27,6 +28,8 @@ def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Wo
 
     The work reads the state as of its first step. Invalid `data` produces an error result, never an exception.
     """
+    if len(data) > 3 and data[3] == len(data) - 4 and data.startswith(_SHORT_GET):  # fast path: needs no validation
+        return encode_result(_OK, store.get(data[4:]), store.revision)
     try:
         query, arguments = decode_query(data)
     except CodecError as error:
