@@ -68,7 +68,7 @@ class Operations:
 
         Args:
             key: The key to write.
-            value: The new value, at most 1 MiB.
+            value: The new value, at most 1.5 MiB (1 MiB below feature level 3).
             lease: A lease to attach the key to. The key is deleted when the lease expires or is revoked.
             ttl: Delete the key after this time (at least 1 s), unless it is set again first. Cannot be combined with
                 `lease`. Without either, the key never expires.
@@ -238,7 +238,8 @@ class Operations:
             The number of deleted keys.
 
         Raises:
-            InvalidRequest: The prefix matches more than 4,096 keys or 4 MiB. Delete them in batches instead.
+            InvalidRequest: The prefix matches more than 131,072 keys (4,096 keys or 4 MiB below feature level 3).
+                Delete them in batches instead.
             LockLost: `fence` is no longer held; nothing was written.
         """
         try:
@@ -367,7 +368,8 @@ class Operations:
 
         Comparisons see the state before the transaction. Each operation sees the effects of the preceding ones. A
         transaction cannot put a key twice, or both put and delete it. Each list is limited to 128 items, and a
-        transaction can change at most 4,096 keys or 4 MiB.
+        transaction can put 4 MiB, including the values that it replaces, and delete 131,072 keys. Below feature
+        level 3, it can change 4,096 keys or 4 MiB in all.
 
         A transaction without puts, deletes and checks of a lock is a linearizable read, which skips the log.
 

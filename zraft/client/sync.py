@@ -59,7 +59,7 @@ class Client:
 
     - `Unavailable`: it timed out and was not applied. This includes failed authentication.
     - `OutcomeUnknown`: it timed out, and may have been applied or may still be applied.
-    - `InvalidRequest`: it was rejected, for example because a value exceeds 1 MiB.
+    - `InvalidRequest`: it was rejected, for example because a value is too large.
     - `PermissionDenied`: the client's role does not allow it, or its credentials were revoked while it was connected.
     - `Unsupported`: it needs a newer version on the nodes.
     - `Closed`: the client is closed.

@@ -75,7 +75,7 @@ class Reference:
         """Apply entry `index`, which is committed."""
         self._index = index
         self._now_ms = max(self._now_ms, entry.time_ms)
-        self._expire_leases(MAX_EXPIRED_BY_COMMAND if entry.kind == EntryKind.COMMAND else MAX_EXPIRED_BY_NO_OP)
+        self._expire_leases(entry.kind == EntryKind.COMMAND)
         if entry.kind == EntryKind.COMMAND:
             self._apply(index, entry.data)
         elif entry.kind == EntryKind.CONFIG and level_of(entry.data) > self.level:
@@ -93,13 +93,14 @@ class Reference:
             self._last_id = epoch_of(entry.data)
         self.revision_at.append(self._revision)
 
-    def _expire_leases(self, budget: int) -> None:
+    def _expire_leases(self, is_command: bool) -> None:
         """End overdue leases. Level 3 ends only as many as fit the budget, and prefers those without `auto_revoke`."""
+        budget = MAX_EXPIRED_BY_COMMAND if is_command else MAX_EXPIRED_BY_NO_OP
         overdue = sorted((ends_ms, lease) for lease, (_, ends_ms) in self.leases.items() if ends_ms <= self._now_ms)
         chosen: list[tuple[int, int]] = []
         for ends_ms, lease in sorted(overdue, key=lambda each: each[1] in self._auto_revoked):
             budget -= 1 + sum(state.lease == lease for state in self._values.values())
-            if budget >= 0 or not chosen or self.level < LEVEL_3:
+            if budget >= 0 or not (chosen or is_command) or self.level < LEVEL_3:
                 chosen.append((ends_ms, lease))
         for _, lease in sorted(chosen):
             self._end_lease(lease)

@@ -15,7 +15,7 @@ from struct import Struct
 from typing import NamedTuple, TypeVar
 
 from zraft.statemachine.contenders import Contenders
-from zraft.statemachine.limits import LimitExceeded
+from zraft.statemachine.limits import MAX_EXPIRED_BY_NO_OP, LimitExceeded
 from zraft.statemachine.record import lease_of
 
 _SUM_MASK = (1 << 64) - 1
@@ -87,10 +87,12 @@ class Leases:
     def due(self, now_ms: int, budget: int) -> list[int]:
         """Return the ids of the next leases to expire at `now_ms`, in order of expiry. Only `update` removes them.
 
-        Each lease and each of its keys counts toward `budget`, but the first lease always fits. Leases without
-        `auto_revoke` are chosen first, so that a lock does not wait behind a backlog of keys written with `ttl=`.
+        Each lease and each of its keys counts toward `budget`. The first lease may exceed it, unless it is the small
+        budget of a command: several commands in a row must not each delete a large lease. Leases without `auto_revoke`
+        are chosen first, so that a lock does not wait behind a backlog of keys written with `ttl=`.
         """
         due: dict[int, int] = {}
+        is_strict = budget < MAX_EXPIRED_BY_NO_OP
         for auto_revoke, queue in enumerate(self._queues):
             while budget > 0 and queue and queue[0][0] <= now_ms:
                 expires_ms = self._first_expiry_ms(auto_revoke)
@@ -99,7 +101,7 @@ class Leases:
                 lease_id = queue[0][1]
                 if lease_id not in due:  # an id that was revoked and granted again is queued twice
                     budget -= 1 + len(self.keys_of(lease_id).keys)
-                    if budget < 0 and due:
+                    if budget < 0 and (due or is_strict):
                         break
                     due[lease_id] = expires_ms
                 heappop(queue)

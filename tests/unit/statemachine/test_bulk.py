@@ -16,7 +16,7 @@ from zraft.statemachine.limits import MAX_EXPIRED_SESSIONS, MAX_LARGE_VALUE_BYTE
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.txn_schema import Delete, Put
 
-KEYS = [b"k/%05d" % number for number in range(9_000)]
+KEYS = [b"k/%05d" % number for number in range(4_500)]
 DELETE_ALL = Delete(b"k/", b"k0")
 LARGEST = bytes(MAX_LARGE_VALUE_BYTES)
 PREVIOUS = WatchDetails(previous=True)
@@ -97,7 +97,7 @@ def test_a_watch_continues_between_fragments_on_a_node_that_loaded_a_snapshot(ke
 
 @pytest.mark.parametrize("keeps_keys", [True, False])
 def test_a_revision_beyond_the_history_is_compacted_only_for_those_who_need_it(monkeypatch, keeps_keys):
-    monkeypatch.setattr(history, "HISTORY_BYTES", 2 << 20 if keeps_keys else 1 << 20)
+    monkeypatch.setattr(history, "HISTORY_BYTES", 1 << 20 if keeps_keys else 1 << 19)
     user = filled(value=bytes(300))
     _, start = user.do(Op.SET, b"other", b"1")
     _, before = user.do(Op.SET, b"other", b"2")
@@ -145,6 +145,14 @@ def test_deletes_and_leases_are_limited_by_their_number_of_keys(monkeypatch):
     assert "deletes 10 keys at most" in user.transact([], [DELETE_ALL])[1]
     user.do(Op.REVOKE, 7)
     assert list(user.values()) == [KEYS[10]]
+
+
+def test_a_large_overdue_lease_waits_for_a_no_op():
+    user = filled(KEYS[:100])
+    user.time_ms += 5_000
+    assert (user.do(Op.RENEW, (7,))[1], user.machine.key_count) == ((0,), 100)
+    user.skip()
+    assert user.machine.key_count == 0
 
 
 def test_a_backlog_of_leases_expires_in_slices_and_a_lock_goes_first():
