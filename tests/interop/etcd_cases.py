@@ -3,9 +3,10 @@
 import base64
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from tests.interop.etcd_probe import Probe
+from tests.interop.etcd_probe import Probe, Stream, encode
 
 RANGE, PUT, DELETE, TXN = "/v3/kv/range", "/v3/kv/put", "/v3/kv/deleterange", "/v3/kv/txn"
 GRANT, REVOKE, KEEPALIVE, TTL = "/v3/lease/grant", "/v3/lease/revoke", "/v3/lease/keepalive", "/v3/lease/timetolive"
@@ -365,6 +366,55 @@ def watches(p: Probe) -> None:
     p.ask("the server lives on", RANGE, a)
 
 
+def locks(p: Probe) -> None:
+    one, two = p.grant("lease L"), p.grant("lease M")
+    lock, unlock, waiters = "/v3/lock/lock", "/v3/lock/unlock", key("l/", "l0")
+    held = p.ask("lock", lock, {"name": b"pr/l", "lease": one})
+    p.ask("its key", RANGE, waiters)
+    p.ask("lock again with the same lease", lock, {"name": b"pr/l", "lease": one})
+    second = {"name": b"pr/l", "lease": two}
+    waiter = Stream(p.connect(), lock, encode(second))
+    time.sleep(0.5)
+    waiter.hang_up()
+    time.sleep(1)
+    p.write("a waiter that hangs up loses its place", [f"{p.send(RANGE, waiters).json.get('count')} key"])
+    with ThreadPoolExecutor() as pool:
+        answer = pool.submit(p.send, lock, second)
+        time.sleep(0.5)
+        p.write("another waits", [str(not answer.done()), f"{p.send(RANGE, waiters).json.get('count')} keys"])
+        p.ask("unlock", unlock, {"key": decode(held.get("key"))})
+        p.note("then the other has it", f"POST {lock}", second, answer.result())
+    p.send(REVOKE, {"ID": two})
+    p.ask("revoking the lease frees it", RANGE, waiters)
+    p.ask("unlock what is not there", unlock, {"key": b"pr/l/1"})
+    p.ask("lock with an unknown lease", lock, {"name": b"pr/l", "lease": UNKNOWN})
+    status = p.send(lock, {"name": b"pr/m"}).status
+    found = p.send(RANGE, key("m/", "m0")).json.get("kvs") or [{}]
+    lease = {"ID": found[0].get("lease", 0)}
+    p.write("lock without a lease gets one", [f"{status}, granted TTL {p.send(TTL, lease).json.get('grantedTTL')}"])
+    p.send(REVOKE, lease)
+    p.send(REVOKE, {"ID": one})
+
+
+def elections(p: Probe) -> None:
+    lease = p.grant("lease E")
+    path, name = "/v3/election/", {"name": b"pr/e"}
+    first = name | {"lease": lease, "value": b"first"}
+    leader = p.ask("campaign", path + "campaign", first).get("leader", {})
+    mine = name | {"key": decode(leader.get("key")), "rev": leader.get("rev"), "lease": leader.get("lease")}
+    second = {"leader": mine, "value": b"second"}
+    p.ask("leader", path + "leader", name)
+    p.watch("observe", [name], lambda: p.send(path + "proclaim", second), expect=2, path=path + "observe")
+    p.ask("proclaim", path + "proclaim", second)
+    p.ask("campaign again with another value", path + "campaign", first | {"value": b"third"})
+    p.ask("proclaim, but does not lead", path + "proclaim", {"leader": mine | {"rev": p.rev(0)}, "value": b"x"})
+    p.ask("proclaim without a leader", path + "proclaim", {"value": b"x"})
+    p.ask("resign", path + "resign", {"leader": mine})
+    p.ask("resign again", path + "resign", {"leader": mine})
+    p.ask("no leader", path + "leader", name)
+    p.send(REVOKE, {"ID": lease})
+
+
 def odd(p: Probe) -> None:
     fill(p, a="1")
     good = b'{"key":"cHIvYQ=="}'
@@ -422,5 +472,6 @@ def odd(p: Probe) -> None:
 
 GROUPS: dict[str, Callable[[Probe], None]] = {
     "general": general, "range": ranges, "put": puts, "delete": deletes, "compare": compares, "txn": txns,
-    "compaction": compaction, "lease": leases, "expiry": expiry, "watch": watches, "odd": odd,
+    "compaction": compaction, "lease": leases, "expiry": expiry, "watch": watches, "lock": locks,
+    "election": elections, "odd": odd,
 }  # fmt: skip

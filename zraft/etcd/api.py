@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing
+from functools import partial
 from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
@@ -11,6 +13,10 @@ from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.concurrency import compute, handle_concurrently
+from zraft.etcd.feeds import Feeds
+from zraft.etcd.locks import Locks
+from zraft.etcd.maintenance import VERSION as VERSION
+from zraft.etcd.maintenance import Maintenance
 from zraft.etcd.members import MemberDirectory
 from zraft.etcd.ranges import range_arguments, range_response, read
 from zraft.etcd.store import GatewayStore, translated
@@ -27,9 +33,7 @@ from zraft.etcd.transactions import (
     txn_response,
 )
 from zraft.etcd.watches import WatchStream
-
-VERSION = "3.5.0"
-"""The etcd version that the gateway reports. Clients parse it to choose which requests to send."""
+from zraft.txn import Keys
 
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
 MANY_KEYS = 1000
@@ -37,24 +41,62 @@ MANY_KEYS = 1000
 
 MIN_TTL_S, MAX_TTL_S = 2, 9_000_000_000
 
+HTTP_PATHS = {
+    "kv/range": "/etcdserverpb.KV/Range",
+    "kv/put": "/etcdserverpb.KV/Put",
+    "kv/deleterange": "/etcdserverpb.KV/DeleteRange",
+    "kv/txn": "/etcdserverpb.KV/Txn",
+    "kv/compaction": "/etcdserverpb.KV/Compact",
+    "watch": "/etcdserverpb.Watch/Watch",
+    "lease/grant": "/etcdserverpb.Lease/LeaseGrant",
+    "lease/revoke": "/etcdserverpb.Lease/LeaseRevoke",
+    "kv/lease/revoke": "/etcdserverpb.Lease/LeaseRevoke",
+    "lease/keepalive": "/etcdserverpb.Lease/LeaseKeepAlive",
+    "lease/timetolive": "/etcdserverpb.Lease/LeaseTimeToLive",
+    "kv/lease/timetolive": "/etcdserverpb.Lease/LeaseTimeToLive",
+    "lease/leases": "/etcdserverpb.Lease/LeaseLeases",
+    "kv/lease/leases": "/etcdserverpb.Lease/LeaseLeases",
+    "cluster/member/list": "/etcdserverpb.Cluster/MemberList",
+    "maintenance/alarm": "/etcdserverpb.Maintenance/Alarm",
+    "maintenance/status": "/etcdserverpb.Maintenance/Status",
+    "maintenance/defragment": "/etcdserverpb.Maintenance/Defragment",
+    "maintenance/transfer-leadership": "/etcdserverpb.Maintenance/MoveLeader",
+    "auth/authenticate": "/etcdserverpb.Auth/Authenticate",
+    "auth/status": "/etcdserverpb.Auth/AuthStatus",
+    "lock/lock": "/v3lockpb.Lock/Lock",
+    "lock/unlock": "/v3lockpb.Lock/Unlock",
+    "election/campaign": "/v3electionpb.Election/Campaign",
+    "election/proclaim": "/v3electionpb.Election/Proclaim",
+    "election/leader": "/v3electionpb.Election/Leader",
+    "election/observe": "/v3electionpb.Election/Observe",
+    "election/resign": "/v3electionpb.Election/Resign",
+}
+"""gRPC paths, keyed by the URL path of the JSON API after the version prefix."""
+
+_SERVICE_NAMES = {"Lock": "v3lockpb.Lock", "Election": "v3electionpb.Election"}
+
 
 class Method(NamedTuple):
     """An etcd API method and its handler, `answer`.
 
-    A unary handler takes a request and returns a response. A streaming handler takes the requests and a flag for
-    whether the stream requires a leader, and yields responses.
+    A unary handler takes a request and returns a response. A streaming handler takes the requests and yields
+    responses. The second argument of both is whether the client requires a leader. `waits` marks the unary methods
+    that can block indefinitely.
     """
 
     request: type[Message]
     response: type[Message]
     is_stream: bool
     answer: Callable[..., Any]
+    waits: bool = False
 
 
-def _guarded(answer: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Awaitable[Any]]:
-    """Wrap a handler to enforce gRPC's request size limit and to translate zraft errors to `EtcdError`."""
+def _guarded(answer: Callable[..., Any], store: GatewayStore) -> Callable[..., Awaitable[Any]]:
+    """Wrap a unary handler to enforce the request size limit and require-leader, and to translate zraft errors."""
 
-    async def checked(request: Message) -> Any:
+    async def checked(request: Message, needs_leader: bool = False) -> Any:
+        if needs_leader:
+            await store.leader.require()
         size = request.ByteSize()
         if size > MAX_REQUEST_BYTES:
             text = f"grpc: received message larger than max ({size} vs. {MAX_REQUEST_BYTES})"
@@ -67,6 +109,22 @@ def _guarded(answer: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Awaitab
     return checked
 
 
+def _guarded_stream(answer: Callable[..., Any], store: GatewayStore) -> Callable[..., AsyncIterator[Any]]:
+    """Wrap a streaming handler to enforce require-leader, and to translate zraft errors."""
+
+    async def checked(requests: AsyncIterator[Any], needs_leader: bool = False) -> AsyncIterator[Any]:
+        if needs_leader:
+            await store.leader.require()
+        try:
+            async with aclosing(answer(requests, needs_leader)) as responses:
+                async for response in responses:
+                    yield response
+        except ZraftError as error:
+            raise translated(error) from error
+
+    return checked
+
+
 class Api:
     """The etcd API. `methods` is keyed by gRPC path, such as `/etcdserverpb.KV/Range`."""
 
@@ -74,6 +132,8 @@ class Api:
         self._store = store
         self._client, self._ask, self._header = store.client, store.ask, store.header
         self._members = members
+        self._feeds = Feeds(store)
+        locks, maintenance = Locks(self._feeds), Maintenance(store)
         handlers: dict[str, Callable[..., Any]] = {
             "Range": self.range,
             "Put": self.put,
@@ -87,15 +147,27 @@ class Api:
             "LeaseTimeToLive": self.time_to_live,
             "LeaseLeases": self.leases,
             "MemberList": self.member_list,
-            "Alarm": self.alarm,
-            "Status": self.status,
+            "Alarm": maintenance.alarm,
+            "Status": maintenance.status,
+            "Defragment": maintenance.defragment,
+            "MoveLeader": maintenance.move_leader,
+            "Authenticate": self.authenticate,
+            "AuthStatus": self.auth_status,
+            "Lock": locks.lock,
+            "Unlock": locks.unlock,
+            "Campaign": locks.campaign,
+            "Proclaim": locks.proclaim,
+            "Leader": locks.leader,
+            "Observe": locks.observe,
+            "Resign": locks.resign,
         }
         self.methods = {
-            f"/{service.full_name}/{method.name}": Method(
+            f"/{_SERVICE_NAMES.get(service.name, service.full_name)}/{method.name}": Method(
                 getattr(pb, method.input_type.name),
                 getattr(pb, method.output_type.name),
-                method.client_streaming,
-                handlers[method.name] if method.client_streaming else _guarded(handlers[method.name]),
+                method.server_streaming,
+                (_guarded_stream if method.server_streaming else _guarded)(handlers[method.name], store),
+                waits=method.name in ("Lock", "Campaign"),
             )
             for service in pb.DESCRIPTOR.services_by_name.values()
             for method in service.methods
@@ -104,7 +176,11 @@ class Api:
     # ---- keys ----------------------------------------------------------------------------------------------------
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        found = await self._ask(read, self._client, range_arguments(request), max(0, request.revision))
+        reading, revision = range_arguments(request), max(0, request.revision)
+        ask = self._store.ask_any_node if request.serializable else self._ask
+        found = await ask(read, self._client, reading, revision, request.serializable)
+        if not found.revision:  # a new cluster, whose revision only `_ask` makes nonzero
+            found = await self._ask(read, self._client, reading, revision)
         header = self._header(found.revision)
         return await compute(len(found) > MANY_KEYS, range_response, request, found, header)
 
@@ -142,12 +218,13 @@ class Api:
         """Compact the history before a revision."""
         if request.revision <= 0:
             raise errors.Compacted()
+        await self._feeds.catch_up(request.revision)
         return pb.CompactionResponse(
             header=self._header(await self._ask(self._client.compact_history, request.revision))
         )
 
     def watch(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
-        return WatchStream(self._store, needs_leader).responses(requests)
+        return WatchStream(self._feeds, needs_leader).responses(requests)
 
     # ---- leases --------------------------------------------------------------------------------------------------
 
@@ -161,9 +238,11 @@ class Api:
         return pb.LeaseRevokeResponse(header=self._header(await self._ask(self._client.revoke_lease, request.ID)))
 
     def keep_alive(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
-        return handle_concurrently(requests, self._renew)  # without a leader these fail anyway
+        return handle_concurrently(requests, partial(self._renew, needs_leader))
 
-    async def _renew(self, request: pb.LeaseKeepAliveRequest) -> pb.LeaseKeepAliveResponse:
+    async def _renew(self, needs_leader: bool, request: pb.LeaseKeepAliveRequest) -> pb.LeaseKeepAliveResponse:
+        if needs_leader:
+            self._store.leader.require_not_lost()  # a renewal must not wait for a check
         try:
             lease = await self._ask(self._client.renew_lease, request.ID)
         except errors.LeaseNotFound:  # etcd reports an expired lease as TTL 0
@@ -196,21 +275,20 @@ class Api:
         header.ClearField("revision")
         return pb.MemberListResponse(header=header, members=members)
 
-    async def alarm(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
-        """Return an empty list, because zraft has no alarms."""
-        return pb.AlarmResponse(header=self._header(await self._ask(self._client.revision)))
+    async def authenticate(self, request: pb.AuthenticateRequest) -> pb.AuthenticateResponse:
+        """Fail with the error that makes a client with a password continue without a token."""
+        raise errors.EtcdError(errors.Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 
-    async def status(self, request: pb.StatusRequest) -> pb.StatusResponse:
-        revision = await self._ask(self._client.revision)
-        response = await self._members.status()
-        response.version = VERSION
-        response.header.CopyFrom(self._header(revision))
-        return response
+    async def auth_status(self, request: pb.AuthStatusRequest) -> pb.AuthStatusResponse:
+        return pb.AuthStatusResponse(header=self._header(await self._ask(self._client.revision)), authRevision=1)
 
-    async def health_error(self) -> str:
-        """Return the error of a test read, or "" if the cluster is healthy."""
+    async def health_error(self, serializable: bool = False) -> str:
+        """Return the error of a test read, or "" if it succeeds. A serializable read needs no quorum."""
         try:
-            await self._ask(self._client.revision)
+            if serializable:
+                await self._store.ask_any_node(self._client.range, Keys(b"", b""), limit=0, stale=True)
+            else:
+                await self._ask(self._client.revision)
         except errors.EtcdError as error:
             return error.message
         return ""

@@ -10,24 +10,32 @@ from zraft.errors import ZraftError
 class Code(IntEnum):
     """The gRPC status codes that the gateway uses."""
 
+    CANCELLED = 1
+    UNKNOWN = 2
     INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5
     PERMISSION_DENIED = 7
     RESOURCE_EXHAUSTED = 8
     FAILED_PRECONDITION = 9
     OUT_OF_RANGE = 11
     UNIMPLEMENTED = 12
+    INTERNAL = 13
     UNAVAILABLE = 14
 
 
 HTTP_STATUS = {
+    Code.CANCELLED: 408,
+    Code.UNKNOWN: 500,
     Code.INVALID_ARGUMENT: 400,
+    Code.DEADLINE_EXCEEDED: 504,
     Code.NOT_FOUND: 404,
     Code.PERMISSION_DENIED: 403,
     Code.RESOURCE_EXHAUSTED: 429,
     Code.FAILED_PRECONDITION: 400,
     Code.OUT_OF_RANGE: 400,
     Code.UNIMPLEMENTED: 501,
+    Code.INTERNAL: 500,
     Code.UNAVAILABLE: 503,
 }
 
@@ -89,6 +97,14 @@ class Compacted(EtcdError):
     def __init__(self, oldest: int = 0) -> None:
         super().__init__(Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
         self.oldest = oldest
+
+
+class ClusterReplaced(Compacted):
+    """The history of a watch has ended, because the cluster was restored or recreated."""
+
+
+def no_space() -> EtcdError:
+    return EtcdError(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
 
 
 def future_revision() -> EtcdError:

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-from zraft.etcd.errors import EtcdError, no_answer
-from zraft.etcd.rpc_pb2 import Member, StatusResponse
+from zraft.etcd.errors import EtcdError
+from zraft.etcd.rpc_pb2 import Member
 from zraft.etcd.store import GatewayStore, member_id_of
 
 REFRESH_S = 5.0
@@ -44,7 +44,7 @@ class MemberDirectory:
             await self._fetch()
 
     async def _fetch(self) -> None:
-        members = await self._store.ask(self._store.client.members)
+        members = await self._store.ask_any_node(self._store.client.members)
         self._fetched_at = asyncio.get_running_loop().time()
         self._known = [
             Member(
@@ -62,19 +62,3 @@ class MemberDirectory:
             return self._gateways[node]
         host = urlsplit(client_address).netloc.rpartition(":")[0]
         return f"http://{host}:{self.port}"
-
-    async def status(self) -> StatusResponse:
-        """Return the cluster's Raft status, without a header."""
-        reports = await self._store.ask(self._store.client.status, all_members=True)
-        # The fields of a stalled or recovering actor are missing.
-        known = [{"last_applied": 0, **report} for report in reports if report.get("term") is not None]
-        if not known:
-            raise no_answer()
-        # Prefer the leader, then the most up-to-date node.
-        report = max(known, key=lambda each: (each["role"] == "leader", each["term"], each["last_applied"]))
-        return StatusResponse(
-            leader=member_id_of(report["leader"]) if report["leader"] else 0,
-            raftIndex=report["commit_index"],
-            raftTerm=report["term"],
-            raftAppliedIndex=report["last_applied"],
-        )

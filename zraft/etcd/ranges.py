@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from zraft import AsyncClient, Entries, KeyValue
-from zraft.errors import RevisionCompacted
+from zraft.errors import FutureRevision, RevisionCompacted
 from zraft.etcd.errors import no_key, outpaced
 from zraft.etcd.rpc_pb2 import KeyValue as EtcdKeyValue
 from zraft.etcd.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader
@@ -71,7 +71,7 @@ def _conditions(request: RangeRequest) -> Iterable[Comparison]:
         yield entry.create_revision < request.max_create_revision + 1
 
 
-async def read(client: AsyncClient, reading: Reading, revision: int) -> Entries:
+async def read(client: AsyncClient, reading: Reading, revision: int, stale: bool = False) -> Entries:
     """Read a range atomically at `revision`, or at the current revision if that is 0.
 
     `AsyncClient.range` is consistent across pages only with an explicit revision, so a large range is read again at the
@@ -81,14 +81,14 @@ async def read(client: AsyncClient, reading: Reading, revision: int) -> Entries:
     keys, limit, options = reading
     few = FEW_KEYS if limit is None else min(limit, FEW_KEYS)
     for _ in range(MAX_ATTEMPTS):
-        found = await client.range(keys, limit=few, **options, revision=revision)
+        found = await client.range(keys, limit=few, **options, revision=revision, stale=stale)
         is_all = few == limit or not found.more
         if is_all and (len(found) < 2 or sum(len(key) + len(value) for key, value in found) <= FEW_BYTES):
             return found
         at = revision or found.revision
         try:
-            whole = await client.range(keys, limit=limit, **options, revision=at, timeout=LARGE_RANGE_S)
-        except RevisionCompacted:
+            whole = await client.range(keys, limit=limit, **options, revision=at, stale=stale, timeout=LARGE_RANGE_S)
+        except (RevisionCompacted, FutureRevision):  # a stale read can fail over to a lagging node
             if revision:
                 raise
         else:

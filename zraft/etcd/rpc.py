@@ -18,13 +18,11 @@ from zraft.etcd.api import Api, Method
 from zraft.etcd.errors import EtcdError
 
 UNSUPPORTED = {
-    "etcdserverpb.Auth": "AuthEnable AuthDisable AuthStatus Authenticate UserAdd UserGet UserList UserDelete "
+    "etcdserverpb.Auth": "AuthEnable AuthDisable UserAdd UserGet UserList UserDelete "
     "UserChangePassword UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission "
     "RoleRevokePermission",
     "etcdserverpb.Cluster": "MemberAdd MemberRemove MemberUpdate MemberPromote",
-    "etcdserverpb.Maintenance": "Defragment Hash HashKV Snapshot MoveLeader Downgrade",
-    "v3electionpb.Election": "Campaign Proclaim Leader Observe Resign",
-    "v3lockpb.Lock": "Lock Unlock",
+    "etcdserverpb.Maintenance": "Hash HashKV Snapshot Downgrade",
 }
 """Unsupported etcd methods. They are listed because clients cannot parse grpclib's response to an unknown method."""
 
@@ -87,7 +85,7 @@ def _unary(method: Method) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
         if request is None:
             return
         try:
-            await stream.send_message(await method.answer(request))
+            await stream.send_message(await method.answer(request, "hasleader" in (stream.metadata or {})))
         except EtcdError as error:
             raise _as_grpc(error) from None
 

@@ -18,12 +18,14 @@ from zraft.errors import (
     LeaseExists,
     LeaseNotFound,
     OutcomeUnknown,
+    QuotaExceeded,
     RevisionCompacted,
     Unavailable,
     ZraftError,
 )
 from zraft.etcd import errors
 from zraft.etcd.errors import EtcdError
+from zraft.etcd.leader import LeaderCheck
 from zraft.etcd.rpc_pb2 import ResponseHeader
 
 P = ParamSpec("P")
@@ -61,13 +63,15 @@ def translated(error: ZraftError) -> EtcdError:
     if isinstance(error, RevisionCompacted):
         return errors.Compacted(error.since)
     if isinstance(error, Compacted):
-        return errors.Compacted(error.since + 1)
+        return errors.ClusterReplaced() if error.cluster else errors.Compacted(error.since + 1)
     if isinstance(error, KeyNotFound):
         return errors.key_not_found()
     if isinstance(error, LeaseNotFound):
         return errors.LeaseNotFound()
     if isinstance(error, LeaseExists):
         return errors.lease_exists()
+    if isinstance(error, QuotaExceeded):
+        return errors.no_space()
     text = str(error)
     return next((make() for part, make in _REFUSALS.items() if part in text), errors.invalid(f"zraft: {text}"))
 
@@ -78,14 +82,16 @@ def member_id_of(name: str) -> int:
 
 
 class GatewayStore:
-    """The connection to the cluster. Call the methods of `client` only through `ask`.
+    """The connection to the cluster. Call the methods of `client` only through `ask` or `ask_any_node`.
 
     `node` is the node id to report in response headers. It defaults to the first node that responds.
     """
 
     def __init__(self, client: AsyncClient, node: str = "") -> None:
         self.client = client
+        self.leader = LeaderCheck(client)
         self._node = node
+        self._is_initialized = False
         self._ids: tuple[int, int] | None = None
         self._newest = 0
         self._logged, self._log_again_at = "", 0.0
@@ -93,24 +99,39 @@ class GatewayStore:
     async def ask(self, method: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a client method, translating its errors to `EtcdError`."""
         try:
-            await self._initialize()
+            if not self._is_initialized:
+                await self._initialize()
             return await method(*args, **kwargs)
         except ZraftError as error:
             self._log(error)
             raise translated(error) from error
 
-    async def _initialize(self) -> None:
-        """On first use, fetch the cluster id for response headers and commit an empty transaction.
+    async def ask_any_node(self, method: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Like `ask`, for a call that must work without a quorum, even if it is the gateway's first."""
+        try:
+            await self._identify()
+            return await method(*args, **kwargs)
+        except ZraftError as error:
+            self._log(error)
+            raise translated(error) from error
 
-        The transaction raises the feature level to at least 2, so that a watch from the current revision is accepted.
-        It also makes the revision nonzero; clients treat revision 0 as a missing header.
-        """
+    async def _identify(self) -> None:
+        """On first use, fetch the ids for response headers."""
         if self._ids is not None:
             return
         reports = await self.client.status()
         known = [report for report in reports if report.get("cluster_id")]
         if not known:
             raise Unavailable(next((str(report["error"]) for report in reports if report.get("error")), "no node"))
+        self._ids = int(known[0]["cluster_id"], 16), member_id_of(self._node or known[0]["node"])
+
+    async def _initialize(self) -> None:
+        """Commit an empty transaction.
+
+        It raises the feature level to at least 2, so that a watch from the current revision is accepted. It also makes
+        the revision nonzero; clients treat revision 0 as a missing header.
+        """
+        await self._identify()
         try:
             revision = (await self.client.txn([])).revision
         except InvalidRequest:  # a read-only gateway relies on another client's transaction
@@ -118,7 +139,7 @@ class GatewayStore:
             if not revision:
                 raise
         self._newest = max(revision, self._newest)
-        self._ids = int(known[0]["cluster_id"], 16), member_id_of(self._node or known[0]["node"])
+        self._is_initialized = True
 
     def _log(self, error: ZraftError) -> None:
         """Log why the cluster is unavailable, since clients see only a timeout. Repeats are logged once a minute."""

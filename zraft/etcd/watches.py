@@ -1,93 +1,143 @@
-"""The Watch service, which multiplexes watches over one bidirectional stream."""
+"""The Watch service, which multiplexes watches over one bidirectional stream.
+
+Clients resume from the revision of a progress notification, so it must follow all events up to that revision and
+precede all later ones. A response is therefore chosen only when the transport asks for the next one.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from functools import partial
+from time import monotonic
 
-from zraft import Change
-from zraft.client.aio import AsyncWatch
-from zraft.etcd.errors import Compacted, no_leader
-from zraft.etcd.ranges import key_value, keys_of
-from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse
-from zraft.etcd.store import GatewayStore
+from zraft.etcd.errors import Code, Compacted, EtcdError
+from zraft.etcd.feeds import Batch, Feeds, Selection, Subscription
+from zraft.etcd.ranges import keys_of
+from zraft.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 
 NOTIFY_S = 600.0
-"""The interval between progress notifications for an idle watch with `progress_notify`."""
+"""The interval between progress notifications for a watch with `progress_notify` while the revision stays the same."""
 
-SILENCE_S = 15.0
-"""A watch that requires a leader fails after this long without a response, so that its client leaves a partitioned
-gateway. A healthy cluster responds about every 5 seconds, even without changes.
-"""
-
-MAX_QUEUED_RESPONSES = 16
-"""The number of responses buffered for a slow client. Watches pause while the buffer is full."""
+FRAGMENT_BYTES = 1536 * 1024
+"""The size at which a response is split for a watch with `fragment`."""
 
 NO_WATCH = -1
 
 
 class _Watch:
-    """An active watch. All changes up to revision `position` have been delivered."""
+    """An active watch, created at revision `created`. Its client knows that it has all events up to `reported`."""
 
-    def __init__(self, source: AsyncWatch) -> None:
-        self.source = source
-        self.position = source.revision
-        self.task: asyncio.Task[None] | None = None
+    def __init__(self, request: WatchCreateRequest, subscription: Subscription, created: int) -> None:
+        self.request = request
+        self.subscription = subscription
+        self.created = created
+        self.report(subscription.first - 1)
+
+    def report(self, revision: int) -> None:
+        self.reported, self._reported_at = revision, monotonic()
+
+    @property
+    def is_progress_due(self) -> bool:
+        """Whether to notify the client. Every advance counts, because nodes compact their history by themselves."""
+        revision = self.subscription.revision
+        if not self.request.progress_notify or revision < max(self.created, self.reported):
+            return False
+        return revision > self.reported or monotonic() > self._reported_at + NOTIFY_S
 
 
 class WatchStream:
-    """The watches of one stream. With `needs_leader`, the stream fails if the cluster stops responding."""
+    """The watches of one stream. With `needs_leader`, the stream fails when the cluster has no leader."""
 
-    def __init__(self, store: GatewayStore, needs_leader: bool) -> None:
-        self._store = store
-        self._timeout_s = SILENCE_S if needs_leader else None
-        self._responses: asyncio.Queue[WatchResponse | Exception | None] = asyncio.Queue(MAX_QUEUED_RESPONSES)
+    def __init__(self, feeds: Feeds, needs_leader: bool) -> None:
+        self._feeds = feeds
+        self._store = feeds.store
+        self._needs_leader = needs_leader
         self._watches: dict[int, _Watch] = {}
-        self._moved = asyncio.Condition()  # notified when a watch advances or is removed
-        self._asked_revision = 0  # a progress request waits until all watches reach this revision
         self._next_id = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._requests: asyncio.Queue[tuple[WatchRequest, int]] = asyncio.Queue(1)  # each with the current revision
+        self._ready: dict[int, None] = {}  # the watches that may have something to send
+        self._wakeup = asyncio.Event()
+        self._highest_sent = 0
+        # A progress request holds back later events and requests until no watch is behind its revision.
+        self._barrier: int | None = None
+        self._behind: set[int] = set()
 
-    async def responses(self, requests: AsyncIterator[WatchRequest]) -> AsyncIterator[WatchResponse]:
-        """Yield responses until the request stream ends. Raises `EtcdError`."""
-        self._start(self._read, requests)
+    async def responses(self, requests: AsyncIterator[WatchRequest]) -> AsyncGenerator[WatchResponse, None]:
+        """Yield responses until the requests and all watches have ended. Raises `EtcdError`."""
+        reader = asyncio.create_task(self._read(requests))
+        tasks = [reader]
+        if self._needs_leader:
+            tasks.append(asyncio.create_task(self._store.leader.monitor()))
+        for task in tasks:
+            task.add_done_callback(lambda _: self._wakeup.set())
         try:
-            while (response := await self._responses.get()) is not None:
-                if isinstance(response, Exception):
-                    raise response
-                yield response
+            while True:
+                self._wakeup.clear()
+                for response in self._due_responses():
+                    self._highest_sent = max(self._highest_sent, response.header.revision)
+                    yield response
+                for task in tasks:
+                    if task.done():
+                        task.result()
+                if reader.done() and self._requests.empty() and not self._watches:
+                    return
+                await self._wakeup.wait()
         finally:
-            for task in self._tasks:
+            for task in tasks:
                 task.cancel()
             for watch in self._watches.values():
-                await watch.source.close()
-
-    def _start(self, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> asyncio.Task[None]:
-        async def reporting() -> None:
-            try:
-                await work(*args)
-            except Exception as error:  # any failure must reach the client, so that it reconnects
-                await self._responses.put(error)
-
-        task = asyncio.create_task(reporting())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+                self._feeds.detach(watch.subscription)
 
     async def _read(self, requests: AsyncIterator[WatchRequest]) -> None:
         async for request in requests:
-            kind = request.WhichOneof("request_union")
-            if kind == "create_request":
-                await self._create(request.create_request)
-            elif kind == "cancel_request":
-                await self._cancel(request.cancel_request.watch_id)
-            elif kind == "progress_request":
-                self._start(self._send_progress)
-        await self._responses.put(None)
+            revision = 0
+            try:
+                if not request.HasField("cancel_request"):
+                    revision = await self._store.ask(self._store.client.revision)
+            except EtcdError as error:
+                if error.code == Code.UNAVAILABLE and request.HasField("progress_request"):
+                    continue  # etcd also ignores a progress request that it cannot serve yet
+                raise
+            await self._requests.put((request, revision))
+            self._wakeup.set()
 
-    async def _create(self, request: WatchCreateRequest) -> None:
-        header = self._store.header(await self._store.ask(self._store.client.revision))
+    def _mark_ready(self, watch_id: int) -> None:
+        self._ready[watch_id] = None
+        self._wakeup.set()
+
+    def _due_responses(self) -> Iterator[WatchResponse]:
+        """Handle one request and give each ready watch one turn, so that none of them starves the others."""
+        if self._barrier is None and not self._requests.empty():
+            yield from self._handle(*self._requests.get_nowait())
+        ready, self._ready = self._ready, {}
+        for watch_id in ready:
+            if watch_id in self._watches:
+                yield from self._serve(watch_id, self._watches[watch_id])
+        if self._barrier is not None and not self._behind:
+            revision, self._barrier = self._barrier, None
+            for watch_id, watch in self._watches.items():
+                watch.report(revision)
+                self._ready[watch_id] = None
+            self._wakeup.set()
+            yield WatchResponse(header=self._store.header(revision), watch_id=NO_WATCH)
+
+    def _handle(self, request: WatchRequest, revision: int) -> Iterator[WatchResponse]:
+        kind = request.WhichOneof("request_union")
+        if kind == "create_request":
+            yield self._create(request.create_request, revision)
+        elif kind == "cancel_request" and (watch_id := request.cancel_request.watch_id) in self._watches:
+            self._remove(watch_id)
+            yield WatchResponse(header=self._store.header(), watch_id=watch_id, canceled=True)
+        elif kind == "progress_request":
+            revision = max(revision, self._highest_sent)
+            # The notification would make a watch that starts in the future resume too early.
+            if all(watch.reported <= revision for watch in self._watches.values()):
+                self._barrier, self._behind = revision, set(self._watches)
+                self._ready.update(dict.fromkeys(self._watches))
+
+    def _create(self, request: WatchCreateRequest, revision: int) -> WatchResponse:
+        header = self._store.header(revision)
         keys = keys_of(request.key or b"\0", request.range_end)
         reason = ""
         if keys.end is not None and keys.end <= keys.start:
@@ -97,23 +147,15 @@ class WatchStream:
         elif request.watch_id and request.watch_id in self._watches:
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
         if reason:
-            await self._responses.put(
-                WatchResponse(header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason)
-            )
-            return
+            return WatchResponse(header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason)
         watch_id = request.watch_id or self._new_id()
-        first = request.start_revision or header.revision + 1
-        source = await self._store.ask(
-            self._store.client.watch,
-            keys,
-            since=min(first - 1, header.revision),  # never in the future; `_follow` skips changes before `first`
-            previous=request.prev_kv,
-            puts=WatchCreateRequest.NOPUT not in request.filters,
-            deletes=WatchCreateRequest.NODELETE not in request.filters,
-        )
-        watch = self._watches[watch_id] = _Watch(source)
-        await self._responses.put(WatchResponse(header=header, watch_id=watch_id, created=True))
-        watch.task = self._start(self._follow, watch_id, watch, request)
+        puts, deletes = (each not in request.filters for each in (request.NOPUT, request.NODELETE))
+        selection = Selection(keys.start, keys.end, request.prev_kv, puts, deletes)
+        first = request.start_revision or revision + 1
+        subscription = Subscription(selection, first, revision, partial(self._mark_ready, watch_id))
+        self._watches[watch_id] = _Watch(request, subscription, revision)
+        self._feeds.attach(subscription)
+        return WatchResponse(header=header, watch_id=watch_id, created=True)
 
     def _new_id(self) -> int:
         while self._next_id in self._watches:
@@ -121,69 +163,41 @@ class WatchStream:
         self._next_id += 1
         return self._next_id - 1
 
-    async def _follow(self, watch_id: int, watch: _Watch, request: WatchCreateRequest) -> None:
-        clock = asyncio.get_running_loop().time
-        sent_at = clock()
-        try:
-            while True:
-                if watch.position < self._asked_revision:
-                    watch.source.request_progress()
-                batch = await self._store.ask(watch.source.next_batch, self._timeout_s)
-                if batch is None:
-                    raise no_leader()
-                events = [_event(change) for change in batch.changes if change.revision >= request.start_revision]
-                if events or (request.progress_notify and clock() > sent_at + NOTIFY_S):
-                    sent_at = clock()
-                    header = self._store.header(batch.revision)
-                    await self._responses.put(WatchResponse(header=header, watch_id=watch_id, events=events))
-                watch.position = batch.revision
-                await self._notify_moved()
-        except Compacted as error:
-            await self._remove(watch_id)
+    def _remove(self, watch_id: int) -> None:
+        self._feeds.detach(self._watches.pop(watch_id).subscription)
+        self._behind.discard(watch_id)
+
+    def _serve(self, watch_id: int, watch: _Watch) -> Iterator[WatchResponse]:
+        subscription = watch.subscription
+        batch = subscription.take(self._barrier)
+        if batch is not None:
+            watch.report(batch.revision)
+            self._mark_ready(watch_id)
+            yield from self._fragments(watch_id, batch, watch.request.fragment)
+        elif self._barrier is not None and subscription.revision >= self._barrier:
+            self._behind.discard(watch_id)
+        elif isinstance(error := subscription.error, Compacted):
+            self._remove(watch_id)
             header = self._store.header()
             header.ClearField("revision")
-            await self._responses.put(
-                WatchResponse(header=header, watch_id=watch_id, canceled=True, compact_revision=error.oldest)
-            )
+            yield WatchResponse(header=header, watch_id=watch_id, canceled=True, compact_revision=error.oldest)
+        elif error is not None:
+            raise error
+        else:
+            feed = self._feeds.attach(subscription)
+            if self._barrier is not None:
+                feed.advance_to(self._barrier)
+            elif watch.is_progress_due:
+                watch.report(subscription.revision)
+                yield WatchResponse(header=self._store.header(subscription.revision), watch_id=watch_id)
 
-    async def _cancel(self, watch_id: int) -> None:
-        watch = self._watches.get(watch_id)
-        if watch is not None and watch.task is not None:
-            watch.task.cancel()
-            await self._remove(watch_id)
-            await self._responses.put(WatchResponse(header=self._store.header(), watch_id=watch_id, canceled=True))
-
-    async def _remove(self, watch_id: int) -> None:
-        await self._watches.pop(watch_id).source.close()
-        await self._notify_moved()
-
-    async def _notify_moved(self) -> None:
-        async with self._moved:
-            self._moved.notify_all()
-
-    async def _send_progress(self) -> None:
-        """Send a progress notification once all watches have reached the current revision."""
-        revision = await self._store.ask(self._store.client.revision)
-        self._asked_revision = max(revision, self._asked_revision)
-        for watch in self._watches.values():
-            if watch.position < revision:
-                watch.source.request_progress()
-        async with self._moved:
-            await self._moved.wait_for(lambda: all(watch.position >= revision for watch in self._watches.values()))
-        await self._responses.put(WatchResponse(header=self._store.header(revision), watch_id=NO_WATCH))
-
-
-def _event(change: Change) -> Event:
-    previous = None if change.previous is None else key_value(change.previous)
-    if change.value is None:
-        kv = KeyValue(key=change.key, mod_revision=change.revision)
-        return Event(type=Event.DELETE, kv=kv, prev_kv=previous)
-    kv = KeyValue(
-        key=change.key,
-        value=change.value,
-        create_revision=change.create_revision,
-        mod_revision=change.revision,
-        version=change.version,
-        lease=change.lease,
-    )
-    return Event(kv=kv, prev_kv=previous)
+    def _fragments(self, watch_id: int, batch: Batch, may_split: bool) -> Iterator[WatchResponse]:
+        header, events = self._store.header(batch.revision), batch.events
+        start = size = 0
+        for at, event in enumerate(events if may_split else ()):
+            event_bytes = event.ByteSize() + 4  # its tag and length
+            if size and size + event_bytes > FRAGMENT_BYTES:
+                yield WatchResponse(header=header, watch_id=watch_id, events=events[start:at], fragment=True)
+                start, size = at, 0
+            size += event_bytes
+        yield WatchResponse(header=header, watch_id=watch_id, events=events[start:])

@@ -11,7 +11,7 @@ from typing import Any
 from aiohttp import web
 from google.protobuf.message import Message
 
-from zraft.etcd.api import VERSION, Api, Method
+from zraft.etcd.api import HTTP_PATHS, VERSION, Api, Method
 from zraft.etcd.concurrency import compute
 from zraft.etcd.documents import dump, error_fields, read_all, stream_error_fields, write
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError
@@ -21,27 +21,6 @@ LONG_ANSWER_BYTES = 64 * 1024
 """A larger response takes milliseconds to encode as JSON, so it is encoded in a thread."""
 
 PREFIXES = ("/v3/", "/v3beta/")
-
-PATHS = {
-    "kv/range": "KV/Range",
-    "kv/put": "KV/Put",
-    "kv/deleterange": "KV/DeleteRange",
-    "kv/txn": "KV/Txn",
-    "kv/compaction": "KV/Compact",
-    "watch": "Watch/Watch",
-    "lease/grant": "Lease/LeaseGrant",
-    "lease/revoke": "Lease/LeaseRevoke",
-    "kv/lease/revoke": "Lease/LeaseRevoke",
-    "lease/keepalive": "Lease/LeaseKeepAlive",
-    "lease/timetolive": "Lease/LeaseTimeToLive",
-    "kv/lease/timetolive": "Lease/LeaseTimeToLive",
-    "lease/leases": "Lease/LeaseLeases",
-    "kv/lease/leases": "Lease/LeaseLeases",
-    "cluster/member/list": "Cluster/MemberList",
-    "maintenance/alarm": "Maintenance/Alarm",
-    "maintenance/status": "Maintenance/Status",
-}
-"""gRPC method names, keyed by the URL path after the version prefix."""
 
 UNSUPPORTED = ("auth/", "cluster/", "election/", "lock/", "maintenance/")
 """Path prefixes of the unsupported etcd methods."""
@@ -89,13 +68,13 @@ class Web:
         rest = next((request.path.removeprefix(each) for each in PREFIXES if request.path.startswith(each)), None)
         if rest is None:
             return _text(404, "404 page not found")
-        if rest not in PATHS:
+        if rest not in HTTP_PATHS:
             if rest.startswith(UNSUPPORTED):
                 raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {rest}")
             raise EtcdError(Code.NOT_FOUND, "Not Found")
         if request.method != "POST":
             raise EtcdError(Code.UNIMPLEMENTED, "Method Not Allowed")
-        method = self._api.methods[f"/etcdserverpb.{PATHS[rest]}"]
+        method = self._api.methods[HTTP_PATHS[rest]]
         try:
             text = (await request.read()).decode("utf-8", "replace")
         except web.HTTPRequestEntityTooLarge:

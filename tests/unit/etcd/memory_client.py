@@ -1,14 +1,16 @@
 """An `AsyncClient` backed by an in-process state machine instead of the network."""
 
 import asyncio
+import functools
+import inspect
 import math
 import time
 
 from zraft import AsyncClient
 from zraft.client.operations import At, Survey
-from zraft.client.requests import COMMAND, READ, WATCH, WRITE, Request, refusal
+from zraft.client.requests import COMMAND, READ, READ_HERE, WATCH, WRITE, Request, refusal
 from zraft.errors import InvalidRequest, ZraftError
-from zraft.etcd.api import Api
+from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.members import MemberDirectory
 from zraft.etcd.store import GatewayStore
 from zraft.levels import HIGHEST_LEVEL
@@ -32,6 +34,7 @@ class MemoryClient(AsyncClient):
         self.machine.skip(1, 0, level=HIGHEST_LEVEL)
         self.session = decode_result(self.apply(encode_command(0, 0, 0, Op.OPEN_SESSION)))[1]
         self.number = 0
+        self.report = {}  # overrides fields of the node's status
 
     def apply(self, command):
         return self.machine.apply(self.machine.last_applied + 1, now_ms(), command)
@@ -48,7 +51,9 @@ class MemoryClient(AsyncClient):
                     "cluster_id": "00000000000000ff",
                     "commit_index": 9,
                     "last_applied": 9,
+                    "revision": self.machine.revision,
                     "members": MEMBERS,
+                    **self.report,
                 }
             ]
         assert isinstance(step, Request) and not isinstance(step, At)
@@ -58,7 +63,7 @@ class MemoryClient(AsyncClient):
                 self.apply(encode_command(self.session, self.number, self.number - 1, step.op, *step.arguments))
             )
         else:
-            assert step.kind in (READ, WATCH)
+            assert step.kind in (READ, READ_HERE, WATCH)
             result = decode_result(self.machine.query(step.body, now_ms()))
         if result[0] == 0:
             return step.convert(result)
@@ -92,3 +97,21 @@ def api_of(client):
     """Return the etcd API backed by `client`."""
     store = GatewayStore(client)
     return Api(store, MemberDirectory(store, 1, {}))
+
+
+def call(api, path, needs_leader=False, **fields):
+    """Start the unary method with this JSON path, and return its task."""
+    method = api.methods[HTTP_PATHS[path]]
+    return asyncio.create_task(method.answer(method.request(**fields), needs_leader))
+
+
+def with_api(test):
+    """Run an async test, with a new `MemoryClient` and its API as the first two arguments."""
+
+    @functools.wraps(test)
+    def run(**fixtures):
+        client = MemoryClient()
+        asyncio.run(asyncio.wait_for(test(client, api_of(client), **fixtures), 30))
+
+    run.__signature__ = inspect.Signature(list(inspect.signature(test).parameters.values())[2:])
+    return run

@@ -41,7 +41,7 @@ def test_any_request_is_answered_or_refused():
     async def ask():
         outcomes = {}
         for name, method in api_of(MemoryClient()).methods.items():
-            for _ in range(0 if method.is_stream else 300):
+            for _ in range(0 if method.is_stream or method.waits else 300):
                 request = method.request()
                 fill(request, rng)
                 try:
@@ -54,4 +54,5 @@ def test_any_request_is_answered_or_refused():
         return outcomes
 
     outcomes = asyncio.run(ask())
-    assert all("answered" in found for found in outcomes.values()), outcomes
+    never_answered = {name.rpartition("/")[2] for name, found in outcomes.items() if "answered" not in found}
+    assert never_answered <= {"Authenticate", "MoveLeader", "Proclaim", "Leader"}, outcomes  # these need valid ids

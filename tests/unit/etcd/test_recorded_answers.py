@@ -11,19 +11,21 @@ from tests.interop.etcd_probe import Probe
 ANSWERS = read_transcript((Path(etcd_cases.__file__).parent / "etcd-3.5.30-answers.txt").read_text())
 
 DIFFERENT = {
-    "general/status": "the database size is not reported",
+    "election/campaign again with another value": "the header has the revision after the update, not before",
     "odd/path /v3": "404 instead of a redirect to a 404",
 }
 """Known differences, with their reasons."""
 
 
-@pytest.mark.parametrize("group", ["general", "range", "put", "delete", "compare", "txn", "compaction", "lease", "odd"])
+@pytest.mark.parametrize(
+    "group", ["general", "range", "put", "delete", "compare", "txn", "compaction", "lease", "election", "odd"]
+)
 def test_responses_match_etcd(new_gateway, group):
     assert different_cases(new_gateway, group) == {title for title in DIFFERENT if title.startswith(f"{group}/")}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("group", ["expiry", "watch"])
+@pytest.mark.parametrize("group", ["expiry", "watch", "lock"])
 def test_time_dependent_responses_match_etcd(new_gateway, group):
     assert different_cases(new_gateway, group) == set()
 

@@ -1,88 +1,172 @@
-"""Watches whose cluster answers late, or not at all."""
+"""Watch streams: the order of progress notifications, sharing, slow clients, compaction and fragments."""
 
 import asyncio
+import random
 from unittest.mock import AsyncMock
 
 import pytest
-from grpclib import GRPCError, Status
 
-from tests.unit.etcd.memory_client import MemoryClient, api_of
-from zraft.client.values import ChangeBatch
-from zraft.etcd import watches
-from zraft.etcd.rpc import Rpc
-from zraft.etcd.rpc_pb2 import WatchRequest
-from zraft.etcd.store import GatewayStore
-
-
-class Call:
-    """A watch over gRPC, as the server sees it."""
-
-    def __init__(self, metadata):
-        self.metadata = metadata
-        self.send_message = AsyncMock()
-
-    async def __aiter__(self):
-        yield WatchRequest(create_request={"key": b"quiet"})
-        await asyncio.Event().wait()
+from tests.unit.etcd.memory_client import with_api
+from zraft import txn
+from zraft.client.aio import AsyncWatch
+from zraft.errors import Compacted
+from zraft.etcd import feeds, watches
+from zraft.etcd.rpc_pb2 import CompactionRequest, WatchRequest
 
 
-def test_a_watch_that_requires_a_leader_fails_without_one(monkeypatch):
-    monkeypatch.setattr(watches, "SILENCE_S", 0.1)  # `MemoryClient` does not answer idle watches
+class Stream:
+    """The client's end of a watch stream. It applies backpressure between calls of `next`."""
 
-    def wait(metadata, seconds):
-        watch = Rpc(api_of(MemoryClient())).__mapping__()["/etcdserverpb.Watch/Watch"]
-        return asyncio.wait_for(watch.func(Call(metadata)), seconds)
+    def __init__(self, api, needs_leader=False):
+        self.requests = asyncio.Queue()
+        self.responses = api.methods["/etcdserverpb.Watch/Watch"].answer(self._requests(), needs_leader)
 
-    with pytest.raises(GRPCError) as raised:
-        asyncio.run(wait({"hasleader": "true"}, 10))
-    assert (raised.value.status, raised.value.message) == (Status.UNAVAILABLE, "etcdserver: no leader")
-    with pytest.raises(asyncio.TimeoutError):
-        asyncio.run(wait({}, 0.5))
+    async def _requests(self):
+        while (request := await self.requests.get()) is not None:
+            yield request
 
+    def send(self, **request):
+        self.requests.put_nowait(WatchRequest(**request))
 
-class LateWatch:
-    """A watch at revision 5 whose progress responses lag: the first reports revision 7, the second 9."""
+    async def next(self):
+        return await anext(self.responses)
 
-    revision = 5
-
-    def __init__(self):
-        self.is_asked = asyncio.Event()
-        self.request_progress = self.is_asked.set
-        self.close = AsyncMock()
-
-    async def next_batch(self, _):
-        await self.is_asked.wait()
-        self.is_asked.clear()
-        self.revision += 2
-        return ChangeBatch([], self.revision)
+    async def revisions_until(self, last):
+        revisions = []
+        while last not in revisions:
+            revisions += [event.kv.mod_revision for event in (await self.next()).events]
+        return revisions
 
 
-def ask_for_progress(watch, count):
-    """Request progress while the cluster is at revision 9, and return the stream's first `count` responses."""
-
-    async def requests():
-        yield WatchRequest(create_request={"key": b"a"})
-        yield WatchRequest(progress_request={})
-        await asyncio.Event().wait()
-
-    async def run():
-        client = MemoryClient()
-        client.revision = AsyncMock(return_value=9)
-        client.watch = AsyncMock(return_value=watch)
-        responses = watches.WatchStream(GatewayStore(client), False).responses(requests())
-        return [await anext(responses) for _ in range(count)]
-
-    return asyncio.run(asyncio.wait_for(run(), 10))
+async def watching(api, key=b"a", needs_leader=False, **options):
+    stream = Stream(api, needs_leader)
+    stream.send(create_request={"key": key, **options})
+    assert (await stream.next()).created
+    return stream
 
 
-def test_progress_is_requested_again_after_a_stale_response():
-    created, progress = ask_for_progress(LateWatch(), 2)
-    assert created.created
-    assert (progress.watch_id, progress.header.revision) == (watches.NO_WATCH, 9)
+def feed_count(api):
+    return sum(map(len, api._feeds._feeds.values()))
 
 
-def test_a_stream_fails_if_one_of_its_watches_fails():
-    watch = LateWatch()
-    watch.next_batch = AsyncMock(side_effect=RuntimeError("a mistake"))
+@pytest.mark.parametrize("seed", range(6))
+@with_api
+async def test_progress_follows_exactly_the_events_that_it_covers(client, api, monkeypatch, seed):
+    monkeypatch.setattr(feeds, "MAX_BUFFERED_BYTES", 2000)
+    rng = random.Random(seed)
+    first = await client.set("other", "")
+    written = {b"a": [], b"b": [], b"quiet": []}
+
+    async def pause():
+        for _ in range(rng.choice([0, 1, 5, 80])):
+            await asyncio.sleep(0)
+
+    async def write():
+        while True:
+            key = rng.choice([b"a", b"b"])
+            written[key].append(await client.set(key, ""))
+            await pause()
+
+    async def follow():
+        stream, keys, received, highest = Stream(api), [], [], 0
+        for _ in range(20):
+            if len(keys) < 5:
+                keys.append(rng.choice(list(written)))
+                received.append([])
+                stream.send(create_request={"key": keys[-1], "start_revision": first, "progress_notify": True})
+            highest = max(highest, client.machine.revision)
+            stream.send(progress_request={})
+            while (response := await stream.next()).watch_id != watches.NO_WATCH:
+                revision, at = response.header.revision, response.watch_id
+                highest = max(highest, revision)
+                received[at] += [event.kv.mod_revision for event in response.events]
+                assert response.created or received[at] == [each for each in written[keys[at]] if each <= revision]
+                await pause()
+            assert response.header.revision >= highest
+            assert received == [[each for each in written[key] if each <= response.header.revision] for key in keys]
+
+    writer = asyncio.create_task(write())
+    await asyncio.gather(follow(), follow(), follow())
+    writer.cancel()
+
+
+@with_api
+async def test_a_slow_client_leaves_the_shared_feed_and_rejoins_without_a_gap(client, api):
+    fast, slow = await watching(api), await watching(api)
+    assert feed_count(api) == 1
+    _, subscription = next(iter(api._feeds._feeds.values()))[0].subscriptions
+    written = []
+    for _ in range(12):
+        written.append(await client.set("a", bytes(feeds.MAX_BUFFERED_BYTES // 2)))
+        assert await fast.revisions_until(written[-1]) == written[-1:]
+    assert len(subscription.batches) == 2
+    assert await slow.revisions_until(written[-1]) == written
+    assert feed_count(api) == 1
+    await fast.responses.aclose()
+    await slow.responses.aclose()
+    assert feed_count(api) == 0
+
+
+@with_api
+async def test_an_idle_watch_survives_compaction_and_is_told_where_to_resume(client, api):
+    stream = await watching(api, progress_notify=True)
+    for _ in range(5):
+        revision = await client.set("other", "")
+    await api.compact(CompactionRequest(revision=revision))
+    progress = await stream.next()
+    assert (progress.canceled, progress.header.revision) == (False, revision)
+    assert await stream.revisions_until(await client.set("a", "")) == [revision + 1]
+
+
+@with_api
+async def test_a_compacted_watch_does_not_cancel_others_on_its_feed(client, api):
+    for _ in range(5):
+        revision = await client.set("a", "")
+    await api.compact(CompactionRequest(revision=revision))
+    old, new = await asyncio.gather(watching(api, start_revision=1), watching(api))
+    assert (await old.next()).compact_revision == revision
+    assert await new.revisions_until(await client.set("a", "")) == [revision + 1]
+
+
+@with_api
+async def test_a_restore_cancels_a_watch_with_the_oldest_revision_of_the_new_cluster(client, api, monkeypatch):
+    for _ in range(5):
+        revision = await client.set("a", "")
+    await client.compact_history(revision)
+    monkeypatch.setattr(AsyncWatch, "next_batch", AsyncMock(side_effect=Compacted(0, "00000000000000aa")))
+    response = await (await watching(api)).next()
+    assert (response.canceled, response.compact_revision) == (True, revision)
+
+
+@with_api
+async def test_no_progress_is_reported_before_the_start_revision(client, api):
+    start = await client.set("other", "") + 10
+    stream = await watching(api, start_revision=start, progress_notify=True)
+    stream.send(progress_request={})
+    stream.send(cancel_request={})
+    assert (await stream.next()).canceled
+
+
+@with_api
+async def test_a_half_closed_stream_continues(client, api):
+    stream = await watching(api)
+    stream.requests.put_nowait(None)
+    for _ in range(2):
+        revision = await client.set("a", "")
+        assert await stream.revisions_until(revision) == [revision]
+
+
+@with_api
+async def test_a_large_revision_is_fragmented_only_on_request(client, api):
+    whole, split = await watching(api, range_end=b"z"), await watching(api, range_end=b"z", fragment=True)
+    await client.txn([], [txn.put(key, bytes(600_000)) for key in "abc"])
+    responses = [await whole.next(), await split.next(), await split.next()]
+    found = [(b"".join(event.kv.key for event in each.events), each.fragment) for each in responses]
+    assert found == [(b"abc", False), (b"ab", True), (b"c", False)]
+
+
+@with_api
+async def test_a_stream_fails_if_one_of_its_watches_fails(client, api, monkeypatch):
+    monkeypatch.setattr(AsyncWatch, "next_batch", AsyncMock(side_effect=RuntimeError("a mistake")))
     with pytest.raises(RuntimeError, match="a mistake"):
-        ask_for_progress(watch, 2)
+        await (await watching(api)).next()

@@ -1,16 +1,11 @@
 """HTTP behavior not covered by the recorded responses: health, members, CORS and unsupported methods."""
 
-import asyncio
 import json
-from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.unit.etcd.http_client import http_request
-from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.errors import Unavailable
-from zraft.etcd.members import MemberDirectory
-from zraft.etcd.rpc_pb2 import StatusRequest
 
 
 def test_version_is_made_of_numbers(gateway):
@@ -40,16 +35,6 @@ def test_members_are_the_gateways(gateway):
     assert status["leader"] in {member["ID"] for member in answer["members"]}
 
 
-def test_status_reports_leader_0_if_there_is_no_leader():
-    async def ask_status():
-        client = MemoryClient()
-        [report] = await client.status()
-        client.status = AsyncMock(return_value=[report | {"role": "follower", "leader": None}])
-        return await api_of(client).status(StatusRequest())
-
-    assert asyncio.run(ask_status()).leader == 0
-
-
 @pytest.mark.parametrize(("origin", "status"), [("https://allowed.test", 200), ("https://other.test", 403)])
 def test_cors_rejects_unlisted_origins(gateway, origin, status):
     response, _ = http_request(gateway, "/v3/kv/range", b'{"key":"YQ=="}', origin=origin)
@@ -57,7 +42,7 @@ def test_cors_rejects_unlisted_origins(gateway, origin, status):
     assert response.getheader("Access-Control-Allow-Origin") == (origin if status == 200 else None)
 
 
-@pytest.mark.parametrize("path", ["lock/lock", "election/campaign", "auth/enable", "cluster/member/add"])
+@pytest.mark.parametrize("path", ["maintenance/hash", "auth/enable", "cluster/member/add"])
 def test_unsupported_methods_return_501(gateway, path):
     response, answer = http_request(gateway, f"/v3/{path}", b"{}")
     assert (response.status, answer["code"]) == (501, 12)
@@ -78,14 +63,3 @@ def test_invalid_base64_is_rejected_at_any_depth(gateway):
 def test_unexpected_protobuf_errors_return_400(gateway, path, body):
     response, answer = http_request(gateway, f"/v3/kv/{path}", body)
     assert (response.status, answer["code"]) == (400, 3)
-
-
-def test_status_tolerates_nodes_with_stalled_actors():
-    no_consensus = {"role": "stalled", "last_applied": 3}
-    no_applier = {"role": "follower", "leader": "n1", "term": 2, "commit_index": 9}
-    leader = {**no_applier, "role": "leader", "last_applied": 8}
-    store = AsyncMock()
-    for reports, applied in (([no_consensus, no_applier, leader], 8), ([no_consensus, no_applier], 0)):
-        store.ask.return_value = reports
-        status = asyncio.run(MemberDirectory(store, 0, {}).status())
-        assert (status.raftTerm, status.raftIndex, status.raftAppliedIndex) == (2, 9, applied)

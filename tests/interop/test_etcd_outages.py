@@ -1,0 +1,80 @@
+"""The etcd API in front of real nodes that change or lose their leader."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+pytest.importorskip("google.protobuf")
+
+from tests.unit.etcd.memory_client import api_of, call
+from tests.unit.etcd.test_watches import watching
+from zraft import AsyncClient
+from zraft.etcd.errors import EtcdError
+from zraft.etcd.store import member_id_of
+from zraft.testing import Cluster
+
+
+def run(scenario):
+    async def connected(cluster):
+        async with AsyncClient(cluster.endpoints, timeout=20) as client:
+            await asyncio.wait_for(scenario(cluster, client, api_of(client)), 50)
+
+    with Cluster() as cluster:
+        cluster.start()
+        asyncio.run(connected(cluster))
+
+
+def test_an_idle_watch_survives_compaction_and_leader_changes():
+    async def scenario(cluster, client, api):
+        async def compact():
+            for _ in range(5):
+                revision = await client.set("other", "")
+            await call(api, "kv/compaction", revision=revision)
+
+        stream = await watching(api)
+        await compact()
+        successor = cluster.followers()[0].name
+        await call(api, "maintenance/transfer-leadership", targetID=member_id_of(successor))
+        assert cluster.leader().name == successor
+        with pytest.raises(EtcdError, match="bad leader transferee"):
+            await call(api, "maintenance/transfer-leadership", targetID=1)
+        await compact()
+        cluster.kill_node(successor)
+        revision = await client.set("a", "")
+        assert [event.kv.mod_revision for event in (await stream.next()).events] == [revision]
+
+    run(scenario)
+
+
+def test_what_works_without_a_quorum():
+    async def scenario(cluster, client, api):
+        await call(api, "kv/put", needs_leader=True, key=b"k", value=b"v")
+        patient, impatient = await watching(api), await watching(api, needs_leader=True)
+        followers = [node.name for node in cluster.followers()]
+        for name in followers:
+            cluster.kill_node(name)
+        with pytest.raises(EtcdError, match="etcdserver: no leader"):
+            await impatient.next()
+        with pytest.raises(EtcdError, match="etcdserver: no leader"):
+            await call(api, "kv/put", needs_leader=True, key=b"a")
+
+        async with AsyncClient(cluster.endpoints, timeout=20) as new_client:
+            restarted = api_of(new_client)
+            status = await call(restarted, "maintenance/status")
+            assert (status.leader, status.errors) == (0, ["etcdserver: no leader"])
+            for each in (api, restarted):
+                assert (await call(each, "kv/range", key=b"k", serializable=True)).kvs[0].value == b"v"
+                assert await each.health_error(serializable=True) == ""
+
+        cluster.restart_node(followers[0])
+        revision = await client.set("a", "")
+        assert await patient.revisions_until(revision) == [revision]
+        found = None
+        while found is None:  # the gateway notices the new leader with its own next read
+            await asyncio.sleep(0.05)
+            with suppress(EtcdError):
+                found = await call(api, "kv/range", needs_leader=True, key=b"a")
+        assert found.count == 1
+
+    run(scenario)

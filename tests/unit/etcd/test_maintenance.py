@@ -1,0 +1,51 @@
+"""Status, alarms and the Auth service."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+
+from tests.unit.etcd.memory_client import MEMBERS, call, with_api
+from zraft.errors import QuotaExceeded
+from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.rpc_pb2 import NOSPACE
+
+
+@with_api
+async def test_status_tolerates_nodes_with_stalled_actors(client, api):
+    await client.set("a", "")
+    await call(api, "kv/range", key=b"a")
+    no_consensus = {"role": "stalled", "last_applied": 3}
+    no_applier = {"role": "follower", "leader": "n1", "term": 2, "commit_index": 9, "members": MEMBERS}
+    leader = {**no_applier, "role": "leader", "last_applied": 8}
+    for reports, applied in (([no_consensus, no_applier, leader], 8), ([no_consensus, no_applier], 0)):
+        client.status = AsyncMock(return_value=reports)
+        status = await call(api, "maintenance/status")
+        assert (status.raftTerm, status.raftIndex, status.raftAppliedIndex) == (2, 9, applied)
+        assert status.dbSize and status.header.revision
+
+
+@pytest.mark.parametrize(("used", "alarms"), [(10**8 - 10**6, [NOSPACE]), (10**9, [NOSPACE]), (9 * 10**7, [])])
+@with_api
+async def test_the_alarm_follows_the_size_of_the_store(client, api, used, alarms):
+    client.report = {"store_bytes": used, "quota_bytes": 10**8}
+    for request in ({}, {"action": "DEACTIVATE", "alarm": NOSPACE}):
+        assert [each.alarm for each in (await call(api, "maintenance/alarm", **request)).alarms] == alarms
+    status = await call(api, "maintenance/status")
+    assert (status.dbSize, status.dbSizeInUse) == (used, used)
+    assert ["alarm:NOSPACE" in each for each in status.errors] == [True] * len(alarms)
+
+
+@with_api
+async def test_a_write_over_the_quota_gets_the_error_of_etcd(client, api):
+    client.set = AsyncMock(side_effect=QuotaExceeded("quota exceeded"))
+    with pytest.raises(EtcdError, match="etcdserver: mvcc: database space exceeded") as raised:
+        await call(api, "kv/put", key=b"a")
+    assert raised.value.code == Code.RESOURCE_EXHAUSTED
+
+
+@with_api
+async def test_a_client_with_a_password_is_told_that_authentication_is_disabled(client, api):
+    with pytest.raises(EtcdError, match="etcdserver: authentication is not enabled") as raised:
+        await call(api, "auth/authenticate")
+    assert raised.value.code == Code.FAILED_PRECONDITION
+    assert not (await call(api, "auth/status")).enabled

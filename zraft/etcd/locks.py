@@ -1,0 +1,203 @@
+"""The Lock and Election services.
+
+A contender owns the key `NAME/LEASE`, and the oldest key wins. etcd's client libraries use the same layout, so their
+locks and these exclude each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+
+from zraft import txn
+from zraft.errors import ZraftError
+from zraft.etcd import errors
+from zraft.etcd import rpc_pb2 as pb
+from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.feeds import Feeds
+from zraft.etcd.ranges import key_value
+from zraft.etcd.watches import WatchStream
+
+DEFAULT_TTL_S = 60
+"""The TTL of the lease for a request that names none. As in etcd, it is not renewed."""
+
+WITHDRAW_S = 60.0
+"""How long the gateway tries to delete the key of a canceled request, which would block all later contenders."""
+
+RETRY_S = 0.1
+
+_NOT_LEADER = "election: not leader"
+
+
+@dataclass
+class _Contender:
+    claim: pb.LeaderKey
+    may_hold: bool  # an earlier request with the same lease may have won, so a cancellation must keep the key
+
+
+class Locks:
+    """The handlers of both services."""
+
+    def __init__(self, feeds: Feeds) -> None:
+        self._feeds = feeds
+        self._client, self._ask, self._header = feeds.store.client, feeds.store.ask, feeds.store.header
+        self._withdrawals: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
+
+    async def lock(self, request: pb.LockRequest) -> pb.LockResponse:
+        claim, revision = await self._acquire(request.name, request.lease, b"", "mutex: session is expired")
+        return pb.LockResponse(header=self._header(revision), key=claim.key)
+
+    async def unlock(self, request: pb.UnlockRequest) -> pb.UnlockResponse:
+        if not request.key:
+            raise errors.no_key()
+        done = await self._ask(self._client.txn, [], [txn.delete(request.key)])
+        return pb.UnlockResponse(header=self._header(done.revision))
+
+    async def campaign(self, request: pb.CampaignRequest) -> pb.CampaignResponse:
+        claim, revision = await self._acquire(request.name, request.lease, request.value, _NOT_LEADER)
+        return pb.CampaignResponse(header=self._header(revision), leader=claim)
+
+    async def proclaim(self, request: pb.ProclaimRequest) -> pb.ProclaimResponse:
+        claim = _claim_of(request)
+        done = await self._ask(self._client.txn, _exists(claim), [txn.put(claim.key, request.value, lease=None)])
+        if not done.succeeded:
+            raise EtcdError(Code.UNKNOWN, _NOT_LEADER)
+        return pb.ProclaimResponse(header=self._header(done.revision))
+
+    async def resign(self, request: pb.ResignRequest) -> pb.ResignResponse:
+        claim = _claim_of(request)
+        done = await self._ask(self._client.txn, _exists(claim), [txn.delete(claim.key)])
+        return pb.ResignResponse(header=self._header(done.revision))
+
+    async def leader(self, request: pb.LeaderRequest) -> pb.LeaderResponse:
+        response = await self._read_leader(request.name)
+        if not response.HasField("kv"):
+            raise EtcdError(Code.UNKNOWN, "election: no leader")
+        return response
+
+    async def observe(
+        self, requests: AsyncIterator[pb.LeaderRequest], needs_leader: bool
+    ) -> AsyncIterator[pb.LeaderResponse]:
+        """Yield the current leader, and then each new leader and proclaimed value."""
+        request = await anext(requests, None)
+        if request is None:
+            raise errors.invalid("zraft-etcd: Observe needs a request")
+        keys, reported = _contenders(request.name), 0
+        while True:
+            current = await self._read_leader(request.name)
+            leader = current.kv.key
+            if leader and current.kv.mod_revision != reported:
+                reported = current.kv.mod_revision
+                yield current
+            watch = pb.WatchCreateRequest(key=keys.start, range_end=keys.end)
+            async with aclosing(self._events([watch], current.header.revision, needs_leader)) as events:
+                async for event in events:
+                    leader = leader or event.kv.key
+                    if event.kv.key != leader:
+                        continue
+                    if event.type == pb.Event.DELETE:
+                        break
+                    reported = event.kv.mod_revision
+                    yield pb.LeaderResponse(header=self._header(reported), kv=event.kv)
+
+    async def _read_leader(self, name: bytes) -> pb.LeaderResponse:
+        found = await self._ask(self._client.range, _contenders(name), limit=1, order=txn.entry.create_revision)
+        return pb.LeaderResponse(header=self._header(found.revision), kv=key_value(found[0]) if found else None)
+
+    async def _acquire(self, name: bytes, lease: int, value: bytes, lost: str) -> tuple[pb.LeaderKey, int]:
+        """Wait to win, and return the claim and a revision at which it held. `lost` is the error for a deleted key."""
+        # A canceled write may still be applied, so the withdrawal needs its outcome.
+        enqueuing = asyncio.create_task(self._enqueue(name, lease, value))
+        try:
+            contender = await asyncio.shield(enqueuing)
+            while True:
+                try:
+                    return contender.claim, await self._wait_for_turn(contender, lost)
+                except EtcdError as error:
+                    if error.code != Code.UNAVAILABLE:  # a waiter keeps its place during an outage
+                        raise
+                await asyncio.sleep(RETRY_S)
+        except (Exception, asyncio.CancelledError):
+            withdrawal = asyncio.create_task(self._withdraw(enqueuing))
+            self._withdrawals.add(withdrawal)
+            withdrawal.add_done_callback(self._withdrawals.discard)
+            await asyncio.wait([withdrawal], timeout=1.0)  # at shutdown, the client is closed next
+            raise
+
+    async def _enqueue(self, name: bytes, lease: int, value: bytes) -> _Contender:
+        lease = lease or (await self._ask(self._client.grant_lease, DEFAULT_TTL_S)).id
+        key = b"%b/%x" % (name, lease)
+        put = txn.put(key, value, lease=lease)
+        read = txn.range(txn.key(key), keys_only=True)
+        update = txn.txn([txn.key(key).value != value], [put])
+        try:
+            done = await self._ask(self._client.txn, [txn.key(key).create_revision == 0], [put], [read, update])
+        except errors.LeaseNotFound as error:
+            raise EtcdError(Code.UNKNOWN, error.message) from None  # etcd's code in these services
+        revision = done.revision if done.succeeded else done.results[0][0].create_revision
+        return _Contender(pb.LeaderKey(name=name, key=key, rev=revision, lease=lease), may_hold=not done.succeeded)
+
+    async def _wait_for_turn(self, contender: _Contender, lost: str) -> int:
+        claim, created = contender.claim, txn.entry.create_revision
+        while True:
+            # One read shows both that the key still exists and which key precedes it.
+            found = await self._ask(
+                self._client.range,
+                _contenders(claim.name),
+                where=[created < claim.rev + 1],
+                order=created,
+                descending=True,
+                limit=2,
+                keys_only=True,
+            )
+            if not any(each.key == claim.key for each in found):
+                raise EtcdError(Code.UNKNOWN, lost)
+            if len(found) == 1:
+                return found.revision
+            contender.may_hold = False
+            watches = [pb.WatchCreateRequest(key=each.key, filters=[pb.WatchCreateRequest.NOPUT]) for each in found]
+            async with aclosing(self._events(watches, found.revision, False)) as deletions:
+                await anext(deletions, None)
+
+    async def _withdraw(self, enqueuing: asyncio.Task[_Contender]) -> None:
+        with suppress(ZraftError):  # the key is deleted with its lease at the latest
+            contender = await enqueuing
+            if not contender.may_hold:
+                claim = contender.claim
+                await self._ask(self._client.txn, _exists(claim), [txn.delete(claim.key)], timeout=WITHDRAW_S)
+
+    async def _events(
+        self, watches: list[pb.WatchCreateRequest], since: int, needs_leader: bool
+    ) -> AsyncGenerator[pb.Event, None]:
+        """Yield the events of `watches` after revision `since`, until a compaction cancels one of them."""
+
+        async def requests() -> AsyncIterator[pb.WatchRequest]:
+            for watch in watches:
+                watch.start_revision = since + 1
+                yield pb.WatchRequest(create_request=watch)
+
+        async with aclosing(WatchStream(self._feeds, needs_leader).responses(requests())) as responses:
+            async for response in responses:
+                if response.canceled:
+                    return
+                for event in response.events:
+                    yield event
+
+
+def _contenders(name: bytes) -> txn.Keys:
+    return txn.prefix(name + b"/")
+
+
+def _claim_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
+    if not request.HasField("leader"):
+        raise EtcdError(Code.UNKNOWN, '"leader" field must be provided')
+    if not request.leader.key:
+        raise errors.no_key()
+    return request.leader
+
+
+def _exists(claim: pb.LeaderKey) -> list[txn.Comparison]:
+    created = txn.key(claim.key).create_revision
+    return [created == claim.rev, created > 0]

@@ -1,0 +1,80 @@
+"""The Maintenance service. Status and alarms come from the nodes' status reports, so they need no quorum."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from zraft.client.survey import most_authoritative
+from zraft.etcd import errors
+from zraft.etcd import rpc_pb2 as pb
+from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.store import GatewayStore, member_id_of
+
+VERSION = "3.5.30"
+"""The etcd version that the gateway reports. Clients parse it to choose which requests to send: from 3.5.13 on,
+Kubernetes relies on the order of progress notifications.
+"""
+
+ALARM_MARGIN_BYTES = 2 * 1024 * 1024
+"""NOSPACE is active when the largest request may not fit. A store rejects writes before it reaches its quota."""
+
+
+class Maintenance:
+    """The handlers of the service."""
+
+    def __init__(self, store: GatewayStore) -> None:
+        self._store = store
+
+    async def status(self, request: pb.StatusRequest) -> pb.StatusResponse:
+        report = await self._report()
+        problems = [] if report["leader"] else [errors.no_leader().message]
+        problems += [f"memberID:{alarm.memberID} alarm:NOSPACE " for alarm in self._alarms(report)]
+        # Older nodes report only their files. The size is never 0, because etcdctl divides by it.
+        size = max(1, report.get("store_bytes", report.get("log_bytes", 0) + report.get("snapshot_bytes", 0)))
+        return pb.StatusResponse(
+            header=self._store.header(report.get("revision")),
+            version=VERSION,
+            dbSize=size,
+            dbSizeInUse=size,
+            leader=member_id_of(report["leader"]) if report["leader"] else 0,
+            raftIndex=report["commit_index"],
+            raftTerm=report["term"],
+            raftAppliedIndex=report.get("last_applied"),
+            errors=problems,
+        )
+
+    async def alarm(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
+        """List or disarm the NOSPACE alarm. It only reflects the store's size, and blocks nothing by itself."""
+        if request.action not in (request.GET, request.DEACTIVATE):
+            raise EtcdError(Code.UNIMPLEMENTED, "zraft-etcd does not support activating an alarm")
+        report = await self._report()
+        alarms = self._alarms(report) if request.alarm in (pb.NONE, pb.NOSPACE) else []
+        return pb.AlarmResponse(header=self._store.header(report.get("revision")), alarms=alarms)
+
+    async def defragment(self, request: pb.DefragmentRequest) -> pb.DefragmentResponse:
+        """Succeed, so that maintenance scripts continue. A delete frees its space at once."""
+        return pb.DefragmentResponse()
+
+    async def move_leader(self, request: pb.MoveLeaderRequest) -> pb.MoveLeaderResponse:
+        report = await self._report()
+        voters = {member_id_of(each["id"]): each["id"] for each in report["members"] if each["role"] == "voter"}
+        if request.targetID not in voters:
+            raise EtcdError(Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+        if voters[request.targetID] != report["leader"]:
+            await self._store.ask(self._store.client.transfer_leadership, voters[request.targetID])
+        return pb.MoveLeaderResponse()
+
+    async def _report(self) -> Mapping[str, Any]:
+        """Return the status of the leader, or else of the most up-to-date node. A stalled actor's fields are absent."""
+        report = most_authoritative(await self._store.ask_any_node(self._store.client.status, all_members=True))
+        if report is None:
+            raise errors.no_answer()
+        if report["role"] == "leader" and report.get("revision") == 0:  # `ask` makes the revision nonzero
+            return {**report, "revision": await self._store.ask(self._store.client.revision)}
+        return report
+
+    def _alarms(self, report: Mapping[str, Any]) -> list[pb.AlarmMember]:
+        quota = report.get("quota_bytes") or 0
+        is_full = quota and quota - report.get("store_bytes", 0) < min(ALARM_MARGIN_BYTES, quota // 8)
+        return [pb.AlarmMember(memberID=self._store.header().member_id, alarm=pb.NOSPACE)] if is_full else []
