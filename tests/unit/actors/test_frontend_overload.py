@@ -10,6 +10,7 @@ from tests.unit.actors.frontend_scene import (
     MEMBERS,
     NOT_LEADER,
     OK,
+    PING,
     READ,
     STATUS,
     TRANSFER,
@@ -25,8 +26,9 @@ from zraft.actors.frontend import pending
 from zraft.actors.frontend.actor import OVERLOADED
 from zraft.actors.frontend.costs import SCAN_COST, estimate
 from zraft.actors.frontend.scheduler import LIGHT_COST, WriteScheduler
+from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS
 from zraft.client.txn import transaction
-from zraft.messages import Propose, Replies
+from zraft.messages import CancelReads, Propose, Replies
 from zraft.statemachine.codec import Op, pack_batch, pack_command
 
 
@@ -150,6 +152,31 @@ def test_a_full_node_admits_watches_administration_and_a_bounded_number_of_renew
     for kind in (WATCH, STATUS, MEMBERS, TRANSFER):
         assert scene.ask((1, kind, b""))
     assert 100 < len(flood(scene, [RENEWAL] * 300, kind=COMMAND)) < 200
+
+
+def ping_after(scene, delay_ms):
+    scene.context.clock.now_ms += delay_ms
+    return scene.ask((0, PING, b""), client=B)
+
+
+def test_the_queued_requests_of_a_closed_connection_are_dropped(scene):
+    scene.ask((1, READ, b""), client=B)
+    in_flight = flood(scene, [LARGE] * 10) + flood(scene, [SCAN], client=B, kind=COMMAND)
+    tokens = tuple(message[0][0][0] for _, message in scene.ask((20, READ, b""), (21, WATCH, b"")))
+    scene.port.gone.add(A)
+    assert ping_after(scene, SWEEP_INTERVAL_MS) == [("applier", CancelReads(tokens))]
+    assert drain(scene, in_flight) == [LARGE, LARGE, SCAN]
+
+
+def test_old_reads_are_canceled_but_not_old_watches(scene):
+    _, (_, read) = scene.ask((1, WATCH, b""), (2, READ, b""))
+    assert ping_after(scene, OVERDUE_MS - SWEEP_INTERVAL_MS) == []
+    assert ping_after(scene, SWEEP_INTERVAL_MS) == [("applier", CancelReads((read.reads[0][0],)))]
+
+
+def test_a_lost_response_does_not_block_the_queue_forever(scene):
+    flood(scene, [LARGE] * 10)
+    assert len(proposed(ping_after(scene, OVERDUE_MS + 1))) == 2
 
 
 def saturate(body, work_ms, delays_ms):

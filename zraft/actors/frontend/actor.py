@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zraft.actors.frontend.pending import PendingRequests
 from zraft.actors.frontend.scheduler import WriteScheduler
+from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS, find_unwanted
 from zraft.auth.access import Access
 from zraft.bus.actor import Actor, Context
 from zraft.bus.status_gatherer import StatusGatherer
@@ -24,6 +25,7 @@ from zraft.errors import InvalidRequest
 from zraft.levels import LEVEL_1, LEVEL_2
 from zraft.messages import (
     AccessListUpdate,
+    CancelReads,
     ChangeMembers,
     Endpoints,
     FaultRequest,
@@ -106,6 +108,7 @@ class Frontend(Actor):
         self.epoch = context.rng.getrandbits(62)
         self.pending = PendingRequests(context.incarnation)
         self.writes = WriteScheduler()
+        self.sweep_at_ms = 0
         self.now_ms = 0  # the arrival time of the latest frames
         self.endpoints = b"[]"  # the response to ENDPOINTS requests
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
@@ -132,6 +135,8 @@ class Frontend(Actor):
     def receive_frames(self, port: str, frames: list[tuple[bytes, bytes]]) -> None:
         """Decode, authorize and dispatch incoming frames, which may come from any sender."""
         self.now_ms = self.context.now_ms()
+        if self.now_ms >= self.sweep_at_ms:  # needs no timer, because any client that waits sends pings
+            self.drop_unwanted()
         for connection, frame in frames:
             try:
                 requests = unpack_requests(frame)
@@ -149,6 +154,17 @@ class Frontend(Actor):
                 requests = self.for_this_cluster(connection, requests)
             for request_id, kind, body in requests:
                 self.on_request(connection, request_id, kind, body)
+
+    def drop_unwanted(self) -> None:
+        """Cancel work that has not begun and that nobody waits for."""
+        self.sweep_at_ms = self.now_ms + SWEEP_INTERVAL_MS
+        reads, others = find_unwanted(self.pending, self.port.is_connected, self.now_ms)
+        if reads and self.context.has_credit("applier"):
+            self.context.send("applier", CancelReads(tuple(reads)))
+        for token in others:
+            if token in self.writes.queued:
+                self.answer(token, ReplyStatus.BUSY, b"")
+        self.writes.remove_sent_before(self.now_ms - OVERDUE_MS)
 
     def for_this_cluster(
         self, connection: bytes, requests: tuple[tuple[int, int, bytes], ...]
