@@ -27,19 +27,19 @@ def run(scenario):
 
 def test_an_idle_watch_survives_compaction_and_leader_changes():
     async def scenario(cluster, client, api):
-        async def compact():
+        async def compact(gateway):
             for _ in range(5):
                 revision = await client.set("other", "")
-            await call(api, "kv/compaction", revision=revision)
+            await call(gateway, "kv/compaction", revision=revision)
 
         stream = await watching(api)
-        await compact()
+        await compact(api_of(client))
         successor = cluster.followers()[0].name
         await call(api, "maintenance/transfer-leadership", targetID=member_id_of(successor))
         assert cluster.leader().name == successor
         with pytest.raises(EtcdError, match="bad leader transferee"):
             await call(api, "maintenance/transfer-leadership", targetID=1)
-        await compact()
+        await compact(api)
         cluster.kill_node(successor)
         revision = await client.set("a", "")
         assert [event.kv.mod_revision for event in (await stream.next()).events] == [revision]
@@ -65,6 +65,8 @@ def test_what_works_without_a_quorum():
             assert (status.leader, status.errors) == (0, ["etcdserver: no leader"])
             for each in (api, restarted):
                 assert (await call(each, "kv/range", key=b"k", serializable=True)).kvs[0].value == b"v"
+                done = await call(each, "kv/txn", success=[{"request_range": {"key": b"k", "serializable": True}}])
+                assert done.responses[0].response_range.count == 1
                 assert await each.health_error(serializable=True) == ""
 
         cluster.restart_node(followers[0])

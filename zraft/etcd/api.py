@@ -27,6 +27,7 @@ from zraft.etcd.transactions import (
     delete_of,
     delete_response,
     fill_revisions,
+    is_serializable,
     parts_of,
     put_of,
     put_response,
@@ -205,8 +206,9 @@ class Api:
         check(request)
         old_reads = HistoricalReads(lambda old: self._ask(read, self._client, range_arguments(old), old.revision))
         parts = await parts_of(request, old_reads)
+        stale = is_serializable(request)
         try:
-            done = await self._ask(self._client.txn, *parts)
+            done = await (self._store.ask_any_node if stale else self._ask)(self._client.txn, *parts, stale=stale)
         except errors.EtcdError as error:
             raise old_reads.original_error(error) from None
         response = txn_response(done)

@@ -100,6 +100,12 @@ def check(request: TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:
             raise errors.no_key()
 
 
+def is_serializable(request: TxnRequest) -> bool:
+    """Whether a transaction consists of serializable reads of the current revision, which any node may serve."""
+    reads = [each.request_range for each in (*request.success, *request.failure)]
+    return bool(reads) and all(read.serializable and read.revision <= 0 for read in reads)
+
+
 def check_put(request: PutRequest) -> None:
     """Validate a put request. Raises `EtcdError`."""
     if not request.key:

@@ -1,4 +1,4 @@
-"""Status, alarms and the Auth service."""
+"""Status, alarms, log growth and the Auth service."""
 
 from unittest.mock import AsyncMock
 
@@ -41,6 +41,14 @@ async def test_a_write_over_the_quota_gets_the_error_of_etcd(client, api):
     with pytest.raises(EtcdError, match="etcdserver: mvcc: database space exceeded") as raised:
         await call(api, "kv/put", key=b"a")
     assert raised.value.code == Code.RESOURCE_EXHAUSTED
+
+
+@with_api
+async def test_a_read_only_transaction_skips_the_log(client, api):
+    await call(api, "kv/put", key=b"a")
+    applied = client.machine.last_applied
+    done = await call(api, "kv/txn", compare=[{"key": b"a", "version": 1}], success=[{"request_range": {"key": b"a"}}])
+    assert (done.responses[0].response_range.count, client.machine.last_applied) == (1, applied)
 
 
 @with_api
