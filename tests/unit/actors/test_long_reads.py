@@ -128,3 +128,12 @@ def test_compaction_sends_idle_watchers_the_current_revision(scene):
     compact = Entry(2, 1_101, EntryKind.COMMAND, encode_command(2, 999, 998, Op.FORGET, 995))
     scene.say(Apply(1_001, pack_entries([compact]), ()))
     assert [decode_result(body) for _, _, body in scene.replies()] == [(0, (), 998)]
+
+
+def test_rechecking_all_watches_does_not_extend_their_timeout(scene):
+    scene.say(Watch(((1, encode_query(Query.WATCH, 990, b"idle", b"idle\0")),)))
+    due_ms = scene.applier.watches.next_ms
+    scene.clock.now_ms += 1_000
+    scene.applier.watches.recheck_all()
+    scene.say(entries(1_001, 1_001))
+    assert scene.applier.watches.next_ms == due_ms

@@ -27,7 +27,7 @@ MAX_RUNNING = 8
 # Budgets in steps (see `statemachine.work`): of one first attempt, of all first attempts in a batch, and of a slice.
 ATTEMPT_STEPS = 2
 BATCH_STEPS = 16
-SLICE_STEPS = 8
+SLICE_STEPS = 4
 
 PAUSE_MS = 2
 """The pause after a slice while the node has other requests. The other actors need the GIL to serve those."""

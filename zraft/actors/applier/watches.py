@@ -156,12 +156,13 @@ class Watches:
     def recheck_all(self, seen: int | None = None) -> None:
         """Mark all requests for rechecking, for example because a newer snapshot is about to replace the state.
 
-        The requests have no matching changes up to revision `seen`, which defaults to the last revision checked.
+        The requests have no matching changes up to revision `seen`, which defaults to the last revision checked. They
+        keep their deadlines, so that repeated bulk deletes cannot postpone progress responses.
         """
         for token in self._deadlines:
             self._check_again(token, self._seen if seen is None else seen)
-        for waiting in (self._deadlines, self._by_key, self._ranges):
-            waiting.clear()
+        self._by_key.clear()
+        self._ranges.clear()
 
     def dismiss(self, leader: str) -> list[Reply]:
         """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
