@@ -1,0 +1,50 @@
+"""Large values and bulk deletes of feature level 3 give released clients a correct result or a clear error."""
+
+import pytest
+
+from tests.compatibility.released import Cluster, run_python
+from zraft import Compacted
+from zraft.recipes import Mirror
+from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
+
+RELEASED_CLIENT = """
+import sys, zraft
+
+with zraft.Client(sys.argv[1], timeout=20) as client:
+    since = int(sys.argv[2])
+    print(len(client.get("large")), len(client.watch("large", since=since).next(20).value))
+    print(client.watch("bulk/0007", since=since).next(20).value)
+    try:
+        print(client.watch("bulk/", prefix=True, since=since).next(20))
+    except zraft.ZraftError as error:
+        print(error.since - since)
+"""
+
+
+def test_clients_of_all_versions_follow_a_bulk_delete(cluster, released_code):
+    largest = bytes(MAX_LARGE_VALUE_BYTES)
+    with cluster.client(timeout=20) as client:
+        client.set_many({f"bulk/{number:04}": "" for number in range(9_000)})
+        since, calls = client.revision(), []
+        with Mirror(client, "bulk/", on_change=calls.append) as mirror:
+            watch = client.watch("bulk/", prefix=True, since=since)
+            assert client.delete_prefix("bulk/") == 9_000
+            assert mirror.wait_for(since + 1, 20) and not mirror
+            assert len({watch.next(20).key for _ in range(9_000)}) == 9_000
+        client.set("large", largest)
+        assert client.cas("large", largest, largest)
+        done = run_python(released_code, "-c", RELEASED_CLIENT, ",".join(cluster.endpoints), str(since))
+        client.delete("large")
+    assert list(map(len, calls)) == [9_000]
+    assert done.stdout.split() == ["1572864", "1572864", "None", "1"], done.stderr
+
+
+def test_compaction_is_reported_by_a_node_that_has_no_fragments(releases):
+    with Cluster(releases["0.2.0"], nodes=1) as cluster:
+        cluster.start()
+        with cluster.client(timeout=20) as client:
+            revisions = [client.set("k", "") for _ in range(5)]
+            client.compact_history(revisions[-1])
+            with pytest.raises(Compacted) as caught:
+                client.watch("k", since=revisions[0]).next(20)
+    assert caught.value.since == revisions[-2]
