@@ -1,8 +1,7 @@
 """Gateway startup and shutdown.
 
-aiohttp serves HTTP and grpclib serves gRPC, both in the zraft client's event loop. grpcio would need a separate
-internal port, and uses at least as much CPU per put. Both servers use protobuf messages, so each method is implemented
-once, in `api.py`.
+aiohttp serves JSON and nghttp2 carries gRPC, both in the zraft client's event loop. Both use protobuf messages, so each
+method is implemented once, in `api.py`.
 """
 
 from __future__ import annotations
@@ -20,13 +19,18 @@ from aiohttp import web
 from zraft import AsyncClient
 from zraft.etcd.api import Api
 from zraft.etcd.front import Factory, Front
+from zraft.etcd.health import HEALTH_METHODS
+from zraft.etcd.load import Load
 from zraft.etcd.members import MemberDirectory
-from zraft.etcd.rpc import connections
+from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore
 from zraft.etcd.web import Web
 
-SHUTDOWN_S = 1.0
+SHUTDOWN_S = 5.0
 """The grace period for requests in progress at shutdown."""
+
+BACKLOG = 1024
+"""After a restart, all clients connect at once."""
 
 LOG_INTERVAL_S = 60.0
 
@@ -55,6 +59,7 @@ class Gateway:
         node: str = "",
     ) -> None:
         self.port = port
+        self.load = Load()
         self._client = client
         self._host = host
         self._gateways = gateways or {}
@@ -67,21 +72,25 @@ class Gateway:
         self._members = MemberDirectory(store, self.port, self._gateways)
         api = Api(store, self._members)
         self._runner = web.AppRunner(
-            Web(api, self._origins).application(),
+            Web(api, self._origins, self.load).application(),
             handler_cancellation=True,
             access_log=None,
-            shutdown_timeout=SHUTDOWN_S,
+            shutdown_timeout=SHUTDOWN_S / 2,  # aiohttp waits twice
         )
         await self._runner.setup()
         http1: Factory | None = self._runner.server
         assert http1 is not None
-        self._server = await loop.create_server(partial(Front, http1, connections(api)), self._host, self.port)
+        self._rpc = RpcServer(api.methods | HEALTH_METHODS, self.load)
+        front = partial(Front, http1, self._rpc.connection, self.load.connections)
+        self._server = await loop.create_server(front, self._host, self.port, backlog=BACKLOG)
         self.port = self._members.port = self._server.sockets[0].getsockname()[1]
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self._server.close()
-        await self._runner.cleanup()
+        await asyncio.gather(self._runner.cleanup(), self._rpc.shut_down(SHUTDOWN_S))
+        for transport in list(self.load.connections.open):
+            transport.abort()
 
 
 class LoopErrors:

@@ -1,114 +1,291 @@
-"""etcd's API over gRPC."""
+"""gRPC over HTTP/2 streams: message framing, deadlines, cancellation and status codes."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+import logging
+import math
+import string
+import struct
+from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
-from typing import Any
+from urllib.parse import quote
 
-from google.protobuf.empty_pb2 import Empty
-from grpclib import GRPCError, Status
-from grpclib.const import Cardinality, Handler
-from grpclib.protocol import H2Protocol
-from grpclib.server import Server, Stream
-from h2.settings import SettingCodes
+from google.protobuf.message import DecodeError, Message
 
-from zraft.etcd.api import Api, Method
-from zraft.etcd.errors import EtcdError
+from zraft.etcd.api import MAX_REQUEST_BYTES, Method
+from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.http2 import Connection, Headers
+from zraft.etcd.load import POLL_S, RECEIVE_TIMEOUT_S, Load, incomplete_request, response_dropped, too_many_requests
 
-UNSUPPORTED = {
-    "etcdserverpb.Auth": "AuthEnable AuthDisable UserAdd UserGet UserList UserDelete "
-    "UserChangePassword UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission "
-    "RoleRevokePermission",
-    "etcdserverpb.Cluster": "MemberAdd MemberRemove MemberUpdate MemberPromote",
-    "etcdserverpb.Maintenance": "Hash HashKV Snapshot Downgrade",
-}
-"""Unsupported etcd methods. They are listed because clients cannot parse grpclib's response to an unknown method."""
+GOAWAY_S = 0.1
+"""The time between the two GOAWAY frames of a shutdown, in which requests in transit can arrive."""
 
+REJECT_DELAY_S = 0.05
+"""Without a delay, clients that retry at once would use the CPU time that shedding their requests frees."""
 
-MAX_STREAMS = 2**31 - 1
-"""The stream limit per connection. grpclib's default of 100 is too low for clients that use one stream per watch."""
+MAX_ERROR_CHARS = 1000
+"""Clients limit the size of trailers, and an error message may quote the request."""
 
+_PREFIX = struct.Struct(">BI")  # the compression flag and the length of a message
+_UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_HEADERS = ((b":status", b"200"), (b"content-type", b"application/grpc"))
+_OK = ((b"grpc-status", b"0"),)
+_UNESCAPED = string.punctuation.replace("%", " ")
 
-def connections(api: Api) -> Callable[[], H2Protocol]:
-    """Return the protocol factory for gRPC connections."""
-    server = Server([Rpc(api)])
-
-    def connection() -> H2Protocol:
-        made = server._protocol_factory()  # grpclib has no public equivalent
-        return _Connection(made.handler, made.config, made.h2_config)
-
-    return connection
+log = logging.getLogger(__name__)
 
 
-class _Connection(H2Protocol):
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
-        self.connection._connection.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS})
-        self.connection.flush()
+class RpcServer:
+    """Serves `methods`, which are keyed by gRPC path."""
+
+    def __init__(self, methods: Mapping[str, Method], load: Load) -> None:
+        self.methods = methods
+        self.load = load
+        self.loop = asyncio.get_running_loop()
+        self.long_calls: dict[asyncio.Task[None], Call] = {}  # streams and lock waiters, which may never end
+        self._connections: set[Connection] = set()
+
+    def connection(self) -> Connection:
+        """Return the protocol for a new connection."""
+        return Connection(self._accept, self.load, self._connections)
+
+    def _accept(self, connection: Connection, stream_id: int, headers: dict[bytes, bytes]) -> Call:
+        return Call(self, connection, stream_id, headers)
+
+    async def shut_down(self, timeout_s: float) -> None:
+        """Send clients elsewhere, end the long calls, and wait for the others to complete."""
+        deadline = self.loop.time() + timeout_s
+        for connection in self._connections:
+            connection.go_away(is_final=False)
+        if self._connections:
+            await asyncio.sleep(GOAWAY_S)
+        for connection in self._connections:
+            connection.go_away(is_final=True)
+        for call in self.long_calls.values():
+            call.fail(EtcdError(Code.UNAVAILABLE, "zraft-etcd: the gateway is shutting down"))
+        # A canceled lock waiter still needs the cluster, to delete its key.
+        while (self._connections or self.long_calls) and self.loop.time() < deadline:
+            await asyncio.sleep(POLL_S)
 
 
-class Rpc:
-    """Adapts the API to grpclib's service interface."""
+class Call:
+    """One gRPC call.
 
-    def __init__(self, api: Api) -> None:
-        self._api = api
+    `_end` releases its resources. The handler's task cannot: if it is canceled before it starts, it never runs.
+    """
 
-    def __mapping__(self) -> dict[str, Handler]:
-        """Return the handlers by gRPC path. Called by grpclib."""
-        offered = {
-            path: Handler(
-                _stream(method) if method.is_stream else _unary(method),
-                Cardinality.STREAM_STREAM if method.is_stream else Cardinality.UNARY_UNARY,
-                method.request,
-                method.response,
-            )
-            for path, method in self._api.methods.items()
-        }
-        names = [f"{service}/{name}" for service, names in UNSUPPORTED.items() for name in names.split()]
-        return offered | {
-            f"/{name}": Handler(_unimplemented(name), Cardinality.UNARY_UNARY, Empty, Empty) for name in names
-        }
-
-
-def _unimplemented(name: str) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
-    async def refuse(stream: Stream[Any, Any]) -> None:
-        raise GRPCError(Status.UNIMPLEMENTED, f"zraft-etcd does not support {name}")
-
-    return refuse
-
-
-def _unary(method: Method) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
-    async def answer(stream: Stream[Any, Any]) -> None:
-        request = await stream.recv_message()
-        if request is None:
-            return
+    def __init__(self, server: RpcServer, connection: Connection, stream_id: int, headers: dict[bytes, bytes]) -> None:
+        self._server = server
+        self._load = server.load
+        self._connection = connection
+        self._id = stream_id
+        self._path = ""  # stays empty for unknown methods, which must not create metric labels
+        self._needs_leader = headers.get(b"hasleader") == b"true"
+        self._unsent_headers: Headers = _HEADERS
+        self._buffer = bytearray()
+        self._held_bytes = self._unacknowledged_bytes = 0
+        self._half_closed = self._ended = self._has_slot = self._is_executing = False
+        self._timeout_s = math.inf
+        self._task: asyncio.Task[None] | None = None
+        self._deadline: asyncio.TimerHandle | None = None
+        self._receive_timeout: asyncio.TimerHandle | None = None
         try:
-            await stream.send_message(await method.answer(request, "hasleader" in (stream.metadata or {})))
+            self._begin(headers)
         except EtcdError as error:
-            raise _as_grpc(error) from None
+            self.fail(error)
 
-    return answer
+    def _begin(self, headers: dict[bytes, bytes]) -> None:
+        if not headers.get(b"content-type", b"").startswith(b"application/grpc"):
+            self._unsent_headers = ((b":status", b"415"),)  # a plain HTTP client would take 200 for success
+            raise EtcdError(Code.INVALID_ARGUMENT, "zraft-etcd serves only gRPC over HTTP/2: use HTTP/1.1 for JSON")
+        path = headers.get(b":path", b"").decode("latin-1")
+        if path not in self._server.methods:
+            raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {path[1:]}")
+        self._path, self._method = path, self._server.methods[path]
+        if timeout := headers.get(b"grpc-timeout"):
+            self._timeout_s = _seconds(timeout)
+            self._deadline = self._server.loop.call_later(self._timeout_s, self._expire)
+        if self._method.is_stream:
+            self._readable = asyncio.Event()
+            self._start(None)
+
+    # ---- requests ------------------------------------------------------------------------------------------------
+
+    def receive(self, data: bytes, is_last: bool) -> None:
+        if self._ended or (self._task is not None and not self._method.is_stream):
+            self._connection.acknowledge(self._id, len(data))
+            return
+        self._buffer += data
+        self._half_closed = is_last
+        self._hold(self._held_bytes + len(data))
+        self._unacknowledged_bytes += len(data)
+        try:
+            if not self._load.can_receive(self._held_bytes):
+                raise too_many_requests()
+            if self._method.is_stream:
+                self._readable.set()
+                return
+            self._acknowledge()
+            if (request := self._next_request()) is not None:
+                self._start(request)
+            elif is_last:
+                raise EtcdError(Code.INTERNAL, "grpc: the request has no message")
+        except EtcdError as error:
+            self.fail(error)
+
+    def _next_request(self) -> Message | None:
+        """Take a message from the buffer, or return None if there is no complete one. Raises `EtcdError`."""
+        request = _take_message(self._buffer, self._method.request)
+        if request is None and self._buffer:
+            if self._half_closed:
+                raise EtcdError(Code.INTERNAL, "grpc: the request message is truncated")
+            if self._receive_timeout is None:
+                self._receive_timeout = self._server.loop.call_later(RECEIVE_TIMEOUT_S, self.fail, incomplete_request())
+        elif self._receive_timeout is not None:
+            self._receive_timeout.cancel()
+            self._receive_timeout = None
+        return request
+
+    async def _requests(self) -> AsyncIterator[Message]:
+        """Yield a stream's requests. The client's window reopens only when the handler has consumed them."""
+        while True:
+            while (request := self._next_request()) is not None:
+                self._hold(len(self._buffer))
+                yield request
+            if self._half_closed:
+                return
+            self._acknowledge()
+            self._readable.clear()
+            await self._readable.wait()
+
+    def _hold(self, size: int) -> None:
+        self._load.received_bytes += size - self._held_bytes
+        self._held_bytes = size
+
+    def _acknowledge(self) -> None:
+        self._connection.acknowledge(self._id, self._unacknowledged_bytes)
+        self._unacknowledged_bytes = 0
+
+    # ---- the handler ---------------------------------------------------------------------------------------------
+
+    def _start(self, request: Message | None) -> None:
+        create_task = self._server.loop.create_task
+        if self._method.is_stream or self._method.waits:
+            self._task = create_task(self._run(request))
+            self._server.long_calls[self._task] = self
+            self._task.add_done_callback(self._server.long_calls.pop)
+        elif self._load.admits_request() and self._load.can_meet(self._timeout_s):
+            self._task = create_task(self._run(request))
+            self._load.requests += 1
+            self._has_slot = True
+        else:
+            self._task = create_task(self._reject())
+
+    async def _reject(self) -> None:
+        await asyncio.sleep(min(REJECT_DELAY_S, self._timeout_s / 2))
+        self.fail(too_many_requests())
+
+    async def _run(self, request: Message | None) -> None:
+        data = b""
+        try:
+            if request is None:
+                await self._stream()
+            else:
+                data = await self._unary(request)
+        except EtcdError as error:
+            self.fail(error)
+        except Exception:
+            log.exception("%s failed", self._path)
+            self.fail(EtcdError(Code.INTERNAL, "zraft-etcd: internal error; see the gateway's log"))
+        else:
+            self._task = None  # nothing is left to cancel
+            self._send(data, _OK)
+            self._end(0)
+
+    async def _unary(self, request: Message) -> bytes:
+        self._is_executing = True
+        try:
+            data = _framed(await self._method.answer(request, self._needs_leader))
+        finally:
+            self._is_executing = False
+        if not self._load.can_send(len(data)):
+            raise response_dropped()
+        return data
+
+    async def _stream(self) -> None:
+        async with aclosing(self._method.answer(self._requests(), self._needs_leader)) as responses:
+            async for response in responses:
+                await self._load.wait_to_send(response.ByteSize())
+                self._send(_framed(response), ())
+                await self._connection.drain(self._id)
+
+    def _send(self, data: bytes, trailers: Headers) -> None:
+        if not self._ended:
+            self._connection.send(self._id, self._unsent_headers, data, trailers)
+            self._unsent_headers = ()
+
+    # ---- the end -------------------------------------------------------------------------------------------------
+
+    def fail(self, error: EtcdError) -> None:
+        """End the call with an error status, unless it has ended already."""
+        message = quote(error.message[:MAX_ERROR_CHARS].strip(), _UNESCAPED, errors="replace")
+        self._send(b"", ((b"grpc-status", b"%d" % error.code), (b"grpc-message", message.encode())))
+        self._end(error.code)
+
+    def _expire(self) -> None:
+        self.fail(EtcdError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
+
+    def close(self) -> None:
+        self._end(Code.CANCELLED)
+
+    def _end(self, code: int) -> None:
+        if self._ended:
+            return
+        self._ended = True
+        if self._task is not None and self._has_slot and self._is_executing:
+            self._load.abandon(self._task, self._held_bytes)
+            self._task = None
+        for pending in (self._task, self._deadline, self._receive_timeout):
+            if pending is not None:
+                pending.cancel()
+        self._task = None  # a canceled task refers to this call, and the cycle would keep the request in memory
+        self._buffer.clear()
+        self._hold(0)
+        self._acknowledge()
+        if self._has_slot:
+            self._load.requests -= 1
+        self._load.handled[self._path, code] += 1
 
 
-def _stream(method: Method) -> Callable[[Stream[Any, Any]], Awaitable[None]]:
-    async def answer(stream: Stream[Any, Any]) -> None:
-        needs_leader = "hasleader" in (stream.metadata or {})
-        async with aclosing(method.answer(_requests(stream), needs_leader)) as answers:
-            try:
-                async for each in answers:
-                    await stream.send_message(each)
-            except EtcdError as error:
-                raise _as_grpc(error) from None
-
-    return answer
+def _seconds(timeout: bytes) -> float:
+    """Parse a `grpc-timeout` header."""
+    digits, unit = timeout[:-1], timeout[-1:]
+    if not digits.isdigit() or len(digits) > 20 or unit not in _UNITS_S:
+        raise EtcdError(Code.INTERNAL, f"malformed grpc-timeout: {timeout.decode('latin-1')!r}")
+    return int(digits) * _UNITS_S[unit]
 
 
-async def _requests(stream: Stream[Any, Any]) -> AsyncIterator[Any]:
-    async for request in stream:
-        yield request
+def _take_message(buffer: bytearray, schema: type[Message]) -> Message | None:
+    if len(buffer) < _PREFIX.size:
+        return None
+    is_compressed, size = _PREFIX.unpack_from(buffer)
+    if is_compressed:
+        raise EtcdError(Code.UNIMPLEMENTED, "zraft-etcd does not support compression: disable it in the client")
+    if size > MAX_REQUEST_BYTES:
+        text = f"grpc: received message larger than max ({size} vs. {MAX_REQUEST_BYTES})"
+        raise EtcdError(Code.RESOURCE_EXHAUSTED, text)
+    end = _PREFIX.size + size
+    if len(buffer) < end:
+        return None
+    encoded = bytes(buffer[_PREFIX.size : end])
+    del buffer[:end]
+    try:
+        return schema.FromString(encoded)
+    except DecodeError as error:
+        raise EtcdError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
 
 
-def _as_grpc(error: EtcdError) -> GRPCError:
-    return GRPCError(Status(int(error.code)), error.message)
+def _framed(message: Message) -> bytes:
+    encoded = message.SerializeToString()
+    return _PREFIX.pack(0, len(encoded)) + encoded

@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator
+from contextlib import aclosing, contextmanager
 from http import HTTPStatus
 from typing import Any
 
 from aiohttp import web
 from google.protobuf.message import Message
 
-from zraft.etcd.api import HTTP_PATHS, VERSION, Api, Method
+from zraft.etcd.api import HTTP_PATHS, Api, Method
 from zraft.etcd.concurrency import compute
 from zraft.etcd.documents import dump, error_fields, read_all, stream_error_fields, write
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError
+from zraft.etcd.load import (
+    RECEIVE_TIMEOUT_S,
+    SLOW_READER_S,
+    SMALL_BYTES,
+    Load,
+    incomplete_request,
+    response_dropped,
+    too_many_requests,
+)
+from zraft.etcd.probes import Probes
 
 MAX_BODY_BYTES = 8 * 1024 * 1024
 LONG_ANSWER_BYTES = 64 * 1024
@@ -22,22 +32,30 @@ LONG_ANSWER_BYTES = 64 * 1024
 
 PREFIXES = ("/v3/", "/v3beta/")
 
-UNSUPPORTED = ("auth/", "cluster/", "election/", "lock/", "maintenance/")
+UNSUPPORTED = ("auth/", "cluster/", "maintenance/")
 """Path prefixes of the unsupported etcd methods."""
 
 
 class Web:
     """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all."""
 
-    def __init__(self, api: Api, origins: Collection[str]) -> None:
+    def __init__(self, api: Api, origins: Collection[str], load: Load) -> None:
         self._api = api
         self._origins = origins
+        self._load = load
+        self._probes = Probes(api, load).routes
+        self._long_calls: set[asyncio.Task[Any]] = set()  # streams and lock waiters, which may never end
 
     def application(self) -> web.Application:
         """Return the aiohttp application."""
-        application = web.Application(client_max_size=MAX_BODY_BYTES)
+        application = web.Application()
+        application.on_shutdown.append(self._end_long_calls)
         application.router.add_route("*", "/{path:.*}", self.answer)
         return application
+
+    async def _end_long_calls(self, _: web.Application) -> None:
+        for task in self._long_calls:
+            task.cancel()
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         """Check a request's origin, dispatch it, and convert errors to responses."""
@@ -51,20 +69,27 @@ class Web:
                 "Access-Control-Allow-Methods": "POST, GET, OPTIONS, PUT, DELETE",
                 "Access-Control-Allow-Headers": "accept, content-type, authorization",
             }
+        if (transport := request.transport) is None:
+            return _text(400, "the client has disconnected")
+        self._load.connections.mark_busy(transport)
         try:
             return await self._answer(request, allowed)
         except EtcdError as error:
             return _json(dump(error_fields(error)), HTTP_STATUS[error.code], allowed)
+        except ConnectionError:
+            return _text(400, "the client has disconnected")
+        finally:
+            self._load.connections.mark_idle(transport)
 
     async def _answer(self, request: web.Request, headers: dict[str, str]) -> web.StreamResponse:
         if request.method == "OPTIONS":
             return web.Response(headers=headers)
-        if request.path in ("/version", "/health"):
+        if request.path in self._probes:
             if request.method not in ("GET", "HEAD"):
                 return _text(405, "Method Not Allowed")
-            if request.path == "/version":
-                return _json(dump({"etcdserver": VERSION, "etcdcluster": VERSION}), 200, headers)
-            return await self._health(headers)
+            response = await self._probes[request.path](request)
+            response.headers.update(headers)
+            return response
         rest = next((request.path.removeprefix(each) for each in PREFIXES if request.path.startswith(each)), None)
         if rest is None:
             return _text(404, "404 page not found")
@@ -74,53 +99,131 @@ class Web:
             raise EtcdError(Code.NOT_FOUND, "Not Found")
         if request.method != "POST":
             raise EtcdError(Code.UNIMPLEMENTED, "Method Not Allowed")
-        method = self._api.methods[HTTP_PATHS[rest]]
+        return await self._call(request, HTTP_PATHS[rest], headers)
+
+    async def _call(self, request: web.Request, path: str, headers: dict[str, str]) -> web.StreamResponse:
+        method = self._api.methods[path]
+        call = _Call(request, method, headers, self._load)
         try:
-            text = (await request.read()).decode("utf-8", "replace")
-        except web.HTTPRequestEntityTooLarge:
-            raise EtcdError(
-                Code.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({MAX_BODY_BYTES} bytes)"
-            ) from None
-        if not method.is_stream:
-            message = next(read_all(text, method.request))
-            return _json(await _document(await method.answer(message)), 200, headers)
-        return await _stream(request, method, list(read_all(text, method.request)), headers)
-
-    async def _health(self, headers: dict[str, str]) -> web.Response:
-        reason = await self._api.health_error()
-        fields = {"health": "false" if reason else "true", "reason": reason}
-        return web.Response(
-            body=dump(fields),
-            status=503 if reason else 200,
-            headers=headers,
-            content_type="text/plain",
-            charset="utf-8",
-        )
-
-
-async def _stream(
-    request: web.Request, method: Method, messages: Iterable[Any], headers: dict[str, str]
-) -> web.StreamResponse:
-    """Stream one response per HTTP chunk, because clients parse each chunk as a JSON document.
-
-    The HTTP status is deferred until the first response.
-    """
-    is_watch = method.request.DESCRIPTOR.name == "WatchRequest"
-    response = web.StreamResponse(headers={"Content-Type": "application/json", **headers})
-    async with aclosing(method.answer(_each(messages, keep_open=is_watch), False)) as answers:
-        try:
-            async for answer in answers:
-                if not response.prepared:
-                    await response.prepare(request)
-                await response.write(b'{"result":%b}\n' % await _document(answer))
+            text = await call.receive()
+            with self._admitted(method):
+                return await (call.stream(text) if method.is_stream else call.unary(text))
         except EtcdError as error:
-            status = HTTPStatus(HTTP_STATUS[error.code])
-            if not response.prepared:
-                response.set_status(status)
-                await response.prepare(request)
-            await response.write(dump(stream_error_fields(error, status.phrase)) + b"\n")
-    await response.write_eof()
-    return response
+            call.code = error.code
+            raise
+        finally:
+            self._load.received_bytes -= call.received_bytes
+            self._load.handled[path, call.code] += 1
+
+    @contextmanager
+    def _admitted(self, method: Method) -> Iterator[None]:
+        load, task = self._load, asyncio.current_task()
+        assert task is not None
+        is_long = method.is_stream or method.waits
+        if not load.admits_stream() or not (is_long or load.admits_request()):
+            raise too_many_requests()
+        load.streams += 1
+        if is_long:
+            self._long_calls.add(task)
+        else:
+            load.requests += 1
+        try:
+            yield
+        finally:
+            load.streams -= 1
+            if is_long:
+                self._long_calls.discard(task)
+            else:
+                load.requests -= 1
+
+
+class _Call:
+    """One call of an API method. `code` is its gRPC status, and `headers` are added to its response."""
+
+    def __init__(self, request: web.Request, method: Method, headers: dict[str, str], load: Load) -> None:
+        self.code: int = Code.CANCELLED
+        self.received_bytes = 0
+        self._request = request
+        self._method = method
+        self._headers = headers
+        self._load = load
+        self._needs_leader = request.headers.get("Grpc-Metadata-Hasleader") == "true"
+
+    async def receive(self) -> str:
+        """Return the request body. Raises `EtcdError`."""
+        if self._request.content.is_eof():  # the usual case, which needs no timer
+            return await self._read()
+        try:
+            return await asyncio.wait_for(self._read(), RECEIVE_TIMEOUT_S)
+        except asyncio.TimeoutError:
+            raise incomplete_request() from None
+
+    async def _read(self) -> str:
+        body = bytearray()
+        while part := await self._request.content.readany():
+            body += part
+            self.received_bytes += len(part)
+            self._load.received_bytes += len(part)
+            if len(body) > MAX_BODY_BYTES:
+                text = f"grpc: received message larger than max ({MAX_BODY_BYTES} bytes)"
+                raise EtcdError(Code.RESOURCE_EXHAUSTED, text)
+            if not self._load.can_receive(len(body)):
+                raise too_many_requests()
+        return body.decode("utf-8", "replace")
+
+    async def unary(self, text: str) -> web.StreamResponse:
+        message = next(read_all(text, self._method.request))
+        document = await _document(await self._method.answer(message, self._needs_leader))
+        if not self._load.can_send(len(document)):
+            raise response_dropped()
+        self.code = 0
+        if len(document) <= SMALL_BYTES:
+            return _json(document, 200, self._headers)
+        response = web.StreamResponse(headers={"Content-Type": "application/json", **self._headers})
+        response.content_length = len(document)
+        await self._write(response, document)
+        return response
+
+    async def stream(self, text: str) -> web.StreamResponse:
+        """Stream one response per HTTP chunk, because clients parse each chunk as a JSON document.
+
+        The HTTP status is deferred until the first response.
+        """
+        is_watch = self._method.request.DESCRIPTOR.name == "WatchRequest"
+        requests = _each(list(read_all(text, self._method.request)), keep_open=is_watch)
+        response = web.StreamResponse(headers={"Content-Type": "application/json", **self._headers})
+        async with aclosing(self._method.answer(requests, self._needs_leader)) as answers:
+            try:
+                async for answer in answers:
+                    await self._load.wait_to_send(answer.ByteSize())
+                    await self._write(response, b'{"result":%b}\n' % await _document(answer))
+                self.code = 0
+            except EtcdError as error:
+                self.code = error.code
+                status = HTTPStatus(HTTP_STATUS[error.code])
+                if not response.prepared:
+                    response.set_status(status)
+                await self._write(response, dump(stream_error_fields(error, status.phrase)) + b"\n")
+        return response
+
+    async def _write(self, response: web.StreamResponse, data: bytes) -> None:
+        self._load.unsent_bytes += len(data)
+        self._check_reader_later(len(data))
+        try:
+            await response.prepare(self._request)
+            await response.write(data)
+        finally:
+            self._reader_check.cancel()
+            self._load.unsent_bytes -= len(data)
+
+    def _check_reader_later(self, backlog: int) -> None:
+        self._reader_check = asyncio.get_running_loop().call_later(SLOW_READER_S, self._check_reader, backlog)
+
+    def _check_reader(self, backlog: int) -> None:
+        if (transport := self._request.transport) is not None:
+            left = transport.get_write_buffer_size()
+            if not self._load.evict_if_slow(transport, backlog, backlog - left):
+                self._check_reader_later(left)
 
 
 async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:

@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-for package in ("aiohttp", "grpclib", "google.protobuf"):
+for package in ("aiohttp", "grpclib", "google.protobuf", "ngh2", "prometheus_client"):
     pytest.importorskip(package)
 
 from tests.unit.etcd.memory_client import MemoryClient  # noqa: E402

@@ -4,6 +4,7 @@ import asyncio
 import re
 from contextlib import AsyncExitStack
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from grpclib import GRPCError, Status
@@ -90,25 +91,19 @@ def test_errors_have_their_code_and_text(gateway, path, request_, status, text):
     assert text in raised.value.message
 
 
-def test_the_first_bytes_select_the_protocol():
-    class Taker(asyncio.Protocol):
-        def __init__(self, name):
-            self.name = name
-
-        def data_received(self, data):
-            taken.append((self.name, data))
-
-    class Transport:
-        def set_protocol(self, protocol):
-            pass
-
-    for sent in ([b"PRI * HTTP/2.0\r\n"], [b"P", b"RI * HTTP/2.0\r\n"], [b"P", b"OST /v3/kv/put"]):
-        taken = []
-        connection = front.Front(lambda: Taker("http1"), lambda: Taker("http2"))
-        connection.connection_made(Transport())
+@pytest.mark.parametrize("sent", [[b"PRI * HTTP/2.0\r\n"], [b"P", b"RI * HTTP/2.0\r\n"], [b"P", b"OST /v3/kv/put"]])
+def test_the_first_bytes_select_the_protocol(sent):
+    async def connect():
+        connection = front.Front(lambda: http1, lambda: http2, Mock())
+        connection.connection_made(Mock())
         for part in sent:
             connection.data_received(part)
-        assert taken == [("http2" if b"RI *" in sent[-1] else "http1", b"".join(sent))]
+
+    http1, http2 = Mock(), Mock()
+    asyncio.run(connect())
+    chosen, other = (http2, http1) if b"RI *" in sent[-1] else (http1, http2)
+    chosen.data_received.assert_called_once_with(b"".join(sent))
+    assert not other.mock_calls
 
 
 def test_generated_code_matches_the_proto_file():

@@ -1,0 +1,314 @@
+"""Cancellation, flow control, load shedding and shutdown, over real connections."""
+
+import asyncio
+import base64
+import json
+import random
+from functools import wraps
+
+import ngh2
+import pytest
+
+from tests.unit.etcd.http_client import http_request
+from tests.unit.etcd.memory_client import MemoryClient
+from tests.unit.etcd.raw_client import PUT, RANGE, WATCH, RawClient, framed, until
+from zraft.etcd import front, http2, load, rpc, web
+from zraft.etcd.errors import Code
+from zraft.etcd.gateway import Gateway
+from zraft.etcd.rpc_pb2 import PutRequest, PutResponse, RangeRequest, WatchRequest
+
+OK = 0
+SMALL, LARGE = PutRequest(key=b"a"), PutRequest(key=b"a", value=bytes(500_000))
+GET, CREATE = RangeRequest(key=b"a"), WatchRequest(create_request={"key": b"a"})
+HEALTH = "/grpc.health.v1.Health/Check"
+
+
+class Rig:
+    """A gateway and its clients in one event loop. Puts wait while `gate` is clear."""
+
+    async def run(self, scenario):
+        store, self.gate, self.transports = MemoryClient(), asyncio.Event(), []
+        self.gate.set()
+        put = store.set
+
+        async def gated_put(*args, **options):
+            await self.gate.wait()
+            return await put(*args, **options)
+
+        store.set = gated_put
+        async with Gateway(store, "127.0.0.1", 0) as self.gateway:
+            self.load = used = self.gateway.load
+            self.client = await self.connect()
+            try:
+                assert await self.client.call(PUT, SMALL) == OK
+                await scenario
+            finally:
+                self.gate.set()
+                for transport in self.transports:
+                    transport.abort()
+            await until(lambda: not used.connections.open and not used.streams)
+            await until(lambda: (used.requests, used.received_bytes, used.unsent_bytes) == (0, 0, 0))
+
+    async def connect(self, consumes=True):
+        client = RawClient(consumes)
+        await asyncio.get_running_loop().create_connection(lambda: client, "127.0.0.1", self.gateway.port)
+        self.transports.append(client.transport)
+        return client
+
+    async def send(self, data):
+        reader, self.writer = await asyncio.open_connection("127.0.0.1", self.gateway.port)
+        self.transports.append(self.writer.transport)
+        self.writer.write(data)
+        return reader
+
+    async def http_put(self, size=0):
+        body = json.dumps({"key": "YQ==", "value": base64.b64encode(bytes(size)).decode()})
+        return (await asyncio.to_thread(http_request, self.gateway, "/v3/kv/put", body))[0].status
+
+    def replace(self, path, answer):
+        methods = self.gateway._rpc.methods
+        methods[path] = methods[path]._replace(answer=answer)
+
+
+@pytest.fixture
+def rig(caplog):
+    yield Rig()
+    assert not [record for record in caplog.get_records("call") if record.exc_info]
+
+
+def scenario(test):
+    """Run an async test, and check that it leaks no resource and logs no traceback."""
+
+    @wraps(test)
+    def run(rig, **arguments):
+        asyncio.run(rig.run(test(rig, **arguments)))
+
+    return run
+
+
+def post(path, body):
+    return b"POST /v3/%b HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%b" % (path, len(body), body)
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "headers", "code"),
+    [
+        (HEALTH, bytes(5), {}, OK),
+        (HEALTH, SMALL, {}, Code.NOT_FOUND),
+        ("/etcdserverpb.KV/RangeStream", GET, {}, Code.UNIMPLEMENTED),
+        (PUT, b"\1\0\0\0\1x", {"grpc-encoding": "gzip"}, Code.UNIMPLEMENTED),
+        (WATCH, b"\1\0\0\0\1x", {"grpc-encoding": "gzip"}, Code.UNIMPLEMENTED),
+        (PUT, b"\0\xff\0\0\0", {}, Code.RESOURCE_EXHAUSTED),
+        (PUT, b"", {}, Code.INTERNAL),
+        (PUT, b"\0\0\0\0\2x", {}, Code.INTERNAL),
+        (PUT, b"\0\0\0\0\1\xff", {}, Code.INTERNAL),
+        (PUT, SMALL, {"grpc-timeout": "soon"}, Code.INTERNAL),
+        (PUT, SMALL, {"grpc-timeout": "0n"}, Code.DEADLINE_EXCEEDED),
+        (WATCH, CREATE, {"grpc-timeout": "10m"}, Code.DEADLINE_EXCEEDED),
+        (PUT, SMALL, {"content-type": "application/json"}, Code.INVALID_ARGUMENT),
+    ],
+)
+@scenario
+async def test_unusual_requests_get_a_status_and_leave_the_connection_usable(rig, path, body, headers, code):
+    rig.gate.clear()
+    assert await rig.client.call(path, body, headers) == code
+    assert await rig.client.call(RANGE, GET) == OK
+
+
+@scenario
+async def test_requests_read_together_with_their_cancellation_return_their_window(rig, monkeypatch):
+    monkeypatch.setattr(http2, "CONNECTION_WINDOW_BYTES", 100_000)
+    client, choose = await rig.connect(), random.Random(1).choice
+    body = framed(PutRequest(key=b"a", value=bytes(1000)))
+    for _ in range(40):  # more cancellations than nghttp2 tolerates by default
+        assert await client.call(PUT, body) == OK
+        for _ in range(40):
+            stream = client.start(choose([PUT, WATCH, "/un/known"]), choose([body, body[:-1]]), end=choose([0, 1]) == 1)
+            client.session.reset_stream(stream)
+            client.flush()
+    assert await client.call(PUT, LARGE) == OK
+    assert (rig.load.streams, rig.load.received_bytes, client.goaways) == (0, 0, 0)
+
+
+@scenario
+async def test_a_handler_gets_a_request_larger_than_the_window_and_the_leader_flag(rig):
+    async def put(request, needs_leader):
+        seen.append((len(request.value), needs_leader))
+        return PutResponse()
+
+    seen = []
+    rig.replace(PUT, put)
+    assert await rig.client.call(PUT, PutRequest(value=bytes(1536 * 1024)), {"hasleader": "true"}) == OK
+    assert await rig.client.call(PUT, SMALL) == OK
+    assert seen == [(1536 * 1024, True), (0, False)]
+
+
+@scenario
+async def test_a_connection_carries_1000_half_closed_watches(rig):
+    streams = [rig.client.start(WATCH, CREATE) for _ in range(1000)]
+    await until(lambda: all(rig.client.bodies[stream] for stream in streams))
+    assert await rig.client.call(PUT, PutRequest(key=b"a", value=b"news")) == OK
+    await until(lambda: all(b"news" in rig.client.bodies[stream] for stream in streams))
+
+
+@scenario
+async def test_flow_control_pauses_a_stream_in_both_directions(rig):
+    async def echo(requests, needs_leader):
+        async for request in requests:
+            yield request
+
+    rig.replace(WATCH, echo)
+    client = await rig.connect(consumes=False)
+    body = framed(WatchRequest(create_request={"key": bytes(100_000)})) * 50
+    stream = client.start(WATCH, body)
+    await until(lambda: rig.load.unsent_bytes and not client.session.stream_remote_window_size(stream))
+    assert await rig.client.call(PUT, LARGE) == OK
+    assert rig.load.unsent_bytes < 100_000
+    assert rig.load.received_bytes < 2 * http2.STREAM_WINDOW_BYTES
+    for each in (0, stream):
+        client.session.set_local_window_size(2**30, stream_id=each)
+    client.flush()
+    assert await client.status(stream) == OK
+    assert client.bodies[stream] == body
+
+
+@scenario
+async def test_requests_before_a_clients_goaway_are_answered(rig):
+    assert await rig.client.call(PUT, LARGE) == OK
+    stream = rig.client.start(RANGE, GET)
+    rig.client.session.send_goaway()
+    rig.client.flush()
+    assert await rig.client.status(stream) == OK
+    await until(lambda: rig.client.closed)
+
+
+@scenario
+async def test_shutdown_completes_requests_and_ends_watches(rig):
+    rig.gate.clear()
+    put, watch = rig.client.start(PUT, SMALL), rig.client.start(WATCH, CREATE)
+    http_put = asyncio.create_task(rig.http_put())
+    http_watch = await rig.send(post(b"watch", b'{"create_request":{"key":"YQ=="}}'))
+    await until(lambda: (rig.load.requests, rig.load.streams) == (2, 4))
+    stopping = asyncio.create_task(rig.gateway.__aexit__())
+    assert await rig.client.status(watch) == Code.UNAVAILABLE
+    assert rig.client.goaways == 2
+    await http_watch.read()
+    rig.gate.set()
+    assert (await rig.client.status(put), await http_put) == (OK, 200)
+    await stopping
+
+
+@scenario
+async def test_excess_requests_are_rejected_but_probes_are_not(rig, monkeypatch):
+    monkeypatch.setattr(load, "MAX_REQUESTS", 1)
+    rig.gate.clear()
+    first = rig.client.start(PUT, SMALL)
+    assert await rig.client.call(PUT, SMALL) == Code.RESOURCE_EXHAUSTED
+    assert await rig.http_put() == 429
+    assert await rig.client.call(HEALTH, bytes(5)) == OK
+    rig.gate.set()
+    assert (await rig.client.status(first), await rig.http_put()) == (OK, 200)
+
+
+@scenario
+async def test_expired_requests_count_as_load_and_shed_only_short_timeouts(rig, monkeypatch):
+    monkeypatch.setattr(load, "MAX_ABANDONED", 1)
+    monkeypatch.setattr(load, "OVERLOAD_S", 600)
+    rig.gate.clear()
+    first = rig.client.start(PUT, SMALL)
+    assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1M"}) == OK
+    rig.client.session.reset_stream(first)
+    assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1H"}) == OK
+    assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1M"}) == Code.RESOURCE_EXHAUSTED
+    rig.gate.set()
+    await until(lambda: not rig.load.requests)
+    assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1M"}) == OK
+
+
+@scenario
+async def test_excess_streams_are_refused(rig, monkeypatch):
+    monkeypatch.setattr(load, "MAX_STREAMS", 1)
+    rig.client.start(WATCH, CREATE)
+    second = rig.client.start(WATCH, CREATE)
+    await until(lambda: rig.client.resets)
+    assert rig.client.resets == {second: ngh2.ErrorCode.REFUSED_STREAM}
+
+
+@scenario
+async def test_full_request_buffers_reject_only_large_requests(rig, monkeypatch):
+    monkeypatch.setattr(load, "MAX_RECEIVED_BYTES", 0)
+    assert (await rig.client.call(PUT, LARGE), await rig.http_put(10_000)) == (Code.RESOURCE_EXHAUSTED, 429)
+    assert (await rig.client.call(PUT, SMALL), await rig.http_put()) == (OK, 200)
+
+
+@scenario
+async def test_a_slow_reader_is_disconnected_only_when_the_buffers_are_full(rig, monkeypatch):
+    monkeypatch.setattr(http2, "SLOW_READER_S", 0.01)
+    assert await rig.client.call(PUT, LARGE) == OK
+    slow = await rig.connect(consumes=False)
+    slow.start(RANGE, GET)
+    await until(lambda: rig.load.unsent_bytes)
+    await asyncio.sleep(0.05)
+    assert not slow.closed
+    monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 100_000)
+    await until(lambda: slow.closed and not rig.load.unsent_bytes)
+
+
+@scenario
+async def test_full_response_buffers_drop_large_responses(rig, monkeypatch):
+    monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 100_000)
+    monkeypatch.setattr(http2, "SLOW_READER_S", 600)
+    assert await rig.client.call(PUT, LARGE) == OK
+    (await rig.connect(consumes=False)).start(RANGE, GET)
+    await until(lambda: rig.load.unsent_bytes)
+    assert await rig.client.call(RANGE, GET) == Code.UNAVAILABLE
+    assert await rig.client.call(PUT, SMALL) == OK
+
+
+@scenario
+async def test_a_slow_json_reader_is_disconnected(rig, monkeypatch, caplog):
+    monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 100_000)
+    monkeypatch.setattr(web, "SLOW_READER_S", 0.01)
+    assert await rig.client.call(PUT, LARGE) == OK
+    await rig.send(post(b"kv/range", b'{"key":"YQ=="}') * 100)
+    await until(lambda: len(rig.load.connections.open) == 1 and "slow client" in caplog.text)
+
+
+@scenario
+async def test_incomplete_requests_time_out(rig, monkeypatch):
+    for module in (rpc, web):
+        monkeypatch.setattr(module, "RECEIVE_TIMEOUT_S", 0.01)
+    assert await rig.client.call(PUT, framed(SMALL)[:-1], end=False) == Code.DEADLINE_EXCEEDED
+    assert b" 504 " in await (await rig.send(post(b"kv/put", b"{}")[:-1])).readline()
+    monkeypatch.setattr(front, "RECEIVE_TIMEOUT_S", 0.01)
+    assert await (await rig.send(b"")).read() == b""
+
+
+@scenario
+async def test_a_new_connection_replaces_an_idle_one_but_not_a_watch(rig):
+    rig.load.connections.limit = 2
+    watch = rig.client.start(WATCH, CREATE)
+    await until(lambda: rig.client.bodies[watch])
+    idle = await rig.connect()
+    assert await idle.call(RANGE, GET) == OK
+    assert await rig.http_put() == 200
+    await until(lambda: idle.closed)
+    assert await rig.client.call(RANGE, GET) == OK
+
+
+@scenario
+async def test_corrupted_frames_affect_only_their_connection(rig):
+    class Recorder(bytearray):
+        write = bytearray.extend
+
+    recorded, rng = RawClient(True), random.Random(2)
+    recorded.connection_made(Recorder())
+    for path, body in [(PUT, SMALL), (WATCH, CREATE), ("/un/known", GET)] * 2:
+        recorded.start(path, body)
+    for _ in range(300):
+        data = bytearray(recorded.transport)
+        data[rng.randrange(len(front.HTTP2), len(data))] = rng.choice([0, 1, 3, 7, rng.randrange(256)])
+        reader = await rig.send(data)
+        await reader.read(1)
+        rig.writer.close()
+    assert await rig.client.call(PUT, SMALL) == OK

@@ -1,0 +1,236 @@
+"""Connects nghttp2, which implements HTTP/2, to asyncio. No other module imports the binding, ngh2."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Protocol, cast
+
+import ngh2
+
+from zraft.etcd.load import MAX_STREAMS, SLOW_READER_S, SMALL_BYTES, Load
+
+STREAM_WINDOW_BYTES = 1024 * 1024
+CONNECTION_WINDOW_BYTES = 2**30
+"""Far above what `Load` admits, so that blocked streams never block the others on their connection."""
+
+WRITE_BYTES = 256 * 1024
+MAX_UNANSWERED_BYTES = 4 * 1024 * 1024
+"""The input accepted from a client that is not reading. Even rejecting a request queues a frame."""
+
+ACK_DELAY_S = 0.02
+"""How long control frames wait for a response to travel with. Go clients send a ping after every response, and
+acknowledging each at once would double the number of packets.
+"""
+
+# By default nghttp2 disconnects after 33 cancellations a second, which clients with short deadlines exceed.
+_NO_RATE_LIMIT = (2**32, 2**32)
+_CONFIGURATION = ngh2.Configuration(
+    auto_window_update=False, stream_reset_rate_limit=_NO_RATE_LIMIT, glitch_rate_limit=_NO_RATE_LIMIT
+)
+_SETTINGS = {ngh2.Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS, ngh2.Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
+
+Headers = Sequence[tuple[bytes, bytes]]
+
+
+class Stream(Protocol):
+    """The receiver of one stream's events."""
+
+    def receive(self, data: bytes, is_last: bool) -> None:
+        """Accept a part of the request body. Every byte must eventually be passed to `Connection.acknowledge`."""
+
+    def close(self) -> None:
+        """Release all resources. Called exactly once, however the stream ends."""
+
+
+class Connection(asyncio.Protocol):
+    """The server side of an HTTP/2 connection. It is a member of `registry` while it is open."""
+
+    def __init__(
+        self, accept: Callable[[Connection, int, dict[bytes, bytes]], Stream], load: Load, registry: set[Connection]
+    ) -> None:
+        self._accept = accept
+        self._load = load
+        self._registry = registry
+        self._loop = asyncio.get_running_loop()
+        self._session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
+        self._streams: dict[int, Stream] = {}
+        self._draining: dict[int, asyncio.Event] = {}
+        self._closed = self._paused = self._will_flush = self._will_flush_later = False
+        self._unsent_bytes = self._written_bytes = self._unanswered_bytes = 0
+        self._reader_check: asyncio.TimerHandle | None = None
+
+    # ---- events of the transport ---------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self._registry.add(self)
+        self._session.initiate_connection(_SETTINGS)
+        self._session.set_local_window_size(CONNECTION_WINDOW_BYTES)
+        self._flush_soon()
+
+    def data_received(self, data: bytes) -> None:
+        if self._paused:
+            self._unanswered_bytes += len(data)
+            if self._unanswered_bytes > MAX_UNANSWERED_BYTES:
+                self.transport.pause_reading()
+        try:
+            self._session.receive_data(data)
+        except ngh2.NGH2Error:
+            self._release()
+            self.transport.abort()
+            return
+        if self._unsent_bytes:  # the client may have reopened its window
+            self._flush_soon()
+        elif not self._will_flush_later:
+            self._will_flush_later = True
+            self._loop.call_later(ACK_DELAY_S, self._flush_delayed)
+        self._dispatch()
+
+    def pause_writing(self) -> None:
+        self._paused = True
+
+    def resume_writing(self) -> None:
+        self._paused, self._unanswered_bytes = False, 0
+        self.transport.resume_reading()
+        self._flush_soon()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._registry.discard(self)
+        self._release()
+
+    # ---- operations for streams ----------------------------------------------------------------------------------
+
+    def acknowledge(self, stream_id: int, size: int) -> None:
+        """Return `size` consumed bytes to the client's flow control windows."""
+        if size and not self._closed:
+            self._session.acknowledge_received_data(size, stream_id)
+            if size > SMALL_BYTES or not self._will_flush_later:
+                self._flush_soon()
+
+    def send(self, stream_id: int, headers: Headers, data: bytes, trailers: Headers) -> None:
+        """Queue the parts of a response that are not empty. Trailers end the stream."""
+        try:
+            if headers and trailers and not data:
+                self._session.send_response(stream_id, [*headers, *trailers], end_stream=True)
+            else:
+                if headers:
+                    self._session.send_response(stream_id, headers)
+                if data:
+                    self._session.send_data(stream_id, data)
+                    self._count_unsent(self._unsent_bytes + len(data))
+                if trailers:
+                    self._session.send_trailers(stream_id, trailers)
+        except (ngh2.StreamProtocolError, ngh2.ConnectionStateError):
+            pass  # the stream is closed, and the event that says so has yet to be dispatched
+        self._flush_soon()
+
+    async def drain(self, stream_id: int) -> None:
+        """Wait until the stream's queued data has passed flow control."""
+        drained = self._draining[stream_id] = asyncio.Event()
+        self._flush_soon()
+        await drained.wait()
+
+    def go_away(self, is_final: bool) -> None:
+        """Send GOAWAY. Before the final one, requests that are already in transit are still accepted."""
+        if self._closed:
+            return
+        if is_final:
+            self._session.send_goaway()
+        else:
+            self._session.send_shutdown_notice()
+        self._flush()
+
+    # ---- internals -----------------------------------------------------------------------------------------------
+
+    def _dispatch(self) -> None:
+        events = self._session.events()
+        if events and isinstance(events[-1], ngh2.ConnectionClosed):
+            self._release()
+            self.transport.close()
+            return
+        for event in events:
+            if isinstance(event, ngh2.DataReceived):
+                self._receive(event.stream_id, event.data, event.end_stream)
+            elif isinstance(event, ngh2.RequestReceived):
+                self._open(event)
+            elif isinstance(event, ngh2.StreamClosed):
+                self._close(event.stream_id)
+            elif isinstance(event, ngh2.TrailersReceived):
+                self._receive(event.stream_id, b"", True)
+
+    def _open(self, event: ngh2.RequestReceived) -> None:
+        if not self._load.admits_stream():
+            self._session.reset_stream(event.stream_id, ngh2.ErrorCode.REFUSED_STREAM)
+            return
+        self._streams[event.stream_id] = self._accept(self, event.stream_id, dict(event.headers))
+        self._load.streams += 1
+        self._load.connections.mark_busy(self.transport)
+        if event.end_stream:
+            self._receive(event.stream_id, b"", True)
+
+    def _receive(self, stream_id: int, data: bytes, is_last: bool) -> None:
+        if stream := self._streams.get(stream_id):
+            stream.receive(data, is_last)
+        else:
+            self.acknowledge(stream_id, len(data))
+
+    def _close(self, stream_id: int) -> None:
+        if stream := self._streams.pop(stream_id, None):
+            self._load.streams -= 1
+            self._draining.pop(stream_id, None)
+            stream.close()
+            if not self._streams:
+                self._load.connections.mark_idle(self.transport)
+
+    def _release(self) -> None:
+        self._closed = True
+        for stream_id in list(self._streams):
+            self._close(stream_id)
+        self._count_unsent(0)
+        if self._reader_check is not None:
+            self._reader_check.cancel()
+
+    def _flush_soon(self) -> None:
+        # Deferred, so that all responses of this iteration of the loop share a system call.
+        if not self._will_flush:
+            self._will_flush = True
+            self._loop.call_soon(self._flush)
+
+    def _flush_delayed(self) -> None:
+        self._will_flush_later = False
+        self._flush()
+
+    def _flush(self) -> None:
+        self._will_flush = False
+        if self._closed or self.transport.is_closing():
+            return
+        if not self._paused:
+            if data := self._session.data_to_send(WRITE_BYTES):
+                self.transport.write(data)
+                self._written_bytes += len(data)
+            if len(data) == WRITE_BYTES:
+                self._flush_soon()
+            self._dispatch()
+        if self._unsent_bytes or self._draining:
+            self._update_backlog()
+
+    def _update_backlog(self) -> None:
+        self._count_unsent(self._session.queued_body_size())
+        for stream_id in list(self._draining):
+            if not self._session.queued_body_size(stream_id):
+                self._draining.pop(stream_id).set()
+        if self._unsent_bytes and self._reader_check is None:
+            self._written_bytes = 0
+            self._reader_check = self._loop.call_later(SLOW_READER_S, self._check_reader, self._unsent_bytes)
+
+    def _check_reader(self, backlog: int) -> None:
+        self._reader_check = None
+        if self._load.evict_if_slow(self.transport, min(backlog, self._unsent_bytes), self._written_bytes):
+            self._release()
+        else:
+            self._update_backlog()
+
+    def _count_unsent(self, size: int) -> None:
+        self._load.unsent_bytes += size - self._unsent_bytes
+        self._unsent_bytes = size

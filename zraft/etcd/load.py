@@ -1,0 +1,148 @@
+"""The limits that bound the gateway's memory. gRPC and JSON clients share them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import resource
+import time
+from collections import Counter, OrderedDict
+
+from zraft.etcd.errors import Code, EtcdError
+
+MAX_CONNECTIONS = 16_384
+MAX_STREAMS = 65_536
+"""Open calls of any kind, including watches and lock waiters."""
+
+MAX_REQUESTS = 5_000
+"""Unary requests that wait for the cluster. etcd sheds load at the same backlog."""
+
+MAX_ABANDONED = 32
+OVERLOAD_S = 1.0
+"""Clients that time out and retry can queue work on the nodes faster than it completes. So once the cluster is working
+on `MAX_ABANDONED` requests that nobody waits for, that becomes the limit for requests with a timeout below
+`OVERLOAD_S`, for the same duration.
+"""
+
+MAX_RECEIVED_BYTES = MAX_UNSENT_BYTES = 128 * 1024 * 1024
+
+SMALL_BYTES = 4096
+"""Smaller messages are limited only in number, so that large ones cannot crowd out lease renewals."""
+
+RECEIVE_TIMEOUT_S = 60.0
+"""The time limit for receiving one request, or the first bytes of a connection."""
+
+SLOW_READER_S = 5.0
+"""While the response buffers are full, a client must read a tenth of its backlog in this time."""
+
+POLL_S = 0.05
+
+log = logging.getLogger(__name__)
+
+
+def too_many_requests() -> EtcdError:
+    """Return the error for a request that was rejected before it was executed."""
+    return EtcdError(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+
+
+def response_dropped() -> EtcdError:
+    """Return the error for a request that was executed. To clients, UNAVAILABLE means that the outcome is unknown."""
+    return EtcdError(Code.UNAVAILABLE, "zraft-etcd: response dropped, because clients are reading too slowly")
+
+
+def incomplete_request() -> EtcdError:
+    return EtcdError(Code.DEADLINE_EXCEEDED, "zraft-etcd: timeout while receiving the request")
+
+
+class Load:
+    """The resources in use. Whoever adds to a gauge also subtracts from it."""
+
+    def __init__(self) -> None:
+        self.connections = Connections()
+        self.streams = 0
+        self.requests = 0
+        self.received_bytes = 0
+        self.unsent_bytes = 0
+        self.handled: Counter[tuple[str, int]] = Counter()  # by gRPC path and status code
+        self._abandoned = 0
+        self._overloaded_until = 0.0
+
+    def admits_stream(self) -> bool:
+        return self.streams < MAX_STREAMS
+
+    def admits_request(self) -> bool:
+        return self.requests < MAX_REQUESTS
+
+    def can_meet(self, timeout_s: float) -> bool:
+        """Return False if a request with this timeout would probably expire in a queue."""
+        return timeout_s >= OVERLOAD_S or self.requests < MAX_ABANDONED or time.monotonic() > self._overloaded_until
+
+    def abandon(self, handler: asyncio.Task[None], size: int) -> None:
+        """Keep counting a request whose client gave up, because canceling it would not recall it from the nodes."""
+
+        def release(_: object) -> None:
+            limit.cancel()
+            self._abandoned -= 1
+            self.requests -= 1
+            self.received_bytes -= size
+
+        self._abandoned += 1
+        self.requests += 1
+        self.received_bytes += size
+        if self._abandoned >= MAX_ABANDONED:
+            self._overloaded_until = time.monotonic() + OVERLOAD_S
+        limit = handler.get_loop().call_later(OVERLOAD_S, handler.cancel)
+        handler.add_done_callback(release)
+
+    def can_receive(self, size: int) -> bool:
+        """Return whether a call may hold `size` bytes of requests."""
+        return size <= SMALL_BYTES or self.received_bytes <= MAX_RECEIVED_BYTES
+
+    def can_send(self, size: int) -> bool:
+        """Return whether a response may be buffered. One may exceed the limit, so that any range can be read."""
+        return size <= SMALL_BYTES or self.unsent_bytes <= MAX_UNSENT_BYTES
+
+    async def wait_to_send(self, size: int) -> None:
+        """Wait until a response may be buffered. Streams do so, because they cannot drop a response."""
+        while not self.can_send(size):
+            await asyncio.sleep(POLL_S)
+
+    def evict_if_slow(self, transport: asyncio.Transport, backlog: int, sent: int) -> bool:
+        """Disconnect a client if it took too little of its `backlog` in `SLOW_READER_S`, and others need the room."""
+        if sent >= backlog // 10 or self.can_send(backlog):
+            return False
+        log.warning(
+            "disconnecting the slow client %s with %d unread bytes", transport.get_extra_info("peername"), backlog
+        )
+        transport.abort()
+        return True
+
+
+class Connections:
+    """The open connections. At the limit, a new one replaces the one that has been idle longest."""
+
+    def __init__(self) -> None:
+        max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        # The connections to the nodes need file descriptors too.
+        self.limit = min(MAX_CONNECTIONS, max_files * 9 // 10) if max_files > 0 else MAX_CONNECTIONS
+        self.open: set[asyncio.Transport] = set()
+        self._idle: OrderedDict[asyncio.Transport, None] = OrderedDict()
+
+    def add(self, transport: asyncio.Transport) -> None:
+        self.open.add(transport)
+        self.mark_idle(transport)
+        if len(self.open) > self.limit:
+            oldest = next(iter(self._idle))  # the new connection, if all others are busy
+            self.remove(oldest)
+            oldest.abort()
+
+    def remove(self, transport: asyncio.Transport) -> None:
+        self.open.discard(transport)
+        self._idle.pop(transport, None)
+
+    def mark_busy(self, transport: asyncio.Transport) -> None:
+        self._idle.pop(transport, None)
+
+    def mark_idle(self, transport: asyncio.Transport) -> None:
+        if transport in self.open:
+            self._idle[transport] = None
