@@ -240,9 +240,9 @@ class Admission:
 
     def _inspect(self, connection: Accepted) -> None:
         has_counters = connection.refresh()
-        if connection.descriptor in self._handshaking:
-            if not has_counters or connection.sent > (REJECTION_BYTES if self._on_auth_failure else GREETING_BYTES):
-                self._move(connection, self._silent)
+        is_established = connection.sent > (REJECTION_BYTES if self._on_auth_failure else GREETING_BYTES)
+        if connection.descriptor in self._handshaking and (is_established or not has_counters):
+            self._move(connection, self._silent)
         if max(connection.unread, connection.unsent) > SMALL_QUEUE_BYTES:
             self._congested[connection.descriptor] = connection
         else:

@@ -11,6 +11,9 @@ import yaml
 
 from zraft.auth.redaction import redact
 
+MAX_VALUES = 10_000
+MAX_DIGITS = 100  # Python refuses to parse or print integers with thousands of digits
+
 _ENCODINGS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose byte order mark is a prefix of this one
@@ -41,12 +44,34 @@ def decode_text(data: bytes) -> str:
 class Loader(yaml.SafeLoader):
     """A YAML loader that reads 050 as 50 and 1:30 as a string. PyYAML's YAML 1.1 rules would give 40 and 90."""
 
+    def construct_document(self, node: yaml.Node) -> object:
+        """Reject aliases that expand exponentially or contain themselves."""
+        nodes = [node]
+        for parent in nodes:
+            if isinstance(parent, yaml.MappingNode):
+                nodes += [child for pair in parent.value for child in pair]
+            elif isinstance(parent, yaml.SequenceNode):
+                nodes += parent.value
+            if len(nodes) > MAX_VALUES:
+                problem = f"too many values: more than {MAX_VALUES} with aliases expanded"
+                raise yaml.MarkedYAMLError(problem=problem, problem_mark=parent.start_mark)
+        return super().construct_document(node)
+
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> object:
+        try:
+            return super().construct_object(node, deep)
+        except (AttributeError, LookupError, TypeError, OverflowError):  # PyYAML trusts a value to match its tag
+            problem = f"the value is not a valid {node.tag.rpartition(':')[2]}"
+            raise yaml.MarkedYAMLError(problem=problem, problem_mark=node.start_mark) from None
+
 
 _INTEGER = "tag:yaml.org,2002:int"
 
 
 def _construct_integer(_loader: yaml.SafeLoader, node: yaml.ScalarNode) -> int:
     text = node.value.replace("_", "")
+    if len(text) > MAX_DIGITS:
+        raise OverflowError
     return int(text, 16 if "x" in text.lower() else 10)
 
 

@@ -16,7 +16,7 @@ from typing import NoReturn
 import yaml
 
 from zraft.auth.redaction import contains_secret, has_secret_line, redact
-from zraft.config.lenient import Loader, decode_text, expand_path, hint_for, needs_quotes
+from zraft.config.lenient import MAX_DIGITS, Loader, decode_text, expand_path, hint_for, needs_quotes
 from zraft.config.settings import (
     ACTORS,
     DEFAULT_THREADS,
@@ -60,6 +60,12 @@ def load_config(path: str | os.PathLike[str]) -> Config:
         ConfigError: The file is unreadable or invalid. The message names the line and the setting, if known.
     """
     return _Reader(Path(path)).read()
+
+
+def _one_line(text: str) -> str:
+    """Escape control characters and shorten `text`, which may quote any part of the file."""
+    text = "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+    return text if len(text) <= 500 else f"{text[:200]}...{text[-200:]}"
 
 
 class _Reader:
@@ -142,10 +148,12 @@ class _Reader:
         except yaml.MarkedYAMLError as error:
             line = f":{error.problem_mark.line + 1}" if error.problem_mark else ""
             problem = "syntax error" if contains_secret(text) else error.problem or error.context
-            raise ConfigError(f"{self._path}{line}: not valid YAML: {problem}{hint_for(text)}") from None
+            raise ConfigError(
+                f"{self._path}{line}: not valid YAML: {_one_line(str(problem))}{hint_for(text)}"
+            ) from None
         except (yaml.YAMLError, ValueError, RecursionError) as error:
             message = str(error).splitlines()[0] if str(error) else type(error).__name__
-            raise ConfigError(f"{self._path}: not valid YAML: {redact(message)}") from None
+            raise ConfigError(f"{self._path}: not valid YAML: {_one_line(redact(message))}") from None
 
     def _note_lines(self, key: _Key, node: yaml.Node) -> None:
         """Record the line number of each setting. Reject duplicates, of which YAML would silently keep the last."""
@@ -169,7 +177,7 @@ class _Reader:
         lines = (self._lines.get(key[:length]) for length in range(len(key), 0, -1))
         line = next((f":{line}" for line in lines if line is not None), "")
         name = f" {redact('.'.join(key))}:" if key else ""
-        raise ConfigError(f"{self._path}{line}:{name} {message}") from None
+        raise ConfigError(f"{self._path}{line}:{_one_line(name)} {_one_line(message)}") from None
 
     # Value types
 
@@ -207,7 +215,7 @@ class _Reader:
         return value
 
     def _integer(self, key: _Key, value: object, *, minimum: int) -> int:
-        if isinstance(value, str) and value.isascii() and value.isdecimal():  # in quotes
+        if isinstance(value, str) and value.isascii() and value.isdecimal() and len(value) <= MAX_DIGITS:  # in quotes
             value = int(value)
         if isinstance(value, bool) or not isinstance(value, int) or value < minimum:
             self._reject(key, f"expected an integer of at least {minimum}, got {describe_value(value)}")

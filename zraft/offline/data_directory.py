@@ -70,9 +70,16 @@ def require_unused(data_dir: Path) -> None:
 
 def members_in(header: SnapshotHeader) -> Membership:
     try:
-        return Membership.decode(header.config)
-    except (ValueError, LookupError, TypeError, AttributeError) as error:
+        members = Membership.decode(header.config)
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
         raise CorruptSnapshot("its membership is malformed") from error
+    addresses = [*members.voters.values(), *members.learners.values(), *members.outgoing.values()]
+    texts = [*members.target, *members.stores, *members.quotas, *(text for at in addresses for text in at)]
+    numbers = [members.cluster_id, members.level, members.epoch, members.provisional_id]
+    numbers += [*members.stores.values(), *members.quotas.values()]
+    if any(type(text) is not str for text in texts) or any(type(number) is not int for number in numbers):
+        raise CorruptSnapshot("its membership is malformed")
+    return members
 
 
 def read_state(blocks: Iterable[bytes]) -> State:

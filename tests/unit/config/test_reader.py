@@ -287,7 +287,7 @@ def test_one_port_on_all_interfaces_collides_with_the_same_port_on_one(tmp_path)
         ("node: \x01\n", ": not valid YAML: "),
         ("{[a]: b}", ":1: not valid YAML: found unhashable key"),
         ("[" * 5000, ": not valid YAML: "),
-        ("node: &a [*a]\n", ": the setting `data_dir` is missing"),
+        ("node: &a [*a]\n", ":1: not valid YAML: too many values"),
         ("? *x\n: y\n", ":1: not valid YAML: found undefined alias"),
     ],
 )
