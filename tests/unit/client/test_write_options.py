@@ -25,6 +25,9 @@ class DirectClient(Client):
 
     def advance(self, seconds):
         self.machine.skip(self.machine.last_applied + 1, self.machine.log_time_ms + seconds * 1000)
+        expiry_ms = self.machine.next_lease_expiry_ms
+        if expiry_ms is not None and expiry_ms <= self.machine.log_time_ms:
+            self.advance(0)  # a leader appends no-ops while leases are overdue
 
     def _answer(self, step, *_):
         if isinstance(step, list):
@@ -201,6 +204,7 @@ def test_invalid_arguments_are_rejected_before_anything_is_written(client, call,
     assert client.machine.last_applied == before
 
 
+@pytest.mark.parametrize("client", [2], indirect=True)  # level 3 does not limit the size of deleted values
 def test_delete_prefix_says_what_to_do_about_its_limit(client):
     client.set_many({f"k{number}": bytes(1 << 20) for number in range(5)})
     with pytest.raises(InvalidRequest, match=r"^delete_prefix: .*nothing was deleted.*zraft-cli delete --prefix"):
