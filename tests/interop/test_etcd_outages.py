@@ -8,7 +8,7 @@ import pytest
 pytest.importorskip("google.protobuf")
 
 from tests.unit.etcd.memory_client import api_of, call
-from tests.unit.etcd.test_watches import watching
+from tests.unit.etcd.watch_client import watching
 from zraft import AsyncClient
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.store import member_id_of

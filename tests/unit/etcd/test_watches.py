@@ -7,42 +7,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.unit.etcd.memory_client import with_api
+from tests.unit.etcd.watch_client import Stream, watching
 from zraft import txn
 from zraft.client.aio import AsyncWatch
 from zraft.errors import Compacted
 from zraft.etcd import feeds, watches
-from zraft.etcd.rpc_pb2 import CompactionRequest, WatchRequest
-
-
-class Stream:
-    """The client's end of a watch stream. It applies backpressure between calls of `next`."""
-
-    def __init__(self, api, needs_leader=False):
-        self.requests = asyncio.Queue()
-        self.responses = api.methods["/etcdserverpb.Watch/Watch"].answer(self._requests(), needs_leader)
-
-    async def _requests(self):
-        while (request := await self.requests.get()) is not None:
-            yield request
-
-    def send(self, **request):
-        self.requests.put_nowait(WatchRequest(**request))
-
-    async def next(self):
-        return await anext(self.responses)
-
-    async def revisions_until(self, last):
-        revisions = []
-        while last not in revisions:
-            revisions += [event.kv.mod_revision for event in (await self.next()).events]
-        return revisions
-
-
-async def watching(api, key=b"a", needs_leader=False, **options):
-    stream = Stream(api, needs_leader)
-    stream.send(create_request={"key": key, **options})
-    assert (await stream.next()).created
-    return stream
+from zraft.etcd.rpc_pb2 import CompactionRequest
 
 
 def feed_count(api):
