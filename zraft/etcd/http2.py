@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Protocol, cast
 
 import ngh2
@@ -22,6 +23,8 @@ ACK_DELAY_S = 0.02
 """How long control frames wait for a response to travel with. Go clients send a ping after every response, and
 acknowledging each at once would double the number of packets.
 """
+
+LINGER_S = 10.0
 
 # By default nghttp2 disconnects after 33 cancellations a second, which clients with short deadlines exceed.
 _NO_RATE_LIMIT = (2**32, 2**32)
@@ -70,6 +73,8 @@ class Connection(asyncio.Protocol):
         self._flush_soon()
 
     def data_received(self, data: bytes) -> None:
+        if self._closed:
+            return
         if self._paused:
             self._unanswered_bytes += len(data)
             if self._unanswered_bytes > MAX_UNANSWERED_BYTES:
@@ -146,8 +151,7 @@ class Connection(asyncio.Protocol):
     def _dispatch(self) -> None:
         events = self._session.events()
         if events and isinstance(events[-1], ngh2.ConnectionClosed):
-            self._release()
-            self.transport.close()
+            self._linger()
             return
         for event in events:
             if isinstance(event, ngh2.DataReceived):
@@ -182,6 +186,14 @@ class Connection(asyncio.Protocol):
             stream.close()
             if not self._streams:
                 self._load.connections.mark_idle(self.transport)
+
+    def _linger(self) -> None:
+        """Let the client close first. Input to a closed socket causes a TCP reset, which discards unsent responses."""
+        self._release()
+        self._loop.call_later(LINGER_S, self.transport.abort)
+        if self.transport.can_write_eof():
+            with suppress(OSError):  # the client has disconnected already
+                self.transport.write_eof()
 
     def _release(self) -> None:
         self._closed = True

@@ -183,6 +183,24 @@ async def test_requests_before_a_clients_goaway_are_answered(rig):
 
 
 @scenario
+async def test_the_last_response_survives_frames_that_arrive_after_it_was_sent(rig):
+    assert await rig.client.call(PUT, LARGE) == OK
+    rig.client.transport.pause_reading()
+    stream = rig.client.start(RANGE, GET)
+    for each in (0, stream):
+        rig.client.session.set_local_window_size(2**30, stream_id=each)
+    rig.client.session.send_goaway()
+    rig.client.flush()
+    await until(lambda: rig.load.handled[RANGE, OK])
+    await asyncio.sleep(0.05)
+    rig.client.session.ping()  # a closed socket would respond with a TCP reset
+    rig.client.flush()
+    rig.client.transport.resume_reading()
+    await until(lambda: rig.client.closed)
+    assert rig.client.headers[stream].get(b"grpc-status") == b"0"
+
+
+@scenario
 async def test_shutdown_completes_requests_and_ends_watches(rig):
     rig.gate.clear()
     put, watch = rig.client.start(PUT, SMALL), rig.client.start(WATCH, CREATE)
