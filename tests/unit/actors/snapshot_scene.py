@@ -7,7 +7,7 @@ from tests.unit.memory_disk import MemoryDisk
 from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.snapshot_writer import SnapshotWriter
-from zraft.messages import Apply, Entry, EntryKind, Recover
+from zraft.messages import Apply, Entry, EntryKind, Recover, TakeSnapshot, WriteSnapshot
 from zraft.statemachine.codec import Op, encode_command
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
@@ -143,3 +143,31 @@ def restored(data):
         restoring.feed(chunk)
     assert parser.complete
     return parser.header, restoring.finish()
+
+
+@cache
+def image_with_snapshot(last):
+    scene = Scene().begin()
+    scene.say(entries(1, last), TakeSnapshot(9, 0))
+    scene.deliver()
+    return scene.disk.image()
+
+
+def taken(last):
+    """Return a disk with a snapshot at index `last`."""
+    return image_with_snapshot(last).after_crash("kept")
+
+
+def behind(last, snapshot):
+    """An applier at `last` on whose disk a snapshot from the leader has just been stored."""
+    scene = Scene().begin()
+    scene.say(entries(1, last))
+    data = files_of(taken(snapshot))[snapshot]
+    for offset in range(0, len(data), 100_000):
+        chunk = data[offset : offset + 100_000]
+        is_last = offset + len(chunk) == len(data)
+        message = WriteSnapshot("n2", snapshot, command(snapshot).term, offset, chunk, is_last)
+        run_batch(scene.writer, ("consensus", message))
+    assert list(scene.files()) == [snapshot]
+    scene.writer_context.taken()
+    return scene

@@ -1,11 +1,20 @@
 """The applier loads a snapshot when it starts, or when the leader's snapshot replaces its state."""
 
 import json
-from functools import cache
 
 import pytest
 
-from tests.unit.actors.snapshot_scene import OK, VALUE, Scene, command, entries, files_of, machine_after, restored
+from tests.unit.actors.snapshot_scene import (
+    OK,
+    VALUE,
+    Scene,
+    behind,
+    entries,
+    files_of,
+    machine_after,
+    restored,
+    taken,
+)
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import reads, snapshot_loader, snapshot_policy
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
@@ -29,19 +38,6 @@ from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 from zraft.wire.peers import pack_entries
 
 # ---- loading -------------------------------------------------------------------------------------------------------
-
-
-@cache
-def image_with_snapshot(last):
-    scene = Scene().begin()
-    scene.say(entries(1, last), TakeSnapshot(9, 0))
-    scene.deliver()
-    return scene.disk.image()
-
-
-def taken(last):
-    """Return a disk with a snapshot at index `last`."""
-    return image_with_snapshot(last).after_crash("kept")
 
 
 def test_an_incarnation_begins_with_the_newest_snapshot():
@@ -145,21 +141,6 @@ def test_reads_wait_until_the_snapshot_is_loaded():
 
 
 # ---- the leader's snapshot replaces the state ----------------------------------------------------------------------
-
-
-def behind(last, snapshot):
-    """An applier at `last` on whose disk a snapshot from the leader has just been stored."""
-    scene = Scene().begin()
-    scene.say(entries(1, last))
-    data = files_of(taken(snapshot))[snapshot]
-    for offset in range(0, len(data), 100_000):
-        chunk = data[offset : offset + 100_000]
-        is_last = offset + len(chunk) == len(data)
-        message = WriteSnapshot("n2", snapshot, command(snapshot).term, offset, chunk, is_last)
-        run_batch(scene.writer, ("consensus", message))
-    assert list(scene.files()) == [snapshot]
-    scene.writer_context.taken()
-    return scene
 
 
 def test_restoring_replaces_the_state_and_frees_the_old_one_in_slices(monkeypatch):

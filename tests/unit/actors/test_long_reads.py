@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.unit.actors.snapshot_scene import entries
-from tests.unit.actors.test_applier_loading import behind, machine_after
+from tests.unit.actors.snapshot_scene import behind, entries, machine_after
 from zraft.actors.applier import reads, watches
 from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.fair_queue import FairQueue

@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.unit.client.test_write_options import DirectClient
 from zraft.client.requests import COMMAND, READ, READ_HERE
 from zraft.client.writes import read_or_commit
 from zraft.errors import InvalidRequest, Unsupported
@@ -18,11 +17,10 @@ from zraft.txn import get, key, put, txn
     ],
     ids=["read-only", "nested-put", "empty"],
 )
-def test_only_a_read_only_transaction_skips_the_log(arguments, entries):
-    with DirectClient(3) as client:
-        revision, index = client.set("a", "1"), client.machine.last_applied
-        result = client.txn(*arguments)
-        assert (result.succeeded, result.revision, client.machine.last_applied) == (True, revision, index + entries)
+def test_only_a_read_only_transaction_skips_the_log(client, store, arguments, entries):
+    revision, index = client.set("a", "1"), store.machine.last_applied
+    result = client.txn(*arguments)
+    assert (result.succeeded, result.revision, store.machine.last_applied) == (True, revision, index + entries)
 
 
 @pytest.mark.parametrize(("stale", "kind"), [(False, READ), (True, READ_HERE)])
@@ -32,6 +30,6 @@ def test_an_older_node_gets_the_command(stale, kind):
     assert steps.throw(Unsupported("older version")).kind == COMMAND
 
 
-def test_a_stale_transaction_cannot_write():
-    with DirectClient(3) as client, pytest.raises(InvalidRequest, match="without puts"):
+def test_a_stale_transaction_cannot_write(client):
+    with pytest.raises(InvalidRequest, match="without puts"):
         client.txn([], [put("a", "1")], stale=True)
