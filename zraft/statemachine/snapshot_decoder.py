@@ -121,7 +121,7 @@ class StateDecoder:
         machine = StateMachine.restored(self._store, sessions, self._last_applied, self._log_time_ms)
         if machine.state_hash != self._state_hash:
             raise SnapshotError(
-                f"state hash mismatch: the snapshot declares {self._state_hash}, "
+                f"state hash mismatch: the snapshot declares {repr(self._state_hash)[1:-1]}, "
                 f"but its contents hash to {machine.state_hash}"
             )
         return machine
