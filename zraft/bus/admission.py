@@ -103,7 +103,7 @@ class Admission:
         self._monitor.connect(address)
         self.descriptor, self._wake_actor = os.pipe()  # readable when the actor must call `resume`
         self._lock = threading.Lock()
-        self._thread = threading.Thread(target=self._run, name=f"{what} port", daemon=True)
+        self._is_started = False
 
     # --- called by the port
 
@@ -119,9 +119,10 @@ class Admission:
 
     def start(self) -> None:
         """Start enforcing the limits. This is idempotent."""
-        if self._thread.ident is None:
+        if not self._is_started:
+            self._is_started = True
             self._update()
-            self._thread.start()
+            threading.Thread(target=self._run, name=f"{self._what} port", daemon=True).start()
 
     def resume(self) -> None:
         """Accept connections again after the receive queue overflowed, now that the actor is running."""

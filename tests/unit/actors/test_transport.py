@@ -6,8 +6,8 @@ import re
 import msgpack
 import pytest
 
-from tests.unit.fake_bus import FakeContext, FakePort, run_batch
-from zraft.actors.transport import MAX_TEMPORARY_LINKS, Transport
+from tests.unit.actors.transport_scene import ADDRESSES, CLUSTER, PEERS, STORE, Scene, frame
+from zraft.actors.transport import MAX_TEMPORARY_LINKS
 from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import (
     AppendEntries,
@@ -22,38 +22,8 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
 from zraft.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
-
-CLUSTER, STORE = 0xABC, 11
-ADDRESSES = {"n2": "tcp://two", "n3": "tcp://three"}
-PEERS = {"n2": ("tcp://two", 22), "n3": ("tcp://three", 0)}
-OWN = Address("tcp://one-client", "tcp://one")
-
-
-class Scene:
-    def __init__(self, cluster_id=CLUSTER):
-        self.port = FakePort()
-        self.context = FakeContext("transport", ports={"peers": self.port})
-        self.actor = Transport(self.context, "n1", OWN)
-        self.actor.levels = {"n2": 1, "n3": 1, "n7": 1}  # as if these peers had already sent frames
-        self.actor.on_start()
-        if cluster_id >= 0:
-            self.say(Identity(cluster_id, STORE, False, PEERS))
-
-    def say(self, *messages):
-        run_batch(self.actor, *(("consensus", message) for message in messages))
-        return self.context.taken()
-
-    def frames(self, *frames):
-        self.actor.receive_frames("peers", list(frames))
-        self.actor.end_batch()
-        return self.context.taken()
-
-
-def frame(*bodies, cluster=CLUSTER, sender="n2", receiver="n1", meant=0):
-    return pack_peer_frame(PeerFrame(cluster, sender, 22, f"tcp://{sender}", receiver, meant, bodies))
 
 
 def inbound(*bodies, sender="n2", meant=0):

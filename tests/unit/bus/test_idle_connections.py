@@ -8,7 +8,7 @@ import pytest
 import zmq
 
 from tests.unit.bus.host_bench import take_frames
-from tests.unit.bus.test_tcp_port import Bench
+from tests.unit.bus.tcp_bench import Bench
 from tests.unit.eventually import eventually
 from zraft.bus import admission, tcp_port
 from zraft.bus.ports import RouterPort

@@ -7,10 +7,11 @@ from typing import get_type_hints
 import msgpack
 import pytest
 
-from tests.unit.actors import frontend_scene, test_json_gateway, test_monitor, test_transport
+from tests.unit.actors import frontend_scene, json_scene, monitor_scene, transport_scene
 from tests.unit.fuzz.mutation import mutate, mutate_bytes
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from tests.unit.statemachine.random_commands import Draw
+from zraft.actors.json_gateway import FIELDS
 from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import PEER_MESSAGES, Entry
 from zraft.raft import Address, Membership
@@ -76,11 +77,11 @@ def test_peer_messages(fuzz):
 
 def test_peer_frames(fuzz):
     def case(rng):
-        scene, body = test_transport.Scene(), peer_message(rng)
+        scene, body = transport_scene.Scene(), peer_message(rng)
         receiver, part = rng.choice(("n1", "")), rng.choice(((), (100, 0, len(body))))
-        frame = peers.PeerFrame(test_transport.CLUSTER, "n2", 22, "tcp://two", receiver, 0, (body,), 2, part)
+        frame = peers.PeerFrame(transport_scene.CLUSTER, "n2", 22, "tcp://two", receiver, 0, (body,), 2, part)
         scene.frames(mutate(rng, peers.pack_peer_frame(frame)))
-        assert scene.frames(test_transport.frame(b"next"))
+        assert scene.frames(transport_scene.frame(b"next"))
 
     fuzz(case, 600)
 
@@ -127,8 +128,8 @@ def test_membership_changes(fuzz):
 
 def test_every_json_line_gets_one_response(fuzz):
     def case(rng):
-        scene = test_json_gateway.Scene()
-        op, names = rng.choice(list(test_json_gateway.module.FIELDS.items()))
+        scene = json_scene.Scene()
+        op, names = rng.choice(list(FIELDS.items()))
         line = mutate(rng, json.dumps({"op": op, "id": [1], **dict.fromkeys(names, "text")}).encode())
         line = line.replace(b"\n", b" ")
         cut = rng.randint(0, len(line))
@@ -142,7 +143,7 @@ def test_every_json_line_gets_one_response(fuzz):
 
 def test_every_http_request_gets_one_response(fuzz):
     def case(rng):
-        scene = test_monitor.Scene()
+        scene = monitor_scene.Scene()
         scene.send(mutate_bytes(rng, b"GET /readyz?verbose HTTP/1.1\r\nHost: n1\r\n\r\n") or b"G")
         if not scene.tcp.finished:
             scene.send(b"")
