@@ -9,9 +9,10 @@ import pytest
 MAX_CPU_SECONDS = 5.0  # a case takes about a millisecond
 MAX_GROWTH_KIB = 64 * 1024
 MAX_MESSAGE = 1000
+LONG = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
-@pytest.fixture(params=[pytest.param(1, id="short"), pytest.param(50, id="long", marks=pytest.mark.long)])
+@pytest.fixture(params=[pytest.param(1, id="short"), pytest.param(50, id="long", marks=LONG)])
 def fuzz(request):
     """Return `run(case, seeds, errors)`. `case(rng)` must return, or raise one of `errors` with a one-line message."""
 
