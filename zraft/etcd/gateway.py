@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import gc
 import logging
 import signal
 from collections.abc import Callable, Collection, Mapping
@@ -115,5 +116,8 @@ async def run(gateway: Gateway, client: AsyncClient, on_ready: Callable[[], obje
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     async with client, gateway:
+        # At the default threshold, the objects of requests in progress trigger collections that free nothing.
+        gc.freeze()
+        gc.set_threshold(10_000)
         on_ready()
         await stop.wait()
