@@ -28,13 +28,16 @@ WITHDRAW_S = 60.0
 
 RETRY_S = 0.1
 
+MAX_WINNERS = 1024
+"""How many successful requests are remembered. Repeating one of them needs no write, as in etcd."""
+
 _NOT_LEADER = "election: not leader"
 
 
-@dataclass
+@dataclass(frozen=True)
 class _Contender:
     claim: pb.LeaderKey
-    may_hold: bool  # an earlier request with the same lease may have won, so a cancellation must keep the key
+    written: int  # the revision at which this request wrote the key, or 0
 
 
 class Locks:
@@ -44,6 +47,7 @@ class Locks:
         self._feeds = feeds
         self._client, self._ask, self._header = feeds.store.client, feeds.store.ask, feeds.store.header
         self._withdrawals: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
+        self._winners: dict[bytes, int] = {}  # key -> `_Contender.written`, oldest first
 
     async def lock(self, request: pb.LockRequest) -> pb.LockResponse:
         claim, revision = await self._acquire(request.name, request.lease, b"", "mutex: session is expired")
@@ -114,7 +118,8 @@ class Locks:
             contender = await asyncio.shield(enqueuing)
             while True:
                 try:
-                    return contender.claim, await self._wait_for_turn(contender, lost)
+                    revision = await self._wait_for_turn(contender.claim, lost)
+                    break
                 except EtcdError as error:
                     if error.code != Code.UNAVAILABLE:  # a waiter keeps its place during an outage
                         raise
@@ -125,22 +130,29 @@ class Locks:
             withdrawal.add_done_callback(self._withdrawals.discard)
             await asyncio.wait([withdrawal], timeout=1.0)  # at shutdown, the client is closed next
             raise
+        if contender.written:
+            self._winners[contender.claim.key] = contender.written
+            if len(self._winners) > MAX_WINNERS:
+                del self._winners[next(iter(self._winners))]
+        return contender.claim, revision
 
     async def _enqueue(self, name: bytes, lease: int, value: bytes) -> _Contender:
         lease = lease or (await self._ask(self._client.grant_lease, DEFAULT_TTL_S)).id
         key = b"%b/%x" % (name, lease)
         put = txn.put(key, value, lease=lease)
         read = txn.range(txn.key(key), keys_only=True)
-        update = txn.txn([txn.key(key).value != value], [put])
+        has_won = [txn.key(key).mod_revision == self._winners.get(key, 0), txn.key(key).value == value]
         try:
-            done = await self._ask(self._client.txn, [txn.key(key).create_revision == 0], [put], [read, update])
+            # An existing key is written too, which fences off the pending withdrawal of an earlier request.
+            done = await self._ask(self._client.txn, has_won, [read], [put, read])
         except errors.LeaseNotFound as error:
             raise EtcdError(Code.UNKNOWN, error.message) from None  # etcd's code in these services
-        revision = done.revision if done.succeeded else done.results[0][0].create_revision
-        return _Contender(pb.LeaderKey(name=name, key=key, rev=revision, lease=lease), may_hold=not done.succeeded)
+        revision = done.results[-1][0].create_revision
+        claim = pb.LeaderKey(name=name, key=key, rev=revision, lease=lease)
+        return _Contender(claim, written=0 if done.succeeded else done.revision)
 
-    async def _wait_for_turn(self, contender: _Contender, lost: str) -> int:
-        claim, created = contender.claim, txn.entry.create_revision
+    async def _wait_for_turn(self, claim: pb.LeaderKey, lost: str) -> int:
+        created = txn.entry.create_revision
         while True:
             # One read shows both that the key still exists and which key precedes it.
             found = await self._ask(
@@ -156,17 +168,21 @@ class Locks:
                 raise EtcdError(Code.UNKNOWN, lost)
             if len(found) == 1:
                 return found.revision
-            contender.may_hold = False
             watches = [pb.WatchCreateRequest(key=each.key, filters=[pb.WatchCreateRequest.NOPUT]) for each in found]
             async with aclosing(self._events(watches, found.revision, False)) as deletions:
                 await anext(deletions, None)
 
     async def _withdraw(self, enqueuing: asyncio.Task[_Contender]) -> None:
+        """Delete the key of a failed request, unless another request with the same lease may have won with it."""
         with suppress(ZraftError):  # the key is deleted with its lease at the latest
             contender = await enqueuing
-            if not contender.may_hold:
-                claim = contender.claim
-                await self._ask(self._client.txn, _exists(claim), [txn.delete(claim.key)], timeout=WITHDRAW_S)
+            claim = contender.claim
+            delete = txn.delete(claim.key)
+            if contender.written != claim.rev:  # an earlier request created the key
+                is_first = _contenders(claim.name).create_revision > claim.rev - 1
+                delete = txn.txn([is_first], [], [delete])
+            is_latest = txn.key(claim.key).mod_revision == contender.written
+            await self._ask(self._client.txn, [is_latest], [delete], timeout=WITHDRAW_S)
 
     async def _events(
         self, watches: list[pb.WatchCreateRequest], since: int, needs_leader: bool

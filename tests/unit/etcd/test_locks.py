@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from tests.unit.etcd.memory_client import call, with_api
+from tests.unit.etcd.memory_client import api_of, call, with_api
 from zraft.errors import Unavailable
 from zraft.etcd.errors import EtcdError
+from zraft.etcd.locks import Locks
 from zraft.etcd.rpc_pb2 import LeaderRequest
 
 
@@ -70,3 +71,34 @@ async def test_observe_reports_leaders_but_not_candidates(client, api):
     await call(api, "election/resign", leader=first.leader)
     assert [(await anext(leaders)).kv.value for _ in range(2)] == [b"again", b"two"]
     assert (await second).leader.key == b"l/2"
+
+
+@pytest.mark.parametrize("canceled", [0, 1])
+@with_api
+async def test_a_late_withdrawal_keeps_a_lock_that_the_same_lease_has_won(client, api, monkeypatch, canceled):
+    async def delayed(*arguments):
+        await reconnected.wait()
+        await withdraw(*arguments)
+
+    reconnected, withdraw = asyncio.Event(), Locks._withdraw
+    monkeypatch.setattr(Locks, "_withdraw", delayed)
+    holder = await (await contend(client, api, 1))
+    requests = [await contend(client, api, 2), call(api_of(client), "lock/lock", name=b"l", lease=2)]
+    await asyncio.wait(requests, timeout=0.05)
+    requests[canceled].cancel()
+    await call(api, "lock/unlock", key=holder.key)
+    won = await requests[1 - canceled]
+    reconnected.set()
+    await asyncio.wait(requests)
+    assert [each.key for each in await client.range("l/")] == [won.key]
+
+
+@with_api
+async def test_a_canceled_retry_leaves_the_queue(client, api):
+    await (await contend(client, api, 1))
+    requests = [await contend(client, api, 2), call(api, "lock/lock", name=b"l", lease=2)]
+    await asyncio.wait(requests, timeout=0.05)
+    for request in requests:
+        request.cancel()
+    await asyncio.wait(requests)
+    assert [each.key for each in await client.range("l/")] == [b"l/1"]
