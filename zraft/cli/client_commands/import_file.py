@@ -17,6 +17,7 @@ from zraft.config.lenient import encoding_of
 
 ONE_LINE = '; write each object on one line, as `jq -c` does, or in a list ("key" or "value" marks a record)'
 _RECORD_FIELD = re.compile(r'"(key|value)"\s*:', re.IGNORECASE)
+_NATIVE_LINE = re.compile(r'\{"key": ("[^"]*"|\{[^}]*\}), "value": ("[^"]*"|\{[^}]*\})(, "lease": -?\d+)?\}\n?')
 _parse = partial(parse, max_digits=20)  # etcd's cluster IDs and Consul's flags are unsigned 64-bit integers
 
 
@@ -33,7 +34,7 @@ class ImportFile:
         """Return the number of keys to import, and warnings. Raises Failure for invalid or ambiguous input."""
         from zraft.client.requests import checked_key, checked_value
 
-        detector = Base64Detector()
+        detector = Base64Detector(_is_native_layout(self._path))
         total = leased = flagged = value_bytes = 0
         format_name = self._format
         with input_errors_in(self._source):
@@ -95,11 +96,21 @@ class ImportFile:
             raise InputError("", f"the etcd export has no values; {remedy}")
 
 
-def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
-    """Yield the location and data of each line, list item, etcd response, or field of a plain object."""
+def _open_text(path: Path, errors: str = "strict") -> IO[str]:
     with open(path, "rb") as file:
         encoding = encoding_of(file.read(4))
-    with open(path, encoding=encoding) as lines:
+    return open(path, encoding=encoding, errors=errors)
+
+
+def _is_native_layout(path: Path) -> bool:
+    """Return whether all lines have the fields and spacing of `zraft-cli export`, unlike those of jq or etcdctl."""
+    with _open_text(path, errors="replace") as lines:
+        return all(map(_NATIVE_LINE.fullmatch, lines))
+
+
+def _entries(path: Path, source: str) -> Iterator[tuple[str, Any]]:
+    """Yield the location and data of each line, list item, etcd response, or field of a plain object."""
+    with _open_text(path) as lines:
         if (fields := _single_object(lines, source)) is not None:
             if is_etcd_response(fields):
                 yield "line 1", fields

@@ -111,9 +111,11 @@ class Base64Detector:
     """Detects records that were extracted from an export, for example with jq, and so pass for zraft's own.
 
     Valid base64 alone proves nothing: words such as "user" and "true" are valid too. They rarely decode to text.
+    With `is_native_layout`, the file is formatted exactly like the output of `zraft-cli export`, which must import.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_native_layout: bool) -> None:
+        self._is_native_layout = is_native_layout
         self._values_are_base64 = self._keys_are_base64 = True
         self._records = self._text_keys = self._text_values = 0
 
@@ -141,7 +143,9 @@ class Base64Detector:
         if not self._records or not self._values_are_base64:
             return []
         if self._keys_are_base64 and 2 * self._text_keys >= self._records:
-            raise InputError("", AMBIGUOUS)
+            if not self._is_native_layout:
+                raise InputError("", AMBIGUOUS)
+            return ["the records look like base64 and were stored unchanged; to decode them, pass --format etcd"]
         if 2 * self._text_values >= self._records:
             # Not an error: applications often store base64 values, and `export | import` must work for them.
             return ["the values look like base64 and were stored unchanged; to decode them, pass --format consul"]

@@ -1,10 +1,12 @@
 """`import` of etcd and Consul exports. tests/interop/test_migration.py uses the real etcdctl."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
 from tests.unit.cli.programs import outcome, run_cli
+from zraft.cli.client_commands.bulk import _print_lines
 from zraft.txn import put
 
 HEADER = {"cluster_id": 14841639068965178418, "member_id": 10276657743932975437, "revision": 5, "raft_term": 2}
@@ -65,7 +67,7 @@ def test_a_consul_export_is_decoded(stored):
         (lines(KVS), "--format etcd"),
         (lines(BINARY), "--format etcd"),
         (json.dumps(KVS, sort_keys=True), "--format etcd"),
-        (lines({"key": "Zm9v", "value": "YmFy"}), "--format etcd"),
+        ('{"key":"Zm9v","value":"YmFy"}', "--format etcd"),
         (lines({"YXBwL2NvbG9y": "/wA="}), "--format etcd"),
         (lines({"key": "a", "value": "1"}, response(COLOR)), "line 2: this is an etcd export"),
         (lines(response(COLOR, more=True, count=4)), "only 1 of 4 keys"),
@@ -107,3 +109,11 @@ def test_native_records_are_never_decoded(stored, record, options):
 def test_base64_values_under_plain_keys_cause_a_warning(stored):
     assert "--format consul" in run_cli("import", stdin=lines({"header": "Ymx1ZQ=="})).stderr
     assert stored == puts(("header", "Ymx1ZQ=="))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_an_export_of_base64_keys_needs_no_option(stored, capsys, encoding):
+    _print_lines(SimpleNamespace(key=b"Zm9v", value=b"YmFy", lease=lease) for lease in (7, 0))
+    result = run_cli("import", stdin=capsys.readouterr().out.encode(encoding))
+    assert (result.exit_code, stored) == (0, puts(("Zm9v", "YmFy")))
+    assert "stored unchanged" in result.stderr and "--format etcd" in result.stderr
