@@ -223,8 +223,8 @@ def watch(
     `InvalidRequest` if `since` is not a valid revision.
     """
     kind, more = (Query.WATCH, ()) if details is None else (Query.CHANGES, tuple(details))
-    if details is not None and details.offset is None:
-        more = more[:-1]  # 0.2.0 nodes reject the field
+    if details is not None and not details.established:
+        more = more[: 4 if details.offset is None else 5]  # 0.2.0 nodes reject the later fields
     request = query("watch", _to_batch, kind, since, start, end, *more)
     return request._replace(kind=WATCH, returns_revision=True, origin=origin or Origin())
 

@@ -20,7 +20,7 @@ from zraft.client.values import Change, ChangeBatch
 from zraft.errors import Compacted, InvalidRequest, Unsupported, ZraftError
 from zraft.statemachine.query_schema import WatchDetails
 
-_NO_FRAGMENTS = "changes takes since"  # how a 0.2.0 node rejects a request for fragments
+_UNKNOWN_FIELD = "changes takes since"  # how a 0.2.0 node rejects `offset` and `established`
 
 
 class WatchPosition:
@@ -67,7 +67,7 @@ class WatchPosition:
 
     def recovers_from(self, error: ZraftError) -> bool:
         """Adapt the next request to this error. Return False if no other request would succeed."""
-        if self._offset == 0 and isinstance(error, InvalidRequest) and _NO_FRAGMENTS in str(error):
+        if self._offset == 0 and isinstance(error, InvalidRequest) and _UNKNOWN_FIELD in str(error):
             self._offset = None
             raise Compacted(self._compacted_since) from None
         if self._uses_basic_query or self._details is None:
@@ -100,3 +100,24 @@ class WatchPosition:
         batch = ChangeBatch(list(self._changes), self._next_since)
         self._changes, self._has_batch, self.revision = deque(), False, batch.revision
         return batch
+
+
+class StreamPosition(WatchPosition):
+    """The position of a watch that, like a stream in etcd, is not canceled by a compaction while it keeps up.
+
+    It is established by its first response at the latest, so a start revision that is already compacted still fails.
+    """
+
+    _details: WatchDetails
+    _is_supported = True
+
+    def take(self, batch: ChangeBatch | WatchFragment) -> None:
+        super().take(batch)
+        self._details = self._details._replace(established=self._is_supported)
+
+    def recovers_from(self, error: ZraftError) -> bool:
+        if self._details.established and isinstance(error, InvalidRequest) and _UNKNOWN_FIELD in str(error):
+            self._is_supported = False
+            self.take(ChangeBatch([], self._next_since))  # lets the caller repeat a progress request, which also failed
+            return True
+        return super().recovers_from(error)

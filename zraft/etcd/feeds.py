@@ -17,11 +17,13 @@ from typing import NamedTuple
 from zraft import Change
 from zraft.client.aio import AsyncWatch
 from zraft.client.values import ChangeBatch
+from zraft.client.watch import StreamPosition
 from zraft.etcd.concurrency import compute
 from zraft.etcd.errors import ClusterReplaced, Compacted
 from zraft.etcd.ranges import FEW_KEYS, key_value
 from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchResponse
 from zraft.etcd.store import GatewayStore
+from zraft.statemachine.query_schema import WatchDetails
 from zraft.txn import Keys
 
 MAX_BUFFERED_BYTES = 512 * 1024
@@ -30,7 +32,7 @@ MAX_BUFFERED_BYTES = 512 * 1024
 _EVENT_OVERHEAD_BYTES = 512
 
 CATCH_UP_S = 1.0
-"""How long a compaction waits for the feeds that it would overtake."""
+"""How long a compaction waits for the feeds that it would overtake. 0.2.0 nodes would cancel them."""
 
 _revision_of = attrgetter("kv.mod_revision")
 
@@ -63,6 +65,7 @@ class Subscription:
         self.selection = selection
         self.first = first
         self.revision = min(first - 1, current)  # zraft rejects a watch from a future revision
+        self.is_established = first > current  # whether `first` is known to have been in the history
         self.batches: deque[Batch] = deque()
         self.error: Exception | None = None
         self.feed: _Feed | None = None
@@ -81,7 +84,7 @@ class Subscription:
                 return False
             self.batches.append(batch)
             self._buffered_bytes += batch.size_bytes
-        self.revision = batch.revision
+        self.revision, self.is_established = batch.revision, True
         self.on_change()
         return True
 
@@ -107,10 +110,12 @@ class _Feed:
 
     task: asyncio.Task[None]
 
-    def __init__(self, selection: Selection, revision: int) -> None:
+    def __init__(self, selection: Selection, revision: int, is_established: bool) -> None:
         self.selection = selection
         self.revision = revision
-        self.wanted = 0  # the feed polls without waiting until it reaches this revision
+        self.starts_established = is_established
+        # The feed polls without waiting until it reaches this revision. Its first response establishes it.
+        self.wanted = 0 if is_established else revision + 1
         self.subscriptions: dict[Subscription, None] = {}
         self.source: AsyncWatch | None = None
 
@@ -134,7 +139,7 @@ class Feeds:
         if subscription.feed is None:
             feed = self._oldest_feed(subscription.selection, subscription.revision)
             if feed is None:
-                feed = _Feed(subscription.selection, subscription.revision)
+                feed = _Feed(subscription.selection, subscription.revision, subscription.is_established)
                 feed.task = asyncio.create_task(self._run(feed))
                 self._feeds.setdefault(feed.selection, []).append(feed)
             feed.subscriptions[subscription] = None
@@ -189,11 +194,14 @@ class Feeds:
                     subscription.error = error
                 subscription.on_change()
 
-    async def _follow(self, feed: _Feed) -> None:
+    async def _open(self, feed: _Feed) -> AsyncWatch:
         start, end, previous, puts, deletes = feed.selection
-        ask, watch = self.store.ask, self.store.client.watch
-        source = await ask(watch, Keys(start, end), since=feed.revision, previous=previous, puts=puts, deletes=deletes)
-        feed.source = source
+        details = WatchDetails(previous, puts=puts, deletes=deletes, established=feed.starts_established)
+        return AsyncWatch(StreamPosition(Keys(start, end), False, feed.revision, details), self.store.client._running)
+
+    async def _follow(self, feed: _Feed) -> None:
+        ask = self.store.ask
+        source = feed.source = await ask(self._open, feed)
         try:
             while feed.subscriptions:
                 if feed.revision < feed.wanted:

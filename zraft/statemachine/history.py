@@ -246,10 +246,17 @@ class History:
             self._drop(head)
 
     def forget(self, through: int) -> None:
-        """Drop the changes up to and including revision `through`."""
+        """Compact the changes up to and including revision `through`.
+
+        The newest of them stay in memory for established watches, which may be between two requests or two leaders.
+        """
         if through > self.begin:
             self.begin = through
             head = bisect_right(self._runs, through, self._head, key=_last)
+            left = SAVED_WEIGHT  # an idle watch is sent a newer revision before it falls this far behind
+            while head > self._head and left > 0:
+                head -= 1
+                left -= self._runs[head].weight
             for run in self._runs[self._head : head]:
                 self._free_bytes += run.size_bytes + run.replaced_bytes
             self._drop(head)
@@ -262,7 +269,12 @@ class History:
         else:
             runs[self._head : head] = [_EVICTED] * (head - self._head)
         self._head = head
-        self._bulk = {revision: index for revision, index in self._bulk.items() if revision > self.begin}
+        self._bulk = {revision: index for revision, index in self._bulk.items() if revision > self.retained}
+
+    @property
+    def retained(self) -> int:
+        """The revision after which all changes are in memory, including compacted ones."""
+        return min(self.begin, self._runs[self._head].first - 1) if len(self) else self.begin
 
     def since(
         self,
@@ -273,7 +285,7 @@ class History:
         details: WatchDetails | None = None,
         oldest: int = 0,
     ) -> WatchResult:
-        """Return the changes to keys in [start, end) after `revision`, which must be at least `begin`.
+        """Return the changes to keys in [start, end) after `revision`, which must be at least `retained`.
 
         `present` is the store's current revision. With `details`, changes are filtered and returned as `FullChange`;
         otherwise all are returned as `Change`. Previous entries are omitted for changes up to revision `oldest`.
@@ -386,7 +398,9 @@ class History:
         left, left_replaced = SAVED_WEIGHT, SAVED_REPLACED_BYTES
         newest: deque[Run] = deque()
         for run in self._from_newest():
-            if left <= 0 or (run.last in self._bulk and not run.keys):  # a snapshot cannot express a gap
+            if left <= 0 or run.last <= self.begin:
+                break
+            if run.last in self._bulk and not run.keys:  # a snapshot cannot express a gap
                 break
             left -= run.weight
             left_replaced -= run.replaced_bytes

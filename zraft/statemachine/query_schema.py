@@ -55,7 +55,7 @@ class WatchDetails(NamedTuple):
 
     `puts` and `deletes` select the kinds of change, `previous` adds each key's previous entry, and `keys_only` omits
     values. With an `offset`, the watch accepts a bulk revision in fragments: it is 0, or the offset of the last
-    fragment received.
+    fragment received. An `established` watch also receives compacted changes that the node still has.
     """
 
     previous: bool = False
@@ -63,6 +63,7 @@ class WatchDetails(NamedTuple):
     puts: bool = True
     deletes: bool = True
     offset: int | None = None
+    established: bool = False
 
 
 def parse_query(query: int, arguments: Arguments) -> Arguments:
@@ -102,7 +103,7 @@ def _parse_read(arguments: Arguments) -> Arguments:
 
 def _parse_changes(arguments: Arguments) -> Arguments:
     fields = arguments[3:]
-    if len(fields) > len(WatchDetails._fields) or not set(map(type, fields[:4])) <= {bool}:
+    if len(fields) > len(WatchDetails._fields) or not set(map(type, (*fields[:4], *fields[5:]))) <= {bool}:
         raise CodecError("changes takes since, start, end, and for previous, keys_only, puts, deletes true or false")
     _check_watch(arguments[:3])
     details = WatchDetails(*fields)

@@ -155,12 +155,17 @@ class Store(Contents):
 
         `History.since` limits the size of the batch.
         """
-        if since < self.history.begin:
+        history = self.history
+        if details is not None and details.established:
+            begin, oldest = history.retained, history.readable
+        else:
+            begin, oldest = history.begin, self.oldest_readable
+        if since < begin:
             return None
         record = self.records.get(start) if end == start + b"\0" else None
         if record is not None and mod_revision_of(record)[0] <= since:
             return ChangeBatch([], max(since, self.revision))
-        return self.history.since(since, start, end, self.revision, details, self.oldest_readable)
+        return history.since(since, start, end, self.revision, details, oldest)
 
     @property
     def oldest_readable(self) -> int:

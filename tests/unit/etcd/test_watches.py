@@ -140,3 +140,41 @@ async def test_a_stream_fails_if_one_of_its_watches_fails(client, api, monkeypat
     monkeypatch.setattr(AsyncWatch, "next_batch", AsyncMock(side_effect=RuntimeError("a mistake")))
     with pytest.raises(RuntimeError, match="a mistake"):
         await (await watching(api)).next()
+
+
+@pytest.mark.parametrize("replays", [False, True])
+@with_api
+async def test_a_compaction_between_two_polls_cancels_only_new_watches(client, api, replays):
+    first = await client.set("a", "0")
+    await client.set("other", "")
+    stream = await watching(api, prev_kv=True, start_revision=first + 1 if replays else 0)
+    if replays:
+        stream.send(progress_request={})
+        await stream.next()
+    for value in "123":
+        await client.set("other", "")
+        await client.compact_history(revision := await client.set("a", value))
+    events = []
+    while len(events) < 3:
+        response = await stream.next()
+        assert not response.canceled
+        events += response.events
+    assert [event.prev_kv.value for event in events] == [b"0", b"1", b"2"]
+    assert (await (await watching(api, prev_kv=True, start_revision=first)).next()).compact_revision == revision
+    assert [run.last for run in client.machine.history.saved()] == [revision]
+
+
+@with_api
+async def test_a_watch_far_behind_a_compaction_is_canceled(client, api, monkeypatch):
+    async def stalled(*arguments):
+        await resumed.wait()
+        await follow(*arguments)
+
+    resumed, follow = asyncio.Event(), feeds.Feeds._follow
+    monkeypatch.setattr(feeds.Feeds, "_follow", stalled)
+    stream = await watching(api)
+    for _ in range(30):
+        revision = await client.set("a", bytes(100_000))
+    await client.compact_history(revision)
+    resumed.set()
+    assert (await stream.next()).compact_revision == revision
