@@ -47,6 +47,19 @@ def test_an_idle_watch_survives_compaction_and_leader_changes():
     run(scenario)
 
 
+def test_a_watch_survives_compactions_that_its_leader_never_reported():
+    async def scenario(cluster, client, api):
+        stream = await watching(api)
+        with cluster.client(timeout=20) as other:  # blocks the event loop, so the gateway cannot poll
+            for _ in range(5):
+                other.compact_history(other.set("other", ""))
+        cluster.kill_node(cluster.leader().name)
+        revision = await client.set("a", "")
+        assert [event.kv.mod_revision for event in (await stream.next()).events] == [revision]
+
+    run(scenario)
+
+
 def test_what_works_without_a_quorum():
     async def scenario(cluster, client, api):
         await call(api, "kv/put", needs_leader=True, key=b"k", value=b"v")
