@@ -226,7 +226,7 @@ def test_a_changes_query_for_a_future_revision_reports_the_current_one(scene):
     scene.clock.now_ms += WATCH_MS
     scene.wake()
     [read] = scene.context.taken_for("consensus")
-    assert read == Read((changes(1, 20, True, False, True, True, None),))
+    assert read == Read((changes(1, 20, True, False, True, True, None, False),))
     scene.say(ReadAt(10, read.reads))
     assert answers(scene) == {1: (ResultCode.FUTURE, [], 8)}
 
