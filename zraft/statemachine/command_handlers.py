@@ -6,6 +6,7 @@ from collections.abc import Callable
 from copy import copy
 from typing import Any
 
+from zraft.levels import LEVEL_3
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode
 from zraft.statemachine.command_schema import Op
@@ -96,14 +97,21 @@ def _within_capacity(writes: WriteSet, act: Callable[[Capacity], Any]) -> Any:
 
     Exceeding a limit is a permanent rejection only if the full budget was available. Otherwise it raises the retryable
     `RetryLater`, so that a command's result does not depend on how it was batched.
+
+    From feature level 3 on, rejected commands are charged too, or each one in a batch could spend the whole budget.
     """
     if writes.capacity is None or writes.is_crowded:
         raise RetryLater
-    capacity = copy(writes.capacity)
+    available, capacity = writes.capacity, copy(writes.capacity)
+    charges_rejections = writes.contents.level >= LEVEL_3
+    if charges_rejections:
+        writes.capacity = capacity
     try:
         result = act(capacity)
     except LimitExceeded:
-        if writes.capacity.is_untouched:
+        if charges_rejections:
+            writes.capacity = None
+        if available.is_untouched:
             raise
         raise RetryLater from None
     writes.capacity = capacity

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import repeat
-from operator import eq, gt, itemgetter, lt, ne
+from operator import eq, gt, itemgetter, lt, ne, not_
 from struct import Struct
 from typing import Any
 
 from zraft.statemachine.record import LEASED_FIELDS_BYTES, fields_of, lease_of, mod_revision_of, value_of
-from zraft.statemachine.txn_schema import Field, Operator
+from zraft.statemachine.txn_schema import Condition, Field, Operator
 from zraft.statemachine.work import BYTES_PER_UNIT
 
 OPERATORS = {int(Operator.EQUAL): eq, int(Operator.UNEQUAL): ne, int(Operator.LESS): lt, int(Operator.GREATER): gt}
@@ -47,13 +47,32 @@ def numbers_of(records: Iterable[bytes], field: int) -> Iterator[int]:
 
 def matches(records: Iterable[bytes], field: int, operator: int, operand: bytes | int) -> Iterator[bool]:
     """Evaluate a condition for each record."""
-    found: Iterator[Any]
+    return map(OPERATORS[operator], _compared(records, field, operand), repeat(operand))
+
+
+def grouped(conditions: Iterable[Condition]) -> list[tuple[int, int, set[Any]]]:
+    """Return (field, operator, operands) for `matches_all`, so that a long list of conditions takes few passes."""
+    groups: dict[tuple[int, int], set[Any]] = {}
+    for field, operator, operand in conditions:
+        groups.setdefault((field, operator), set()).add(operand)
+    return [(field, operator, operands) for (field, operator), operands in groups.items()]
+
+
+def matches_all(records: list[bytes], field: int, operator: int, operands: set[Any]) -> Iterator[bool]:
+    """Like `matches`, but the condition must hold for every operand."""
+    if len(operands) == 1 or operator in (Operator.LESS, Operator.GREATER):
+        return matches(records, field, operator, min(operands) if operator == Operator.LESS else max(operands))
+    if operator == Operator.EQUAL:
+        return repeat(False, len(records))
+    longest = max(operands, key=len) if field == _VALUE else 0
+    return map(not_, map(operands.__contains__, _compared(records, field, longest)))
+
+
+def _compared(records: Iterable[bytes], field: int, operand: bytes | int) -> Iterator[Any]:
     if isinstance(operand, bytes):
         # One byte more than the operand decides every comparison, so the rest of a large value is not copied.
-        found = map(value_of, map(itemgetter(slice(LEASED_FIELDS_BYTES + len(operand) + 1)), records))
-    else:
-        found = numbers_of(records, field)
-    return map(OPERATORS[operator], found, repeat(operand))
+        return map(value_of, map(itemgetter(slice(LEASED_FIELDS_BYTES + len(operand) + 1)), records))
+    return numbers_of(records, field)
 
 
 def match_units(operand: bytes | int) -> int:

@@ -162,6 +162,9 @@ def unknown_level_2_command(op: int) -> CodecError:
 # Range deletes and revocations per log entry, and the keys of one lease. Values do not count: they are not copied.
 MAX_DELETED_KEYS = 131_072
 
+# After a bulk delete, the transaction's range reads and overlapping deletes pass over the deleted keys again.
+MAX_RESCANNED_KEYS = 4 * MAX_DELETED_KEYS
+
 # An entry expires leases until they and their keys add up to this number. Many commands can be waiting at once, so
 # each gets a small share. The leader's no-ops, at most one per tick, work off a backlog.
 MAX_EXPIRED_BY_COMMAND = 32

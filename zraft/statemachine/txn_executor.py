@@ -7,10 +7,11 @@ from typing import Any
 
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode
+from zraft.statemachine.limits import MAX_RESCANNED_KEYS, LimitExceeded
 from zraft.statemachine.quota import admit_transaction
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
 from zraft.statemachine.txn_schema import Delete, Put, Read, Transaction
-from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES
+from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES, count_between
 from zraft.statemachine.write_set import AtomicChanges, WriteSet
 
 Result = tuple[Any, ...]
@@ -54,6 +55,7 @@ class _Execution:
         self._changes = changes
         self._capacity = capacity
         self._branches = branches
+        self._rescanned_keys = 0
         self.leases: set[int] = set()
         """The leases to which the transaction has attached keys."""
         self.written: list[tuple[bytes, bytes | None]] = []
@@ -71,6 +73,8 @@ class _Execution:
         if isinstance(operation, Delete):
             return self._delete(*operation)
         if isinstance(operation, Read):
+            if self._writes.is_crowded and (operation.conditions or operation.end != operation.start + b"\0"):
+                self._rescan(len(self._writes.records))
             return self._writes.read(operation, self._capacity, whole=True)
         return self.run(operation)
 
@@ -92,8 +96,15 @@ class _Execution:
 
     def _delete(self, start: bytes, end: bytes | None, previous: bool) -> Result:
         keys = self._writes.keys_to_delete(start, end)
+        if self._writes.is_crowded:
+            self._rescan(max(0, count_between(self._writes.contents.order, start, end) - len(keys)))
         records = self._changes.delete_all(keys)
         return len(keys), list(map(self._entry, keys, records)) if previous else []
+
+    def _rescan(self, keys: int) -> None:
+        self._rescanned_keys += keys
+        if self._rescanned_keys > MAX_RESCANNED_KEYS:
+            raise LimitExceeded("too many range operations follow a large delete: delete last, and without overlaps")
 
     def _entry(self, key: bytes, record: bytes) -> Result:
         self._capacity.respond(ENTRY_OVERHEAD_BYTES + len(key) + len(record))

@@ -13,7 +13,7 @@ from sortedcontainers import SortedList
 from zraft.statemachine import range_bounds
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
-from zraft.statemachine.fields import OPERATORS, match_units, matches, numbers_of, satisfies
+from zraft.statemachine.fields import OPERATORS, grouped, match_units, matches, matches_all, numbers_of, satisfies
 from zraft.statemachine.limits import LimitExceeded
 from zraft.statemachine.record import LEASED_FIELDS_BYTES, FullEntry, full_entry_of
 from zraft.statemachine.txn_schema import Comparison, Field, Read
@@ -143,12 +143,13 @@ class View:
             if (record := self.find(start)) is not None:
                 yield [start], [record], 1
             return
-        weight = 1 + sum([match_units(operand) for _, _, operand in conditions])
+        groups = grouped(conditions)
+        weight = 1 + sum([max(map(match_units, operands)) for _, _, operands in groups])
         size = max(1, step // weight)
         first_size = min(size, _FIRST_CHUNK_KEYS, size if limit is None else limit + 1)
         for keys, records, units in self.chunks(start, end, descending and order == _KEY, first_size, size):
-            for condition in conditions:
-                selected = list(matches(records, *condition))
+            for group in groups:
+                selected = list(matches_all(records, *group))
                 keys, records = list(compress(keys, selected)), list(compress(records, selected))
             yield keys, records, units * weight
 

@@ -190,7 +190,8 @@ class WriteSet(View):
         """Raise `CodecError` if a lease has more keys than one entry may delete."""
         leased = self._contents.leases.keys_of(lease_id)
         count, size_bytes = len(leased.keys), leased.size_bytes
-        if self.allows_bulk and count + len(self.records) <= MAX_DELETED_KEYS:
+        max_added = min(len(self.records), MAX_CHANGED_KEYS)  # an entry cannot attach more
+        if self.allows_bulk and count + max_added <= MAX_DELETED_KEYS:
             return
         for key, record in self.records.items():
             old = self._contents.records.get(key)
