@@ -26,6 +26,8 @@ MAX_LINGERING = 16
 """The maximum number of connections that linger after the response, waiting for the client to close them."""
 MAX_IGNORED_BYTES = 16 * 1024 * 1024
 """The maximum input to discard from a lingering connection before closing it."""
+MAX_UNSENT_BYTES = 128 * 1024 * 1024
+"""The output of all connections together. Beyond it, those that have not read for the longest time are closed."""
 
 
 class _Connection:
@@ -118,6 +120,8 @@ class TcpPort:
             return False
         connection.outgoing = data
         self._flush(number, connection)
+        if connection.outgoing:
+            self._limit_unsent()
         return True
 
     def finish(self, number: int) -> None:
@@ -222,6 +226,11 @@ class TcpPort:
             self._drop(number)
         else:
             self._linger(number, connection)
+
+    def _limit_unsent(self) -> None:
+        while sum(len(each.outgoing) for each in self._connections.values()) > MAX_UNSENT_BYTES:
+            _, slowest = min((each.idle_at, number) for number, each in self._connections.items() if each.outgoing)
+            self._drop(slowest)
 
     def _linger(self, number: int, connection: _Connection) -> None:
         """Half-close the connection and wait for the client to close it.

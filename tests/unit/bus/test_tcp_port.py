@@ -181,3 +181,13 @@ def test_an_actor_restart_closes_its_connections(bench):
 def test_an_address_in_use_raises_a_clear_error(bench):
     with pytest.raises(PortInUse, match="json address tcp://127.0.0.1:[0-9]+ is in use: "):
         TcpPort(f"tcp://127.0.0.1:{bench.address[1]}")
+
+
+def test_the_longest_stalled_reader_is_closed_when_too_much_is_unsent(bench, monkeypatch):
+    response = bytes(32 * 1024 * 1024)  # far more than the kernel buffers
+    monkeypatch.setattr(tcp_port, "MAX_UNSENT_BYTES", 2 * len(response))
+    for number in (1, 2, 3, 4):
+        bench.connect().sendall(b"x")
+        bench.bytes_of(1, number)
+        bench.port.send(number, b"small" if number == 1 else response)
+    assert [bench.port.is_open(number) for number in (1, 2, 3, 4)] == [True, False, True, True]
