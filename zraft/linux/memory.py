@@ -10,6 +10,7 @@ from pathlib import Path
 MIB = 1024 * 1024
 BASE_BYTES = 256 * MIB
 """What a busy node needs without data: the interpreter, thread stacks, requests in flight and cached results."""
+RECOMMENDED_BYTES = 512 * MIB
 RESERVED_ADDRESS_BYTES = 1024 * MIB
 """The address space that glibc reserves for the heaps of a node's threads, mostly without using it."""
 
@@ -24,6 +25,17 @@ def default_quota_bytes(memory_bytes: int, history_bytes: int) -> int:
     """
     quota_bytes = max((memory_bytes - BASE_BYTES - history_bytes) // 3, memory_bytes // 16, MIB)
     return quota_bytes // MIB * MIB
+
+
+def memory_warning(memory_bytes: int, history_bytes: int, quota_bytes: int | None) -> str:
+    """Return why the quota may not protect this node, or "". The OOM killer would leave nothing in the log."""
+    available = f"this node may use only {memory_bytes // MIB} MiB of memory"
+    default = default_quota_bytes(memory_bytes, history_bytes)
+    if quota_bytes and quota_bytes > 2 * default:  # the default has a margin, which an operator may choose to use
+        return f"{available}, which is too little for its `quota_bytes`: lower it to {default}, or add memory"
+    if memory_bytes < RECOMMENDED_BYTES:
+        return f"{available}, which heavy traffic can exhaust: allow at least {RECOMMENDED_BYTES // MIB} MiB"
+    return ""
 
 
 def usable_memory_bytes() -> int:

@@ -33,7 +33,7 @@ from zraft.bus.zap_port import ZapPort
 from zraft.config import Config
 from zraft.errors import ZraftError
 from zraft.linux.allocator import release_large_blocks
-from zraft.linux.memory import default_quota_bytes, usable_memory_bytes
+from zraft.linux.memory import default_quota_bytes, memory_warning, usable_memory_bytes
 from zraft.linux.open_files import RESERVED_FILES, connection_limits, raise_limit
 from zraft.linux.service_manager import find_notifier
 from zraft.linux.time_slices import short_time_slices
@@ -310,6 +310,8 @@ def run(config: Config, log_level: str = "info") -> int:
     places = [f"{what} at {' and '.join(endpoints)}" for what, endpoints in node.listens_on.items()]
     log.info("zraft %s: %s", __version__, ", ".join(places))
     for warning in config.warnings:
+        log.warning("%s", warning)
+    if warning := memory_warning(usable_memory_bytes(), config.history_bytes, config.quota_bytes):
         log.warning("%s", warning)
     status = node.run()
     if status:

@@ -36,3 +36,12 @@ def test_rlimits(monkeypatch, limited, usable):
 @pytest.mark.parametrize(("usable", "quota"), [(256, 16), (600, 104), (4096, 1269)])
 def test_default_quota(usable, quota):
     assert memory.default_quota_bytes(usable * MIB, 32 * MIB) == quota * MIB
+
+
+@pytest.mark.parametrize(
+    ("usable", "quota", "expected"),
+    [(256, None, "only 256 MiB"), (512, None, ""), (512, 74 * MIB, ""), (512, 300 * MIB, f"lower it to {74 * MIB}")],
+)
+def test_too_little_memory_causes_a_warning(usable, quota, expected):
+    warning = memory.memory_warning(usable * MIB, 32 * MIB, quota)
+    assert expected in warning and bool(warning) == bool(expected)
