@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from zraft.local.cluster import eventually
 from zraft.recipes import Lock, Queue
 
 MIB = 1024 * 1024
+CLI = Path(sys.executable).with_name("zraft-cli")
 PATIENT = {"election_timeout_ms": [1000, 2000]}
 
 
@@ -29,7 +31,7 @@ def fill(client):
 
 
 def cli(cluster, *arguments):
-    command = [Path(sys.executable).with_name("zraft-cli"), "-e", cluster.endpoints[0], *arguments]
+    command = [CLI, "-e", cluster.endpoints[0], *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=60)
 
 
@@ -68,6 +70,26 @@ def test_a_full_store_reports_it_and_its_queue_drains(make_cluster, tmp_path):
             client.revoke_lease(lease)
             assert queue.dead_letters.take(20).done()
         queue.put(bytes(MIB // 2))
+
+
+def test_a_full_store_is_restored_whole_under_a_smaller_quota(make_cluster, tmp_path):
+    cluster = make_cluster(1, quota_bytes=2 * MIB)
+    node, config = cluster.leader(), cluster.folder / "n1.yaml"
+    with cluster.client(timeout=20) as client:
+        fill(client)
+        before = list(client.range(""))
+    assert cli(cluster, "backup", tmp_path / "backup").returncode == 0
+    node.kill()
+    shutil.rmtree(cluster.folder / node.config["data_dir"])
+    config.write_text(yaml.safe_dump({**node.config, "quota_bytes": MIB}))
+    subprocess.run([CLI, "-c", config, "restore", tmp_path / "backup"], check=True, timeout=60)
+    node.start()
+    with cluster.client(timeout=20) as client:
+        assert list(client.range("")) == before
+        with Lock(client, "cleanup"), pytest.raises(QuotaExceeded, match=str(MIB)):
+            client.set("one more", "key")
+        client.delete_prefix("")
+        client.set("one more", "key")
 
 
 def test_the_smallest_voter_decides(make_cluster):

@@ -18,6 +18,7 @@ from zraft.messages import (
     Heartbeat,
     Identity,
     NodeFound,
+    QuotaNotice,
     Removed,
     RequestVote,
     SaveClusterId,
@@ -25,6 +26,7 @@ from zraft.messages import (
     VoteReply,
 )
 from zraft.raft import Address, Membership, Role
+from zraft.raft.reconfiguration import raise_level
 
 ADD = {"op": "add", "id": "n4", "client": "client 4", "peer": "peer 4"}
 FOUND = NodeFound("peer 4", "n4", 44, 0, True, "client 4")
@@ -244,3 +246,26 @@ def test_a_departing_leader_stays_connected_until_its_removal_commits():
     assert "n2" not in scene.raft.membership.members and set(scene.actor.announcer.identity.peers) == {"n2", "n3"}
     scene.peers_say(("n2", AppendEntries(5, 6, 5, 6, ())))
     assert set(scene.actor.announcer.identity.peers) == {"n3"}
+
+
+def test_a_change_during_a_quota_update_is_retried_instead_of_refused():
+    scene = Scene().lead()
+    scene.raft.levels.update(n2=3, n3=3)
+    assert raise_level(scene.raft.leader, 3)
+    scene.tick()
+    scene.commit_all()
+    adding(scene).peers_say(("n2", QuotaNotice(5000)))
+    scene.tick()
+    assert scene.raft.membership.quota_bytes == 5000
+    scene.say("transport", FOUND._replace(level=3))
+    assert [reply[:2] for reply in scene.replies()] == [(1, BUSY)]
+    scene.commit_all()
+
+    adding(scene).say("transport", FOUND._replace(level=3))
+    scene.peers_say(("n2", QuotaNotice(4000)))
+    scene.tick()
+    assert scene.raft.membership.quota_bytes == 5000, "an update waits for the change in turn"
+    scene.commit_all()
+    assert [reply[:2] for reply in scene.replies()] == [(1, OK)]
+    scene.tick()
+    assert scene.raft.membership.quota_bytes == 4000 and "n4" in scene.raft.membership.target
