@@ -8,6 +8,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from random import randrange
 from typing import NamedTuple
 from uuid import uuid4
 
@@ -75,9 +76,9 @@ async def compare_range(client: AsyncClient) -> int:
     return 1
 
 
-async def write_large_values(client: AsyncClient) -> int:
-    await client.set_many({f"bulk/{number}": LARGE_VALUE for number in range(64)})
-    return 64
+async def write_large_value(client: AsyncClient) -> int:
+    await client.set(f"bulk/{randrange(64)}", LARGE_VALUE)
+    return 1
 
 
 async def write_small_values(client: AsyncClient) -> int:
@@ -103,7 +104,7 @@ async def watch(client: AsyncClient) -> int:
 
 LOADS = {
     "sorted": Load("32 readers of the 10 newest of 60,000 keys", {read_newest: 32}, prepare=write_items),
-    "bulk": Load("16 programs with 64 writes of 256 KiB in flight", {write_large_values: 1}, processes=16),
+    "bulk": Load("16 programs with 64 writes of 256 KiB in flight", {write_large_value: 64}, processes=16),
     "runaway": Load("a program fills nodes limited to 600 MiB", {add_large_value: 1}, memory_bytes=600 << 20),
     "expiry": Load("100,000 keys expire together", {}, processes=0, prepare=write_expiring_keys),
     "flood": Load("2 programs with 16,000 small writes in flight", {write_small_values: 250}, processes=2),

@@ -15,6 +15,7 @@ from zraft.client import requests
 from zraft.client.protocol import term_check
 from zraft.messages import AppendEntries, AppendReply, Applied, Arm, Heartbeat, Inbound, Outbound, Probe, Tick
 from zraft.sim.availability import raft_of
+from zraft.sim.cluster import TinyStepApplier
 from zraft.sim.disk import SimDisk
 from zraft.sim.network import SimNetwork
 from zraft.sim.slot import SimContext
@@ -117,6 +118,7 @@ class Client:
 def scene(monkeypatch: pytest.MonkeyPatch) -> tuple[Client, Costs]:
     """A client that has a session and knows the leader; no snapshots, no new segments."""
     costs = Costs(monkeypatch)
+    monkeypatch.delattr(TinyStepApplier, "step_keys")  # count with the slices of a real node
     quiet = OPTIONS._replace(clients=0, segment_bytes=1 << 20, snapshot_entries=NEVER_MS, actor_delay_us=1)
     scene = Scene("costs", quiet)
     scene.cluster.begin()

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.eventually import eventually
-from zraft.bus.admission import _DROP_ALL, _SO_ATTACH_FILTER
+from zraft.bus.accepted import _DROP_ALL, _SO_ATTACH_FILTER
 from zraft.linux import connections as module
 from zraft.linux.connections import Connections
 

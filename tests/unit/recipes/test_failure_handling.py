@@ -273,10 +273,10 @@ def test_a_forked_worker_has_leases_of_its_own(client, other):
 
 
 def compacted_then_unavailable(answers):
-    """Return an `intercept` that fails one watch with a compaction error, and drops all reads."""
+    """Return an `intercept` that fails watches as compacted until the mirror reloads, and drops all reads."""
 
     def intercept(item):
-        if item[1] == RequestKind.WATCH and "forgotten" not in answers:
+        if item[1] == RequestKind.WATCH and "none" not in answers:
             answers.append("forgotten")
             return ReplyStatus.OK, encode_result(ResultCode.FORGOTTEN, 50)
         if item[1] == RequestKind.READ:
