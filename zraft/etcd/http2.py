@@ -9,6 +9,7 @@ from typing import Protocol, cast
 
 import ngh2
 
+from zraft.etcd.authority import AuthorityRepair, MalformedInput
 from zraft.etcd.load import MAX_STREAMS, SLOW_READER_S, SMALL_BYTES, Load
 
 STREAM_WINDOW_BYTES = 1024 * 1024
@@ -57,6 +58,7 @@ class Connection(asyncio.Protocol):
         self._registry = registry
         self._loop = asyncio.get_running_loop()
         self._session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
+        self._repair = AuthorityRepair()
         self._streams: dict[int, Stream] = {}
         self._draining: dict[int, asyncio.Event] = {}
         self._closed = self._paused = self._will_flush = self._will_flush_later = False
@@ -80,8 +82,8 @@ class Connection(asyncio.Protocol):
             if self._unanswered_bytes > MAX_UNANSWERED_BYTES:
                 self.transport.pause_reading()
         try:
-            self._session.receive_data(data)
-        except ngh2.NGH2Error:
+            self._session.receive_data(self._repair.filter(data))
+        except (ngh2.NGH2Error, MalformedInput):
             self._release()
             self.transport.abort()
             return
