@@ -7,6 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
+from zraft import Client, Unavailable
+from zraft.auth import directory
+from zraft.auth.roles import Role
 
 
 @pytest.mark.essential
@@ -35,3 +38,35 @@ def test_credential_files(releases: dict[str, Path], tmp_path: Path) -> None:
             cli(code, *connect, keys / "reader.key", "set", "k", "refused", status=1)
             assert cli(code, *connect, keys / "reader.key", "get", "k") == f"{node}\n"
         assert cluster.complaints() == []
+
+
+def test_0_2_0_skips_restricted_clients_and_keeps_their_lines(releases: dict[str, Path], tmp_path: Path) -> None:
+    def old_keys(command: str, *arguments: str) -> str:
+        done = run_python(releases["0.2.0"], "-m", "zraft.cli.main", "keys", command, str(tmp_path), *arguments)
+        assert done.returncode == 0, done
+        return done.stdout
+
+    def clients() -> dict[str, bool]:
+        return {client.name: client.is_restricted for client in directory.read_clients(tmp_path).by_key.values()}
+
+    directory.create(tmp_path)
+    directory.add(tmp_path, "app", Role.WRITE, [bytes(range(256)), "a\u2028b".encode()], [b"shared/"])
+    old_keys("add", "web", "--role", "read")
+    assert [line.split()[0] for line in old_keys("list").splitlines()[1:]] == ["admin", "web"]
+    old_keys("remove", "web")
+    assert clients() == {"admin": False, "app": True}
+    old_keys("renew")
+    assert clients() == {"admin": False}
+
+
+def test_a_0_2_0_node_rejects_restricted_credentials(releases: dict[str, Path], tmp_path: Path) -> None:
+    keys = tmp_path / "keys"
+    directory.create(keys)
+    restricted = directory.add(keys, "app", Role.WRITE, [b"app/"])
+    with Cluster(releases["0.2.0"], 1, tmp_path, keys=str(keys)) as cluster:
+        cluster.key = keys / "admin.key"
+        cluster.start()
+        with cluster.client(15.0) as admin:
+            admin.set("app/k", "v")
+        with Client(cluster.endpoints, 2.0, restricted) as app, pytest.raises(Unavailable, match="rejected these"):
+            app.get("app/k")

@@ -1,4 +1,4 @@
-"""Authenticates new connections and sends the frontend each client's role.
+"""Authenticates new connections and sends the frontend each client's role and prefixes.
 
 While this actor is down, open connections keep working and new ones wait. ZeroMQ allows a few seconds for a response,
 so the next incarnation can still handle the requests that arrived in the meantime.
@@ -58,7 +58,12 @@ class Authenticator(Actor):
             self.send_access_list()
 
     def send_access_list(self) -> None:
-        known = {key: (client.name, int(client.role)) for key, client in self.keys.known().items()}
+        known = {
+            key: (client.name, int(client.role), client.prefixes, client.read_prefixes)
+            if client.is_restricted
+            else (client.name, int(client.role))
+            for key, client in self.keys.known().items()
+        }
         self.context.send("frontend", AccessListUpdate(known))
 
     def receive_frames(self, port: str, frames: list[ZapRequest]) -> None:

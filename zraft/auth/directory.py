@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from zraft.auth.files import (
+    ADMIN_IS_UNRESTRICTED,
     CLIENTS_FILE,
     CLUSTER_FILE,
     EXPECTED_NAME,
@@ -25,6 +26,7 @@ from zraft.auth.files import (
     write_credentials,
     write_file,
 )
+from zraft.auth.prefix_text import normalize
 from zraft.auth.redaction import redact
 from zraft.auth.roles import Role
 from zraft.errors import ConfigError
@@ -38,8 +40,12 @@ def credentials_path(directory: Path, name: str) -> Path:
 
 
 def read_clients(directory: Path) -> AccessList:
+    """Read the access list. Raises ConfigError for any invalid line, which a rewrite would otherwise lose."""
     path = directory / CLIENTS_FILE
-    return parse_clients(read_text(path), path)
+    clients = parse_clients(read_text(path), path)
+    if clients.errors:
+        raise ConfigError(clients.errors[0])
+    return clients
 
 
 def create(directory: Path) -> None:
@@ -55,13 +61,20 @@ def create(directory: Path) -> None:
             raise ConfigError(
                 f"{existing[0]} already exists: choose another directory, or replace all credentials with `auth rotate`"
             )
-        _write_all(directory, {ADMIN: Role.ADMIN})
+        _write_all(directory, [AccessEntry(ADMIN, Role.ADMIN)])
 
 
-def add(directory: Path, name: str, role: Role) -> Path:
+def add(
+    directory: Path, name: str, role: Role, prefixes: Iterable[bytes] = (), read_prefixes: Iterable[bytes] = ()
+) -> Path:
     """Create credentials for the client `name` and return the path of the file. Raises ConfigError on failure."""
     if not NAME.fullmatch(name):
         raise ConfigError(f"{redact(name)!r}: {EXPECTED_NAME}")
+    entry = AccessEntry(name, role, normalize(prefixes), normalize(read_prefixes))
+    if b"" in entry.prefixes + entry.read_prefixes:  # usually an unset shell variable
+        raise ConfigError("a prefix must not be empty: omit all prefixes to allow every key")
+    if entry.is_restricted and role == Role.ADMIN:
+        raise ConfigError(ADMIN_IS_UNRESTRICTED)
     with _locked(directory):
         clients = read_clients(directory)
         path = credentials_path(directory, name)
@@ -70,7 +83,7 @@ def add(directory: Path, name: str, role: Role) -> Path:
         pair = new_pair()
         write_credentials(path, name, pair, clients.cluster)
         text = read_text(directory / CLIENTS_FILE)
-        line = render_client(pair.public, AccessEntry(name, role))
+        line = render_client(pair.public, entry)
         _write_clients(directory, text + "\n" * (not text.endswith("\n")) + line)
         return path
 
@@ -90,23 +103,23 @@ def remove(directory: Path, name: str) -> None:
 def renew(directory: Path) -> list[str]:
     """Rotate all node and client credentials and return the client names. Raises ConfigError on failure."""
     with _locked(directory):
-        roles = {client.name: client.role for client in read_clients(directory).by_key.values()}
-        _write_all(directory, roles)
-        return list(roles)
+        clients = list(read_clients(directory).by_key.values())
+        _write_all(directory, clients)
+        return [client.name for client in clients]
 
 
-def _write_all(directory: Path, roles: dict[str, Role]) -> None:
+def _write_all(directory: Path, clients: list[AccessEntry]) -> None:
     """Write new credentials for the cluster and every client.
 
     The access list is written last. A node rejects a list that does not match its `cluster.key`, so it cannot start
     from a partly written directory.
     """
     cluster = new_pair()
-    pairs = {name: new_pair() for name in roles}
+    pairs = {client.name: new_pair() for client in clients}
     write_cluster_key(directory, cluster)
     for name, pair in pairs.items():
         write_credentials(credentials_path(directory, name), name, pair, cluster.public)
-    by_key = {pair.public: AccessEntry(name, roles[name]) for name, pair in pairs.items()}
+    by_key = {pairs[client.name].public: client for client in clients}
     _write_clients(directory, render_clients(AccessList(cluster.public, by_key)))
 
 

@@ -2,6 +2,9 @@
 
 These are text files in which each line has a name followed by its values, and # starts a comment line. Failures raise
 ConfigError, whose message never contains a secret key.
+
+A client that is restricted to prefixes has a line that starts with `#!restricted`. Nodes of 0.2.0 cannot enforce
+prefixes. They skip the line as a comment, so they reject that client and still apply the rest of the list.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from zraft.auth.prefix_text import Prefixes, parse_prefixes, render_prefixes
 from zraft.auth.redaction import contains_secret, redact
 from zraft.auth.roles import ROLES, Role
 from zraft.errors import ConfigError
@@ -23,6 +27,8 @@ from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
 CLUSTER_FILE = "cluster.key"
 CLIENTS_FILE = "clients"
 KEY_SUFFIX = ".key"
+RESTRICTED = "#!restricted"
+ADMIN_IS_UNRESTRICTED = "the role admin cannot be restricted to prefixes: use the role read or write"
 
 NAME = re.compile(r"(?!cluster\Z)[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 """Valid client names. `cluster` is reserved, because its credentials file would overwrite `cluster.key`."""
@@ -50,8 +56,16 @@ log = logging.getLogger(__name__)
 
 
 class AccessEntry(NamedTuple):
+    """A client's permissions. The role applies under `prefixes`, or to all keys if there are no prefixes at all."""
+
     name: str
     role: Role
+    prefixes: Prefixes = ()
+    read_prefixes: Prefixes = ()
+
+    @property
+    def is_restricted(self) -> bool:
+        return bool(self.prefixes or self.read_prefixes)
 
 
 @dataclass(frozen=True)
@@ -60,15 +74,21 @@ class AccessList:
 
     cluster: str
     by_key: Mapping[str, AccessEntry]
+    errors: tuple[str, ...] = ()
+    """The mistakes in lines of restricted clients. Those clients are left out of `by_key`."""
 
     def fingerprint(self) -> str:
-        """Return a short hash of the public keys, names and roles, independent of their order."""
-        lines = sorted(f"{client.name} {client.role.word} {key}" for key, client in self.by_key.items())
+        """Return a short hash of the public keys, names, roles and prefixes, independent of their order."""
+        lines = sorted(render_client(key, client).rstrip() for key, client in self.by_key.items())
         return hashlib.sha256("\n".join([self.cluster, *lines]).encode()).hexdigest()[:12]
 
 
 def render_client(key: str, client: AccessEntry) -> str:
-    return f"{client.name} {client.role.word} {key}\n"
+    words = [client.name, client.role.word]
+    if client.is_restricted:
+        words = [RESTRICTED, *words, *render_prefixes(client.prefixes, client.read_prefixes)]
+    # The public key comes last, so that a truncated line is invalid instead of granting a shorter prefix.
+    return " ".join([*words, key]) + "\n"
 
 
 def render_clients(clients: AccessList) -> str:
@@ -79,9 +99,13 @@ def render_clients(clients: AccessList) -> str:
 
 def without_client(text: str, name: str) -> str:
     """Return the text of an access list without this client's line. Comments and other lines are preserved."""
-    return "".join(
-        line for line in text.splitlines(keepends=True) if line.split()[:1] != [name] or len(line.split()) < 3
-    )
+    return "".join(line for line in text.splitlines(keepends=True) if _name_in(line.split()) != name)
+
+
+def _name_in(words: list[str]) -> str | None:
+    if len(words) < 3:
+        return None
+    return words[1] if words[0] == RESTRICTED else words[0]
 
 
 def read_text(path: Path) -> str:
@@ -138,21 +162,65 @@ def parse_clients(text: str, path: Path) -> AccessList:
             cluster = words[1]
             continue
         if len(words) != 3 or not is_key(words[2]):
-            raise ConfigError(f"{where}: expected a name, a role and a public key")
+            hint = f"; a line with prefixes must start with {RESTRICTED}" if "prefix" in "".join(words[2:]) else ""
+            raise ConfigError(f"{where}: expected a name, a role and a public key{hint}")
         name, role, key = words
-        if not NAME.fullmatch(name):
-            raise ConfigError(f"{where}: {EXPECTED_NAME}")
-        if role not in ROLES:
-            raise ConfigError(f"{where}: expected one of the roles {', '.join(ROLES)}")
+        client = _parse_entry(name, role, where)
         if name in names:
             raise ConfigError(f"{where}: the name {name} is listed twice")
         if key in by_key or key == cluster:
             raise ConfigError(f"{where}: the public key of {name} is listed twice")
         names.add(name)
-        by_key[key] = AccessEntry(name, ROLES[role])
+        by_key[key] = client
     if not cluster:
         raise ConfigError(f"{path}: the file is empty; expected an access list from `zraft-cli auth init`")
-    return AccessList(cluster, by_key)
+    return _with_restricted_clients(AccessList(cluster, by_key), text, path)
+
+
+def _parse_entry(name: str, role: str, where: str) -> AccessEntry:
+    if not NAME.fullmatch(name):
+        raise ConfigError(f"{where}: {EXPECTED_NAME}")
+    if role not in ROLES:
+        raise ConfigError(f"{where}: expected one of the roles {', '.join(ROLES)}")
+    return AccessEntry(name, ROLES[role])
+
+
+def _with_restricted_clients(clients: AccessList, text: str, path: Path) -> AccessList:
+    """Add the restricted clients in `text`.
+
+    A mistake denies that client alone. Rejecting the file would keep the permissions that the edit was to withdraw.
+    """
+    by_key = dict(clients.by_key)
+    names = {client.name for client in by_key.values()}
+    denied = {clients.cluster}
+    errors = []
+    for number, line in enumerate(text.splitlines(), 1):
+        if not line.startswith(RESTRICTED):
+            continue
+        words, where = line.split(), f"{path}:{number}"
+        try:
+            key, client = words[-1], _parse_restricted(words, where)
+            if client.name in names:
+                raise ConfigError(f"{where}: the name {client.name} is listed twice")
+            if key in by_key or key in denied:
+                raise ConfigError(f"{where}: the public key of {client.name} is listed twice")
+        except ConfigError as error:
+            errors.append(str(error))
+            denied.update(words)  # wherever its public key is in this line, another line must not grant it access
+        else:
+            names.add(client.name)
+            by_key[key] = client
+    allowed = {key: client for key, client in by_key.items() if key not in denied}
+    return AccessList(clients.cluster, allowed, tuple(errors))
+
+
+def _parse_restricted(words: list[str], where: str) -> AccessEntry:
+    if len(words) < 5 or words[0] != RESTRICTED or not is_key(words[-1]):
+        raise ConfigError(f"{where}: expected {RESTRICTED}, a name, a role, at least one prefix and a public key")
+    client = _parse_entry(words[1], words[2], where)
+    if client.role == Role.ADMIN:
+        raise ConfigError(f"{where}: {ADMIN_IS_UNRESTRICTED}")
+    return AccessEntry(client.name, client.role, *parse_prefixes(words[3:-1], where))
 
 
 def write_file(path: Path, text: str, is_secret: bool) -> None:

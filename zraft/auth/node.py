@@ -39,7 +39,7 @@ class NodeAuth:
 
     Attributes:
         clients: The last valid access list.
-        trouble: Why the latest reload failed, or "" if it succeeded.
+        trouble: What is wrong with the file, or "" if it is valid.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -48,6 +48,7 @@ class NodeAuth:
         self._text = self._seen = read_text(self._path)
         self.clients = self._parse(self._text)
         self.trouble = ""
+        self._report_invalid_lines()
 
     def warn_of_client_credentials(self) -> None:
         """Warn about client credentials in the auth directory, which operators often copy to the nodes whole."""
@@ -62,7 +63,6 @@ class NodeAuth:
         A change takes effect only after two identical reads, because the file may still be being written.
         """
         before = self.clients
-        trouble = ""
         try:
             text = read_text(self._path)
             was_seen, self._seen = text == self._seen, text
@@ -72,13 +72,9 @@ class NodeAuth:
                 self.clients = self._parse(text)
                 self._text = text
         except ConfigError as error:
-            trouble = str(error)
-        if trouble != self.trouble:
-            self.trouble = trouble
-            if trouble:
-                log.warning("%s; keeping the previous access list", trouble)
-            else:
-                log.info("the access list %s is valid again", self._path)
+            self._report(str(error), "keeping the previous access list")
+        else:
+            self._report_invalid_lines()
         if self.clients == before:
             return False
         log.info("reloaded the access list %s: %d clients", self._path, len(self.clients.by_key))
@@ -98,6 +94,18 @@ class NodeAuth:
         own = self._pair
         clients, peers = ServerSecurity(own, CLIENTS_DOMAIN), ServerSecurity(own, PEERS_DOMAIN)
         return SocketSecurity(clients, peers, ClientSecurity(own, own.public))
+
+    def _report_invalid_lines(self) -> None:
+        self._report(next(iter(self.clients.errors), ""), "that client is denied")
+
+    def _report(self, trouble: str, consequence: str) -> None:
+        if trouble == self.trouble:
+            return
+        self.trouble = trouble
+        if trouble:
+            log.warning("%s; %s", trouble, consequence)
+        else:
+            log.info("the access list %s is valid again", self._path)
 
     def _parse(self, text: str) -> AccessList:
         clients = parse_clients(text, self._path)

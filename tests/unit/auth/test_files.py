@@ -28,7 +28,7 @@ def test_new_credentials_are_private_and_consistent(auth_dir):
     admin = read_credentials(auth_dir / "admin.key")
     clients = directory.read_clients(auth_dir)
     assert clients.cluster == admin.cluster == pair.public
-    assert clients.by_key == {admin.pair.public: ("admin", Role.ADMIN)}
+    assert clients.by_key == {admin.pair.public: ("admin", Role.ADMIN, (), ())}
     modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in auth_dir.iterdir()}
     assert modes == {"cluster.key": 0o600, "admin.key": 0o600, "clients": 0o644}
 
@@ -48,7 +48,7 @@ def test_clients_are_added_and_removed(auth_dir):
     path = directory.add(auth_dir, "web", Role.WRITE)
     key = read_credentials(path)
     assert "\nname web\n" in path.read_text()
-    assert directory.read_clients(auth_dir).by_key[key.pair.public] == ("web", Role.WRITE)
+    assert directory.read_clients(auth_dir).by_key[key.pair.public] == ("web", Role.WRITE, (), ())
     with pytest.raises(ConfigError, match="web already has credentials"):
         directory.add(auth_dir, "web", Role.READ)
     directory.remove(auth_dir, "web")

@@ -35,7 +35,7 @@ def test_a_changed_access_list_is_reloaded(auth_dir):
     assert not node.refresh()
     directory.add(auth_dir, "web", Role.READ)
     assert [node.refresh(), node.refresh(), node.refresh()] == [False, True, False]
-    assert node.known()[public(auth_dir, "web")] == ("web", Role.READ)
+    assert node.known()[public(auth_dir, "web")] == ("web", Role.READ, (), ())
 
 
 def test_a_partly_written_access_list_is_ignored(auth_dir):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -52,16 +53,43 @@ def init_command(session: CliSession, directory: Path) -> None:
     required=True,
     help="Access level; write includes read, and admin includes write.",
 )
+@click.option(
+    "--prefix",
+    "prefixes",
+    metavar="PREFIX",
+    multiple=True,
+    help="Grant the role only for keys with this prefix. Repeatable.",
+)
+@click.option(
+    "--read-prefix",
+    "read_prefixes",
+    metavar="PREFIX",
+    multiple=True,
+    help="Grant read access to keys with this prefix. Repeatable.",
+)
 @click.pass_obj
-def add_command(session: CliSession, directory: Path, name: str, role: str) -> None:
+def add_command(
+    session: CliSession,
+    directory: Path,
+    name: str,
+    role: str,
+    prefixes: tuple[str, ...],
+    read_prefixes: tuple[str, ...],
+) -> None:
     """Create credentials for the client NAME. Prints the path of the new file.
 
     Then copy the access list (`clients`) to every node. Nodes reload it within two seconds.
+
+    With --prefix or --read-prefix, all other keys are denied. Such credentials need feature level 3.
     """
     from zraft.auth.directory import add
     from zraft.auth.roles import ROLES
 
-    path = add(directory, name, ROLES[role])
+    if role == "write" and read_prefixes and not prefixes:
+        raise click.UsageError("these credentials could not write any key: add --prefix, or use --role read")
+    path = add(directory, name, ROLES[role], map(os.fsencode, prefixes), map(os.fsencode, read_prefixes))
+    if any(prefix.endswith("*") for prefix in prefixes + read_prefixes):
+        click.echo("warning: prefixes are not patterns, so * matches only itself", err=True)
     session.print([str(path)], path)
 
 
@@ -71,11 +99,21 @@ def add_command(session: CliSession, directory: Path, name: str, role: str) -> N
 def list_command(session: CliSession, directory: Path) -> None:
     """Print the access list. Its fingerprint goes to stderr, for comparison with each node's status."""
     from zraft.auth.directory import read_clients
+    from zraft.auth.prefix_text import encode_prefix, render_prefixes
 
     clients: AccessList = read_clients(directory)
-    rows = [(client.name, client.role.word, key) for key, client in clients.by_key.items()]
-    data = [dict(zip(("name", "role", "key"), row, strict=True)) for row in rows]
-    session.print_table(data, ("NAME", "ROLE", "PUBLIC KEY"), rows)
+    has_prefixes = any(client.is_restricted for client in clients.by_key.values())
+    columns = ["NAME", "ROLE", "PUBLIC KEY"] + ["PREFIXES"] * has_prefixes
+    data, rows = [], []
+    for key, client in clients.by_key.items():
+        fields: dict[str, object] = {"name": client.name, "role": client.role.word, "key": key}
+        if client.is_restricted:
+            fields["prefixes"] = [encode_prefix(prefix) for prefix in client.prefixes]
+            fields["read_prefixes"] = [encode_prefix(prefix) for prefix in client.read_prefixes]
+        data.append(fields)
+        prefixes = " ".join(render_prefixes(client.prefixes, client.read_prefixes)) or "(all keys)"
+        rows.append((client.name, client.role.word, key, prefixes)[: len(columns)])
+    session.print_table(data, columns, rows)
     click.echo(f"fingerprint {clients.fingerprint()}", err=True)
 
 
@@ -97,7 +135,7 @@ def remove_command(directory: Path, name: str) -> None:
 @DIRECTORY
 @click.pass_obj
 def rotate_command(session: CliSession, directory: Path) -> None:
-    """Replace all credentials. Clients keep their names and roles.
+    """Replace all credentials. Clients keep their names, roles and prefixes.
 
     Do this if `cluster.key` is compromised. Then copy `cluster.key` and `clients` to every node, restart the nodes, and
     give each client its new file.

@@ -99,3 +99,13 @@ def test_init_writes_a_cluster_that_requires_authentication(tmp_path, flag):
     assert (config.auth_dir, config.json, config.json_may_write) == (tmp_path / "keys", "tcp://127.0.0.1:7302", True)
     assert sorted(path.name for path in config.auth_dir.iterdir()) == ["admin.key", "clients", "cluster.key"]
     assert run_cluster(flag).exit_code == 2
+
+
+def test_prefixes_are_added_and_listed(tmp_path):
+    run("auth", "init", tmp_path)
+    add = ("auth", "add", tmp_path, "web", "--role", "write", "--read-prefix", "shared/")
+    assert "could not write any key" in run(*add).stderr
+    assert run(*add, "--prefix", "my app/", "--prefix", os.fsdecode(b"\xff\x1b")).exit_code == 0
+    web = json.loads(run("-o", "json", "auth", "list", tmp_path).stdout)[1]
+    assert (web["prefixes"], web["read_prefixes"]) == (["my%20app/", "%FF%1B"], ["shared/"])
+    assert run("auth", "list", tmp_path).stdout.endswith("\tprefix=my%20app/ prefix=%FF%1B read-prefix=shared/\n")
