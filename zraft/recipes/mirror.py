@@ -18,7 +18,7 @@ from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.values import Change
 from zraft.client.waiting import Signal, finish
-from zraft.errors import Closed, Compacted, InvalidRequest, Unavailable, ZraftError
+from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
 from zraft.recipes.adapters import awaited, caller, check_client, sync_method
 from zraft.recipes.mirror_load import load, request_progress
 from zraft.recipes.waiting import Deadline
@@ -107,7 +107,8 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
             raise InvalidRequest(f"{self._title} is not started: use `async with` or `await mirror.start()`")
         # An outage ends by itself. A rejection does not, so the values would stay stale indefinitely.
         if isinstance(error := self._error, InvalidRequest):
-            raise InvalidRequest(f"{self._title} is stale: {error}")
+            kind = PermissionDenied if isinstance(error, PermissionDenied) else InvalidRequest
+            raise kind(f"{self._title} is stale: {error}")
 
     async def _wait_for(self, revision: int, timeout: Duration | None = None) -> bool:
         """Wait until the mirror includes a revision, for example to read your own write.
@@ -228,7 +229,7 @@ class Mirror(_Mirror):
         config["config/color"]  # read from memory
 
     During an outage it keeps its last values and sets `error`. While the cluster rejects its requests, for example
-    because the client's credentials were revoked, reads raise `InvalidRequest`.
+    because the client's credentials were revoked, reads raise `PermissionDenied` or another `InvalidRequest`.
 
     Args:
         client: The client to use.
