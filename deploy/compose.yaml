@@ -1,7 +1,11 @@
 # Three nodes with authentication on one machine. Once, in this directory:
-#   zraft-cli auth init auth && mkdir node-keys && cp auth/cluster.key auth/clients node-keys && chown -R 7101 node-keys
-# Then, with Compose 2.23.1 or later: docker compose up --build. From the host: zraft-cli --credentials auth/admin.key status
+#   zraft-cli auth init auth && install -D -m 644 auth/clients node-keys/clients
+#   (umask 077 && echo "ZRAFT_CLUSTER_KEY_DATA=$(base64 -w0 <auth/cluster.key)" >auth/node.env)
+# Then, with Compose 2.23.1 or later: docker compose --env-file auth/node.env up --build
+# From the host: zraft-cli --credentials auth/admin.key status
 # Programs in containers of this file reach the nodes as tcp://n1:7101, tcp://n2:7101 and tcp://n3:7101.
+# Give each its own credentials, and pass it `base64 -w0 <auth/shop.key` as ZRAFT_CREDENTIALS_DATA:
+#   zraft-cli auth add auth shop --role write --prefix shop/ && cp auth/clients node-keys
 # For three machines, use one service file on each instead: docs/OPERATIONS.md.
 name: zraft
 x-node: &node
@@ -9,6 +13,7 @@ x-node: &node
   build: {context: .., dockerfile: deploy/Containerfile}
   entrypoint: [sh, -c, "sed \"s/^node:.*/node: $$HOSTNAME/\" /etc/zraft/node.yaml >/tmp/node.yaml && exec zraft-node /tmp/node.yaml"]
   configs: [{source: node, target: /etc/zraft/node.yaml}]
+  environment: [ZRAFT_CLUSTER_KEY_DATA]
   restart: on-failure
   stop_grace_period: 30s
   ulimits: {nofile: 65536}

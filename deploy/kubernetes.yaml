@@ -5,6 +5,12 @@
 # Build deploy/Containerfile, push the image to your registry, and set `image` below.
 # Then: kubectl apply -f kubernetes.yaml
 # Programs in the cluster use ZRAFT_ENDPOINTS=tcp://zraft-0.zraft:7101,tcp://zraft-1.zraft:7101,tcp://zraft-2.zraft:7101
+# Give each its own credentials. The nodes reload the access list when the kubelet has updated their volume:
+#   zraft-cli auth add auth shop --role write --prefix shop/
+#   kubectl create secret generic zraft-shop --from-file=ZRAFT_CREDENTIALS_DATA=auth/shop.key
+#   kubectl create secret generic zraft-keys --from-file=auth/cluster.key --from-file=auth/clients \
+#     --dry-run=client -o yaml | kubectl replace -f -
+# In the program's container: envFrom: [{secretRef: {name: zraft-shop}}]
 # Once running, add `join: true` to node.yaml below, and apply it again. Then a node with an empty volume waits to be
 # added, whether it lost its volume (run `members remove` first) or was started by `kubectl scale`:
 #   zraft-cli members add zraft-3 --peer zraft-3.zraft:7201 --client zraft-3.zraft:7101

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import os
 from pathlib import Path
 from typing import NamedTuple
 
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
+from zraft.auth.environment import CLUSTER_KEY_VARIABLE, cluster_key_from_variable
 from zraft.auth.files import (
     CLIENTS_FILE,
     CLUSTER_FILE,
@@ -44,7 +46,11 @@ class NodeAuth:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / CLIENTS_FILE
-        self._pair = read_cluster_key(directory / CLUSTER_FILE)
+        # The file comes first, because a local test cluster with its own files may inherit the variable.
+        if CLUSTER_KEY_VARIABLE in os.environ and not os.path.lexists(directory / CLUSTER_FILE):
+            self._pair, self._key_source = cluster_key_from_variable(), CLUSTER_KEY_VARIABLE
+        else:
+            self._pair, self._key_source = read_cluster_key(directory / CLUSTER_FILE), CLUSTER_FILE
         self._text = self._seen = read_text(self._path)
         self.clients = self._parse(self._text)
         self.trouble = ""
@@ -111,6 +117,6 @@ class NodeAuth:
         clients = parse_clients(text, self._path)
         if clients.cluster != self._pair.public:
             raise ConfigError(
-                f"{self._path}: does not match this node's {CLUSTER_FILE}: copy both files and restart the node"
+                f"{self._path}: does not match this node's {self._key_source}: copy both files and restart the node"
             )
         return clients

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -14,6 +15,9 @@ from zraft.errors import ConfigError
 
 CREDENTIALS_VARIABLE = "ZRAFT_CREDENTIALS"
 _ALIAS_VARIABLE = "ZRAFT_KEY"  # the name in 0.2.0
+DATA_VARIABLE = "ZRAFT_CREDENTIALS_DATA"
+_VARIABLE_REFERENCE = re.compile(r"env:([A-Z_][A-Z0-9_]*|\w{1,32})", re.ASCII)
+"""Long names must be in upper case, so that an expanded `env:$SECRET` is never quoted as a name."""
 
 _MAX_QUOTED_NAME = 32  # too short to hold a secret key, which has 40 characters
 
@@ -43,10 +47,23 @@ class CredentialsFile:
         self.security.apply(socket)
 
 
+class CredentialsVariable:
+    """Credentials from an environment variable. `path` refers to the variable, so a pickled client holds no secret."""
+
+    def __init__(self, variable: str) -> None:
+        from zraft.auth.environment import credentials_from_variable  # lazy, as most programs use no authentication
+
+        self.path = f"env:{variable}"
+        self.security = credentials_from_variable(variable)
+
+    def apply(self, socket: zmq.Socket[Any]) -> None:
+        self.security.apply(socket)
+
+
 def find_credentials(
     path: str | os.PathLike[str] | None, alias: str | os.PathLike[str] | None = None
-) -> CredentialsFile | None:
-    """Load the credentials file at `path`, or return None if the path is empty.
+) -> CredentialsFile | CredentialsVariable | None:
+    """Load credentials from a file, or from a variable if `path` is `env:NAME`. Returns None for an empty path.
 
     If `path` is None, it is taken from `alias` (a client's `key` argument) or else from the environment. Raises
     `ConfigError` if the file is unreadable or invalid.
@@ -56,15 +73,17 @@ def find_credentials(
     source, given = "credentials", alias if path is None else path
     if given is None:
         source = CREDENTIALS_VARIABLE if CREDENTIALS_VARIABLE in os.environ else _ALIAS_VARIABLE
-        given = os.environ.get(source, "")
+        given = os.environ.get(source, f"env:{DATA_VARIABLE}" if os.environ.get(DATA_VARIABLE) else "")
     text = os.fsdecode(given)
     if not text:
         return None
+    if (reference := _VARIABLE_REFERENCE.fullmatch(text)) and not os.path.lexists(text):
+        return CredentialsVariable(reference[1])
     # Checked before the file is opened, because an OSError would carry the text along as a chained exception.
     if not _is_safe_to_quote(text):
         raise ConfigError(
-            f"{source}: no such file, or no access to it; expected the path of a credentials file, not its content "
-            "(the value is not shown because it may contain a secret)"
+            f"{source}: no such file, or no access to it; expected the path of a credentials file, not its content, "
+            f"which belongs in {DATA_VARIABLE} (the value is not shown because it may contain a secret)"
         )
     return CredentialsFile(text)
 

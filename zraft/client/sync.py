@@ -69,8 +69,8 @@ class Client:
             are tried in order. Defaults to ``ZRAFT_ENDPOINTS``, or else ``tcp://127.0.0.1:7101`` to ``:7103``.
         timeout: The default time limit for a call. Each method has a `timeout` parameter that overrides it.
         key: An alias of `credentials`.
-        credentials: The path of a credentials file, for a cluster that requires authentication. Defaults to
-            ``ZRAFT_CREDENTIALS``. Pass "" to connect without credentials.
+        credentials: The path of a credentials file, or ``env:NAME`` for a variable with its content. Defaults to
+            ``ZRAFT_CREDENTIALS``, then to the content in ``ZRAFT_CREDENTIALS_DATA``. Pass "" for no credentials.
 
     Raises:
         ConfigError: An endpoint or the credentials file is invalid.

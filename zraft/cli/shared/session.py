@@ -82,6 +82,8 @@ def use_credentials(path: str) -> None:
             os.environ[variable] = path
         else:
             os.environ.pop(variable, None)
+    if not path:
+        os.environ.pop("ZRAFT_CREDENTIALS_DATA", None)
 
 
 def _with_credentials(session: CliSession, path: str) -> CliSession:
@@ -139,7 +141,7 @@ def session_options(*flags: str, hidden: bool = False, default: str = DEFAULT_CL
             ["--credentials"],
             _with_credentials,
             metavar="FILE",
-            help="Credentials file, for a cluster that requires authentication. Default: ZRAFT_CREDENTIALS.",
+            help="Credentials file, or env:VARIABLE. Default: ZRAFT_CREDENTIALS, or ZRAFT_CREDENTIALS_DATA.",
         ),
         option(
             ["--timeout"],
