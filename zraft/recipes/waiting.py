@@ -9,7 +9,8 @@ from time import monotonic
 from typing import TypeVar
 
 from zraft.client.aio import AsyncClient
-from zraft.errors import Closed, OutcomeUnknown, Unavailable
+from zraft.client.protocol.route import REVOKED
+from zraft.errors import Closed, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.recipes.adapters import waiting_for
 
 T = TypeVar("T")
@@ -47,6 +48,7 @@ async def retrying(client: AsyncClient, deadline: Deadline, attempt: Callable[[]
 
     Raises:
         Unavailable, OutcomeUnknown: The deadline has passed, or the client was closed.
+        PermissionDenied: The credentials were revoked, so waiting would never end.
     """
     while True:
         try:
@@ -54,4 +56,6 @@ async def retrying(client: AsyncClient, deadline: Deadline, attempt: Callable[[]
         except (Unavailable, OutcomeUnknown) as error:
             if isinstance(error, Closed) or deadline.expired or sys.is_finalizing():
                 raise
+            if isinstance(error, Unavailable) and REVOKED in str(error):
+                raise PermissionDenied(f"permission denied: {REVOKED}") from error
         await waiting_for(client).sleep(min(RETRY_SECONDS, deadline.remaining))

@@ -11,6 +11,7 @@ from tests.unit.client.scripted_cluster import A, B, C, Script
 from zraft import AsyncClient, Client
 from zraft.auth import directory as keys
 from zraft.client.credentials import CredentialsFile, find_credentials
+from zraft.client.protocol.route import REVOKED
 from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.wire import ReplyStatus
 
@@ -81,6 +82,22 @@ def test_the_timeout_error_includes_the_authentication_failure():
     assert type(outcome.error) is type(pinned.error) is Unavailable
     assert str(outcome.error) in [f"get: timed out; {each} rejected these credentials" for each in (A, B, C)]
     assert str(pinned.error) == f"get: {B} rejected these credentials"
+
+
+@pytest.mark.parametrize(("rejecting", "is_revoked"), [({A}, False), ({A, B}, True)])
+def test_credentials_count_as_revoked_once_most_nodes_reject_them(rejecting, is_revoked):
+    script = Script()
+    script.get()
+    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
+    outcome = script.get(timeout=3.0)
+    for _ in range(200):
+        script.now += 0.02
+        script.core.tick(script.now)
+        for outgoing in script.core.frames_to_send(script.now):
+            trouble = "rejected these credentials" if outgoing.endpoint in rejecting else ""
+            script.core.on_send_failed(outgoing, script.now, trouble)
+    assert type(outcome.error) is Unavailable
+    assert (REVOKED in str(outcome.error)) == is_revoked
 
 
 def test_credentials_come_from_the_argument_or_the_environment(path, monkeypatch):

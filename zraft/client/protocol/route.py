@@ -31,6 +31,9 @@ MAX_IN_FLIGHT = 4096
 # The limit on known endpoints, well above any cluster size. Beyond it, the one that was silent longest is evicted.
 MAX_LINKS = 64
 
+REVOKED = "most nodes have rejected these credentials since they last worked"
+"""The reason for a timeout that ends even an indefinite wait. New credentials may just not have reached the nodes."""
+
 
 class Random(Protocol):
     """The part of `random.Random` that the core uses."""
@@ -343,6 +346,8 @@ def timeout_reason(call: Call, route: Route, trouble: str) -> str:
             if link.trouble:
                 return f"timed out; {link.endpoint} {link.trouble}"
         return f"timed out; no node can be reached at {', '.join(route.links)}"
+    if 2 * sum(link.trouble == "rejected these credentials" for link in route.links.values()) > len(route.links):
+        return f"timed out; {REVOKED}"
     return f"timed out; last error: {trouble}" if trouble else "timed out"
 
 
