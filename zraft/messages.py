@@ -464,10 +464,14 @@ class Endpoints(NamedTuple):
     cluster_id: int  # 0: not committed yet
 
 
+AccessEntry = tuple[str, int] | tuple[str, int, tuple[bytes, ...], tuple[bytes, ...]]
+"""(name, auth.roles.Role), followed for restricted credentials by their prefixes and their read-only prefixes."""
+
+
 class AccessListUpdate(NamedTuple):
     """authenticator -> frontend: the access list. Sent when it changes and when the frontend starts."""
 
-    clients: dict[str, tuple[str, int]]  # public key -> (name, auth.roles.Role)
+    clients: dict[str, AccessEntry]  # by public key
 
 
 class TransferLeadership(NamedTuple):

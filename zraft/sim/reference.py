@@ -13,9 +13,11 @@ from typing import Any, NamedTuple
 from zraft.levels import LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.messages import Entry, EntryKind
 from zraft.raft.membership import epoch_of, level_of, quota_of
+from zraft.sim.permission_model import is_permitted
 from zraft.sim.quota_model import QuotaModel
 from zraft.statemachine.codec import CodecError, Op, decode_command
 from zraft.statemachine.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP
+from zraft.statemachine.permissions import Permissions, split_header
 from zraft.statemachine.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
 
 Changed = dict[bytes, tuple[bytes, int] | None]
@@ -69,6 +71,8 @@ class Reference:
         self._detached: set[int] = set()  # leases that lost a key in this entry
         self._sessions: dict[int, set[int]] = {}
         self._marks: dict[int, int] = {}
+        self._session_owners: dict[int, str] = {}
+        self._lease_owners: dict[int, str] = {}
         self._quota = QuotaModel()
 
     def take(self, index: int, entry: Entry) -> None:
@@ -110,16 +114,19 @@ class Reference:
 
     def _apply(self, index: int, data: bytes) -> None:
         try:
+            permissions, data = split_header(data, self.level)
             session, number, acknowledged, op, arguments = decode_command(data, self.level)
         except CodecError:
             return
+        owner = permissions.name if permissions else ""
         if op == Op.OPEN_SESSION:
             session = self._next_id() or index
             self._sessions[session] = set()
             self._marks[session] = 0
+            self._session_owners[session] = owner
             return
         done = self._sessions.get(session)
-        if done is None:
+        if done is None or (owner and owner != self._session_owners[session]):
             return
         commands = arguments[0] if op == Op.BATCH else [(op, *arguments)]
         for position, (what, *rest) in enumerate(commands):
@@ -130,7 +137,9 @@ class Reference:
                 del self._sessions[session]
                 return
             done.add(one)
-            if what in _COMMANDS_OF_LEVEL_1 or self.level >= LEVEL_2:
+            if permissions is not None:
+                self._execute_restricted(permissions, what, rest)
+            elif what in _COMMANDS_OF_LEVEL_1 or self.level >= LEVEL_2:
                 self._execute(what, rest)
         self._marks[session] = max(self._marks[session], acknowledged)
 
@@ -138,6 +147,19 @@ class Reference:
         """Return a new session or lease id; 0 in a history without an epoch."""
         self._last_id += bool(self._last_id)
         return self._last_id
+
+    def _execute_restricted(self, permissions: Permissions, op: int, arguments: Sequence[Any]) -> None:
+        own = {lease for lease, owner in self._lease_owners.items() if owner == permissions.name}
+        outside = {state.lease for key, state in self._values.items() if not key.startswith(permissions.write.prefixes)}
+        before = set(self.leases)
+        if op == Op.RENEW:
+            self._execute(op, [(own - outside).intersection(arguments[0])])
+        elif op == Op.REVOKE:
+            if arguments[0] in own - outside:
+                self._execute(op, arguments)
+        elif is_permitted(permissions, op, arguments, set(filter(self._is_live, before - own))):
+            self._execute(op, arguments)
+            self._lease_owners |= dict.fromkeys(self.leases.keys() - before, permissions.name)
 
     def _execute(self, op: int, arguments: Sequence[Any]) -> None:
         if op == Op.TRANSACTION:
@@ -195,6 +217,7 @@ class Reference:
 
     def _end_lease(self, ended: int) -> None:
         del self.leases[ended]
+        self._lease_owners.pop(ended, None)
         self._auto_revoked.discard(ended)
         self.ended_leases[ended] = self._index
         self._change(dict.fromkeys(sorted(key for key, state in self._values.items() if state.lease == ended)))

@@ -7,6 +7,7 @@ from copy import copy
 from typing import Any
 
 from zraft.levels import LEVEL_3
+from zraft.statemachine.authorization import lease_denial
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode
 from zraft.statemachine.command_schema import Op
@@ -62,7 +63,8 @@ def _grant(writes: WriteSet, lease_id: int, ttl_ms: int, auto_revoke: bool = Fal
         raise Rejected(ResultCode.LEASE_EXISTS, lease_id)
     admit_grant(writes, auto_revoke)
     lease_id = lease_id or writes.new_lease_id()
-    writes.leases[lease_id] = Lease(ttl_ms, writes.now_ms + ttl_ms, auto_revoke)
+    owner = writes.permissions.name if writes.permissions else ""
+    writes.leases[lease_id] = Lease(ttl_ms, writes.now_ms + ttl_ms, auto_revoke, owner)
     return lease_id, ttl_ms, writes.revision
 
 
@@ -70,8 +72,10 @@ def _renew(writes: WriteSet, lease_ids: tuple[int, ...]) -> Values:
     granted = []
     for lease_id in lease_ids:
         lease = writes.find_lease(lease_id)
+        if writes.permissions is not None and lease_denial(writes.permissions, writes, lease_id):
+            lease = None
         if lease is not None:
-            writes.leases[lease_id] = Lease(lease.ttl_ms, writes.now_ms + lease.ttl_ms, lease.auto_revoke)
+            writes.leases[lease_id] = Lease(lease.ttl_ms, writes.now_ms + lease.ttl_ms, lease.auto_revoke, lease.owner)
         granted.append(0 if lease is None else lease.ttl_ms)
     return granted, writes.revision
 

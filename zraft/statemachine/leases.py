@@ -33,21 +33,36 @@ class Lease(NamedTuple):
     """A lease's time to live and its expiry time in log time.
 
     With `auto_revoke` (feature level 3), the entry that overwrites or deletes its last key also revokes it.
+    `owner` is the name of the restricted client that granted it, if any.
     """
 
     ttl_ms: int
     expires_ms: int
     auto_revoke: bool = False
+    owner: str = ""
 
 
 class LeasedKeys:
     """The keys attached to one lease, and their total size including records."""
 
-    __slots__ = ("keys", "size_bytes")
+    __slots__ = ("_outside", "keys", "size_bytes", "within")
 
     def __init__(self) -> None:
         self.keys: set[bytes] = set()
         self.size_bytes = 0
+        self.within: tuple[bytes, ...] | None = None  # prefixes that are known to cover all keys
+        self._outside: bytes | None = None
+
+    def find_outside(self, prefixes: tuple[bytes, ...]) -> bytes | None:
+        """Return any key that has none of these prefixes. The outcome is cached, so that renewals need no scan."""
+        if not self.keys or prefixes == self.within:
+            return None
+        key = self._outside
+        if key is None or key not in self.keys or key.startswith(prefixes):
+            key = self._outside = next((each for each in self.keys if not each.startswith(prefixes)), None)
+        if key is None:
+            self.within = prefixes
+        return key
 
 
 class Leases:
@@ -159,6 +174,8 @@ class Leases:
         if lease_id:
             leased = self._keys.setdefault(lease_id, LeasedKeys())
             leased.keys.add(key)
+            if leased.within is not None and not key.startswith(leased.within):
+                leased.within = None
             leased.size_bytes += len(key) + len(record)
             self.contenders.add(key, record)
 
@@ -180,15 +197,15 @@ class Leases:
             if lease is not None and lease.auto_revoke and lease_id not in self._keys:
                 self.update({lease_id: None})
 
-    def rows(self) -> list[tuple[int, ...]]:
-        """Return (id, ttl_ms, expires_ms) of each lease, followed by True for `auto_revoke`, in the order of ids."""
+    def rows(self) -> list[tuple[object, ...]]:
+        """Return the id and fields of each lease, without trailing defaults, in the order of ids."""
         return list(self.frozen_rows())
 
-    def frozen_rows(self) -> Iterator[tuple[int, ...]]:
+    def frozen_rows(self) -> Iterator[tuple[object, ...]]:
         """Iterate over the current `rows`, unaffected by later changes. Each row is built on demand."""
         by_id = self.by_id.copy()
         leases = ((lease_id, by_id[lease_id]) for lease_id in in_order(by_id))
-        return ((lease_id, *(lease if lease.auto_revoke else lease[:2])) for lease_id, lease in leases)
+        return ((lease_id, *(lease if lease.owner else lease[: 2 + lease.auto_revoke])) for lease_id, lease in leases)
 
     def ids_with_keys(self) -> Iterable[int]:
         return self._keys.keys()
@@ -215,4 +232,6 @@ def in_order(items: Iterable[T]) -> Iterable[T]:
 
 def _digest_of(lease_id: int, lease: Lease) -> int:
     data = _FIELDS(lease_id, lease.ttl_ms, lease.expires_ms) + (b"\1" if lease.auto_revoke else b"")
+    if lease.owner:
+        data += b"\2" + lease.owner.encode()
     return int.from_bytes(blake2b(data, digest_size=8).digest(), "little")

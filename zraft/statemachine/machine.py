@@ -10,6 +10,7 @@ from itertools import chain
 
 from zraft.errors import impossible
 from zraft.levels import LEVEL_1, LEVEL_2
+from zraft.statemachine.authorization import authorize_command
 from zraft.statemachine.codec import (
     CodecError,
     Command,
@@ -32,6 +33,7 @@ from zraft.statemachine.limits import (
     check_set,
     failed_command,
 )
+from zraft.statemachine.permissions import split_header
 from zraft.statemachine.query_handlers import encode_changes, start_query
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
@@ -297,6 +299,7 @@ class StateMachine:
         """Compute an entry's effect without applying it. Returns None if the entry opens or closes a session."""
         store = self._store
         try:
+            permissions, data = split_header(data, store.level)
             session_id, number, acknowledged, op, arguments = decode_command(data, store.level)
         except CodecError as error:
             answer = encode_result(ResultCode.BAD_COMMAND, str(error))
@@ -305,8 +308,10 @@ class StateMachine:
             return None
         writes = WriteSet(store, index, now_ms)
         session = self._sessions.find(session_id, now_ms)
-        if session is None:
+        # Not a denial: a client whose credentials have changed must open a new session.
+        if session is None or (permissions is not None and session.owner != permissions.name):
             return None, 0, writes, {}, _SESSION_UNKNOWN, 0
+        writes.permissions = permissions
         if op == _CLOSE_SESSION and _should_close(session, number, arguments):
             return None
         new_answers: Answers = {}
@@ -320,6 +325,7 @@ class StateMachine:
         return session, acknowledged, writes, new_answers, answer, 1
 
     def _open_or_close(self, index: int, now_ms: int, data: bytes) -> bytes:
+        permissions, data = split_header(data)
         session_id, _, _, op, arguments = decode_command(data, self._store.level)
         if op == _CLOSE_SESSION:
             self._sessions.close(session_id)
@@ -331,7 +337,7 @@ class StateMachine:
             result = encode_result(_OK, session_id)
         self._advance(index, now_ms, MAX_EXPIRED_BY_COMMAND)
         if op == _OPEN_SESSION and not arguments:
-            self._sessions.open(session_id, index, now_ms)
+            self._sessions.open(session_id, index, now_ms, permissions.name if permissions else "")
             if self._store.last_id:
                 self._store.last_id = session_id
         return result
@@ -349,7 +355,9 @@ class StateMachine:
         answers = _execute_sets(session, first, commands, writes, new_answers)
         if answers is None:
             if columns_of_sets(commands):  # the fast path may have staged some of them
+                permissions = writes.permissions
                 writes = WriteSet(self._store, writes.index, writes.now_ms)
+                writes.permissions = permissions
             if self._store.level >= LEVEL_2 and session.cached_bytes(acknowledged) > MAX_CACHED_BYTES:
                 writes.capacity = None
             max_new = session.free_result_slots(acknowledged, len(commands))
@@ -391,11 +399,15 @@ class StateMachine:
         try:
             if op == _SET:  # fast path for by far the most common command
                 check_set(arguments, self._store.level)
+                if writes.permissions is not None:
+                    writes.permissions.write.check_key(arguments[0])
                 if not writes.has_room(KEY_BYTES + len(arguments[0]) + len(arguments[1])):
                     admit_set(writes, *arguments)
                 writes.set_all(arguments[:1], arguments[1:])
                 return encode_revision(writes.revision)
             checked = check_arguments(op, arguments, self._store.level)
+            if writes.permissions is not None:
+                authorize_command(writes.permissions, writes, op, checked)
             return encode_result(_OK, *COMMAND_HANDLERS[op](writes, *checked))
         except CodecError as error:
             return encode_result(ResultCode.BAD_COMMAND, str(error))
@@ -421,6 +433,8 @@ def _execute_sets(
     count = len(commands)
     columns = columns_of_sets(commands) if session.expects(first, count) else None
     if columns is None or not writes.has_room(KEY_BYTES * count + sum(map(len, chain(*columns)))):
+        return None
+    if writes.permissions is not None and not writes.permissions.write.has_all(columns[0]):
         return None
     try:
         answers = encode_revisions(writes.revision + 1, count)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from zraft.statemachine.authorization import authorize_query, not_owner
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.statemachine.history import WatchResult, Withheld
 from zraft.statemachine.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
+from zraft.statemachine.permissions import Permissions, split_header
 from zraft.statemachine.pinned_view import PinnedView
 from zraft.statemachine.query_schema import Query, WatchDetails
 from zraft.statemachine.store import Store
@@ -31,15 +33,23 @@ def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Wo
     if len(data) > 3 and data[3] == len(data) - 4 and data.startswith(_SHORT_GET):  # fast path: needs no validation
         return encode_result(_OK, store.get(data[4:]), store.revision)
     try:
+        permissions, data = split_header(data)
         query, arguments = decode_query(data)
+        if permissions is not None:
+            if query == _GET and not arguments[0]:  # clients read the empty key to find the leader and the revision
+                return encode_result(_OK, None, store.revision)
+            permissions.check_level(store.level)
+            authorize_query(permissions, query, arguments)
     except CodecError as error:
         return encode_result(ResultCode.BAD_COMMAND, str(error))
     if query == _GET:
         return encode_result(_OK, store.get(*arguments), store.revision)
-    return _execute(store, query, arguments, now_ms, step)
+    return _execute(store, query, arguments, now_ms, step, permissions)
 
 
-def _execute(store: Store, query: int, arguments: Arguments, now_ms: int, step: int) -> Work[bytes]:
+def _execute(
+    store: Store, query: int, arguments: Arguments, now_ms: int, step: int, permissions: Permissions | None
+) -> Work[bytes]:
     try:
         if query == Query.READ:
             return (yield from _read(store, step, *arguments))
@@ -53,13 +63,13 @@ def _execute(store: Store, query: int, arguments: Arguments, now_ms: int, step: 
         if query == Query.CHANGES:
             return _changes(store, *arguments)
         if query == Query.LEASE:
-            return (yield from _lease(store, step, arguments[0], now_ms))
+            return (yield from _lease(store, step, arguments[0], now_ms, permissions))
         if query == Query.CONTENDERS:
             return encode_result(_OK, *store.leases.contenders.oldest(store.records, *arguments), store.revision)
         if query == Query.POSITION:
             return encode_result(_OK, store.leases.contenders.position(store.records, *arguments), store.revision)
         after, limit = arguments
-        return (yield from _leases(store, step, after, limit, now_ms))
+        return (yield from _leases(store, step, after, limit, now_ms, permissions.name if permissions else ""))
     except CodecError as error:
         return encode_result(ResultCode.BAD_COMMAND, str(error))
     except Rejected as rejection:
@@ -136,21 +146,29 @@ def _changes(store: Store, since: int, start: bytes, end: bytes | None, details:
     return encode_changes(store, store.changes_since(since, start, end, details))
 
 
-def _lease(store: Store, step: int, lease_id: int, now_ms: int) -> Work[bytes]:
+def _lease(store: Store, step: int, lease_id: int, now_ms: int, permissions: Permissions | None) -> Work[bytes]:
     lease = store.leases.by_id.get(lease_id)
     if lease is None or lease.expires_ms <= now_ms:
         raise Rejected(ResultCode.LEASE_UNKNOWN, lease_id)
+    if permissions is not None:  # whoever may read a lease's keys may also see when they expire
+        leased = store.leases.keys_of(lease_id)
+        if not leased.keys and lease.owner != permissions.name:
+            raise not_owner(permissions, lease_id)
+        if leased.find_outside(permissions.read.prefixes) is not None:
+            raise permissions.read.denial(f"all keys of lease {lease_id}")
     revision, keys = store.revision, store.leases.listed_keys(lease_id)
     yield len(keys) // 8  # for the copy
     keys = yield from smallest(keys, len(keys), step)
     return pack_array(_OK, lease.ttl_ms, lease.expires_ms - now_ms, (yield from pack_rows(keys, step)), revision)
 
 
-def _leases(store: Store, step: int, after: int | None, limit: int, now_ms: int) -> Work[bytes]:
+def _leases(store: Store, step: int, after: int | None, limit: int, now_ms: int, owner: str) -> Work[bytes]:
     revision, leases, limit = store.revision, store.leases.by_id.copy(), min(limit, MAX_LEASES)
     yield len(leases) // 8  # for the copy
     ids = (
-        lease_id if (after is None or lease_id > after) and lease.expires_ms > now_ms else None
+        lease_id
+        if (after is None or lease_id > after) and lease.expires_ms > now_ms and owner in ("", lease.owner)
+        else None
         for lease_id, lease in leases.items()
     )
     found = yield from smallest(ids, limit + 1, step)

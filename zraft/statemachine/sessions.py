@@ -8,7 +8,7 @@ log (expiry-follows-the-log).
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from copy import copy
 from hashlib import blake2b
@@ -36,16 +36,27 @@ class Session:
     """One client's session.
 
     - `session_id`: see `Contents.last_id`;
+    - `owner`: the name of the restricted client that opened it, or "";
     - `acknowledged`: the client has received all results up to this sequence number;
     - `answers`: the cached results above `acknowledged`;
     - `size_bytes`: the memory of those results;
     - `last_used_index`, `last_used_ms`: the index and log time of the last entry that used the session.
     """
 
-    __slots__ = ("_digest", "acknowledged", "answers", "last_used_index", "last_used_ms", "session_id", "size_bytes")
+    __slots__ = (
+        "_digest",
+        "acknowledged",
+        "answers",
+        "last_used_index",
+        "last_used_ms",
+        "owner",
+        "session_id",
+        "size_bytes",
+    )
 
-    def __init__(self, session_id: int, index: int, now_ms: int) -> None:
+    def __init__(self, session_id: int, index: int, now_ms: int, owner: str = "") -> None:
         self.session_id = session_id
+        self.owner = owner
         self.acknowledged = 0
         self.answers: Answers = {}
         self.size_bytes = 0
@@ -86,6 +97,8 @@ class Session:
             for number in sorted(self.answers):
                 answer = self.answers[number]
                 hasher.update(_DIGEST_ANSWER(number, len(answer)) + answer)
+            if self.owner:
+                hasher.update(self.owner.encode())
             self._digest = int.from_bytes(hasher.digest(), "little")
         return self._digest
 
@@ -95,6 +108,7 @@ class Sessions:
 
     def __init__(self) -> None:
         self._by_use: OrderedDict[int, Session] = OrderedDict()
+        self._count_by_owner: Counter[str] = Counter()
         # A lower bound on the next expiry, so that `expire` is usually a single comparison. It needs no update when a
         # session is used, because that only postpones expiry.
         self._earliest_expiry_ms = 0
@@ -117,14 +131,16 @@ class Sessions:
             return None
         return session
 
-    def open(self, session_id: int, index: int, now_ms: int) -> None:
-        """Open a session, evicting the least recently used one if `MAX_SESSIONS` are already open."""
+    def open(self, session_id: int, index: int, now_ms: int, owner: str = "") -> None:
+        """Open a session. At `MAX_SESSIONS`, the owner that has the most loses its least recently used one."""
         if len(self._by_use) >= MAX_SESSIONS:
-            self._remove_oldest()
-        self._by_use[session_id] = Session(session_id, index, now_ms)
+            _, largest = max((count, name) for name, count in self._count_by_owner.items())
+            self.close(next(each.session_id for each in self._by_use.values() if each.owner == largest))
+        self.load(Session(session_id, index, now_ms, owner))
 
     def close(self, session_id: int) -> None:
         session = self._by_use.pop(session_id)
+        self._count_by_owner[session.owner] -= 1
         self.cached_bytes -= session.size_bytes
         if self._frozen is not None:
             self._frozen.keep_ended(session)
@@ -168,10 +184,14 @@ class Sessions:
         """Free a quarter of the result cache by closing the least recently used sessions that exceed their share.
 
         Waiting for acknowledgments would not do: an idle or crashed client holds its last result until it expires.
+        The owner that caches the most goes first, so that one application cannot evict the sessions of others.
         """
         target = self.max_cached_bytes * 3 // 4
         share = target // len(self._by_use)
-        for session in list(self._by_use.values())[:-1]:
+        bytes_by_owner: Counter[str] = Counter()
+        for session in self._by_use.values():
+            bytes_by_owner[session.owner] += session.size_bytes
+        for session in sorted(list(self._by_use.values())[:-1], key=lambda each: -bytes_by_owner[each.owner]):
             if self.cached_bytes <= target:
                 break
             if session.size_bytes > share:
@@ -202,8 +222,9 @@ class Sessions:
         self._frozen = None
 
     def load(self, session: Session) -> None:
-        """Add a session from a snapshot. Sessions must be loaded least recently used first."""
+        """Add a session. Those of a snapshot must be loaded least recently used first."""
         self._by_use[session.session_id] = session
+        self._count_by_owner[session.owner] += 1
         session.size_bytes = sum(map(len, session.answers.values())) + _RESULT_OVERHEAD_BYTES * len(session.answers)
         self.cached_bytes += session.size_bytes
 
@@ -219,8 +240,8 @@ class Sessions:
         self.close(next(iter(self._by_use)))
 
 
-SessionRow = tuple[int, int, int, int]
-"""A session in a snapshot: (session_id, acknowledged, last_used_index, last_used_ms)."""
+SessionRow = tuple[int, int, int, int] | tuple[int, int, int, int, str]
+"""A session in a snapshot: (session_id, acknowledged, last_used_index, last_used_ms), then its owner, if any."""
 
 AnswerRow = tuple[int, bytes]
 """A cached result in a snapshot: (number, encoded result). It belongs to the preceding `SessionRow`."""
@@ -274,5 +295,6 @@ class FrozenSessions:
             answers = sorted(session.answers.items())
             self._bound = session_id + 1
             self.digest_sum = (self.digest_sum + session.digest()) & _SUM_MASK
-            yield session_id, session.acknowledged, session.last_used_index, session.last_used_ms
+            row = session_id, session.acknowledged, session.last_used_index, session.last_used_ms
+            yield (*row, session.owner) if session.owner else row
             yield from answers

@@ -28,6 +28,7 @@ from zraft.statemachine.limits import (
     max_value_bytes,
 )
 from zraft.statemachine.machine import StateMachine
+from zraft.statemachine.permissions import is_owner
 from zraft.statemachine.record import (
     FIELDS_BYTES,
     LEASED,
@@ -72,6 +73,7 @@ class StateDecoder:
     def __init__(self, history_bytes: int | None = None) -> None:
         self._store = Store(history_bytes)
         self._sessions: list[Session] = []
+        self._owners: dict[str, str] = {}
         self._fed = 0
         self._stage = 0  # the kind of the last valid chunk
         self._format = 0
@@ -239,8 +241,9 @@ class StateDecoder:
         if self._format != LEVEL_2_FORMAT:
             raise SnapshotError(f"leases are not allowed in format {self._format}")
         for row in _rows_of(values, "leases"):
-            auto_revoke = self._store.level >= LEVEL_3 and type(row) is tuple and row[3:] == (True,)
-            if type(row) is not tuple or len(row) != (4 if auto_revoke else 3):
+            owner = self._owner_of(row)
+            auto_revoke = self._store.level >= LEVEL_3 and type(row) is tuple and row[3:4] == (True,)
+            if type(row) is not tuple or len(row) != (5 if owner else 3 + auto_revoke):
                 raise SnapshotError("a lease must be: id, ttl_ms, expires_ms")
             lease_id, ttl_ms, expires_ms = row[:3]
             _check_integer("lease", lease_id, self._last_lease + 1, MAX_SIGNED)
@@ -248,21 +251,29 @@ class StateDecoder:
                 raise SnapshotError("a lease cannot have the id 0")
             _check_integer("ttl_ms", ttl_ms, MIN_TTL_MS, MAX_TTL_MS)
             _check_integer("expires_ms", expires_ms, ttl_ms, self._log_time_ms + ttl_ms)
-            self._store.leases.update({lease_id: Lease(ttl_ms, expires_ms, auto_revoke)})
+            self._store.leases.update({lease_id: Lease(ttl_ms, expires_ms, auto_revoke, owner)})
             self._last_lease = lease_id
             self._store.used_bytes += LEASE_BYTES
+
+    def _owner_of(self, row: Any) -> str:
+        """Return the owner in the row of a session or lease, or "" if it has no valid one."""
+        if type(row) is not tuple or len(row) != 5 or self._store.level < LEVEL_3 or not is_owner(row[4]):
+            return ""
+        return self._owners.setdefault(row[4], row[4])  # shared, because the quota does not charge for names
 
     def _load_sessions(self, values: list[Any]) -> None:
         for row in _rows_of(values, "sessions and their results"):
             size = len(row) if type(row) is tuple else 0
-            if size == 4:
-                self._load_session(*row)
+            if (owner := self._owner_of(row)) or size == 4:
+                self._load_session(owner, *row[:4])
             elif size == 2:
                 self._load_result(*row)
             else:
                 raise SnapshotError("a row must be a session (4 integers) or a cached result (number, result)")
 
-    def _load_session(self, session_id: Any, acknowledged: Any, last_used_index: Any, last_used_ms: Any) -> None:
+    def _load_session(
+        self, owner: str, session_id: Any, acknowledged: Any, last_used_index: Any, last_used_ms: Any
+    ) -> None:
         if len(self._sessions) == self._session_count:
             raise SnapshotError(f"more than the {self._session_count} sessions declared in the header")
         after = self._sessions[-1].session_id if self._sessions else 0
@@ -272,7 +283,7 @@ class StateDecoder:
         _check_integer("last_used_index", last_used_index, 1 if last_id else session_id, self._last_applied)
         _check_integer("last_used_ms", last_used_ms, 0, self._log_time_ms)
         self._digest_last()
-        session = Session(session_id, last_used_index, last_used_ms)
+        session = Session(session_id, last_used_index, last_used_ms, owner)
         session.acknowledged = acknowledged
         self._sessions.append(session)
 

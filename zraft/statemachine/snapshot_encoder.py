@@ -15,6 +15,8 @@ what they apply in the meantime. `snapshot_decoder` reads them. Keys and ids asc
     history   [5, runs]     the newest changes without gaps, each run as [first revision, keys, records, size]
     end       [4, state_hash]
 
+From feature level 3 on, the row of a session or lease that has an owner has its name as a fifth field.
+
 From feature level 2 on, a run is [first revision, last revision, keys, records, replaced, size]. A run with more than
 `MAX_CHUNK_ROWS` keys continues in rows with size 0. `replaced` is empty if the old records are not saved. Otherwise it
 holds each key's old record, nil if the key did not exist, or b"" to refer to its preceding record in this history.

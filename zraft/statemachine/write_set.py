@@ -21,6 +21,7 @@ from zraft.statemachine.limits import (
     MAX_KEY_BYTES,
     CodecError,
 )
+from zraft.statemachine.permissions import Permissions
 from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head
 from zraft.statemachine.view import View
 
@@ -60,12 +61,13 @@ class WriteSet(View):
     - `granted`: the number of new leases;
     - `leases`: granted and renewed leases, and None for revoked ones;
     - `revision`, `oldest`, `last_id`: the new values of these `Contents` fields;
+    - `permissions`: those of the entry's client, or None if it is unrestricted;
     - `capacity`: the entry's remaining budget, or None if it may not execute transactions.
     """
 
     __slots__ = (
         "capacity", "created_keys", "digest_change", "granted", "has_deleted", "has_leased", "index",
-        "last_id", "leases", "now_ms", "oldest", "revision", "size_change", "steps",
+        "last_id", "leases", "now_ms", "oldest", "permissions", "revision", "size_change", "steps",
     )  # fmt: skip
 
     def __init__(self, contents: Contents, index: int, now_ms: int, max_expired: int = MAX_EXPIRED_BY_COMMAND) -> None:
@@ -83,6 +85,7 @@ class WriteSet(View):
         self.last_id = contents.last_id
         self.leases: dict[int, Lease | None] = {}
         self.capacity: Capacity | None = _FULL_CAPACITY
+        self.permissions: Permissions | None = None
         if contents.leases.by_id:
             self._expire_leases(max_expired if contents.level >= LEVEL_3 else MAX_CHANGED_KEYS)
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from zraft.actors.frontend.pending import PendingRequests
 from zraft.actors.frontend.scheduler import WriteScheduler
 from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS, find_unwanted
-from zraft.auth.access import Access
+from zraft.auth.access import FORGED_HEADER, Access
 from zraft.bus.actor import Actor, Context
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
@@ -43,6 +43,7 @@ from zraft.messages import (
     TransferLeadership,
     Watch,
 )
+from zraft.statemachine.permissions import MARKER
 from zraft.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
 from zraft.wire import (
     MAX_REQUESTS_PER_FRAME,
@@ -193,6 +194,8 @@ class Frontend(Actor):
             self.reject_invalid(connection, request_id, f"too large: {len(body)} bytes (at most {MAX_COMMAND_BYTES})")
         elif route.answered_by[0] in self.statuses.stalled:
             self.reject(connection, request_id, ReplyStatus.BUSY, f"its {route.answered_by[0]} is stalled".encode())
+        elif self.access is None and body[:2] == MARKER:  # otherwise `access` has checked it
+            self.reject_invalid(connection, request_id, FORGED_HEADER)
         elif self.has_room(connection, kind, body):
             route.handler(self, connection, request_id, kind, body)
         else:
@@ -330,12 +333,15 @@ class Frontend(Actor):
         """Forward responses to clients and record their latencies."""
         answered: dict[tuple[int, int, int], int] = {}
         now_ms = self.context.now_ms()
+        access = self.access if self.access is not None and self.access.restricted else None
         for token, status, body in message.replies:
             pending = self.pending.take(token)
             if pending is not None:
                 connection, request_id, kind, _, arrived_ms = pending
                 if kind in (WRITE, COMMAND):
                     self.writes.remove(token, now_ms if status == ReplyStatus.OK else None)
+                if access is not None:
+                    status, body = access.review(connection, kind, status, body, now_ms)
                 self.reply(connection, request_id, status, body)
                 group = kind, status, arrived_ms
                 answered[group] = answered.get(group, 0) + 1

@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import Any
 
 from zraft.statemachine.codec import Op, unpack_fields
+from zraft.statemachine.permissions import split_header
 from zraft.statemachine.txn_schema import Operation, Read
 
 ENTRY_COST = 30
@@ -27,7 +28,7 @@ def estimate(body: bytes) -> tuple[int, bool]:
     """Return the cost of an encoded command or batch, and whether it does nothing but renew leases."""
     cost = ENTRY_COST + len(body) // BYTES_PER_COST
     try:
-        fields = unpack_fields(body)
+        fields = unpack_fields(split_header(body)[1])
         commands = fields[4] if fields[3] == _BATCH else (fields[3:],)
         cost += COMMAND_COST * len(commands)
         ops = set(map(_op, commands))

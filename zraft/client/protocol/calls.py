@@ -11,6 +11,7 @@ from math import inf
 from zraft.client.protocol.link import Call
 from zraft.client.requests import COMMAND, failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
+from zraft.statemachine.permissions import PERMISSION_DENIED
 from zraft.wire import ReplyStatus
 
 CLOSED = "this client is closed"
@@ -59,6 +60,8 @@ class Calls:
         elif call.request.kind != COMMAND or status != ReplyStatus.REFUSED:
             self.end(call)
             error = QuotaExceeded if text.startswith("quota exceeded") else InvalidRequest
+            if text.startswith(PERMISSION_DENIED):  # one command of a batch
+                error = PermissionDenied
             call.on_done(None, error(f"{call.request.name}: {text}"))
             return
         call.attempts_in_doubt -= 1

@@ -40,6 +40,7 @@ from zraft.client.protocol.term_check import TermChecks
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.statemachine.codec import CodecError, ResultCode, decode_result, decode_revisions
+from zraft.statemachine.permissions import PERMISSION_DENIED
 from zraft.wire import KINDS_WITH_RESULT, ReplyStatus, WireError, unpack_replies
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
@@ -357,7 +358,7 @@ class ClientCore:
         if status in (ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.OTHER_CLUSTER):
             call.attempts_in_doubt -= 1
         elif status in (ReplyStatus.INVALID, ReplyStatus.REFUSED, ReplyStatus.FORBIDDEN):
-            self._route.refused(is_forbidden=status == ReplyStatus.FORBIDDEN)
+            self._route.refused(is_forbidden=status == ReplyStatus.FORBIDDEN and not text.startswith(PERMISSION_DENIED))
             return self._calls.refuse(call, text or "rejected by the node", link.endpoint, status)
         elif status != ReplyStatus.UNKNOWN or not call.request.repeatable:
             return self._calls.give_up(

@@ -1,0 +1,48 @@
+"""What the audit log says about administrative requests and denials. It never contains stored values."""
+
+from __future__ import annotations
+
+import json
+import logging
+
+from zraft.statemachine.codec import ResultCode, decode_result
+from zraft.statemachine.permissions import PERMISSION_DENIED
+from zraft.wire import ReplyStatus, RequestKind
+from zraft.wire.clients import split_condition
+
+_OPERATIONS: dict[int, str] = {
+    RequestKind.TRANSFER: "a leadership transfer",
+    RequestKind.CHAOS: "fault injection",
+    RequestKind.COMPACT: "a snapshot",
+    RequestKind.SNAPSHOT: "a backup",
+    RequestKind.MEMBERS: "a configuration change",
+}
+_SHOWN_BYTES = 500
+
+log = logging.getLogger(__name__)
+
+
+def log_administration(name: str, address: str, kind: int, body: bytes) -> None:
+    """Log an authorized administrative request. A backup is logged once, not for each chunk."""
+    if kind in _OPERATIONS and not (kind == RequestKind.SNAPSHOT and _is_later_chunk(body)):
+        arguments = body[:_SHOWN_BYTES].decode(errors="replace")
+        log.info("audit: %s at %s requested %s: %r", name, address, _OPERATIONS[kind], arguments)
+
+
+def denials_in(status: int, body: bytes, may_be_batch: bool) -> tuple[list[str], bool]:
+    """Return the denial messages in a state machine's response, and whether it denies the request as a whole."""
+    if status not in (ReplyStatus.OK, ReplyStatus.IN_TERM):
+        return [], False
+    result = decode_result(split_condition(body)[1] if status == ReplyStatus.IN_TERM else body)
+    is_batch = may_be_batch and len(result) == 2 and type(result[1]) is tuple
+    results = map(decode_result, result[1]) if is_batch else [result]
+    errors = [each[1] for each in results if each[0] == ResultCode.BAD_COMMAND]
+    denials = [text for text in errors if text.startswith(PERMISSION_DENIED)]
+    return denials, bool(denials) and not is_batch
+
+
+def _is_later_chunk(body: bytes) -> bool:
+    try:
+        return bool(json.loads(body)["offset"])
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return False
