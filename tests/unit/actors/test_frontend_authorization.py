@@ -74,3 +74,13 @@ def test_revoking_credentials_fails_pending_requests(scene):
     assert scene.port.sent == []
     load, watch_load = scene.actor.pending.load, scene.actor.pending.watch_load
     assert (load.count, load.size_bytes, watch_load.count) == (0, 0, 1)
+
+
+def test_changing_prefixes_makes_pending_requests_retry(scene):
+    scene.ask(WRITER, RequestKind.READ, RequestKind.WRITE, RequestKind.WATCH, RequestKind.STATUS)
+    restricted = ROLES | {KEYS["writer"]: ("writer", int(Role.WRITE), (b"app/",), ())}
+    scene.set_access_list(restricted)
+    assert scene.answers(WRITER) == [(1, ReplyStatus.BUSY), (2, ReplyStatus.UNKNOWN), (3, ReplyStatus.BUSY)]
+    scene.ask(WRITER, RequestKind.READ)
+    scene.set_access_list(restricted)
+    assert scene.answers(WRITER) == []

@@ -1,0 +1,141 @@
+"""Ownership and changing permissions. tests/cluster/test_permissions.py has the table of all requests."""
+
+from itertools import product
+from random import Random
+
+import pytest
+
+from tests.unit.statemachine.driver import Driver, chunks_of, restored
+from zraft.messages import Entry, EntryKind
+from zraft.sim.reference import Reference
+from zraft.statemachine import sessions
+from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
+from zraft.statemachine.permissions import MARKER, Denied, KeySpace, Permissions
+
+APP = Permissions("app", (b"a/", b"b/"), ()).header
+NARROWED = Permissions("app", (b"a/",), ()).header
+OTHER = Permissions("other", (b"b/",), ()).header
+OPEN = encode_command(0, 0, 0, Op.OPEN_SESSION)
+
+
+class Tenant:
+    def __init__(self, driver, header):
+        self.driver, self.header, self.number = driver, header, 0
+        _, self.session = driver.raw(header + OPEN)
+
+    def do(self, *command):
+        self.number += 1
+        return self.driver.raw(self.header + encode_command(self.session, self.number, 0, *command))
+
+
+def put(key, lease):
+    return Op.TRANSACTION, (), ((1, key, b"v", lease),), ()
+
+
+def test_a_retry_keeps_its_result_when_permissions_change():
+    app = Tenant(Driver(3), APP)
+    applied = app.do(Op.SET, b"b/k", b"1")
+    app.header, app.number = NARROWED, 0
+    assert app.do(Op.SET, b"b/k", b"1") == applied == (0, 1)
+    denied = (ResultCode.BAD_COMMAND, "permission denied: app needs write permission for the key 'b/k'")
+    assert app.do(Op.SET, b"b/k", b"2") == denied
+    app.header, app.number = APP, 1
+    assert app.do(Op.SET, b"b/k", b"2") == denied
+
+
+def test_a_lease_in_a_withdrawn_prefix_expires_alone():
+    app = Tenant(Driver(3), APP)
+    for lease, key in ((1, b"a/lock"), (2, b"b/lock")):
+        app.do(Op.GRANT, lease, 1000)
+        app.do(*put(key, lease))
+    assert app.do(Op.RENEW, (1, 2))[1] == (1000, 1000)
+    app.header = NARROWED
+    assert app.do(Op.RENEW, (1, 2))[1] == (1000, 0)
+    assert app.do(Op.REVOKE, 2)[1] == "permission denied: app needs write permission for all keys of lease 2"
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_below_level_3_a_header_has_the_effect_of_a_malformed_entry(level):
+    driver, released = Driver(level), Driver(level)
+    assert "finalize-upgrade" in driver.raw(APP + OPEN)[1]
+    assert "finalize-upgrade" in decode_result(driver.machine.query(APP + encode_query(Query.GET, b"a/k")))[1]
+    released.raw(b"\xc1")
+    assert driver.machine.state_hash == released.machine.state_hash
+
+
+def test_malformed_headers_are_rejected():
+    for data in (*[APP[:end] for end in range(len(APP))], MARKER + OPEN, APP + OTHER + OPEN):
+        assert Driver(3).raw(data)[0] == ResultCode.BAD_COMMAND
+
+
+def test_the_state_hash_covers_owners():
+    with_session, with_lease = set(), set()
+    for header in (b"", APP, OTHER):
+        tenant = Tenant(Driver(3), header)
+        with_session.add(tenant.driver.machine.state_hash)
+        tenant.do(Op.GRANT, 1, 1000)
+        tenant.do(Op.CLOSE_SESSION)
+        with_lease.add(tenant.driver.machine.state_hash)
+    assert len(with_session) == len(with_lease) == 3
+
+
+def test_a_flood_of_sessions_evicts_only_its_owner(monkeypatch):
+    monkeypatch.setattr(sessions, "MAX_SESSIONS", 8)
+    driver = Driver(3)
+    others = [Tenant(driver, b""), Tenant(driver, OTHER)]
+    for _ in range(20):
+        Tenant(driver, APP)
+    driver.machine = restored(chunks_of(driver.machine))
+    others.append(Tenant(driver, b""))
+    assert [each.do(Op.SET, b"b/k", b"")[0] for each in others] == [0, 0, 0]
+    assert driver.machine.session_count == 8
+
+
+def test_a_flood_of_results_evicts_only_its_owner():
+    table = sessions.Sessions()
+    table.max_cached_bytes = 10_000
+    for index, owner in enumerate(["other"] + ["app"] * 20, 1):
+        table.open(index, index, 0, owner)
+        table.use(table.find(index, 0), index, 0, 0, {1: bytes(1000)})
+    assert table.find(1, 0) is not None
+    assert table.find(2, 0) is None
+
+
+def test_a_range_is_permitted_exactly_if_all_its_keys_are():
+    keys = [bytes(key) for size in range(4) for key in product(b"\0\1\2\xff", repeat=size)]
+    bounds = [key for key in keys if len(key) < 3]
+    for prefixes in ((b"\0", b"\1"), (b"\1\xff", b"\xff"), (b"\1", b"\1\0"), ()):
+        space = KeySpace("app", "read", prefixes)
+        for start, end in product(bounds, [*bounds, None]):
+            if space.has_all(key for key in keys if start <= key and (end is None or key < end)):
+                space.check_range(start, end)
+            else:
+                with pytest.raises(Denied):
+                    space.check_range(start, end)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_reference_model_and_restored_snapshots_agree(seed):
+    rng, driver, reference = Random(seed), Driver(3), Reference()
+    reference.level = 3
+    tenants = [Tenant(driver, header) for header in (b"", APP, NARROWED, OTHER)]
+    for index, (time_ms, data) in enumerate(driver.entries[1:], 2):
+        reference.take(index, Entry(1, time_ms, EntryKind.COMMAND, data))
+
+    def command():
+        key, lease = rng.choice([b"a/k", b"b/k", b"c/k"]), rng.randint(1, 3)
+        of_leases = [(Op.GRANT, lease, 1000, rng.random() < 0.3), (Op.RENEW, (lease, 1)), (Op.REVOKE, lease)]
+        return rng.choice([*of_leases, (Op.SET, key, b""), put(key, lease), put(key, lease), put(key, None)])
+
+    for step in range(1, 300):
+        if step % 10 == 1:
+            copy = restored(chunks_of(driver.machine))
+        tenant = rng.choice(tenants)
+        session = (tenant if step % 7 else rng.choice(tenants)).session
+        data = tenant.header + pack_batch(session, 3 * step, 3 * step - 1, [command() for _ in range(3)])
+        driver.time_ms += 100
+        result, machine = driver.raw(data), driver.machine
+        assert decode_result(copy.apply(machine.last_applied, driver.time_ms, data)) == result
+        assert (copy.state_hash, copy.store_bytes) == (machine.state_hash, machine.store_bytes)
+        reference.take(machine.last_applied, Entry(1, driver.time_ms, EntryKind.COMMAND, data))
+        assert (reference.revision_at[-1], len(reference.leases)) == (machine.revision, machine.lease_count)
