@@ -139,3 +139,15 @@ def test_the_reference_model_and_restored_snapshots_agree(seed):
         assert (copy.state_hash, copy.store_bytes) == (machine.state_hash, machine.store_bytes)
         reference.take(machine.last_applied, Entry(1, driver.time_ms, EntryKind.COMMAND, data))
         assert (reference.revision_at[-1], len(reference.leases)) == (machine.revision, machine.lease_count)
+
+
+def test_a_foreign_key_protects_a_lease_only_while_it_is_attached():
+    app = Tenant(Driver(3), APP)
+    admin = Tenant(app.driver, b"")
+    app.do(Op.GRANT, 1, 1000)
+    app.do(*put(b"a/k", 1))
+    assert app.do(Op.RENEW, (1,))[1] == (1000,)  # caches that all keys are permitted
+    admin.do(*put(b"c/k", 1))
+    assert app.do(Op.REVOKE, 1)[0] == ResultCode.BAD_COMMAND
+    admin.do(*put(b"c/k", 0))
+    assert app.do(Op.REVOKE, 1)[0] == ResultCode.OK
