@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from zraft.auth.files import (
-    ADMIN_IS_UNRESTRICTED,
     CLIENTS_FILE,
     CLUSTER_FILE,
     EXPECTED_NAME,
@@ -71,10 +70,7 @@ def add(
     if not NAME.fullmatch(name):
         raise ConfigError(f"{redact(name)!r}: {EXPECTED_NAME}")
     entry = AccessEntry(name, role, normalize(prefixes), normalize(read_prefixes))
-    if b"" in entry.prefixes + entry.read_prefixes:  # usually an unset shell variable
-        raise ConfigError("a prefix must not be empty: omit all prefixes to allow every key")
-    if entry.is_restricted and role == Role.ADMIN:
-        raise ConfigError(ADMIN_IS_UNRESTRICTED)
+    entry.check_prefixes(name)
     with _locked(directory):
         clients = read_clients(directory)
         path = credentials_path(directory, name)

@@ -28,7 +28,7 @@ CLUSTER_FILE = "cluster.key"
 CLIENTS_FILE = "clients"
 KEY_SUFFIX = ".key"
 RESTRICTED = "#!restricted"
-ADMIN_IS_UNRESTRICTED = "the role admin cannot be restricted to prefixes: use the role read or write"
+MAX_PREFIX_BYTES = 16_384  # per client; its prefixes are copied into each of its log entries
 
 NAME = re.compile(r"(?!cluster\Z)[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 """Valid client names. `cluster` is reserved, because its credentials file would overwrite `cluster.key`."""
@@ -66,6 +66,16 @@ class AccessEntry(NamedTuple):
     @property
     def is_restricted(self) -> bool:
         return bool(self.prefixes or self.read_prefixes)
+
+    def check_prefixes(self, where: str) -> None:
+        """Raise ConfigError, starting with `where`, if the prefixes are too large or would not restrict the client."""
+        prefixes = self.prefixes + self.read_prefixes
+        if b"" in prefixes:  # usually an unset shell variable
+            raise ConfigError(f"{where}: a prefix must not be empty: omit all prefixes to allow every key")
+        if prefixes and self.role == Role.ADMIN:
+            raise ConfigError(f"{where}: the role admin cannot be restricted to prefixes: use the role read or write")
+        if sum(map(len, prefixes)) > MAX_PREFIX_BYTES:
+            raise ConfigError(f"{where}: the prefixes exceed {MAX_PREFIX_BYTES:,} bytes in total: use a common prefix")
 
 
 @dataclass(frozen=True)
@@ -218,9 +228,9 @@ def _parse_restricted(words: list[str], where: str) -> AccessEntry:
     if len(words) < 5 or words[0] != RESTRICTED or not is_key(words[-1]):
         raise ConfigError(f"{where}: expected {RESTRICTED}, a name, a role, at least one prefix and a public key")
     client = _parse_entry(words[1], words[2], where)
-    if client.role == Role.ADMIN:
-        raise ConfigError(f"{where}: {ADMIN_IS_UNRESTRICTED}")
-    return AccessEntry(client.name, client.role, *parse_prefixes(words[3:-1], where))
+    client = AccessEntry(client.name, client.role, *parse_prefixes(words[3:-1], where))
+    client.check_prefixes(where)
+    return client
 
 
 def write_file(path: Path, text: str, is_secret: bool) -> None:

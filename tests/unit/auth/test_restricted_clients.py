@@ -84,8 +84,15 @@ def test_a_truncated_or_uncommented_line_grants_nothing(path):
             assert "app" not in by_name(parse_clients(damaged, path))
 
 
-@pytest.mark.parametrize(("role", "prefix", "message"), [(Role.WRITE, b"", "empty"), (Role.ADMIN, b"a", "role admin")])
-def test_ineffective_restrictions_are_rejected(path, role, prefix, message):
+@pytest.mark.parametrize(
+    ("role", "prefix", "message"),
+    [
+        (Role.WRITE, b"", "empty"),
+        (Role.ADMIN, b"a", "role admin"),
+        pytest.param(Role.READ, bytes(16_385), "exceed", id="large"),
+    ],
+)
+def test_invalid_restrictions_are_rejected(path, role, prefix, message):
     with pytest.raises(ConfigError, match=message):
         directory.add(path.parent, "other", role, [prefix])
     assert not (path.parent / "other.key").exists()
