@@ -40,7 +40,7 @@ def encoded(comparisons, *operations):
     return pack_command(1, 1, 0, Op.TRANSACTION, transaction(txn.txn(comparisons, operations)).arguments)
 
 
-SMALL, LARGE = write(10), write(256 * 1024)
+SMALL, LARGE = write(10), write(128 * 1024)
 RENEWAL = pack_command(1, 1, 0, Op.RENEW, ((7,),))
 SCAN = encoded([txn.prefix("a").version > 0])
 
@@ -112,7 +112,7 @@ def test_a_connection_keeps_its_order(scene, status):
 
 
 def test_connections_get_equal_shares_of_cost(scene):
-    quarter = write(64 * 1024)
+    quarter = write(32 * 1024)
     first = flood(scene, [LARGE] * 40) + flood(scene, [quarter] * 80, client=B)
     counts = Counter(drain(scene, first)[2:52])
     assert (counts[LARGE], counts[quarter]) == (10, 40)

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from zraft.actors.frontend.costs import SCAN_COST
 
-# In the unit of `costs`. The minimum is about 500 KiB, 1,000 small writes or one range scan.
-MIN_WINDOW = 8_000
+# In the unit of `costs`. The minimum is about 250 KiB, 500 small writes or one range scan.
+MIN_WINDOW = 4_000
 MAX_WINDOW = 500_000
-MAX_QUEUED_MS = 20  # the tolerated queuing delay
+MAX_QUEUED_MS = 15  # the tolerated queuing delay
 PERIOD_MS = 2_000  # disks and links change, so the idle latency covers only the last two periods
 
 

@@ -23,6 +23,12 @@ REFUSED_GRACE_SECONDS = 0.03
 PING_AFTER_SECONDS = 0.1
 SILENT_AFTER_PING_SECONDS = 0.3
 
+# A node that responds to a ping while many calls wait is congested. Frequent pings from all clients would add to its
+# load, so they slow down for a while. Clients with few calls, such as lock holders, keep failing over quickly.
+CONGESTED_CALLS = 16
+CONGESTED_SECONDS = 5.0
+PING_CONGESTED_AFTER_SECONDS = 0.6
+
 # A live link can lose a request when it reconnects. Once a later request has a response, an attempt is retried after
 # this delay, plus an allowance for its size. The delay doubles each time, because the request may just be slow to
 # commit. Retries after a rejection or a lost link do not double it, since there can be thousands without a leader.
@@ -111,6 +117,7 @@ class Link:
 
     __slots__ = (
         "advanced_at",
+        "congested_until",
         "connected",
         "dead_until",
         "endpoint",
@@ -160,6 +167,7 @@ class Link:
         """The reason why authentication with the node fails, or "" if no failure is known."""
         self.dead_until = 0.0
         self.quiet_since = 0.0
+        self.congested_until = -inf
         self.ping_sent_at: float | None = None
         self.ping_due = False
         self.scan_at = 0.0
@@ -170,6 +178,8 @@ class Link:
 
     def heard(self, now: float) -> None:
         """Record that a frame has arrived, which proves that the link works."""
+        if self.ping_sent_at is not None and len(self.pending) >= CONGESTED_CALLS:
+            self.congested_until = now + CONGESTED_SECONDS
         self.begin_waiting(now)
         self.heard_at = now
         self.dead_until = 0.0
@@ -187,10 +197,12 @@ class Link:
 
     def silence_ends_at(self) -> float:
         """Return when continued silence triggers a ping or, after a ping, a failover."""
-        if self.ping_sent_at is None:
-            is_urgent = self.pending and not self.is_silent
-            return self.quiet_since + (PING_AFTER_SECONDS if is_urgent else PING_WATCHED_AFTER_SECONDS)
-        return self.ping_sent_at + SILENT_AFTER_PING_SECONDS
+        if self.ping_sent_at is not None:
+            return self.ping_sent_at + SILENT_AFTER_PING_SECONDS
+        if not self.pending or self.is_silent:
+            return self.quiet_since + PING_WATCHED_AFTER_SECONDS
+        is_congested = self.quiet_since < self.congested_until
+        return self.quiet_since + (PING_CONGESTED_AFTER_SECONDS if is_congested else PING_AFTER_SECONDS)
 
     def ignores_ping(self, now: float) -> bool:
         """Return whether a ping has timed out. Schedule a ping if one is due."""
