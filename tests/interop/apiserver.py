@@ -52,7 +52,7 @@ class ApiServer:
 
 
 @contextmanager
-def running_apiserver(folder: Path, etcd_urls: Sequence[str]) -> Iterator[ApiServer]:
+def running_apiserver(folder: Path, etcd_urls: Sequence[str], *flags: str) -> Iterator[ApiServer]:
     """Start an API server and wait until it is ready. Its credentials and its log are kept in `folder`."""
     self_signed = f"req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:{HOST}"
     command = ["openssl", *self_signed.split(), "-keyout", "key.pem", "-out", "certificate.pem"]
@@ -74,7 +74,7 @@ def running_apiserver(folder: Path, etcd_urls: Sequence[str]) -> Iterator[ApiSer
             "service-account-key-file": "key.pem",
             "service-account-signing-key-file": "key.pem",
         }
-        command = ["kube-apiserver", *(f"--{name}={value}" for name, value in options.items())]
+        command = ["kube-apiserver", *(f"--{name}={value}" for name, value in options.items()), *flags]
         with subprocess.Popen(command, cwd=folder, stdout=log, stderr=log) as process:
 
             def is_ready() -> bool:

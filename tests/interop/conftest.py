@@ -1,10 +1,15 @@
 """Fixtures for the tests of zraft-etcd."""
 
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.interop.gateways import Gateways
+from tests.pki import Pki
+from zraft.auth import directory
+from zraft.auth.roles import Role
 from zraft.testing import Cluster
 
 
@@ -14,4 +19,26 @@ def gateways() -> Iterator[Gateways]:
     with Cluster() as cluster:
         cluster.start()
         with Gateways(cluster) as gateways:
+            yield gateways
+
+
+@pytest.fixture(scope="module")
+def pki() -> Iterator[Pki]:
+    """Certificates that are world-readable, because Patroni does not run as root."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder).chmod(0o755)
+        yield Pki(Path(folder))
+
+
+@pytest.fixture(scope="module")
+def secured(pki: Pki) -> Iterator[Gateways]:
+    """Gateways with mutual TLS and an identity for each client. A fallback to their own credentials would be admin."""
+    with Cluster(auth=True) as cluster:
+        assert cluster.credentials is not None
+        folder = cluster.credentials.parent
+        directory.add(folder, "kubernetes", Role.WRITE)
+        for name, prefix in (("patroni", b"/service/"), ("app", b"app/"), ("moving", b"before/")):
+            directory.add(folder, name, Role.WRITE, prefixes=[prefix], read_prefixes=[b"shared/"])
+        cluster.start()
+        with Gateways(cluster, cluster.credentials, [*pki.options, f"--credentials-dir={folder}"]) as gateways:
             yield gateways

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,13 +16,14 @@ from zraft.testing import Cluster
 class Gateways:
     """Gateways that each prefer their own node and share a credentials file.
 
-    `urls` and `processes` are in node order.
+    `urls` and `processes` are in node order. `tls` holds the options for TLS.
     """
 
-    def __init__(self, cluster: Cluster, credentials: Path | None = None) -> None:
+    def __init__(self, cluster: Cluster, credentials: Path | None = None, tls: Sequence[str] = ()) -> None:
         ports = PortReservation()
         self.cluster = cluster
-        self.urls = [f"http://127.0.0.1:{ports.take()}" for _ in cluster.nodes]
+        scheme = "https" if tls else "http"
+        self.urls = [f"{scheme}://127.0.0.1:{ports.take()}" for _ in cluster.nodes]
         ports.close()
         auth = [f"--credentials={credentials}"] if credentials else []
         members = [f"--members={node}={url}" for node, url in zip(cluster.nodes, self.urls, strict=True)]
@@ -29,7 +31,7 @@ class Gateways:
         for number, url in enumerate(self.urls):
             endpoints = cluster.endpoints[number:] + cluster.endpoints[:number]
             nodes = [f"--endpoint={endpoint}" for endpoint in endpoints]
-            command = [sys.executable, "-m", "zraft.cli.etcd", "--listen", url, *nodes, *members, *auth]
+            command = [sys.executable, "-m", "zraft.cli.etcd", "--listen", url, *nodes, *members, *auth, *tls]
             self.processes.append(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
 
     def __enter__(self) -> Gateways:

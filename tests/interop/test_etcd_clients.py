@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.gateways import Gateways
+from tests.pki import Pki
 from zraft.local.cluster import eventually
 from zraft.recipes import Lock
 
@@ -79,3 +80,19 @@ def test_patroni_fails_over(gateways: Gateways, python: str, is_all_at_once: boo
     gateway = gateways.processes[list(gateways.cluster.nodes).index(leader.name)]
     kills = [f"--kill={leader.pid}", f"--kill={gateway.pid}"] if is_all_at_once else []
     run(python, CLIENTS / "patroni_failover.py", ",".join(gateways.urls), *kills)
+
+
+@pytest.mark.skipif(shutil.which("etcdctl") is None, reason="needs etcdctl")
+def test_etcdctl_over_mutual_tls(secured: Gateways, pki: Pki) -> None:
+    certificate, key = pki.issue("admin")
+    settings = [f"ETCDCTL_CACERT={pki.ca}", f"ETCDCTL_CERT={certificate}", f"ETCDCTL_KEY={key}"]
+    run("env", *settings, "bash", CLIENTS / "etcdctl.sh", ",".join(secured.urls))
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not list(Path("/usr/lib/postgresql").glob("*/bin")), reason="needs PostgreSQL")
+def test_patroni_over_mutual_tls_within_its_prefix(secured: Gateways, pki: Pki, python: str) -> None:
+    certificate, key = pki.issue("patroni")
+    options = {"PROTOCOL": "https", "CACERT": pki.ca, "CERT": certificate, "KEY": key}
+    settings = [f"PATRONI_ETCD3_{name}={value}" for name, value in options.items()]
+    run("env", *settings, python, CLIENTS / "patroni_failover.py", ",".join(secured.urls))

@@ -15,6 +15,7 @@ import pytest
 from tests.interop.apiserver import ApiServer, running_apiserver
 from tests.interop.gateways import Gateways
 from tests.interop.migration import migrate, needs_etcd, running_etcd
+from tests.pki import Pki
 from zraft.testing import Cluster
 
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
@@ -98,6 +99,16 @@ def test_a_watch_misses_nothing_when_the_leader_crashes(api: ApiServer, store: C
         written += [create(api, f"after-crash-{number}") for number in range(10)]
         store.restart_node(leader)
         assert [json.loads(events.readline())["object"] for _ in written] == written
+
+
+def test_kubernetes_over_mutual_tls(secured: Gateways, pki: Pki, tmp_path: Path) -> None:
+    certificate, key = pki.issue("kubernetes")
+    flags = [f"--etcd-cafile={pki.ca}", f"--etcd-certfile={certificate}", f"--etcd-keyfile={key}"]
+    with running_apiserver(tmp_path, secured.urls, *flags) as api:
+        start = revision(create(api, "first"))
+        with api.open("GET", f"{CONFIG_MAPS}?watch=true&resourceVersion={start}") as events:
+            written = create(api, "second", content="x" * 1_000_000)
+            assert json.loads(events.readline())["object"] == written
 
 
 @needs_etcd

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import socket
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
 import click
@@ -17,6 +17,7 @@ import click
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
+from zraft.client.credentials import find_credentials
 from zraft.config import load_config
 from zraft.linux.open_files import raise_limit
 
@@ -26,9 +27,9 @@ PROGRAM = "zraft-etcd"
 def _url(text: str) -> SplitResult:
     with suppress(ValueError):  # the port is not a number, or is out of range
         url = urlsplit(text)
-        if url.scheme == "http" and url.hostname and url.port and not url.path.strip("/"):
+        if url.scheme in ("http", "https") and url.hostname and url.port and not url.path.strip("/"):
             return url
-    raise ValueError(f"expected http://HOST:PORT, got {text!r}")
+    raise ValueError(f"expected http://HOST:PORT or https://HOST:PORT, got {text!r}")
 
 
 def _member(text: str) -> tuple[str, str]:
@@ -38,12 +39,66 @@ def _member(text: str) -> tuple[str, str]:
     return node, _url(url).geturl()
 
 
+def _address(url: SplitResult) -> tuple[str, int]:
+    host = "" if url.hostname == "::" else url.hostname or ""  # "" listens on IPv4 too, as nodes do
+    return host, url.port or 0
+
+
+class _TlsOptions(NamedTuple):
+    cert_file: Path | None
+    private_key_file: Path | None
+    trusted_ca_file: Path | None
+    client_cert_auth: bool
+    credentials_dir: Path | None
+
+    def problem(self, listen: SplitResult, metrics: SplitResult | None) -> str:
+        """Return what is inconsistent, or "". No option is ignored, since that could leave the gateway open."""
+        if self.credentials_dir and not self.client_cert_auth:
+            return "--credentials-dir requires --client-cert-auth"
+        if self.client_cert_auth and not self.trusted_ca_file:
+            return "--client-cert-auth requires --trusted-ca-file"
+        if listen.scheme == "http" and any(self):
+            return "the TLS options require --listen https://HOST:PORT"
+        if listen.scheme == "https" and not (self.cert_file and self.private_key_file):
+            return "https requires --cert-file and --key-file"
+        if metrics and metrics.scheme != "http":
+            return "--listen-metrics-urls must be an http URL; --listen serves the same paths over TLS"
+        if metrics and self.credentials_dir and find_credentials(None) is None:
+            return "--listen-metrics-urls requires --credentials for its health checks; the role read is enough"
+        return ""
+
+
+def _path(text: str) -> Path:
+    if not text:  # an unset shell variable must not select the current directory
+        raise ValueError("expected a path, got an empty string")
+    return Path(text)
+
+
 @click.command(cls=Command, params=session_options(*CLUSTER), context_settings=SESSION_SETTINGS)
 @click.option(
     "--listen",
     default="http://127.0.0.1:2379",
     type=Parsed("URL", _url),
-    help="Address on which to serve etcd clients, over gRPC or HTTP.",
+    help="Address on which to serve etcd clients, over gRPC or HTTP. An https URL enables TLS.",
+)
+@click.option("--cert-file", type=Parsed("FILE", _path), help="Server certificate (PEM). Reloaded when it changes.")
+@click.option(
+    "--key-file", "private_key_file", type=Parsed("FILE", _path), help="Private key of the server certificate (PEM)."
+)
+@click.option(
+    "--trusted-ca-file", type=Parsed("FILE", _path), help="Accept only clients with a certificate from these CAs (PEM)."
+)
+@click.option("--client-cert-auth", is_flag=True, help="Require client certificates. Needs --trusted-ca-file.")
+@click.option(
+    "--credentials-dir",
+    type=Parsed("DIR", _path),
+    help="Serve each client with the credentials DIR/NAME.key, where NAME is the common name of its certificate.",
+)
+@click.option(
+    "--listen-metrics-urls",
+    "metrics",
+    type=Parsed("URL", _url),
+    help="One more address, which serves only health checks and metrics, without TLS.",
 )
 @click.option(
     "--members",
@@ -60,16 +115,33 @@ def _member(text: str) -> tuple[str, str]:
 )
 @version_option(PROGRAM)
 @click.pass_obj
-def cli(session: CliSession, listen: SplitResult, members: Sequence[tuple[str, str]], cors: Sequence[str]) -> None:
+def cli(
+    session: CliSession,
+    listen: SplitResult,
+    members: Sequence[tuple[str, str]],
+    cors: Sequence[str],
+    metrics: SplitResult | None,
+    **options: Any,
+) -> None:
     """Serve the etcd v3 API from a zraft cluster, for existing etcd clients.
 
     The gateway is stateless; run one next to each node. Stop it with SIGTERM or Ctrl-C.
     """
+    tls = _TlsOptions(**options)
+    if problem := tls.problem(listen, metrics):
+        raise Failure(problem, ExitStatus.USAGE)
     endpoints = session.endpoints()
     node = load_config(session.config).node if session.config else ""
     try:
         from zraft import AsyncClient
-        from zraft.etcd.gateway import Gateway, run
+        from zraft.etcd.gateway import Gateway, bind_problem, run
+        from zraft.etcd.identities import CredentialsDirectory
+
+        certificates = None
+        if tls.cert_file and tls.private_key_file:
+            from zraft.etcd.certificates import Certificates
+
+            certificates = Certificates(tls.cert_file, tls.private_key_file, tls.trusted_ca_file)
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("zraft"):
             raise
@@ -82,14 +154,20 @@ def cli(session: CliSession, listen: SplitResult, members: Sequence[tuple[str, s
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     raise_limit()  # each connection needs a file descriptor
     client = AsyncClient(endpoints)
-    host = "" if listen.hostname == "::" else listen.hostname or ""  # "" listens on IPv4 too, as nodes do
-    gateway = Gateway(client, host, listen.port or 0, dict(members), cors, node)
+    gateway = Gateway(
+        client,
+        *_address(listen),
+        dict(members),
+        cors,
+        node,
+        certificates=certificates,
+        credentials=CredentialsDirectory(tls.credentials_dir, endpoints) if tls.credentials_dir else None,
+        metrics=_address(metrics) if metrics else None,
+    )
     try:
         asyncio.run(run(gateway, client, on_ready))
     except OSError as error:
-        is_unknown = isinstance(error, socket.gaierror)
-        why = os.strerror(error.errno) if error.errno and not is_unknown else error.strerror or str(error)
-        raise Failure(f"cannot listen on {listen.geturl()}: {why}", ExitStatus.USAGE) from None
+        raise Failure(f"cannot listen on {listen.geturl()}: {bind_problem(error)}", ExitStatus.USAGE) from None
 
 
 main = partial(cli.main, prog_name=PROGRAM)

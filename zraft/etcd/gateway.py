@@ -9,23 +9,37 @@ from __future__ import annotations
 import asyncio
 import errno
 import gc
+import ipaddress
 import logging
+import os
 import signal
+import socket
+import ssl
 from collections.abc import Callable, Collection, Mapping
-from functools import partial
-from typing import Any
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
 from zraft import AsyncClient
+from zraft.errors import ConfigError
 from zraft.etcd.api import Api
 from zraft.etcd.front import Factory, Front
 from zraft.etcd.health import HEALTH_METHODS
+from zraft.etcd.identities import CredentialsDirectory, Identities
 from zraft.etcd.load import Load
 from zraft.etcd.members import MemberDirectory
+from zraft.etcd.probes import Probes
 from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore
+from zraft.etcd.tls import RefusalLog, TlsConnection
 from zraft.etcd.web import Web
+
+if TYPE_CHECKING:  # a gateway without TLS starts faster without importing cryptography
+    from zraft.etcd.certificates import Certificates
+
+RELOAD_S = 1.0
+"""The interval at which certificates and credentials are checked for changes."""
 
 SHUTDOWN_S = 5.0
 """The grace period for requests in progress at shutdown."""
@@ -48,6 +62,9 @@ class Gateway:
         gateways: Gateway URLs by node id, for the member list.
         origins: The allowed CORS origins, or "*" for all.
         node: The node id to report in response headers. Defaults to the first node that responds.
+        certificates: Enables TLS.
+        credentials: The clients for the common names of client certificates. `client` then serves only `metrics`.
+        metrics: The host and port of a listener that serves only health checks and metrics, without TLS.
     """
 
     def __init__(
@@ -58,6 +75,10 @@ class Gateway:
         gateways: Mapping[str, str] | None = None,
         origins: Collection[str] = (),
         node: str = "",
+        *,
+        certificates: Certificates | None = None,
+        credentials: CredentialsDirectory | None = None,
+        metrics: tuple[str, int] | None = None,
     ) -> None:
         self.port = port
         self.load = Load()
@@ -66,32 +87,99 @@ class Gateway:
         self._gateways = gateways or {}
         self._origins = origins
         self._node = node
+        self._certificates = certificates
+        self._identities = Identities(credentials, self._new_api, self.load.connections) if credentials else None
+        self._metrics = metrics
+        self._refusals = RefusalLog()
+        self._runners: list[web.AppRunner] = []
+        self._servers: list[asyncio.Server] = []
 
     async def __aenter__(self) -> Gateway:
-        loop = asyncio.get_running_loop()
-        store = GatewayStore(self._client, self._node)
-        self._members = MemberDirectory(store, self.port, self._gateways)
-        api = Api(store, self._members)
-        self._runner = web.AppRunner(
-            Web(api, self._origins, self.load).application(),
-            handler_cancellation=True,
-            access_log=None,
-            shutdown_timeout=SHUTDOWN_S / 2,  # aiohttp waits twice
-        )
-        await self._runner.setup()
-        http1: Factory | None = self._runner.server
-        assert http1 is not None
-        self._rpc = RpcServer(api.methods | HEALTH_METHODS, self.load)
-        front = partial(Front, http1, self._rpc.connection, self.load.connections)
-        self._server = await loop.create_server(front, self._host, self.port, backlog=BACKLOG)
-        self.port = self._members.port = self._server.sockets[0].getsockname()[1]
+        self._rpc = RpcServer(lambda transport: self._api_of(transport).methods, self.load)
+        self._reloading = asyncio.create_task(self._reload())
+        async with AsyncExitStack() as on_failure:
+            on_failure.push_async_callback(self.__aexit__)
+            self._http1 = await self._http_server(Web(self._api_of, self._origins, self.load).application())
+            server = await self._bind(self._accept, self._host, self.port)
+            self.port = server.sockets[0].getsockname()[1]
+            self._api = self._new_api(self._client)
+            if self._metrics is not None:
+                await self._bind_metrics(*self._metrics)
+            for each in self._servers:
+                await each.start_serving()
+            on_failure.pop_all()
+        self._warn_if_exposed([each.getsockname()[0] for each in server.sockets])
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._server.close()
-        await asyncio.gather(self._runner.cleanup(), self._rpc.shut_down(SHUTDOWN_S))
+        self._reloading.cancel()
+        for server in self._servers:
+            server.close()
+        await asyncio.gather(*(runner.cleanup() for runner in self._runners), self._rpc.shut_down(SHUTDOWN_S))
         for transport in list(self.load.connections.open):
             transport.abort()
+        if self._identities is not None:
+            await self._identities.close()
+
+    def _new_api(self, client: AsyncClient) -> Api:
+        store = GatewayStore(client, self._node)
+        api = Api(store, MemberDirectory(store, self.port, self._gateways, "https" if self._certificates else "http"))
+        api.methods |= HEALTH_METHODS
+        return api
+
+    def _api_of(self, transport: asyncio.BaseTransport) -> Api:
+        return self._api if self._identities is None else self._identities.api_of(transport)
+
+    def _accept(self) -> asyncio.Protocol:
+        front = Front(self._http1, self._rpc.connection, self.load.connections)
+        return front if self._certificates is None else TlsConnection(self._certificates.context, front, self._refusals)
+
+    async def _http_server(self, application: web.Application) -> Factory:
+        timeout_s = SHUTDOWN_S / 2  # aiohttp waits twice
+        runner = web.AppRunner(application, handler_cancellation=True, access_log=None, shutdown_timeout=timeout_s)
+        await runner.setup()
+        self._runners.append(runner)
+        assert runner.server is not None
+        return runner.server
+
+    async def _bind(self, accept: Factory, host: str, port: int) -> asyncio.Server:
+        loop = asyncio.get_running_loop()
+        self._servers.append(await loop.create_server(accept, host, port, backlog=BACKLOG, start_serving=False))
+        return self._servers[-1]
+
+    async def _bind_metrics(self, host: str, port: int) -> None:
+        http1 = await self._http_server(Probes(self.load).application(self._api))
+        try:
+            await self._bind(lambda: Front(http1, http1, self.load.connections), host, port)
+        except OSError as error:
+            raise ConfigError(f"--listen-metrics-urls: cannot listen on port {port}: {bind_problem(error)}") from None
+
+    def _warn_if_exposed(self, addresses: list[str]) -> None:
+        if self._certificates is not None and self._certificates.context.verify_mode == ssl.CERT_REQUIRED:
+            return
+        if not all(ipaddress.ip_address(address).is_loopback for address in addresses):
+            log.warning(
+                "clients are not authenticated: anyone who can reach port %d acts with the gateway's credentials; "
+                "use https with --client-cert-auth",
+                self.port,
+            )
+
+    async def _reload(self) -> None:
+        logged: set[str] = set()
+        while self._certificates is not None:
+            await asyncio.sleep(RELOAD_S)
+            problems = set(self._certificates.reload())
+            if self._identities is not None:
+                problems.update(await self._identities.reload())
+            for problem in problems - logged:
+                log.warning("%s", problem)
+            logged = problems
+
+
+def bind_problem(error: OSError) -> str:
+    """Return why listening failed, without the address that asyncio adds."""
+    is_unknown = isinstance(error, socket.gaierror)
+    return os.strerror(error.errno) if error.errno and not is_unknown else error.strerror or str(error)
 
 
 class LoopErrors:

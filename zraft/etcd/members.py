@@ -21,9 +21,10 @@ class MemberDirectory:
     `gateways` maps node ids to gateway URLs. Other nodes are assumed to have a gateway on their own host, at `port`.
     """
 
-    def __init__(self, store: GatewayStore, port: int, gateways: Mapping[str, str]) -> None:
+    def __init__(self, store: GatewayStore, port: int, gateways: Mapping[str, str], scheme: str = "http") -> None:
         self._store = store
-        self.port = port
+        self._port = port
+        self._scheme = scheme
         self._gateways = gateways
         self._known: list[Member] = []
         self._refresh: asyncio.Task[None] | None = None
@@ -61,4 +62,4 @@ class MemberDirectory:
         if node in self._gateways:
             return self._gateways[node]
         host = urlsplit(client_address).netloc.rpartition(":")[0]
-        return f"http://{host}:{self.port}"
+        return f"{self._scheme}://{host}:{self._port}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from functools import partial
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -28,8 +29,7 @@ _CODE_NAMES = {int(code): code.name.title().replace("_", "") for code in Code} |
 class Probes(Collector):
     """`routes` holds the handlers by URL path."""
 
-    def __init__(self, api: Api, load: Load) -> None:
-        self._api = api
+    def __init__(self, load: Load) -> None:
         self._load = load
         self._has_leader = False
         self._registry = CollectorRegistry()
@@ -43,31 +43,37 @@ class Probes(Collector):
             "/metrics": self._metrics,
         }
 
-    async def _version(self, request: web.Request) -> web.Response:
+    def application(self, api: Api) -> web.Application:
+        """Return an aiohttp application that serves nothing else."""
+        application = web.Application()
+        application.add_routes(web.get(path, partial(handler, api)) for path, handler in self.routes.items())
+        return application
+
+    async def _version(self, api: Api, request: web.Request) -> web.Response:
         return web.Response(body=dump({"etcdserver": VERSION, "etcdcluster": VERSION}), content_type="application/json")
 
-    async def _health(self, request: web.Request) -> web.Response:
-        reason = await self._api.health_error(serializable=request.query.get("serializable") == "true")
+    async def _health(self, api: Api, request: web.Request) -> web.Response:
+        reason = await api.health_error(serializable=request.query.get("serializable") == "true")
         fields = {"health": "false" if reason else "true", "reason": reason}
         return web.Response(text=dump(fields).decode(), status=503 if reason else 200)
 
-    async def _live(self, request: web.Request) -> web.Response:
+    async def _live(self, api: Api, request: web.Request) -> web.Response:
         """Succeed whatever the state of the nodes, which a restart of the gateway would not change."""
         return web.Response(text="ok\n")
 
-    async def _ready(self, request: web.Request) -> web.Response:
+    async def _ready(self, api: Api, request: web.Request) -> web.Response:
         report = ""
         for name, serializable in _READY_CHECKS.items():
             if name in request.query.getall("exclude", ()):
                 continue
-            if reason := await self._api.health_error(serializable=serializable):
+            if reason := await api.health_error(serializable=serializable):
                 return web.Response(text=f"{report}[-]{name} failed: {reason}\n", status=503)
             report += f"[+]{name} ok\n"
         return web.Response(text=f"{report}ok\n" if "verbose" in request.query else "ok\n")
 
-    async def _metrics(self, request: web.Request) -> web.Response:
+    async def _metrics(self, api: Api, request: web.Request) -> web.Response:
         try:
-            self._has_leader = not await asyncio.wait_for(self._api.health_error(), LEADER_CHECK_S)
+            self._has_leader = not await asyncio.wait_for(api.health_error(), LEADER_CHECK_S)
         except asyncio.TimeoutError:
             self._has_leader = False
         headers = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}

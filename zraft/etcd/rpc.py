@@ -7,7 +7,7 @@ import logging
 import math
 import string
 import struct
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import aclosing
 from urllib.parse import quote
 
@@ -37,10 +37,10 @@ log = logging.getLogger(__name__)
 
 
 class RpcServer:
-    """Serves `methods`, which are keyed by gRPC path."""
+    """Serves gRPC. `methods_of` returns a connection's methods by path, or raises `EtcdError`."""
 
-    def __init__(self, methods: Mapping[str, Method], load: Load) -> None:
-        self.methods = methods
+    def __init__(self, methods_of: Callable[[asyncio.BaseTransport], Mapping[str, Method]], load: Load) -> None:
+        self.methods_of = methods_of
         self.load = load
         self.loop = asyncio.get_running_loop()
         self.long_calls: dict[asyncio.Task[None], Call] = {}  # streams and lock waiters, which may never end
@@ -100,9 +100,10 @@ class Call:
             self._unsent_headers = ((b":status", b"415"),)  # a plain HTTP client would take 200 for success
             raise EtcdError(Code.INVALID_ARGUMENT, "zraft-etcd serves only gRPC over HTTP/2: use HTTP/1.1 for JSON")
         path = headers.get(b":path", b"").decode("latin-1")
-        if path not in self._server.methods:
+        methods = self._server.methods_of(self._connection.transport)
+        if path not in methods:
             raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {path[1:]}")
-        self._path, self._method = path, self._server.methods[path]
+        self._path, self._method = path, methods[path]
         if timeout := headers.get(b"grpc-timeout"):
             self._timeout_s = _seconds(timeout)
             self._deadline = self._server.loop.call_later(self._timeout_s, self._expire)

@@ -18,6 +18,7 @@ from zraft.errors import (
     LeaseExists,
     LeaseNotFound,
     OutcomeUnknown,
+    PermissionDenied,
     QuotaExceeded,
     RevisionCompacted,
     Unavailable,
@@ -41,7 +42,6 @@ gateway never lags, because its responses come from the leader. `Status` reports
 
 _REFUSALS: dict[str, Callable[[], EtcdError]] = {
     "a lease is an integer": errors.LeaseNotFound,  # only id 0 is invalid
-    "this needs the role": errors.permission_denied,
     "cannot put a key twice": errors.duplicate_key,
     "elements in a list": errors.too_many_operations,
     "nested at most": errors.too_many_operations,
@@ -58,6 +58,8 @@ def translated(error: ZraftError) -> EtcdError:
         return error
     if isinstance(error, (Unavailable, OutcomeUnknown)):
         return errors.no_answer()
+    if isinstance(error, PermissionDenied):
+        return errors.permission_denied()
     if isinstance(error, FutureRevision):
         return errors.future_revision()
     if isinstance(error, RevisionCompacted):

@@ -15,6 +15,7 @@ from zraft.etcd.errors import Code, Compacted, EtcdError
 from zraft.etcd.feeds import Batch, Feeds, Selection, Subscription
 from zraft.etcd.ranges import keys_of
 from zraft.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from zraft.txn import Keys
 
 NOTIFY_S = 600.0
 """The interval between progress notifications for a watch with `progress_notify` while the revision stays the same."""
@@ -23,6 +24,9 @@ FRAGMENT_BYTES = 1536 * 1024
 """The size at which a response is split for a watch with `fragment`."""
 
 NO_WATCH = -1
+
+DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+"""etcd's reason for canceling a watch of forbidden keys. The other watches of the stream continue."""
 
 
 class _Watch:
@@ -55,7 +59,8 @@ class WatchStream:
         self._needs_leader = needs_leader
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
-        self._requests: asyncio.Queue[tuple[WatchRequest, int]] = asyncio.Queue(1)  # each with the current revision
+        # Each request comes with the current revision, or with None if it is denied.
+        self._requests: asyncio.Queue[tuple[WatchRequest, int | None]] = asyncio.Queue(1)
         self._ready: dict[int, None] = {}  # the watches that may have something to send
         self._wakeup = asyncio.Event()
         self._highest_sent = 0
@@ -91,16 +96,30 @@ class WatchStream:
 
     async def _read(self, requests: AsyncIterator[WatchRequest]) -> None:
         async for request in requests:
-            revision = 0
             try:
-                if not request.HasField("cancel_request"):
-                    revision = await self._store.ask(self._store.client.revision)
+                revision = await self._revision_for(request)
             except EtcdError as error:
                 if error.code == Code.UNAVAILABLE and request.HasField("progress_request"):
                     continue  # etcd also ignores a progress request that it cannot serve yet
                 raise
             await self._requests.put((request, revision))
             self._wakeup.set()
+
+    async def _revision_for(self, request: WatchRequest) -> int | None:
+        """Return the current revision, or None if the request is for keys that the credentials may not read."""
+        ask, client = self._store.ask, self._store.client
+        if request.HasField("cancel_request"):
+            return 0
+        if request.HasField("create_request"):
+            try:
+                return (await ask(client.range, _watched_keys(request.create_request), limit=0)).revision
+            except EtcdError as error:
+                if error.code == Code.PERMISSION_DENIED:
+                    await ask(client.revision)  # revoked credentials fail the whole stream
+                    return None
+                if error.code != Code.INVALID_ARGUMENT:  # the watch itself reports an invalid range
+                    raise
+        return await ask(client.revision)
 
     def _mark_ready(self, watch_id: int) -> None:
         self._ready[watch_id] = None
@@ -122,9 +141,12 @@ class WatchStream:
             self._wakeup.set()
             yield WatchResponse(header=self._store.header(revision), watch_id=NO_WATCH)
 
-    def _handle(self, request: WatchRequest, revision: int) -> Iterator[WatchResponse]:
+    def _handle(self, request: WatchRequest, revision: int | None) -> Iterator[WatchResponse]:
         kind = request.WhichOneof("request_union")
-        if kind == "create_request":
+        if revision is None:
+            header = self._store.header()
+            yield WatchResponse(header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=DENIED)
+        elif kind == "create_request":
             yield self._create(request.create_request, revision)
         elif kind == "cancel_request" and (watch_id := request.cancel_request.watch_id) in self._watches:
             self._remove(watch_id)
@@ -138,7 +160,7 @@ class WatchStream:
 
     def _create(self, request: WatchCreateRequest, revision: int) -> WatchResponse:
         header = self._store.header(revision)
-        keys = keys_of(request.key or b"\0", request.range_end)
+        keys = _watched_keys(request)
         reason = ""
         if keys.end is not None and keys.end <= keys.start:
             reason = "mvcc: watcher range is empty"
@@ -181,6 +203,9 @@ class WatchStream:
             header = self._store.header()
             header.ClearField("revision")
             yield WatchResponse(header=header, watch_id=watch_id, canceled=True, compact_revision=error.oldest)
+        elif isinstance(error, EtcdError) and error.code == Code.PERMISSION_DENIED:
+            self._remove(watch_id)
+            yield WatchResponse(header=self._store.header(), watch_id=watch_id, canceled=True, cancel_reason=DENIED)
         elif error is not None:
             raise error
         else:
@@ -201,3 +226,7 @@ class WatchStream:
                 start, size = at, 0
             size += event_bytes
         yield WatchResponse(header=header, watch_id=watch_id, events=events[start:])
+
+
+def _watched_keys(request: WatchCreateRequest) -> Keys:
+    return keys_of(request.key or b"\0", request.range_end)

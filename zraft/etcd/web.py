@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from http import HTTPStatus
 from typing import Any
@@ -37,13 +37,16 @@ UNSUPPORTED = ("auth/", "cluster/", "maintenance/")
 
 
 class Web:
-    """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all."""
+    """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all.
 
-    def __init__(self, api: Api, origins: Collection[str], load: Load) -> None:
-        self._api = api
+    `api_of` returns the API for a connection, or raises `EtcdError`.
+    """
+
+    def __init__(self, api_of: Callable[[asyncio.BaseTransport], Api], origins: Collection[str], load: Load) -> None:
+        self._api_of = api_of
         self._origins = origins
         self._load = load
-        self._probes = Probes(api, load).routes
+        self._probes = Probes(load).routes
         self._long_calls: set[asyncio.Task[Any]] = set()  # streams and lock waiters, which may never end
 
     def application(self) -> web.Application:
@@ -73,7 +76,7 @@ class Web:
             return _text(400, "the client has disconnected")
         self._load.connections.mark_busy(transport)
         try:
-            return await self._answer(request, allowed)
+            return await self._answer(self._api_of(transport), request, allowed)
         except EtcdError as error:
             return _json(dump(error_fields(error)), HTTP_STATUS[error.code], allowed)
         except ConnectionError:
@@ -81,13 +84,13 @@ class Web:
         finally:
             self._load.connections.mark_idle(transport)
 
-    async def _answer(self, request: web.Request, headers: dict[str, str]) -> web.StreamResponse:
+    async def _answer(self, api: Api, request: web.Request, headers: dict[str, str]) -> web.StreamResponse:
         if request.method == "OPTIONS":
             return web.Response(headers=headers)
         if request.path in self._probes:
             if request.method not in ("GET", "HEAD"):
                 return _text(405, "Method Not Allowed")
-            response = await self._probes[request.path](request)
+            response = await self._probes[request.path](api, request)
             response.headers.update(headers)
             return response
         rest = next((request.path.removeprefix(each) for each in PREFIXES if request.path.startswith(each)), None)
@@ -99,10 +102,10 @@ class Web:
             raise EtcdError(Code.NOT_FOUND, "Not Found")
         if request.method != "POST":
             raise EtcdError(Code.UNIMPLEMENTED, "Method Not Allowed")
-        return await self._call(request, HTTP_PATHS[rest], headers)
+        return await self._call(api, request, HTTP_PATHS[rest], headers)
 
-    async def _call(self, request: web.Request, path: str, headers: dict[str, str]) -> web.StreamResponse:
-        method = self._api.methods[path]
+    async def _call(self, api: Api, request: web.Request, path: str, headers: dict[str, str]) -> web.StreamResponse:
+        method = api.methods[path]
         call = _Call(request, method, headers, self._load)
         try:
             text = await call.receive()

@@ -19,8 +19,13 @@ from zraft.local.configs import write_configs
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["--listen", "127.0.0.1:2379"], "expected http://HOST:PORT, got '127.0.0.1:2379'"),
-        (["--listen", "https://127.0.0.1:2379"], "expected http://HOST:PORT"),
+        (["--listen", "127.0.0.1:2379"], "expected http://HOST:PORT or https://HOST:PORT, got '127.0.0.1:2379'"),
+        (["--listen", "https://127.0.0.1:2379"], "https requires --cert-file and --key-file"),
+        (["--cert-file=a", "--key-file=b"], "require --listen https://"),
+        (["--client-cert-auth"], "requires --trusted-ca-file"),
+        (["--credentials-dir=a", "--trusted-ca-file=b"], "requires --client-cert-auth"),
+        (["--credentials-dir="], "expected a path"),
+        (["--listen-metrics-urls=https://127.0.0.1:2381"], "must be an http URL"),
         (["--listen", "http://127.0.0.1:99999"], "expected http://HOST:PORT"),
         (["--members", "http://127.0.0.1:2379"], "expected NODE=http://HOST:PORT"),
         (["-e", "127.0.0.1"], "no endpoint"),
@@ -53,7 +58,7 @@ def test_missing_dependencies_produce_an_install_hint(monkeypatch):
 def made(monkeypatch):
     """Record the arguments of each Gateway without running it."""
     made = []
-    monkeypatch.setattr(gateway, "Gateway", lambda *options: made.append(options))
+    monkeypatch.setattr(gateway, "Gateway", lambda *options, **_: made.append(options))
     monkeypatch.setattr(gateway, "run", AsyncMock())
     return made
 

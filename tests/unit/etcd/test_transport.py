@@ -66,7 +66,7 @@ class Rig:
         return (await asyncio.to_thread(http_request, self.gateway, "/v3/kv/put", body))[0].status
 
     def replace(self, path, answer):
-        methods = self.gateway._rpc.methods
+        methods = self.gateway._api.methods
         methods[path] = methods[path]._replace(answer=answer)
 
 

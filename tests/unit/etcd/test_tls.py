@@ -1,0 +1,167 @@
+"""TLS on the gateway: refusals, limits, invalid files and renewal."""
+
+import base64
+import http.client
+import json
+import os
+import socket
+import ssl
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+from cryptography.hazmat.primitives import serialization
+
+from tests.pki import EXPIRED, Pki
+from tests.unit.etcd.conftest import serving
+from tests.unit.etcd.http_client import http_request
+from zraft.cli.etcd import cli
+from zraft.etcd.certificates import Certificates
+from zraft.etcd.gateway import Gateway
+from zraft.local.cluster import eventually
+from zraft.local.ports import PortReservation
+
+
+@pytest.fixture
+def pki(tmp_path):
+    return Pki(tmp_path / "ours")
+
+
+@pytest.fixture
+def other(tmp_path):
+    return Pki(tmp_path / "other")
+
+
+@pytest.fixture
+def secured(pki, tmp_path, monkeypatch):
+    """A gateway that reaches its files through a symlink, as in a Kubernetes volume."""
+    monkeypatch.setattr("zraft.etcd.gateway.RELOAD_S", 0.02)
+    (tmp_path / "..data").symlink_to(pki.folder)
+    files = [tmp_path / "..data" / path.name for path in (pki.certificate, pki.key, pki.ca)]
+    with serving(certificates=Certificates(*files)) as gateway:
+        yield gateway
+
+
+@contextmanager
+def connect(gateway, context):
+    with closing(http.client.HTTPSConnection("127.0.0.1", gateway.port, timeout=30, context=context)) as connection:
+        yield connection
+
+
+def post(connection, path="cluster/member/list", **fields):
+    connection.request("POST", f"/v3/{path}", json.dumps(fields))
+    return json.load(connection.getresponse())
+
+
+def accepts(gateway, context):
+    with suppress(ssl.SSLError), connect(gateway, context) as connection:
+        return "members" in post(connection)
+    return False
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_json_for_a_client_that_prefers_http2(secured, pki, version):
+    context, value = pki.context(pki.issue("app")), base64.b64encode(os.urandom(900_000)).decode()
+    context.maximum_version = version
+    with connect(secured, context) as connection:
+        post(connection, "kv/put", key="aw==", value=value)
+        assert post(connection, "kv/range", key="aw==")["kvs"][0]["value"] == value
+        assert post(connection)["members"][0]["clientURLs"][0].startswith("https://")
+        assert connection.sock.selected_alpn_protocol() == "http/1.1"
+        assert connection.sock.unwrap().recv(1) == b""
+
+
+@pytest.mark.parametrize("alert", ["certificate required", "certificate expired", "unknown ca"])
+def test_a_refused_client_learns_why(secured, pki, other, alert, caplog):
+    pair = {"certificate expired": pki.issue("app", **EXPIRED), "unknown ca": other.issue("app")}.get(alert)
+    for _ in range(3):
+        with connect(secured, pki.context(pair)) as connection, pytest.raises(ssl.SSLError, match=alert):
+            post(connection)
+    assert caplog.text.count("TLS handshake failed") == 1
+
+
+@pytest.mark.parametrize("sent", [b"GET /version HTTP/1.0\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"])
+def test_plain_text_is_refused(secured, sent):
+    with socket.create_connection(("127.0.0.1", secured.port), 30) as connection:
+        connection.sendall(sent)
+        assert connection.recv(1) in (b"", b"\x15"), "at most a TLS alert"
+
+
+def test_handshakes_count_as_connections_and_time_out(secured, pki, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_S", 60)
+    secured.load.connections.limit = 1
+    with socket.create_connection(("127.0.0.1", secured.port), 30) as evicted:
+        assert accepts(secured, pki.context(pki.issue("app")))
+        assert evicted.recv(1) == b""
+    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_S", 0.01)
+    with socket.create_connection(("127.0.0.1", secured.port), 30) as silent:
+        assert silent.recv(1) == b""
+    eventually("all connections are released", lambda: not secured.load.connections.open)
+
+
+def test_a_symlink_swap_replaces_certificate_and_ca(secured, pki, other, tmp_path):
+    with connect(secured, pki.context(pki.issue("app"))) as established:
+        before = post(established)
+        (tmp_path / "next").symlink_to(other.folder)
+        (tmp_path / "next").replace(tmp_path / "..data")
+        eventually("the new files are in use", lambda: accepts(secured, other.context(other.issue("app"))))
+        assert not accepts(secured, other.context(pki.issue("app")))
+        assert post(established) == before
+
+
+def test_a_half_written_pair_is_not_used(secured, pki, other, caplog):
+    client, renewed = pki.issue("app"), other.certificate.read_bytes()
+    for content, problem in ((renewed[:200], "expected PEM certificates"), (renewed, "key values mismatch")):
+        pki.certificate.write_bytes(content)
+        eventually("the problem is logged", lambda problem=problem: problem in caplog.text)
+        assert accepts(secured, pki.context(client))
+    pki.key.write_bytes(other.key.read_bytes())
+    eventually("the new pair is in use", lambda: accepts(secured, other.context(client)))
+
+
+def test_invalid_files_give_one_line_errors(pki, other, tmp_path):
+    key, encryption = (
+        serialization.load_pem_private_key(pki.key.read_bytes(), None),
+        serialization.BestAvailableEncryption(b"secret"),
+    )
+    encrypted = tmp_path / "encrypted.pem"
+    encrypted.write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption))
+    for option, value, text in (
+        ("cert-file", tmp_path / "absent", "No such file"),
+        ("cert-file", pki.key, "expected PEM certificates"),
+        ("cert-file", pki.issue("a", **EXPIRED)[0], "expired on 2020-01-01"),
+        ("cert-file", pki.issue("a", not_before=datetime(2999, 1, 1))[0], "not valid before 2999"),
+        ("key-file", other.key, "key values mismatch"),
+        ("key-file", pki.ca, "expected the PEM private key"),
+        ("key-file", encrypted, "is encrypted"),
+        ("key-file", pki.key.read_text(), "not its content"),
+        ("trusted-ca-file", pki.key, "expected PEM certificates"),
+        ("trusted-ca-file", pki.issue("a", **EXPIRED)[0], "expired"),
+        ("credentials-dir", tmp_path / "absent", "No such file"),
+    ):
+        result = CliRunner().invoke(cli, ["--listen=https://127.0.0.1:2379", *pki.options, f"--{option}={value}"])
+        assert text in result.output
+        assert (result.exit_code, result.output.count("\n")) == (2, 1)
+
+
+def test_the_metrics_port_serves_probes_but_no_data(pki):
+    with closing(PortReservation()) as ports:
+        plain = SimpleNamespace(port=ports.take())
+    expected = {"/livez": 200, "/readyz": 200, "/metrics": 200, "/v3/kv/range": 404}
+    with serving(certificates=Certificates(pki.certificate, pki.key, pki.ca), metrics=("127.0.0.1", plain.port)):
+        found = {path: http_request(plain, path)[0].status for path in expected}
+    assert found == expected
+
+
+def test_only_an_exposed_gateway_without_authentication_warns(pki, caplog):
+    for certificates, address, warns in (
+        (None, "::1", False),
+        (None, "0.0.0.0", True),
+        (Certificates(pki.certificate, pki.key), "::", True),
+        (Certificates(pki.certificate, pki.key, pki.ca), "::", False),
+    ):
+        caplog.clear()
+        Gateway(None, address, 0, certificates=certificates)._warn_if_exposed([address])
+        assert ("not authenticated" in caplog.text) == warns

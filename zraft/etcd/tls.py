@@ -1,0 +1,170 @@
+"""Connects OpenSSL, through the `ssl` module, to a TCP transport.
+
+asyncio's own TLS transport hides a connection until its handshake is complete, allocates 256 KiB for each, and does not
+report all unsent bytes, so the gateway's limits would not hold. It also drops the alert that explains a refusal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from contextlib import suppress
+from typing import Any, cast
+
+HANDSHAKE_TIMEOUT_S = 10.0
+LOG_INTERVAL_S = 10.0
+
+RECORD_BYTES = 16 * 1024
+"""Data passes through OpenSSL in parts of this size, because its memory buffers never shrink."""
+
+log = logging.getLogger(__name__)
+
+
+class RefusalLog:
+    """Logs refused clients at a limited rate, since they retry."""
+
+    def __init__(self) -> None:
+        self._next_at = 0.0
+
+    def add(self, transport: asyncio.BaseTransport, reason: str) -> None:
+        if time.monotonic() >= self._next_at:
+            self._next_at = time.monotonic() + LOG_INTERVAL_S
+            log.warning("refused the client %s: %s", transport.get_extra_info("peername"), reason)
+
+
+class TlsConnection(asyncio.Protocol, asyncio.Transport):
+    """The protocol of a TCP transport, and the transport of `protocol`, which is connected before the handshake.
+
+    The extra info `common_name` is that of the verified client certificate, or "" unless it has exactly one.
+    """
+
+    def __init__(self, context: ssl.SSLContext, protocol: asyncio.Protocol, refusals: RefusalLog) -> None:
+        self._protocol = protocol
+        self._refusals = refusals
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._info: dict[str, Any] = {"sslcontext": context, "common_name": ""}
+        self._is_established = self._is_refused = False
+
+    # ---- events of the TCP transport -----------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._tcp = cast(asyncio.Transport, transport)
+        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self.abort)
+        self._protocol.connection_made(self)
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_refused:
+            return
+        parts: list[bytes] = []
+        try:
+            is_open = all(
+                self._decrypt(data[at : at + RECORD_BYTES], parts) for at in range(0, len(data), RECORD_BYTES)
+            )
+        except ssl.SSLError as error:
+            self._fail(error)
+            return
+        self._flush()
+        if parts:
+            self._protocol.data_received(b"".join(parts))
+        if not is_open:
+            self.close()
+
+    def pause_writing(self) -> None:
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._protocol.resume_writing()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._timeout.cancel()
+        self._protocol.connection_lost(error)
+        del self._protocol  # the reference cycle would keep OpenSSL's buffers until the next collection
+
+    # ---- the transport of the protocol ---------------------------------------------------------------------------
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self.is_closing():
+            return
+        records = []
+        for at in range(0, len(data), RECORD_BYTES):
+            self._tls.write(data[at : at + RECORD_BYTES])
+            records.append(self._outgoing.read())
+        self._tcp.write(b"".join(records))
+
+    def close(self) -> None:
+        if self._is_established and not self.is_closing():
+            with suppress(ssl.SSLError):  # there is no need to wait for the client's close_notify
+                self._tls.unwrap()
+            self._flush()
+        self._tcp.close()
+
+    def abort(self) -> None:
+        self._tcp.abort()
+
+    def is_closing(self) -> bool:
+        return self._tcp.is_closing()
+
+    def can_write_eof(self) -> bool:
+        return False
+
+    def pause_reading(self) -> None:
+        self._tcp.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._tcp.resume_reading()
+
+    def get_write_buffer_size(self) -> int:
+        return self._tcp.get_write_buffer_size()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self._info[name] if name in self._info else self._tcp.get_extra_info(name, default)
+
+    # ---- internals -----------------------------------------------------------------------------------------------
+
+    def _decrypt(self, data: bytes, parts: list[bytes]) -> bool:
+        """Append the plain text of all complete records to `parts`. Return False after the client's close_notify."""
+        self._incoming.write(data)
+        with suppress(ssl.SSLWantReadError):
+            if not self._is_established:
+                self._handshake()
+            while self._incoming.pending:
+                if not (part := self._tls.read(RECORD_BYTES)):
+                    return False
+                parts.append(part)
+        return True
+
+    def _handshake(self) -> None:
+        self._tls.do_handshake()
+        certificate: Any = self._tls.getpeercert()
+        if certificate:
+            # OpenSSL does not verify the certificate of a resumed session again.
+            if ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
+                raise ssl.SSLError("certificate has expired")
+            names = [value for part in certificate["subject"] for key, value in part if key == "commonName"]
+            self._info["common_name"] = names[0] if len(names) == 1 else ""
+        self._is_established = True
+        self._timeout.cancel()
+
+    def _flush(self) -> None:
+        if self._outgoing.pending:
+            self._tcp.write(self._outgoing.read())
+
+    def _fail(self, error: ssl.SSLError) -> None:
+        self._flush()
+        if self._is_established:
+            self.abort()
+            return
+        self._is_refused = True
+        self._refusals.add(self, f"TLS handshake failed: {reason_of(error)}")
+        # The client closes first. Input to a closed socket causes a TCP reset, which would discard the alert.
+        with suppress(OSError):
+            self._tcp.write_eof()
+
+
+def reason_of(error: OSError) -> str:
+    """Return OpenSSL's explanation without its error codes."""
+    reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
+    return reason.lower().replace("_", " ") if reason else str(error)
