@@ -1,0 +1,58 @@
+"""zraft-etcd in front of three nodes, under the same load generator as etcd."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import ExitStack
+
+import trustme
+
+import zraft
+from peers import eventually, free_ports
+from peers.etcd import Etcd
+from zraft.testing import Cluster
+
+
+class Gateway(Etcd):
+    """The gateway is the only entry in `processes`."""
+
+    name = "gateway"
+    about = "3 nodes and one gateway, defaults; one client process in Go"
+    scheme = "http"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._cleanup = ExitStack()
+
+    def version(self) -> str:
+        return str(zraft.__version__)
+
+    def launch(self, *options: str) -> None:
+        self._cluster = self._cleanup.enter_context(Cluster(3, self.directory, chaos=False))
+        self._cluster.start()
+        self._leader = f"{self.scheme}://127.0.0.1:{free_ports(1)[0]}"
+        nodes = ",".join(self._cluster.endpoints)
+        self.spawn([sys.executable, "-m", "zraft.cli.etcd", "-e", nodes, "--listen", self._leader, *options], "gateway")
+        eventually("the gateway listens", lambda: "listening on" in (self.directory / "gateway.log").read_text())
+
+    def pids(self) -> list[int]:
+        return super().pids() + [node.pid for node in self._cluster.nodes.values() if node.pid is not None]
+
+    def stop(self) -> None:
+        self._cleanup.close()
+        super().stop()
+
+
+class TlsGateway(Gateway):
+    """The nodes do not use authentication, so that the difference from `Gateway` is the cost of TLS alone."""
+
+    name = "gateway-mtls"
+    scheme = "https"
+
+    def launch(self, *options: str) -> None:
+        authority, ca, pair = trustme.CA(), self.directory / "ca.pem", self.directory / "pair.pem"
+        authority.cert_pem.write_to_path(ca)
+        authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pair)
+        self.client_options.update(cacert=ca, cert=pair)
+        files = [f"--cert-file={pair}", f"--key-file={pair}", f"--trusted-ca-file={ca}"]
+        super().launch("--client-cert-auth", *files, *options)
