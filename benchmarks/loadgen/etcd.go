@@ -4,6 +4,8 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -16,12 +18,15 @@ import (
 
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 )
 
 const patience = 5 * time.Second
 
 type options struct {
 	endpoint, op          string
+	cacert, cert          string
+	connections           int
 	inFlight, keys, value int
 	warmUp, duration      time.Duration
 }
@@ -37,6 +42,9 @@ func readOptions() options {
 	var warmUp, duration float64
 	flag.StringVar(&o.endpoint, "endpoint", "", "host:port")
 	flag.StringVar(&o.op, "op", "put", "put, get, newest (read the 10 newest keys), or fill (put every key once)")
+	flag.StringVar(&o.cacert, "cacert", "", "PEM file of the CA; enables mutual TLS")
+	flag.StringVar(&o.cert, "cert", "", "PEM file with the client certificate and its private key")
+	flag.IntVar(&o.connections, "connections", 1, "connections, which share the operations in flight")
 	flag.IntVar(&o.inFlight, "inflight", 64, "operations at a time")
 	flag.IntVar(&o.keys, "keys", 10000, "size of the key space")
 	flag.IntVar(&o.value, "value", 256, "bytes of a value")
@@ -47,10 +55,26 @@ func readOptions() options {
 	return o
 }
 
-func connect(endpoint string) pb.KVClient {
+func security(o options) grpc.DialOption {
+	if o.cacert == "" {
+		return grpc.WithInsecure()
+	}
+	pair, err := tls.LoadX509KeyPair(o.cert, o.cert)
+	if err != nil {
+		log.Fatalf("cannot load %s: %v", o.cert, err)
+	}
+	roots := x509.NewCertPool()
+	if pem, err := os.ReadFile(o.cacert); err != nil || !roots.AppendCertsFromPEM(pem) {
+		log.Fatalf("cannot read certificates from %s", o.cacert)
+	}
+	config := &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}}
+	return grpc.WithTransportCredentials(credentials.NewTLS(config))
+}
+
+func connect(endpoint string, security grpc.DialOption) pb.KVClient {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	connection, err := grpc.DialContext(ctx, endpoint, grpc.WithInsecure(), grpc.WithBlock())
+	connection, err := grpc.DialContext(ctx, endpoint, security, grpc.WithBlock())
 	if err != nil {
 		log.Fatalf("cannot reach %s: %v", endpoint, err)
 	}
@@ -106,7 +130,10 @@ func worker(number int, client pb.KVClient, o options, begin time.Time) seen {
 
 func main() {
 	o := readOptions()
-	client := connect(o.endpoint)
+	clients := make([]pb.KVClient, o.connections)
+	for number := range clients {
+		clients[number] = connect(o.endpoint, security(o))
+	}
 	results := make([]seen, o.inFlight)
 	var running sync.WaitGroup
 	begin := time.Now()
@@ -114,7 +141,7 @@ func main() {
 		running.Add(1)
 		go func(number int) {
 			defer running.Done()
-			results[number] = worker(number, client, o, begin)
+			results[number] = worker(number, clients[number%len(clients)], o, begin)
 		}(number)
 	}
 	running.Wait()

@@ -24,6 +24,7 @@ class Etcd(Peer):
 
     def __init__(self) -> None:
         super().__init__()
+        self.client_options: dict[str, object] = {}
         self._etcd = need("etcd", "etcd-server")
         source = HERE / "loadgen" / "etcd.go"
         target = data_directory() / "zraft-benchmarks-etcd-load"
@@ -72,7 +73,7 @@ class Etcd(Peer):
 
     def generator(self, **options: object) -> list[str]:
         """Return the command line of the load generator."""
-        options["endpoint"] = self._leader.removeprefix("http://")
+        options.update(self.client_options, endpoint=self._leader.partition("://")[2])
         return [str(self._loader), *(f"-{name}={value}" for name, value in options.items())]
 
     def run(self, operation: str, cell: Cell) -> Loaded:

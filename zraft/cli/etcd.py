@@ -117,6 +117,7 @@ def _path(text: str) -> Path:
 @click.pass_obj
 def cli(
     session: CliSession,
+    /,
     listen: SplitResult,
     members: Sequence[tuple[str, str]],
     cors: Sequence[str],
