@@ -1,4 +1,4 @@
-"""Coordination recipes: locks, elections, group membership, queues, counters and mirrors.
+"""Coordination recipes: locks, elections, group membership, queues, counters, mirrors and replicated objects.
 
 Each recipe has a class for `Client`, and one with the prefix `Async` for `AsyncClient`.
 """
@@ -17,6 +17,9 @@ from zraft.recipes.locks import (
 from zraft.recipes.mirror import AsyncMirror, Mirror
 from zraft.recipes.party import AsyncParty, Party
 from zraft.recipes.queue import AsyncItem, AsyncQueue, Item, Queue
+from zraft.recipes.replicated.api import AsyncReplicated, Replicated
+from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, ResultLost, VersionMismatch
+from zraft.recipes.replicated.model import command, query
 
 __all__ = [
     "Acquisition",
@@ -40,4 +43,12 @@ __all__ = [
     "Queue",
     "ReadWriteLock",
     "Semaphore",
+    "AsyncReplicated",
+    "Replicated",
+    "Diverged",
+    "ReplicaFailed",
+    "ResultLost",
+    "VersionMismatch",
+    "command",
+    "query",
 ]

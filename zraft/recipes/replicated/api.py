@@ -1,0 +1,293 @@
+"""`Replicated` and `AsyncReplicated`, which run an engine in threads or in tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from functools import partial
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast
+
+from zraft.client.aio import AsyncClient
+from zraft.client.requests import Data, checked_key
+from zraft.client.sync import Client
+from zraft.client.waiting import finish
+from zraft.errors import Closed, InvalidRequest
+from zraft.recipes.adapters import awaited, check_client
+from zraft.recipes.replicated.checkpoints import WRITE_BYTES
+from zraft.recipes.replicated.engine import Engine
+from zraft.recipes.replicated.layout import Manifest, digest
+from zraft.recipes.replicated.model import Model
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class AsyncCalls(Protocol[T_co]):
+    """Python's types cannot make all methods of a class awaitable, so the checked form takes the method itself."""
+
+    def __call__(
+        self, method: Callable[Concatenate[T_co, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, R]: ...
+
+    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]: ...
+
+
+class _Proxy:
+    def __init__(self, invoke: Callable[..., Any]) -> None:
+        self.__invoke = invoke
+
+    def __call__(self, method: Callable[..., Any], /, *args: object, **kwargs: object) -> Any:
+        return self.__invoke(method.__name__, *args, **kwargs)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return partial(self.__invoke, name)
+
+
+class _Replicated(Generic[T]):
+    def __init__(
+        self,
+        client: Client | AsyncClient,
+        name: Data,
+        cls: type[T],
+        previous: type | None,
+        checkpoint_every: int,
+        chunk_bytes: int,
+    ) -> None:
+        if type(checkpoint_every) is not int or not 0 < checkpoint_every < 2**32:
+            raise InvalidRequest(f"checkpoint_every must be a positive 32-bit int, not {checkpoint_every!r}")
+        if type(chunk_bytes) is not int or not 0 < chunk_bytes <= WRITE_BYTES:
+            raise InvalidRequest(f"chunk_bytes must be an int from 1 to {WRITE_BYTES}, not {chunk_bytes!r}")
+        model = Model(cls)
+        models = {model.version: model}
+        if previous is not None:
+            old = Model(previous)
+            if old.version >= model.version or not hasattr(cls, "migrate"):
+                raise TypeError(f"{model.name} needs a `version` above {old.version} and the classmethod migrate(old)")
+            models[old.version] = old
+        data = model.encode(cls())
+        model.decode(data)  # a broken `restore` fails before anything is stored
+        self._initial = Manifest(checkpoint_every, chunk_bytes, model.version, state_hash=digest(data))
+        self._new_engine = partial(Engine, awaited(client), checked_key(name), models)
+        self._engine: Engine | None = None
+
+    def _running(self) -> Engine:
+        if self._engine is None:
+            raise InvalidRequest("this replicated object is not started: use `async with`, or await its `start()`")
+        return self._engine
+
+    @property
+    def stale(self) -> T:
+        """The queries, run on the local replica without a request. They may miss recent commands of other replicas."""
+        return cast(T, _Proxy(self._query))
+
+    def _query(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        return self._running().query(name, args, kwargs).unwrap()
+
+    @property
+    def position(self) -> int:
+        """The number of log entries that this replica includes. Concurrent commands can share an entry."""
+        return self._running().follower.replica.position
+
+    @property
+    def lag(self) -> int:
+        """The number of entries that this replica has yet to apply, as of its last linearizable query or load."""
+        return max(0, self._running().follower.head - self.position)
+
+    @property
+    def version(self) -> int:
+        """The version of the class that this replica is running."""
+        return self._running().follower.replica.model.version
+
+    @property
+    def error(self) -> Exception | None:
+        """Why updates or checkpoints are failing, or None."""
+        engine = self._running()
+        follower = engine.follower
+        return follower.failure or follower.outage or follower.replica.checkpoint_error or engine.checkpointer.error
+
+
+class Replicated(_Replicated[T]):
+    """A thread-safe replica of your own class, with exactly-once commands and linearizable queries.
+
+        with Replicated(client, "seats", Seats) as seats:
+            seats.call.book("12A", "alice")
+
+    Args:
+        client: The client to use. Its timeout applies to each call.
+        name: The name of the object, which owns all keys under ``NAME/``. It is created if it does not exist.
+        cls: A dataclass with defaults for all fields, and methods marked with `command` or `query`.
+        previous: The preceding version of the class, which runs until `upgrade` is called.
+        checkpoint_every: The number of log entries between checkpoints of a small state. Fixed at creation.
+        chunk_bytes: The size of the values that store a checkpoint. Fixed at creation.
+        recover: After `Diverged`, replay the log without verification and publish the result as the agreed state.
+
+    Raises:
+        TypeError: The class or its initial state cannot be replicated.
+        ReplicaFailed: The object has diverged, needs another class version, or cannot be loaded.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        name: Data,
+        cls: type[T],
+        *,
+        previous: type | None = None,
+        checkpoint_every: int = 1000,
+        chunk_bytes: int = 32768,
+        recover: bool = False,
+    ) -> None:
+        check_client(self, client, Client)
+        super().__init__(client, name, cls, previous, checkpoint_every, chunk_bytes)
+        self._fork_locks: dict[int, threading.Lock] = {}
+        self._closed = False
+        self._start(recover)
+        if recover:
+            try:
+                self.checkpoint()
+            except BaseException:
+                self.close()
+                raise
+
+    def _start(self, recover: bool) -> None:
+        engine = self._new_engine()
+        finish(engine.load(self._initial, recover))
+        self._threads = [
+            threading.Thread(target=finish, args=(worker,), name="zraft-replicated", daemon=True)
+            for worker in engine.workers()
+        ]
+        for thread in self._threads:
+            thread.start()
+        self._engine, self._pid = engine, os.getpid()
+
+    def _running(self) -> Engine:
+        # A fork can copy the replica in the middle of a command, so the child loads its own.
+        if self._pid != (pid := os.getpid()):
+            with self._fork_locks.setdefault(pid, threading.Lock()):
+                if self._closed:
+                    raise Closed("this replicated object is closed")
+                if self._pid != pid:
+                    self._start(recover=False)
+        return super()._running()
+
+    @property
+    def call(self) -> T:
+        """The commands and linearizable queries. After `OutcomeUnknown` or `ResultLost`, do not repeat a command."""
+        return cast(T, _Proxy(self._call))
+
+    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        return finish(self._running().call(name, args, kwargs)).unwrap()
+
+    def changes(self) -> Iterator[int]:
+        """Follow the replica until it is closed. Changes are merged if the reader is slow.
+
+        Yields:
+            The `position`: first the current one, then each time it has advanced.
+        """
+        seen = -1
+        while (position := finish(self._running().next_change(seen))) is not None:
+            yield (seen := position)
+
+    def upgrade(self) -> None:
+        """Migrate all replicas from `previous` to the new class, and wait for its checkpoint. It is idempotent."""
+        finish(self._running().upgrade())
+
+    def checkpoint(self) -> None:
+        """Publish a checkpoint and trim the log now. This also happens automatically."""
+        finish(self._running().checkpoint())
+
+    def close(self) -> None:
+        """Stop this replica. The object remains in the store."""
+        self._closed = True
+        if self._pid == os.getpid():
+            finish(self._running().close())
+            for thread in self._threads:
+                thread.join()
+
+    def __enter__(self) -> Replicated[T]:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncReplicated(_Replicated[T]):
+    """`Replicated` for `AsyncClient`: ``async with AsyncReplicated(client, "seats", Seats) as seats``.
+
+    ``await seats.call.book("12A", "alice")`` and ``await seats.call(Seats.book, "12A", "alice")`` are equivalent, but
+    type checkers verify only the second. `stale` queries are not awaited. A canceled command may still be applied.
+    """
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        name: Data,
+        cls: type[T],
+        *,
+        previous: type | None = None,
+        checkpoint_every: int = 1000,
+        chunk_bytes: int = 32768,
+        recover: bool = False,
+    ) -> None:
+        check_client(self, client, AsyncClient)
+        super().__init__(client, name, cls, previous, checkpoint_every, chunk_bytes)
+        self._recover = recover
+        self._tasks: list[asyncio.Task[None]] = []
+        self._lifecycle = asyncio.Lock()
+
+    async def start(self) -> AsyncReplicated[T]:
+        """Load the replica and start updating it, unless it is already started.
+
+        Returns:
+            This object.
+        """
+        async with self._lifecycle:
+            if not self._tasks:
+                engine = self._new_engine()
+                await engine.load(self._initial, self._recover)
+                self._engine, self._tasks = engine, [asyncio.create_task(worker) for worker in engine.workers()]
+        if self._recover:
+            try:
+                await self.checkpoint()
+            except BaseException:
+                await self.close()
+                raise
+        return self
+
+    @property
+    def call(self) -> AsyncCalls[T]:
+        """The commands and linearizable queries, as coroutines."""
+        return cast("AsyncCalls[T]", _Proxy(self._call))
+
+    async def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        return (await self._running().call(name, args, kwargs)).unwrap()
+
+    async def changes(self) -> AsyncIterator[int]:
+        seen = -1
+        while (position := await self._running().next_change(seen)) is not None:
+            yield (seen := position)
+
+    async def upgrade(self) -> None:
+        await self._running().upgrade()
+
+    async def checkpoint(self) -> None:
+        await self._running().checkpoint()
+
+    async def close(self) -> None:
+        async with self._lifecycle:
+            tasks, self._tasks = self._tasks, []
+            if tasks:
+                await self._running().close()
+                await asyncio.wait(tasks)  # not canceled, so that a command in flight learns whether it was committed
+
+    async def __aenter__(self) -> AsyncReplicated[T]:
+        return await self.start()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

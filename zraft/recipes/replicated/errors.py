@@ -1,0 +1,19 @@
+"""The exceptions of replicated objects."""
+
+from zraft.errors import ZraftError
+
+
+class ResultLost(ZraftError):
+    """The command *was committed*, but this replica could not compute its result. Do not retry it."""
+
+
+class ReplicaFailed(ZraftError):
+    """This replica has stopped. Fix the cause that the message names, and open the object again."""
+
+
+class Diverged(ReplicaFailed):
+    """Two replicas computed different results or states from the same commands, so the object has stopped."""
+
+
+class VersionMismatch(ReplicaFailed):
+    """The object needs a version of the class that this process does not have."""
