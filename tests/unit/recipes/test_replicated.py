@@ -1,12 +1,28 @@
 """Replicated objects: calls, checkpoints, failures and upgrades."""
 
 import asyncio
+import os
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from itertools import count
 
 import pytest
 
 import zraft
-from zraft.recipes import AsyncReplicated, Replicated, command, query
+from tests.unit.client.fake_node import FakeNode, Store
+from tests.unit.eventually import eventually
+from zraft.recipes import (
+    AsyncReplicated,
+    Diverged,
+    ReplicaFailed,
+    Replicated,
+    ResultLost,
+    VersionMismatch,
+    command,
+    query,
+)
+from zraft.recipes.replicated import checkpoints, loading
 
 
 @dataclass
@@ -17,6 +33,11 @@ class Journal:
     def add(self, item):
         self.items.append(item)
         return len(self.items)
+
+    @command
+    def drop(self, number):
+        for _ in range(number):
+            self.items.pop()
 
     @query
     def read(self):
@@ -41,3 +62,213 @@ def test_concurrent_calls_share_an_entry(node):
             assert await anext(journal.changes()) < 64
 
     asyncio.run(main())
+
+
+def test_each_thread_gets_its_own_result(client):
+    with Replicated(client, "j", Journal, checkpoint_every=5) as journal, ThreadPoolExecutor(8) as pool:
+        lengths = list(pool.map(journal.call.add, range(200)))
+        items = journal.call.read()
+    assert [items[length - 1] for length in lengths] == sorted(items) == list(range(200))
+
+
+def test_short_lived_replicas_trim_the_log(client):
+    for n in range(20):
+        with Replicated(client, "j", Journal, checkpoint_every=3) as journal:
+            assert journal.call.add(n) == n + 1
+    assert len(client.range("j/live/log/")) < 6
+
+
+def test_an_exception_is_a_result_and_results_are_copies(client):
+    with Replicated(client, "j", Journal) as journal:
+        journal.call.add(1)
+        with pytest.raises(IndexError):
+            journal.call.drop(2)
+        journal.call.read().append("local")
+        assert journal.stale.read() == []
+    assert list(journal.changes()) == []
+    with pytest.raises(zraft.Closed):
+        journal.call.add(1)
+
+
+def test_invalid_calls_are_not_appended(client):
+    with Replicated(client, "j", Journal) as journal:
+        for arguments in [(), ({1},), (2**64,), (defaultdict(list),)]:
+            with pytest.raises(TypeError, match=r"Journal\.add"):
+                journal.call.add(*arguments)
+        with pytest.raises(zraft.InvalidRequest, match="split it"):
+            journal.call.add(bytes(2**20))
+        with pytest.raises(TypeError, match="is a command"):
+            journal.stale.add(1)
+        with pytest.raises(AttributeError, match="no @command"):
+            journal.call.items()
+        assert (journal.call.read(), journal.position) == ([], 0)
+
+
+def test_an_unsupported_state_is_named_and_can_be_repaired(client):
+    class Sets(Journal):
+        @command
+        def add_set(self):
+            self.items.append(set())
+
+    with Replicated(client, "j", Sets) as journal:
+        journal.call.add_set()
+        with pytest.raises(TypeError, match=r"Sets\.items .* type set"):
+            journal.checkpoint()
+        journal.call.drop(1)
+        journal.checkpoint()
+        assert journal.error is None
+    assert client.range("j/live/log/") == []
+
+
+@pytest.mark.parametrize("failures", [1, 2])
+def test_a_local_failure_reloads_once(client, failures):
+    attempts = count()
+
+    class Fragile(Journal):
+        @command
+        def add(self, item):
+            length = super().add(item)
+            if next(attempts) < failures:
+                raise MemoryError
+            return length
+
+    with Replicated(client, "j", Fragile) as journal:
+        if failures == 1:
+            assert journal.call.add("a") == 1
+        else:
+            with pytest.raises(ResultLost, match="MemoryError"):
+                journal.call.add("a")
+            with pytest.raises(ReplicaFailed):
+                journal.stale.read()
+    with Replicated(client, "j", Journal) as journal:
+        assert journal.call.read() == ["a"]
+
+
+@pytest.mark.parametrize("in_result", [True, False])
+def test_divergence_stops_every_replica_until_recovery(client, in_result):
+    class Different(Journal):
+        @command
+        def add(self, item):
+            return super().add("other") + in_result
+
+    with Replicated(client, "j", Journal, checkpoint_every=2 + in_result) as first:
+        first.call.add("a")
+        with Replicated(client, "j", Different) as second:
+            first.call.add("b")
+            eventually(lambda: isinstance(first.error, Diverged) and isinstance(second.error, Diverged))
+    with pytest.raises(Diverged):
+        Replicated(client, "j", Journal)
+    Replicated(client, "j", Different, recover=True).close()
+    with Replicated(client, "j", Journal) as journal:
+        assert journal.call.add("c") == 3
+
+
+@dataclass
+class Total:
+    version = 2
+    total: int = 0
+
+    @classmethod
+    def migrate(cls, old):
+        return cls(sum(old.items))
+
+    @command
+    def add(self, item):
+        self.total += item
+        return self.total
+
+
+def test_an_upgrade_switches_code_at_one_entry(client):
+    with Replicated(client, "j", Journal) as old, Replicated(client, "j", Total, previous=Journal) as new:
+        with pytest.raises(VersionMismatch, match="previous"):
+            Replicated(client, "j", Total)
+        assert [new.call.add(10), old.call.add("text")] == [1, 2]
+        with pytest.raises(TypeError):
+            new.upgrade()
+        old.call.drop(1)
+        new.upgrade()
+        new.upgrade()
+        with pytest.raises(VersionMismatch, match="deploy"):
+            old.call.add(1)
+        with Replicated(client, "j", Total) as late:
+            assert late.call.add(5) == 15
+
+
+def test_a_writer_that_lost_its_claim_cannot_publish(client, monkeypatch):
+    publish, rejected = checkpoints.Checkpointer._publish, []
+
+    async def after_a_takeover(self, manifest, chunks):
+        if not rejected:
+            rejected.append(manifest)
+            client.set_many({"j/claim": "1", "j/chunks/1/00000000": "?"})
+        await publish(self, manifest, chunks)
+
+    monkeypatch.setattr(checkpoints.Checkpointer, "_publish", after_a_takeover)
+    monkeypatch.setattr(checkpoints, "TAKEOVER_SECONDS", 0.01)
+    with Replicated(client, "j", Journal, chunk_bytes=1) as journal:
+        journal.call.add("a" * 40)
+        journal.checkpoint()
+    with Replicated(client, "j", Journal) as journal:
+        assert journal.call.read() == ["a" * 40]
+
+
+def test_a_load_that_races_with_trimming_starts_again(client, monkeypatch):
+    read_log = loading._read_log
+
+    async def after_trimming(*arguments):
+        writer.checkpoint()
+        return await read_log(*arguments)
+
+    with Replicated(client, "j", Journal) as writer:
+        writer.call.add("a")
+        monkeypatch.setattr(loading, "_read_log", after_trimming)
+        with Replicated(client, "j", Journal) as late:
+            assert late.stale.read() == ["a"]
+
+
+@pytest.mark.parametrize("prefix", ["j/chunks/", "j/live/log/"])
+def test_missing_keys_are_detected(client, prefix):
+    with Replicated(client, "j", Journal) as journal:
+        journal.call.add("a")
+        journal.checkpoint()
+        journal.call.add("b")
+    client.delete_prefix(prefix)
+    with pytest.raises(ReplicaFailed, match="backup"):
+        Replicated(client, "j", Journal)
+
+
+def test_a_replica_never_writes_to_a_recreated_object(client):
+    with Replicated(client, "j", Journal) as old:
+        client.delete_prefix("j/")
+        with Replicated(client, "j", Journal) as new:
+            with pytest.raises(ReplicaFailed, match="deleted"):
+                old.call.add(1)
+            assert new.call.read() == []
+
+
+@pytest.mark.parametrize("item_bytes", [10, 2000, 20_000])
+def test_a_full_store_is_trimmed(item_bytes):
+    store = Store(level=3)
+    with FakeNode(store) as node, zraft.Client([node.endpoint]) as client:
+        with Replicated(client, "j", Journal) as journal:
+            for _ in range(40):
+                journal.call.add(bytes(item_bytes))
+            store.machine.set_quota(1000)
+            with pytest.raises(zraft.QuotaExceeded):
+                journal.call.add(1)
+            eventually(lambda: not client.range("j/live/log/", keys_only=True))
+        with Replicated(client, "j", Journal) as journal:
+            assert journal.call.read() == [bytes(item_bytes)] * 40
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_has_its_own_replica(client):
+    with Replicated(client, "j", Journal) as journal:
+        journal.call.add("parent")
+        if not (pid := os.fork()):
+            try:
+                journal.call.add("child")
+            finally:
+                os._exit(0)
+        os.waitpid(pid, 0)
+        assert journal.call.add("parent") == 3

@@ -203,7 +203,7 @@ class Replicated(_Replicated[T]):
         finish(self._running().checkpoint())
 
     def close(self) -> None:
-        """Stop this replica. The object remains in the store."""
+        """Finish a pending checkpoint, and stop this replica. The object remains in the store."""
         self._closed = True
         if self._pid == os.getpid():
             finish(self._running().close())

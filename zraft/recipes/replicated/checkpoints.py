@@ -28,6 +28,8 @@ POLL_SECONDS = 0.1
 RETRY_SECONDS = 1.0
 WRITE_BYTES = 512 * 1024
 WRITE_CHUNKS = 16
+PUBLISH_BYTES = 1536 * 1024
+PUBLISH_CHUNKS = 120
 DELETE_KEYS = 128
 
 
@@ -81,6 +83,7 @@ class Checkpointer:
                     log.warning("%s: checkpoint failed, and will be retried: %s", self._keys.title, error)
                 self.error = error
                 await follower.sleep(RETRY_SECONDS)
+            follower.changed.notify()
 
     async def _step(self) -> None:
         follower = self._follower
@@ -102,10 +105,7 @@ class Checkpointer:
         await self._acquire(status.claim.mod_revision, status.claim.value == YES)
         await self.trim(status.manifest.revision)
         manifest = checkpoint.manifest._replace(slot=1 - status.manifest.slot)
-        *groups, last = _groups(manifest, 0, manifest.chunks)
-        for group in groups:
-            await self._fenced(self._puts(manifest, group, checkpoint.data))
-        await self._publish(manifest, self._puts(manifest, last, checkpoint.data))
+        await self._publish(manifest, await self._upload(manifest, checkpoint.data))
         if checkpoint.is_requested:
             await self.trim(manifest.revision)
         with suppress(QuotaExceeded):
@@ -136,6 +136,19 @@ class Checkpointer:
             put(self._keys.chunk(manifest.slot, number), data[number * size : (number + 1) * size].ljust(size, b"\0"))
             for number in numbers
         ]
+
+    async def _upload(self, manifest: Manifest, data: bytes) -> list[Operation]:
+        """Write the chunks, and return those that are left for `_publish`: the last, and any beyond the quota."""
+        *groups, last = _groups(manifest, 0, manifest.chunks)
+        for group in groups:
+            try:
+                await self._fenced(self._puts(manifest, group, data))
+            except QuotaExceeded:
+                last = range(group.start, manifest.chunks)
+                if len(last) > PUBLISH_CHUNKS or len(last) * manifest.chunk_bytes > PUBLISH_BYTES:
+                    raise
+                break
+        return self._puts(manifest, last, data)
 
     async def _publish(self, manifest: Manifest, chunks: list[Operation]) -> None:
         keys = self._keys
@@ -173,6 +186,6 @@ class Checkpointer:
 
 
 def _groups(manifest: Manifest, start: int, stop: int) -> list[range]:
-    """Split chunk numbers into transactions. The last is full, because only it can pay for growth by deleting."""
+    """Split chunk numbers into transactions."""
     step = min(WRITE_CHUNKS, WRITE_BYTES // manifest.chunk_bytes)
-    return [range(max(start, end - step), end) for end in range(stop, start, -step)][::-1]
+    return [range(first, min(first + step, stop)) for first in range(start, stop, step)]

@@ -59,7 +59,21 @@ class Engine:
             await self.follower.stop(failure)
 
     async def close(self) -> None:
-        await self.follower.stop(Closed("it is closed"))
+        follower = self.follower
+
+        def is_finished() -> object:
+            return follower.failure or follower.outage or self.checkpointer.error or not follower.replica.checkpoint
+
+        try:
+            # Otherwise an object that only short-lived processes use would never be trimmed.
+            await follower.changed.wait(is_finished, self._checkpoint_deadline())
+        finally:
+            await follower.stop(Closed("it is closed"))
+
+    def _checkpoint_deadline(self) -> float:
+        pending = self.follower.replica.checkpoint
+        size = len(pending.data) if pending else 0
+        return self.follower.deadline() + TAKEOVER_SECONDS + size / MIN_CHECKPOINT_BYTES_PER_SECOND
 
     async def call(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
         follower = self.follower
@@ -130,9 +144,8 @@ class Engine:
     async def _wait_for_checkpoint(self, is_published: Callable[[], bool]) -> None:
         follower = self.follower
         await follower.catch_up()
-        pending, error = follower.replica.checkpoint, follower.replica.checkpoint_error
+        error = follower.replica.checkpoint_error
         if error is not None and not is_published():
             raise error
-        extra = TAKEOVER_SECONDS + (len(pending.data) if pending else 0) / MIN_CHECKPOINT_BYTES_PER_SECOND
-        if not await follower.wait(is_published, follower.deadline() + extra):
+        if not await follower.wait(is_published, self._checkpoint_deadline()):
             raise OutcomeUnknown(f"{self._title}: the checkpoint is pending: {self.checkpointer.error or 'timed out'}")
