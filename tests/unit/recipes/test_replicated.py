@@ -272,3 +272,21 @@ def test_a_forked_child_has_its_own_replica(client):
                 os._exit(0)
         os.waitpid(pid, 0)
         assert journal.call.add("parent") == 3
+
+
+def test_a_full_store_is_trimmed_although_the_log_continues(monkeypatch):
+    store, upload = Store(level=3), checkpoints.Checkpointer._upload
+
+    async def after_an_append(*arguments):
+        journal.call.add("late")
+        store.machine.set_quota(1000)
+        return await upload(*arguments)
+
+    monkeypatch.setattr(checkpoints.Checkpointer, "_upload", after_an_append)
+    with FakeNode(store) as node, zraft.Client([node.endpoint]) as client:
+        with Replicated(client, "j", Journal) as journal:
+            for _ in range(140):
+                journal.call.add(bytes(2000))
+            journal.checkpoint()
+        with Replicated(client, "j", Journal) as late:
+            assert late.call.read() == [*[bytes(2000)] * 140, "late"]

@@ -30,6 +30,7 @@ WRITE_BYTES = 512 * 1024
 WRITE_CHUNKS = 16
 PUBLISH_BYTES = 1536 * 1024
 PUBLISH_CHUNKS = 120
+PUBLISH_DELETES = 850  # with the chunks, below the limit on the operations of a transaction
 DELETE_KEYS = 128
 
 
@@ -44,6 +45,7 @@ class Checkpointer:
         self._keys = follower.keys
         self._claim = 0
         self._observed = (0, 0.0)  # the revision of another replica's claim, and when it was first seen
+        self._patience = TAKEOVER_SECONDS
         self._needs_space = False
         self.error: ZraftError | None = None
 
@@ -94,6 +96,7 @@ class Checkpointer:
         if (checkpoint := follower.replica.checkpoint) is not None:
             if checkpoint.manifest.position > follower.manifest.position:
                 await self._write(checkpoint)
+            self._patience = TAKEOVER_SECONDS
             with follower.lock:
                 if follower.replica.checkpoint is checkpoint:
                     follower.replica.checkpoint = None
@@ -117,8 +120,9 @@ class Checkpointer:
             now = self._follower.waiting.now()
             if self._observed[0] != claim:
                 self._observed = (claim, now)
-            if now - self._observed[1] < TAKEOVER_SECONDS:
+            if now - self._observed[1] < self._patience:
                 raise ClaimLost
+            self._patience *= 2  # or writers on a slow link would preempt each other forever
         self._claim = claim
         await self._fenced([])
 
@@ -157,8 +161,12 @@ class Checkpointer:
             await self._fenced(writes)
         except QuotaExceeded:
             # The quota counts net growth, so pay for the chunks with what this very transaction makes obsolete.
-            log_if_covered = txn([key(keys.head).mod_revision == manifest.revision], [delete(prefix(keys.log))])
-            await self._fenced([*writes, log_if_covered, delete(prefix(keys.slot(1 - manifest.slot)))])
+            covered = await self._client.range(keys.log, where=[entry.mod_revision < manifest.revision + 1])
+            covered.sort(key=lambda each: len(each.value), reverse=True)
+            deletes = [delete(each.key) for each in covered[:PUBLISH_DELETES]]
+            largest = [txn([], deletes[at : at + DELETE_KEYS]) for at in range(0, len(deletes), DELETE_KEYS)]
+            trim = txn([key(keys.head).mod_revision == manifest.revision], [delete(prefix(keys.log))], largest)
+            await self._fenced([*writes, trim, delete(prefix(keys.slot(1 - manifest.slot)))])
 
     async def _reserve(self, published: Manifest) -> None:
         """Resize the spare slot for the next checkpoint, with room for the state to grow by a third."""

@@ -66,7 +66,7 @@ class Replica:
         self.running_hash = digest(b"".join([self.running_hash, *(each.fingerprint for each in outcomes)]))
         self.position += 1
         self.revision = revision
-        self._log_entries += 1
+        self._log_entries += 1 + len(entry.calls) // 8  # batches count extra, to bound the replay
         self._log_bytes += len(data) + ENTRY_OVERHEAD_BYTES
         if not entry.calls or self._is_checkpoint_due():
             self._take_checkpoint(is_requested=not entry.calls)
