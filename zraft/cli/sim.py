@@ -58,8 +58,9 @@ EFFECTS = (
 )
 @click.option(
     "--scenario",
-    type=click.Choice(["naive", "histories"]),
-    help="naive: replication without Raft loses a write. histories: repeated bootstraps, restores and forced clusters.",
+    type=click.Choice(["naive", "histories", "replicated"]),
+    help="naive: replication without Raft loses a write. histories: repeated bootstraps, restores and forced clusters. "
+    "replicated: programs share a replicated object.",
 )
 @click.option(
     "--lines",
@@ -91,6 +92,7 @@ def cli(
     if (seed is None) == (seeds is None):
         raise click.UsageError("give either --seed N or --seeds A:B")
     plan = SimPlan(seed or 0, nodes or 0, int(seconds * 1000), steps, mutant or "", scenario == "histories")
+    plan = plan._replace(replicated=scenario == "replicated")
     if seed is not None:
         _run_one(plan, lines, transcript)
     else:
@@ -141,7 +143,7 @@ def _run_many(plans: list[SimPlan]) -> None:
     wall_s = time.monotonic() - started
     click.echo("", err=True)
     click.echo(f"{'took effect':<22}{'times':>12}")
-    for name in sorted(counts) if plans[0].histories else EFFECTS:
+    for name in sorted(counts) if plans[0].histories or plans[0].replicated else EFFECTS:
         click.echo(f"{name:<22}{counts[name]:>12,}")
     click.echo(
         f"{wall_s:.0f} s of wall time, {virtual_us / 1_000_000 / wall_s:.1f} virtual seconds per second", err=True

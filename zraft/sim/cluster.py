@@ -25,6 +25,7 @@ from zraft.sim.network import SimNetwork
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS, SimOperator
 from zraft.sim.options import Options
+from zraft.sim.replication import Replication
 from zraft.sim.shared import Shared
 from zraft.sim.slot import SimPort
 from zraft.sim.transcript import Trace
@@ -121,11 +122,12 @@ class SimCluster:
         self.machines = self.network.machines
         self.availability = Availability(shared, self.network)
         self.coordination = Coordination(shared, self.network)
+        self.replication = Replication(shared, self.network)
         for name in shared.founding.voters:
             self.add_machine(name, joins=False)
         for name in OPERATORS:
             self.operators[name] = SimOperator(shared, self.network, name)
-        callers = ChainMap[str, Any](self.clients, self.coordination.programs)
+        callers = ChainMap[str, Any](self.clients, self.coordination.programs, self.replication.programs)
         self.faults = SimFaults(shared, self.network, self.availability, callers, self.operators, self.add_machine)
 
     def add_machine(self, name: str, joins: bool) -> SimMachine:
@@ -150,6 +152,8 @@ class SimCluster:
         caller = self.operators.get(receiver) or self.clients.get(receiver) or self.coordination.programs.get(receiver)
         if caller is not None:  # a program may have been killed
             caller.take(node, frame)
+        elif receiver in self.replication.programs:
+            self.replication.deliver(self.replication.programs[receiver], node, frame)
 
     def _specs_for(self, machine: SimMachine) -> list[ActorSpec]:
         shared, name, own = self.shared, machine.name, self.shared.addresses[machine.name]
@@ -225,6 +229,7 @@ class SimCluster:
             self.finish()
         finally:
             self.coordination.end()
+            self.replication.end()
 
     def begin(self) -> None:
         options = self.options
@@ -233,6 +238,7 @@ class SimCluster:
             watches, holds_leases = number <= options.watchers, number <= options.lease_holders
             self.clients[name] = SimClient(self.shared, self.network, name, watches, holds_leases)
         self.coordination.begin()
+        self.replication.begin()
         self.faults.begin()
 
     def advance(self, duration_us: int) -> None:
@@ -255,6 +261,7 @@ class SimCluster:
             self.trace.event(self.scheduler.now_us, "no quorum has intact data; skipping the liveness checks")
             return
         self.coordination.calm()
+        self.replication.calm()
         deadline_us = self.scheduler.now_us + self.options.calm_ms * 1000
         before = {name: client.acknowledged for name, client in self.clients.items()}
         while not all(client.acknowledged > before[name] for name, client in self.clients.items()):
@@ -272,6 +279,9 @@ class SimCluster:
         while self.coordination.items:
             self._wait("every queue item is acknowledged", deadline_us)
         self.coordination.end()
+        while not self.replication.is_served():
+            self._wait("every replica is served", deadline_us)
+        self.replication.end()
         leases_end_us = self.scheduler.now_us + 1_000 * TTL_MS[1] + LATEST_US
         while self.invariants.reference.leases:
             self._wait("every lease expires", leases_end_us)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager
 from random import Random
 from types import SimpleNamespace
@@ -27,6 +27,7 @@ class SimLoop:
     def __init__(self, scheduler: Scheduler, rng: Random) -> None:
         self.rng = rng
         self.paused_until_us = 0
+        self.tasks: list[asyncio.Task[Any]] = []  # unlike `asyncio.all_tasks`, in a deterministic order
         self._self: Any = self  # untyped, because this class implements only part of AbstractEventLoop
         self._scheduler = scheduler
         self._ready: deque[asyncio.Handle] = deque()
@@ -73,6 +74,11 @@ class SimLoop:
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self._self)
+
+    def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
+        self.tasks = [task for task in self.tasks if not task.done()]
+        self.tasks.append(asyncio.Task(coroutine, loop=self._self, **options))
+        return self.tasks[-1]
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Re-raise an unhandled exception, so that it fails the run."""

@@ -103,6 +103,7 @@ SHORT_MS = 20_000
 """Runs longer than this use a lower request rate, because their purpose is to cover more fault combinations."""
 
 NO_SNAPSHOTS = 1_000_000_000
+SMALL_QUOTA_BYTES = 7_000  # two checkpoints of `zraft.sim.ledger` and a few commands
 
 
 class Options(NamedTuple):
@@ -118,6 +119,7 @@ class Options(NamedTuple):
     accounts: int = 0  # number of accounts in the bank workload; 0 disables it
     lease_holders: int = 0  # how many of the clients also hold leases
     programs: int = 0  # how many programs share a lock and a queue
+    replicas: int = 0  # how many programs share a replicated object
     client_window: int = 2  # concurrent operations, or bursts, per client
     burst: int = 1  # operations that a client begins at once; the writes among them are sent as one batch
     think_ms: int = 60  # mean pause of a client between two operations
@@ -212,6 +214,17 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
             snapshot_entries=2, snapshot_keep=0,
         )  # fmt: skip
     return drawn
+
+
+def with_replicas(options: Options, seed: int) -> Options:
+    """Keep a seed's cluster and faults, but replace its workload with programs that share a replicated object."""
+    rng = Random(f"replicas {seed}")
+    quota_bytes = rng.choice([0, 0, SMALL_QUOTA_BYTES])
+    return options._replace(
+        replicas=rng.choice([1, 3, 3, 4]), clients=0, programs=0, accounts=0, former_ms=0, calm_ms=30_000,
+        quota_bytes=quota_bytes, bootstrap_level=LEVEL_3 if quota_bytes else rng.choice([LEVEL_2, LEVEL_3]),
+        snapshot_entries=max(options.snapshot_entries, 100), chunk_bytes=max(options.chunk_bytes, 10_000),
+    )  # fmt: skip
 
 
 def _draw_faults(rng: Random) -> tuple[str, ...]:

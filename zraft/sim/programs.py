@@ -38,8 +38,7 @@ class Program:
         self._runner = EventLoopRunner(self._core, loop, cast(Sockets, SimSockets(shared, network, name)))
         self.client = AsyncClient(endpoints, TIMEOUT_S, key="")
         self.client._runner = self._runner
-        self._task: asyncio.Task[None] = asyncio.Task(main(self), loop=loop)
-        self._task.add_done_callback(self._on_end)
+        self.loop.create_task(main(self)).add_done_callback(self._on_end)
 
     def known_nodes(self) -> list[str]:
         """Return the nodes that the client was configured with or has discovered."""
@@ -71,7 +70,8 @@ class Program:
         self.is_killed = True
         self.client._closed = True  # makes requests from cleanup code fail immediately
         self._runner.abandon()
-        self._task.cancel()
+        for task in self.loop.tasks:
+            task.cancel()
         self.loop.paused_until_us = 0
         self.loop.run_ready()
 

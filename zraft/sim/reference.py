@@ -31,6 +31,7 @@ class KeyState(NamedTuple):
     lease: int = 0
     created: int = 0
     version: int = 0
+    modified: int = 0
 
 
 ABSENT = KeyState()
@@ -42,7 +43,12 @@ _OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
     Operator.LESS: lt,
     Operator.GREATER: gt,
 }
-_ATTRIBUTES: dict[int, str] = {Field.CREATE_REVISION: "created", Field.VERSION: "version", Field.LEASE: "lease"}
+_ATTRIBUTES: dict[int, str] = {
+    Field.CREATE_REVISION: "created",
+    Field.MOD_REVISION: "modified",
+    Field.VERSION: "version",
+    Field.LEASE: "lease",
+}
 
 
 class Reference:
@@ -188,7 +194,7 @@ class Reference:
                 self._end_lease(arguments[0])
         elif op == Op.DELETE:
             self._change({arguments[0]: None} if arguments[0] in self._values else {})
-        else:
+        elif op != Op.FORGET:  # compacting the history changes no key
             key, *expected, new = arguments
             if op == Op.SET or self._values.get(key, ABSENT).value == expected[0]:
                 self._write({key: (new, 0)})
@@ -212,7 +218,7 @@ class Reference:
             old = self._values.pop(key, ABSENT)
             self._detached.add(old.lease)
             if new is not None:
-                self._values[key] = KeyState(*new, old.created or self._revision, old.version + 1)
+                self._values[key] = KeyState(*new, old.created or self._revision, old.version + 1, self._revision)
             self.changes.append((self._revision, key, None if new is None else new[0], old.value))
 
     def _end_lease(self, ended: int) -> None:

@@ -21,7 +21,7 @@ from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
 from zraft.sim.mutants import MUTANTS, OPTIONAL, mutated
-from zraft.sim.options import draw_options, nodes_of
+from zraft.sim.options import draw_options, nodes_of, with_replicas
 from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
 from zraft.sim.violation import Violation
@@ -46,6 +46,7 @@ class SimPlan(NamedTuple):
     steps: int = 0
     mutant: str = ""
     histories: bool = False  # run the scenario of `zraft.sim.histories`
+    replicated: bool = False  # run the workload of `zraft.sim.replication`
 
     def command(self) -> str:
         """Return the command that repeats this run."""
@@ -58,6 +59,8 @@ class SimPlan(NamedTuple):
             words += ["--mutant", self.mutant]
         if self.histories:
             words += ["--scenario", "histories"]
+        if self.replicated:
+            words += ["--scenario", "replicated"]
         return " ".join(words)
 
 
@@ -98,6 +101,8 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
     if plan.mutant:
         left_out: dict[str, Any] = dict.fromkeys(set(OPTIONAL) - set(MUTANTS[plan.mutant].needs), 0)
         options = options._replace(**left_out)
+    if plan.replicated or plan.mutant and "replicated" in MUTANTS[plan.mutant].needs:
+        options = with_replicas(options, plan.seed)
     invariant = what = ""
     with (
         small_sizes(options.chunk_bytes, options.large_bytes),

@@ -3,10 +3,10 @@
 They are monkeypatched in for the duration of a `with` block, so production code has no hooks for them.
 """
 
-from zraft.sim.mutants import consensus, histories, membership, recipes, snapshots, transactions, watches
+from zraft.sim.mutants import consensus, histories, membership, recipes, replicated, snapshots, transactions, watches
 from zraft.sim.mutants.mutant import MUTANTS, OPTIONAL, mutated
 
 __all__ = [
     "MUTANTS", "OPTIONAL", "consensus", "histories",
-    "membership", "mutated", "recipes", "snapshots", "transactions", "watches",
+    "membership", "mutated", "recipes", "replicated", "snapshots", "transactions", "watches",
 ]  # fmt: skip

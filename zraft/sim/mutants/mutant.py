@@ -17,7 +17,7 @@ class Mutant(NamedTuple):
     Attributes:
         rule: The safety rule that it breaks.
         plant: The function that patches it in.
-        needs: The `OPTIONAL` features that are required to detect it, or the scenario "histories".
+        needs: The `OPTIONAL` features that are required to detect it, or the scenario "histories" or "replicated".
     """
 
     rule: str
