@@ -7,6 +7,7 @@ adopts-any-snapshot: {seed: 0, seconds: 10, invariant: a damaged snapshot can be
 answers-forgotten: {seed: 434, seconds: 10, invariant: applied once}
 any-partner: {seed: 1073, seconds: 60, invariant: a read sees what was committed}
 any-round-acks: {seed: 1286, seconds: 10, invariant: a read sees what was committed}
+applies-own-command-early: {seed: 6, seconds: 5, invariant: replicas match a serial replay}
 apply-undurable: {seed: 60, seconds: 10, invariant: applied <= committed and durable}
 believes-any-condition: {seed: 52, seconds: 10, invariant: a read sees what was committed}
 candidacy-before-durable: {seed: 19, seconds: 10, invariant: durable before sent}
@@ -39,6 +40,7 @@ leads-on-stalled-disk: {seed: 661, seconds: 10, invariant: a leader's disk works
 learners-counted: {seed: 39, seconds: 10, invariant: liveness}
 lease-from-the-last-tick: {seed: 2819, seconds: 10, invariant: no lease expires early}
 lease-waits-for-a-write: {seed: 944, seconds: 10, invariant: liveness}
+loads-across-revisions: {seed: 3, seconds: 5, invariant: every replica can load and follow the log}
 members-outlive-truncation: {seed: 20, seconds: 10, invariant: the latest configuration in the log is active}
 members-when-committed: {seed: 15, seconds: 10, invariant: the latest configuration in the log is active}
 minority-commits: {seed: 0, seconds: 10, invariant: committed is on a quorum}
@@ -49,6 +51,7 @@ no-restore: {seed: 3, seconds: 10, invariant: no unexpected actor crash}
 no-stickiness: {seed: 5, seconds: 10, invariant: a healthy leader is not deposed}
 part-missing: {seed: 20, seconds: 10, invariant: no unexpected actor crash}
 promotes-at-once: {seed: 3, seconds: 10, invariant: a new voter is caught up}
+queries-without-the-head: {seed: 6, seconds: 5, invariant: no query is stale}
 range-keeps-a-key: {seed: 0, seconds: 10, invariant: the sum of all accounts stays the same}
 read-before-noop: {seed: 20, seconds: 10, invariant: a read sees what was committed}
 read-without-round: {seed: 0, seconds: 10, invariant: a read sees what was committed}
@@ -66,6 +69,7 @@ splits-a-transaction: {seed: 61, seconds: 10, invariant: a watch delivers every 
 statement-from-before: {seed: 24, seconds: 10, invariant: a read sees what was committed}
 stores-ignored: {seed: 140, seconds: 10, invariant: a wiped node does not participate}
 sync-retried: {seed: 128, seconds: 10, invariant: no unexpected node exit}
+trims-before-publishing: {seed: 6, seconds: 5, invariant: every replica can load and follow the log}
 truncate-always: {seed: 10, seconds: 10, invariant: no unexpected node exit}
 trusts-snapshots: {seed: 514, seconds: 10, invariant: no unexpected node exit}
 two-changes-at-once: {seed: 15, seconds: 10, invariant: one change at a time}

@@ -1,4 +1,4 @@
-"""Programs that share a replicated object in a simulated cluster."""
+"""A replicated object in a simulated cluster. Safety rules: checkpoint-before-trim, replicas-follow-the-log."""
 
 from collections import Counter
 
