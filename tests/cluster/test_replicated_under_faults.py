@@ -14,8 +14,8 @@ import pytest
 
 from tests.cluster import journal_replica
 from tests.cluster.cluster import eventually
+from tests.cluster.faults import LONG_SECONDS, all_faults
 from tests.cluster.journal_replica import IN_CHECKPOINT, NAME, OUTDATED, UPGRADE, Journal, JournalV2, chained
-from tests.cluster.test_coordination_under_faults import LONG_SECONDS, all_faults
 from zraft import AsyncClient, OutcomeUnknown, Unavailable
 from zraft.recipes import AsyncReplicated, Replicated, ResultLost
 

@@ -1,0 +1,38 @@
+"""Injects the faults of zraft-chaos into a test cluster."""
+
+import asyncio
+import os
+import time
+from contextlib import asynccontextmanager
+
+from zraft.chaos.injector import Injector
+from zraft.chaos.schedule import KINDS, make_schedule
+from zraft.chaos.target import OwnNodes
+from zraft.chaos.watch import NodeMonitor
+
+LONG_SECONDS = float(os.environ.get("ZRAFT_TEST_STORM_SECONDS", "300"))
+ACTORS = ("frontend", "transport", "consensus", "applier", "election_timer", "log_writer", "snapshot_writer")
+
+
+@asynccontextmanager
+async def all_faults(cluster, seed, seconds):
+    """Inject faults for the duration of the block."""
+    began = time.monotonic()
+    target = OwnNodes(cluster)
+
+    def clock():
+        return time.monotonic() - began
+
+    watches = {name: NodeMonitor(name, at, clock) for name, at in target.endpoints.items()}
+    injector = Injector(target, watches, make_schedule(seed, KINDS, sorted(watches), ACTORS, seconds), clock)
+    tasks = [asyncio.create_task(each) for each in (*(watch.run() for watch in watches.values()), injector.run())]
+    try:
+        yield injector
+    finally:
+        await injector.heal()
+        while not all(watch.has_desired_faults for watch in watches.values()):
+            await asyncio.sleep(0.05)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await injector.cancel()
