@@ -1,4 +1,7 @@
-"""Ownership and changing permissions. tests/cluster/test_permissions.py has the table of all requests."""
+"""Ownership, changing permissions and the safety rule permissions-follow-the-log.
+
+tests/cluster/test_permissions.py has the table of all requests.
+"""
 
 from itertools import product
 from random import Random
