@@ -6,23 +6,23 @@ adds-anybody: {seed: 388, seconds: 10, invariant: a removed store cannot rejoin}
 adopts-any-snapshot: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
 answers-forgotten: {seed: 434, seconds: 10, invariant: applied once}
 any-partner: {seed: 1073, seconds: 60, invariant: a read sees what was committed}
-any-round-acks: {seed: 1286, seconds: 10, invariant: a read sees what was committed}
+any-round-acks: {seed: 246, seconds: 10, invariant: a read sees what was committed}
 applies-own-command-early: {seed: 6, seconds: 5, invariant: replicas match a serial replay}
 apply-undurable: {seed: 60, seconds: 10, invariant: applied <= committed and durable}
-believes-any-condition: {seed: 52, seconds: 10, invariant: a read sees what was committed}
+believes-any-condition: {seed: 3, seconds: 10, invariant: a read sees what was committed}
 candidacy-before-durable: {seed: 19, seconds: 10, invariant: durable before sent}
-change-before-noop: {seed: 2930, seconds: 10, invariant: no change before the leader's own first entry}
-claims-what-is-taken: {seed: 2499, seconds: 10, invariant: a queue item has one worker at a time}
+change-before-noop: {seed: 1032, seconds: 10, invariant: no change before the leader's own first entry}
+claims-what-is-taken: {seed: 3, seconds: 10, invariant: a queue item has one worker at a time}
 commit-old-term: {seed: 2116, seconds: 10, invariant: a leader commits only entries of its term}
 commit-past-append: {seed: 0, seconds: 10, invariant: no unexpected node exit}
 compacts-to-the-newest: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
 compacts-unsaved: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
 comparison-sees-own-writes: {seed: 0, seconds: 10, invariant: the sum of all accounts stays the same}
 confirms-what-is-lost: {seed: 3, seconds: 10, invariant: a queue item is acknowledged once}
-cuts-damage: {seed: 646, seconds: 10, invariant: durable data is recovered}
+cuts-damage: {seed: 221, seconds: 10, invariant: durable data is recovered}
 double-counted-votes: {seed: 15, seconds: 10, invariant: elected by a majority}
 epoch-from-the-backup: {seed: 0, seconds: 10, invariant: a new history has new numbers}
-expiry-by-use: {seed: 0, seconds: 10, invariant: equal state}
+expiry-by-use: {seed: 15, seconds: 10, invariant: equal state}
 fence-of-anybody: {seed: 1159, seconds: 10, invariant: no write with an older token follows one with a newer token}
 first-election-by-majority: {seed: 2126, seconds: 10, invariant: no unexpected node exit}
 former-life-acks: {seed: 2994, seconds: 10, invariant: a leader counts what is durable}
@@ -31,20 +31,20 @@ index-outlives-state: {seed: 119, seconds: 10, invariant: no unexpected actor cr
 item-goes-with-its-worker: {seed: 1159, seconds: 10, invariant: no queue item is lost}
 join-running-round: {seed: 0, seconds: 10, invariant: a read sees what was committed}
 joiner-votes: {seed: 23, seconds: 10, invariant: a wiped node does not participate}
-joint-by-new-voters: {seed: 774, seconds: 10, invariant: elected by a majority}
+joint-by-new-voters: {seed: 1486, seconds: 10, invariant: elected by a majority}
 joint-by-old-voters: {seed: 1619, seconds: 10, invariant: committed is on a quorum}
 keeps-conflicting-log: {seed: 9, seconds: 10, invariant: the latest configuration in the log is active}
-last-answer-only: {seed: 434, seconds: 10, invariant: applied once}
+last-answer-only: {seed: 10, seconds: 10, invariant: applied once}
 leader-counts-unsynced: {seed: 10, seconds: 10, invariant: committed is on a quorum}
 leads-on-stalled-disk: {seed: 661, seconds: 10, invariant: a leader's disk works}
 learners-counted: {seed: 39, seconds: 10, invariant: liveness}
 lease-from-the-last-tick: {seed: 2819, seconds: 10, invariant: no lease expires early}
 lease-waits-for-a-write: {seed: 944, seconds: 10, invariant: liveness}
 loads-across-revisions: {seed: 3, seconds: 5, invariant: every replica can load and follow the log}
-members-outlive-truncation: {seed: 20, seconds: 10, invariant: the latest configuration in the log is active}
+members-outlive-truncation: {seed: 431, seconds: 10, invariant: the latest configuration in the log is active}
 members-when-committed: {seed: 15, seconds: 10, invariant: the latest configuration in the log is active}
 minority-commits: {seed: 0, seconds: 10, invariant: committed is on a quorum}
-no-check-quorum: {seed: 15, seconds: 10, invariant: a leader reaches a quorum}
+no-check-quorum: {seed: 2472, seconds: 10, invariant: a leader reaches a quorum}
 no-fence: {seed: 159, seconds: 10, invariant: recovered state matches the disk}
 no-pre-vote: {seed: 64, seconds: 10, invariant: a healthy leader is not deposed}
 no-restore: {seed: 3, seconds: 10, invariant: no unexpected actor crash}
@@ -54,9 +54,9 @@ promotes-at-once: {seed: 3, seconds: 10, invariant: a new voter is caught up}
 queries-without-the-head: {seed: 6, seconds: 5, invariant: no query is stale}
 range-keeps-a-key: {seed: 0, seconds: 10, invariant: the sum of all accounts stays the same}
 read-before-noop: {seed: 20, seconds: 10, invariant: a read sees what was committed}
-read-without-round: {seed: 0, seconds: 10, invariant: a read sees what was committed}
+read-without-round: {seed: 3, seconds: 10, invariant: a read sees what was committed}
 removed-campaigns: {seed: 15, seconds: 10, invariant: a non-voter starts no election}
-removed-leader-counts-itself: {seed: 52, seconds: 10, invariant: committed is on a quorum}
+removed-leader-counts-itself: {seed: 1159, seconds: 10, invariant: committed is on a quorum}
 removed-leader-leads-on: {seed: 2439, seconds: 10, invariant: a removed leader steps down}
 renewal-without-effect: {seed: 431, seconds: 10, invariant: applied once}
 restore-repeats-store-ids: {seed: 3, seconds: 10, invariant: a new history has new numbers}
@@ -66,11 +66,11 @@ silent-learner: {seed: 15, seconds: 10, invariant: liveness}
 skips-a-command: {seed: 0, seconds: 10, invariant: applied once}
 snapshot-without-members: {seed: 15, seconds: 10, invariant: the latest configuration in the log is active}
 splits-a-transaction: {seed: 61, seconds: 10, invariant: a watch delivers every change once}
-statement-from-before: {seed: 24, seconds: 10, invariant: a read sees what was committed}
+statement-from-before: {seed: 2116, seconds: 10, invariant: a read sees what was committed}
 stores-ignored: {seed: 140, seconds: 10, invariant: a wiped node does not participate}
 sync-retried: {seed: 128, seconds: 10, invariant: no unexpected node exit}
 trims-before-publishing: {seed: 6, seconds: 5, invariant: every replica can load and follow the log}
-truncate-always: {seed: 10, seconds: 10, invariant: no unexpected node exit}
+truncate-always: {seed: 10, seconds: 10, invariant: applied <= committed and durable}
 trusts-snapshots: {seed: 514, seconds: 10, invariant: no unexpected node exit}
 two-changes-at-once: {seed: 15, seconds: 10, invariant: one change at a time}
 unsynced-snapshot: {seed: 434, seconds: 10, invariant: durable data is recovered}

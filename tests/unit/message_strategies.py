@@ -1,5 +1,6 @@
 """Hypothesis strategies for the messages of `zraft.messages`, made from their field types."""
 
+from types import UnionType
 from typing import Any, get_args, get_origin, get_type_hints
 
 from hypothesis import strategies as st
@@ -32,6 +33,8 @@ def of_type(hint):
         return st.lists(of_type(parts[0]), max_size=3).map(tuple)
     if get_origin(hint) is tuple:
         return st.tuples(*map(of_type, parts))
+    if get_origin(hint) is UnionType:
+        return st.one_of(*map(of_type, get_args(hint)))
     raise NotImplementedError(f"no strategy for {hint}")
 
 

@@ -38,7 +38,8 @@ class Program:
         self._runner = EventLoopRunner(self._core, loop, cast(Sockets, SimSockets(shared, network, name)))
         self.client = AsyncClient(endpoints, TIMEOUT_S, key="")
         self.client._runner = self._runner
-        self.loop.create_task(main(self)).add_done_callback(self._on_end)
+        self.task = self.loop.create_task(main(self))
+        self.task.add_done_callback(self._on_end)
 
     def known_nodes(self) -> list[str]:
         """Return the nodes that the client was configured with or has discovered."""

@@ -37,10 +37,10 @@ class World:
         cluster = self.cluster
         self.program = cluster.coordination.programs["p1"] = Program(cluster.shared, cluster.network, "p1", main)
         self.client = self.program.client
-        while not self.program._task.done():
+        while not self.program.task.done():
             assert self.program.loop.time() < 60, "the test hangs"
             cluster.advance(50_000)
-        self.program._task.result()
+        self.program.task.result()
 
     @contextmanager
     def outage(self):
