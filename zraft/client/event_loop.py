@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Sequence
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -22,6 +23,26 @@ CLOSE_SECONDS = 0.2
 
 Response = tuple[Any, ZraftError | None]
 """The (value, error) pair with which the core completes a call."""
+
+
+class _Batch:
+    """Collects responses in one future, because a future for each would keep the garbage collector busy."""
+
+    def __init__(self, size: int, future: asyncio.Future[list[Any]]) -> None:
+        self.future = future
+        self._size = size
+        self._values: list[Any] = []
+        self._early: dict[int, Response] = {}  # responses that have overtaken an earlier one, by index
+
+    def on_done(self, index: int, value: Any, error: ZraftError | None) -> None:
+        self._early[index] = value, error
+        while len(self._values) in self._early and not self.future.done():
+            value, error = self._early.pop(len(self._values))
+            self._values.append(value)
+            if error is not None:
+                self.future.set_exception(error)
+            elif len(self._values) == self._size:
+                self.future.set_result(self._values)
 
 
 class EventLoopRunner:
@@ -66,21 +87,19 @@ class EventLoopRunner:
 
     async def ask_all(self, all_requests: Sequence[Request], deadline: float) -> list[Any]:
         """Send several requests together and return their responses. Raises the first error."""
-        responses = [self.begin(request, deadline) for request in all_requests]
+        if not all_requests:
+            return []
+        batch = _Batch(len(all_requests), self.loop.create_future())
+        on_done, submit = batch.on_done, self._core.submit
+        calls = [submit(request, deadline, partial(on_done, index)) for index, request in enumerate(all_requests)]
+        self._pump_soon()
         try:
-            values = []
-            for response in responses:
-                value, error = await response
-                if error is not None:
-                    try:
-                        raise error
-                    finally:
-                        del response, error  # as in `ask`
-                values.append(value)
-            return values
-        finally:
-            while responses:
-                responses.pop().cancel()  # has no effect on a completed future
+            return await batch.future
+        except BaseException:
+            for call in calls:
+                self._core.cancel(call)
+            del batch.future  # as in `ask`
+            raise
 
     def begin(self, request: Request, deadline: float = inf) -> asyncio.Future[Response]:
         """Send a request without waiting. The future holds any error as a value, so it is safe to ignore."""
