@@ -48,16 +48,12 @@ def write_items(endpoints: list[str]) -> None:
 def write_expiring_keys(endpoints: list[str]) -> None:
     """Write keys with separate leases that end together, and return a second before they do."""
     expiry = time.monotonic() + EXPIRY_SECONDS
-
-    async def write() -> None:
-        async with AsyncClient(endpoints, timeout=TIMEOUT_SECONDS) as writer:
-            for first in range(0, EXPIRING_KEYS, 1000):
-                ttl = expiry - time.monotonic()
-                if ttl < 2:
-                    raise RuntimeError(f"only {first} keys were written in time; use an idle machine")
-                await asyncio.gather(*(writer.set(f"ttl/{first + number}", "x", ttl=ttl) for number in range(1000)))
-
-    asyncio.run(write())
+    with Client(endpoints, timeout=TIMEOUT_SECONDS) as client:
+        for first in range(0, EXPIRING_KEYS, 1000):
+            ttl = expiry - time.monotonic()
+            if ttl < 2:
+                raise RuntimeError(f"only {first} keys were written in time; use an idle machine")
+            client.set_many({f"ttl/{first + number}": "x" for number in range(1000)}, ttl=ttl)
     time.sleep(max(0.0, expiry - 1 - time.monotonic()))
 
 
