@@ -151,6 +151,9 @@ def test_a_full_cluster_survives_under_a_memory_limit(make_cluster, tmp_path, mo
             node.kill()
         for node in cluster.nodes.values():
             node.start()
+        # A restart brings back the whole oldest segment, from which a new member could catch up without a snapshot.
+        cluster.wait_converged(240)
+        eventually("the log is compacted", lambda: cluster.statuses()[cluster.leader().name].get("compacted_index"))
         joining = cluster.start_joining("n4")
         client.add_member("n4", joining.peer, joining.endpoint)
         after = cluster.wait_converged(240)
