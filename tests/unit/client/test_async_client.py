@@ -11,7 +11,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
-from zraft.wire import RequestKind
+from zraft.wire import ReplyStatus, RequestKind
 
 
 def run(main):
@@ -45,6 +45,24 @@ async def test_tasks_share_frames_and_no_thread_is_started(store, node):
     assert store.machine.revision == 2001
     assert node.frames < 20
     assert store.machine.session_count == 0
+
+
+async def test_a_batch_keeps_its_order_and_raises_its_first_error(node):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        values = {b"first": b"1", b"second": b"2", b"third": b"3"}
+        await client.set_many({})
+        await client.set_many(values)
+        scripted = {b"first": [(ReplyStatus.BUSY, b"")]}  # the other responses overtake its retry
+        node.intercept = lambda item: next(
+            (todo.pop(0) for key, todo in scripted.items() if key in item[2] and todo), None
+        )
+        assert await client.get_many(values) == list(values.values())
+        assert not scripted[b"first"]
+
+        scripted[b"first"] = [(ReplyStatus.BUSY, b""), (ReplyStatus.INVALID, b"the first error")]
+        scripted[b"third"] = [(ReplyStatus.INVALID, b"a later error")]
+        with pytest.raises(zraft.InvalidRequest, match="the first error"):
+            await client.get_many(values)
 
 
 async def test_each_response_reaches_its_task_under_varying_load(node):
