@@ -18,10 +18,12 @@ from grpclib.exceptions import GRPCError, StreamTerminatedError
 
 from tests.interop.gateways import Gateways
 from tests.pki import Pki
+from zraft.auth import directory
 from zraft.auth.files import write_file
+from zraft.auth.roles import Role
 from zraft.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from zraft.etcd.watches import DENIED
-from zraft.local.cluster import eventually
+from zraft.local.cluster import Cluster, eventually
 
 INSIDE, OUTSIDE, SHARED = (base64.b64encode(key).decode() for key in (b"app/k", b"other/k", b"shared/k"))
 OK, FORBIDDEN = (200, None), (403, "etcdserver: permission denied")
@@ -132,3 +134,20 @@ def test_added_replaced_and_removed_files_take_effect(secured: Gateways, pki: Pk
     assert (late.call("kv/put", key=INSIDE), late.call("kv/put", key=OUTSIDE)) == (OK, FORBIDDEN)
     asyncio.run(watch_during(path.unlink))
     assert late.call("kv/put", key=INSIDE) == FORBIDDEN
+
+
+@pytest.mark.parametrize("prefixes", [[], [b"app/"]])
+def test_a_reader_is_served_before_the_first_write(pki: Pki, prefixes: list[bytes]) -> None:
+    async def scenario(reader: Caller, admin: Caller) -> None:
+        assert reader.call("/health") == reader.call("kv/range", key=INSIDE) == OK
+        async with reader.watches() as stream:
+            assert not (await watch(stream, b"app/k")).canceled
+            assert admin.call("kv/put", key=INSIDE) == OK
+            assert [event.kv.key for event in (await stream.recv_message()).events] == [b"app/k"]
+
+    with Cluster(1, auth=True) as cluster:
+        assert cluster.credentials is not None
+        directory.add(cluster.credentials.parent, "reader", Role.READ, prefixes=prefixes)
+        cluster.start()
+        with Gateways(cluster, tls=[*pki.options, f"--credentials-dir={cluster.credentials.parent}"]) as gateways:
+            asyncio.run(scenario(Caller(gateways, pki, "reader"), Caller(gateways, pki, "admin")))

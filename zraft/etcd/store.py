@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
+from time import monotonic
 from typing import ParamSpec, TypeVar
 
 from zraft import AsyncClient
@@ -26,7 +27,7 @@ from zraft.errors import (
 )
 from zraft.etcd import errors
 from zraft.etcd.errors import EtcdError
-from zraft.etcd.leader import LeaderCheck
+from zraft.etcd.leader import RETRY_S, LeaderCheck
 from zraft.etcd.rpc_pb2 import ResponseHeader
 
 P = ParamSpec("P")
@@ -34,6 +35,9 @@ T = TypeVar("T")
 
 log = logging.getLogger("zraft.etcd")
 LOG_S = 60.0
+
+IDENTIFY_S = 3.0
+"""How long the first status request is retried. Its own timeout is too short when all clients connect at once."""
 
 RAFT_TERM = 1
 """The constant term in all response headers. Clients reject a server whose term decreases, to avoid lagging members. A
@@ -121,11 +125,17 @@ class GatewayStore:
         """On first use, fetch the ids for response headers."""
         if self._ids is not None:
             return
-        reports = await self.client.status()
-        known = [report for report in reports if report.get("cluster_id")]
-        if not known:
-            raise Unavailable(next((str(report["error"]) for report in reports if report.get("error")), "no node"))
-        self._ids = int(known[0]["cluster_id"], 16), member_id_of(self._node or known[0]["node"])
+        deadline = monotonic() + IDENTIFY_S
+        while self._ids is None:
+            reports = await self.client.status()
+            if known := [report for report in reports if report.get("cluster_id")]:
+                self._ids = int(known[0]["cluster_id"], 16), member_id_of(self._node or known[0]["node"])
+            elif self._ids is None:  # otherwise a concurrent request has succeeded
+                error = Unavailable(next((str(each["error"]) for each in reports if each.get("error")), "no node"))
+                if monotonic() > deadline:
+                    raise error
+                self._log(error)  # the client may cancel before the last attempt
+                await asyncio.sleep(RETRY_S)
 
     async def _initialize(self) -> None:
         """Commit an empty transaction.
@@ -136,9 +146,10 @@ class GatewayStore:
         await self._identify()
         try:
             revision = (await self.client.txn([])).revision
-        except InvalidRequest:  # a read-only gateway relies on another client's transaction
+        except InvalidRequest as error:  # a read-only gateway relies on another client's transaction
             revision = await self.client.revision()
-            if not revision:
+            # Readiness checks must pass on an empty store, or no writer would ever be routed to it.
+            if not revision and not isinstance(error, PermissionDenied):
                 raise
         self._newest = max(revision, self._newest)
         self._is_initialized = True

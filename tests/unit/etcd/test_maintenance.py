@@ -57,3 +57,9 @@ async def test_a_client_with_a_password_is_told_that_authentication_is_disabled(
         await call(api, "auth/authenticate")
     assert raised.value.code == Code.FAILED_PRECONDITION
     assert not (await call(api, "auth/status")).enabled
+
+
+@with_api
+async def test_the_first_request_survives_a_status_timeout(client, api):
+    client.status = AsyncMock(side_effect=[[{"error": "timed out"}], await client.status()])
+    assert (await call(api, "kv/range", key=b"a")).header.cluster_id
