@@ -48,7 +48,7 @@ class _TlsOptions(NamedTuple):
     cert_file: Path | None
     private_key_file: Path | None
     trusted_ca_file: Path | None
-    client_cert_auth: bool
+    client_cert_auth: bool | None
     credentials_dir: Path | None
 
     def problem(self, listen: SplitResult, metrics: SplitResult | None) -> str:
@@ -88,7 +88,14 @@ def _path(text: str) -> Path:
 @click.option(
     "--trusted-ca-file", type=Parsed("FILE", _path), help="Accept only clients with a certificate from these CAs (PEM)."
 )
-@click.option("--client-cert-auth", is_flag=True, help="Require client certificates. Needs --trusted-ca-file.")
+@click.option(
+    "--client-cert-auth",
+    type=bool,
+    is_flag=False,  # etcd's manifests and unit files write --client-cert-auth=true
+    flag_value=True,
+    metavar="[true|false]",
+    help="Require client certificates. Needs --trusted-ca-file.",
+)
 @click.option(
     "--credentials-dir",
     type=Parsed("DIR", _path),
@@ -153,6 +160,7 @@ def cli(
         echo(f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}", err=True)
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    logging.getLogger("zraft.etcd").setLevel(logging.INFO)
     raise_limit()  # each connection needs a file descriptor
     client = AsyncClient(endpoints)
     gateway = Gateway(

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import ssl
+from contextlib import suppress
 from datetime import datetime, timezone
 from pathlib import Path
 
@@ -13,6 +15,10 @@ from zraft.etcd.tls import reason_of
 
 ALPN = ("http/1.1", "h2")
 """In order of preference. JSON is served only over HTTP/1.1, and its clients offer both. gRPC clients offer only h2."""
+
+_SERVER_USAGES = {x509.ExtendedKeyUsageOID.SERVER_AUTH, x509.ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
+
+log = logging.getLogger(__name__)
 
 
 class Certificates:
@@ -36,12 +42,20 @@ class Certificates:
     def _load(self) -> None:
         # Comparing contents detects every kind of replacement, including Kubernetes' swaps of a symlink.
         contents = [_read("--cert-file", self._certificate), _read("--key-file", self._key)]
-        _check_dates(self._certificate, _parse(self._certificate, contents[0])[:1])
+        chain = _parse(self._certificate, contents[0])
+        _check_server_chain(self._certificate, chain)
+        bundles = {self._certificate: chain}
         if self._ca is not None:
             contents.append(_read("--trusted-ca-file", self._ca))
-            _check_dates(self._ca, _parse(self._ca, contents[-1]))
+            bundles[self._ca] = _parse(self._ca, contents[-1])
+            _check_dates(self._ca, bundles[self._ca])
         if contents != self._loaded:
-            self.context, self._loaded = self._new_context(), contents
+            for path, certificates in bundles.items():
+                _check_layout(path, certificates)
+            self.context = self._new_context()
+            if self._loaded:
+                log.info("reloaded the TLS files; %s expires on %s", self._certificate, chain[0].not_valid_after_utc)
+            self._loaded = contents
 
     def _new_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -56,6 +70,8 @@ class Certificates:
             ) from None
         if self._ca is not None:
             context.verify_mode = ssl.CERT_REQUIRED
+            # Each resumption in TLS 1.3 issues new tickets, so a client would never present its renewed certificate.
+            context.num_tickets = 0
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in etcd, an intermediate CA can be trusted alone
             try:
                 context.load_verify_locations(self._ca)
@@ -84,7 +100,36 @@ def _parse(path: Path, content: bytes) -> list[x509.Certificate]:
         raise ConfigError(f"{path}: expected PEM certificates") from None
 
 
-def _check_dates(path: Path, certificates: list[x509.Certificate]) -> None:
+def _check_layout(path: Path, certificates: list[x509.Certificate]) -> None:
+    """Require that OpenSSL finds all the certificates. It silently skips an indented one, as pasted from YAML."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with suppress(OSError):
+        context.load_verify_locations(path)
+        if context.cert_store_stats()["x509"] >= len(set(certificates)):
+            return
+    raise ConfigError(f"{path}: malformed PEM; each certificate needs BEGIN and END on their own lines, not indented")
+
+
+def _check_server_chain(path: Path, chain: list[x509.Certificate]) -> None:
+    """Reject what OpenSSL would serve, but clients would not accept."""
+    leaf = chain[0]
+    _check_dates(path, [leaf])
+    # Further up, an expired cross-signature is harmless to clients that trust the newer root.
+    if issuers := [each for each in chain[1:] if each.subject == leaf.issuer and each.subject != each.issuer]:
+        _check_dates(path, issuers, "intermediate certificate")
+    if not _allows_server_use(leaf):
+        raise ConfigError(f"{path}: not a server certificate; issue one with the extended key usage serverAuth")
+
+
+def _allows_server_use(certificate: x509.Certificate) -> bool:
+    # cryptography parses extensions more strictly than clients do.
+    with suppress(x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+        usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        return not _SERVER_USAGES.isdisjoint(usages)
+    return True
+
+
+def _check_dates(path: Path, certificates: list[x509.Certificate], kind: str = "certificate") -> None:
     """Require one valid certificate. A CA bundle may also hold expired ones."""
     now = datetime.now(timezone.utc)
     periods = [(each.not_valid_before_utc, each.not_valid_after_utc) for each in certificates]
@@ -92,5 +137,5 @@ def _check_dates(path: Path, certificates: list[x509.Certificate]) -> None:
         return
     start, end = max(periods)
     if end < now:
-        raise ConfigError(f"{path}: the certificate expired on {end:%Y-%m-%d %H:%M} UTC; renew it")
-    raise ConfigError(f"{path}: the certificate is not valid before {start:%Y-%m-%d %H:%M} UTC; check the clock")
+        raise ConfigError(f"{path}: the {kind} expired on {end:%Y-%m-%d %H:%M} UTC; renew it")
+    raise ConfigError(f"{path}: the {kind} is not valid before {start:%Y-%m-%d %H:%M} UTC; check the clock")

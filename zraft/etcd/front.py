@@ -43,6 +43,7 @@ class Front(asyncio.Protocol):
                 self._received = data
                 return
             self._timeout.cancel()
+            self._connections.mark_established(self._transport)
             self._server = self._http2() if data.startswith(HTTP2) else self._http1()
             self._server.connection_made(self._transport)
         self._server.data_received(data)

@@ -27,7 +27,7 @@ from zraft.etcd.api import Api
 from zraft.etcd.front import Factory, Front
 from zraft.etcd.health import HEALTH_METHODS
 from zraft.etcd.identities import CredentialsDirectory, Identities
-from zraft.etcd.load import Load
+from zraft.etcd.load import MAX_PROBE_CONNECTIONS, Connections, Load
 from zraft.etcd.members import MemberDirectory
 from zraft.etcd.probes import Probes
 from zraft.etcd.rpc import RpcServer
@@ -90,6 +90,8 @@ class Gateway:
         self._certificates = certificates
         self._identities = Identities(credentials, self._new_api, self.load.connections) if credentials else None
         self._metrics = metrics
+        # The metrics port is unauthenticated, and must respond when the main port is full.
+        self._probe_connections = Connections(MAX_PROBE_CONNECTIONS, share_of_files=0.02)
         self._refusals = RefusalLog()
         self._runners: list[web.AppRunner] = []
         self._servers: list[asyncio.Server] = []
@@ -116,7 +118,7 @@ class Gateway:
         for server in self._servers:
             server.close()
         await asyncio.gather(*(runner.cleanup() for runner in self._runners), self._rpc.shut_down(SHUTDOWN_S))
-        for transport in list(self.load.connections.open):
+        for transport in self.load.connections.open | self._probe_connections.open:
             transport.abort()
         if self._identities is not None:
             await self._identities.close()
@@ -150,7 +152,7 @@ class Gateway:
     async def _bind_metrics(self, host: str, port: int) -> None:
         http1 = await self._http_server(Probes(self.load).application(self._api))
         try:
-            await self._bind(lambda: Front(http1, http1, self.load.connections), host, port)
+            await self._bind(lambda: Front(http1, http1, self._probe_connections), host, port)
         except OSError as error:
             raise ConfigError(f"--listen-metrics-urls: cannot listen on port {port}: {bind_problem(error)}") from None
 

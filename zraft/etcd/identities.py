@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from zraft import AsyncClient
-from zraft.auth.files import KEY_SUFFIX, NAME, read_credentials
+from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_credentials
 from zraft.errors import ConfigError
 from zraft.etcd.api import Api
 from zraft.etcd.errors import permission_denied
@@ -47,14 +47,17 @@ class CredentialsDirectory:
                 if (credentials := read_credentials(path)) != self._loaded.get(name):
                     self.clients[name] = AsyncClient(self._endpoints, credentials=path)
                     self._loaded[name] = credentials
-            except ConfigError as error:
-                problems.append(str(error))
+            except (ConfigError, OSError) as error:  # an exception would end all further reloads
+                problem = str(error) if isinstance(error, ConfigError) else f"{path}: {error.strerror}"
+                if name in self.clients:
+                    problem += "; the identity keeps its access until the file is replaced or removed"
+                problems.append(problem)
         return problems
 
 
 def _is_identity(path: Path) -> bool:
-    """`NAME` excludes `cluster.key`, and the hidden entries of a Kubernetes volume."""
-    return path.suffix == KEY_SUFFIX and NAME.fullmatch(path.stem) is not None and path.is_file()
+    """Allow any common name, such as `system:apiserver`. Hidden entries belong to editors and Kubernetes volumes."""
+    return path.suffix == KEY_SUFFIX and path.name != CLUSTER_FILE and not path.name.startswith(".") and path.is_file()
 
 
 class Identities:

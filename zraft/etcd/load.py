@@ -7,10 +7,12 @@ import logging
 import resource
 import time
 from collections import Counter, OrderedDict
+from math import ceil
 
 from zraft.etcd.errors import Code, EtcdError
 
 MAX_CONNECTIONS = 16_384
+MAX_PROBE_CONNECTIONS = 256
 MAX_STREAMS = 65_536
 """Open calls of any kind, including watches and lock waiters."""
 
@@ -119,26 +121,37 @@ class Load:
 
 
 class Connections:
-    """The open connections. At the limit, a new one replaces the one that has been idle longest."""
+    """The open connections. At the limit, a new one replaces the one that has been idle longest.
 
-    def __init__(self) -> None:
+    A connection is pending until it has completed any TLS handshake and sent data. Beyond a tenth of the limit, pending
+    ones replace each other, so that clients without a certificate cannot displace all authenticated ones.
+    """
+
+    def __init__(self, limit: int = MAX_CONNECTIONS, share_of_files: float = 0.9) -> None:
         max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         # The connections to the nodes need file descriptors too.
-        self.limit = min(MAX_CONNECTIONS, max_files * 9 // 10) if max_files > 0 else MAX_CONNECTIONS
+        self.limit = min(limit, ceil(max_files * share_of_files)) if max_files > 0 else limit
         self.open: set[asyncio.Transport] = set()
+        self._pending: OrderedDict[asyncio.Transport, None] = OrderedDict()
         self._idle: OrderedDict[asyncio.Transport, None] = OrderedDict()
 
     def add(self, transport: asyncio.Transport) -> None:
         self.open.add(transport)
-        self.mark_idle(transport)
+        self._pending[transport] = None
         if len(self.open) > self.limit:
-            oldest = next(iter(self._idle))  # the new connection, if all others are busy
+            replaces_idle = self._idle and len(self._pending) <= ceil(self.limit / 10)
+            oldest = next(iter(self._idle if replaces_idle else self._pending))  # itself, if all others are busy
             self.remove(oldest)
             oldest.abort()
 
     def remove(self, transport: asyncio.Transport) -> None:
         self.open.discard(transport)
+        self._pending.pop(transport, None)
         self._idle.pop(transport, None)
+
+    def mark_established(self, transport: asyncio.Transport) -> None:
+        self._pending.pop(transport, None)
+        self.mark_idle(transport)
 
     def mark_busy(self, transport: asyncio.Transport) -> None:
         self._idle.pop(transport, None)

@@ -15,6 +15,7 @@ from typing import Any, cast
 
 HANDSHAKE_TIMEOUT_S = 10.0
 LOG_INTERVAL_S = 10.0
+MAX_LOGGED_REASONS = 10
 
 RECORD_BYTES = 16 * 1024
 """Data passes through OpenSSL in parts of this size, because its memory buffers never shrink."""
@@ -23,14 +24,18 @@ log = logging.getLogger(__name__)
 
 
 class RefusalLog:
-    """Logs refused clients at a limited rate, since they retry."""
+    """Logs each reason once per interval, so that a client that keeps retrying does not hide the others."""
 
     def __init__(self) -> None:
         self._next_at = 0.0
+        self._logged: set[str] = set()
 
     def add(self, transport: asyncio.BaseTransport, reason: str) -> None:
         if time.monotonic() >= self._next_at:
             self._next_at = time.monotonic() + LOG_INTERVAL_S
+            self._logged.clear()
+        if reason not in self._logged and len(self._logged) < MAX_LOGGED_REASONS:
+            self._logged.add(reason)
             log.warning("refused the client %s: %s", transport.get_extra_info("peername"), reason)
 
 
@@ -167,4 +172,8 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
 def reason_of(error: OSError) -> str:
     """Return OpenSSL's explanation without its error codes."""
     reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
+    if reason in ("HTTP_REQUEST", "WRONG_VERSION_NUMBER"):
+        return "the client sent plain text; it must use https"
+    if "PEM lib" in str(error):
+        return "missing or malformed PEM data"
     return reason.lower().replace("_", " ") if reason else str(error)

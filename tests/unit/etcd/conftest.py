@@ -21,11 +21,13 @@ def serving(**options):
     thread = Thread(target=loop.run_forever)
     thread.start()
     asyncio.run_coroutine_threadsafe(gateway.__aenter__(), loop).result(10)
-    yield gateway
-    asyncio.run_coroutine_threadsafe(gateway.__aexit__(), loop).result(10)
-    loop.call_soon_threadsafe(loop.stop)
-    thread.join(10)
-    loop.close()
+    try:
+        yield gateway
+    finally:  # after a failed test, the thread would keep pytest from exiting
+        asyncio.run_coroutine_threadsafe(gateway.__aexit__(), loop).result(10)
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join(10)
+        loop.close()
 
 
 @pytest.fixture(scope="session")

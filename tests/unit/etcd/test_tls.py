@@ -6,18 +6,22 @@ import json
 import os
 import socket
 import ssl
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime
+from textwrap import indent
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.pki import EXPIRED, Pki
 from tests.unit.etcd.conftest import serving
 from tests.unit.etcd.http_client import http_request
 from zraft.cli.etcd import cli
+from zraft.errors import ConfigError
 from zraft.etcd.certificates import Certificates
 from zraft.etcd.gateway import Gateway
 from zraft.local.cluster import eventually
@@ -165,3 +169,102 @@ def test_only_an_exposed_gateway_without_authentication_warns(pki, caplog):
         caplog.clear()
         Gateway(None, address, 0, certificates=certificates)._warn_if_exposed([address])
         assert ("not authenticated" in caplog.text) == warns
+
+
+@pytest.mark.parametrize("to_metrics", [False, True])
+def test_unauthenticated_connections_do_not_displace_a_client(pki, to_metrics):
+    with closing(PortReservation()) as ports:
+        metrics = ("127.0.0.1", ports.take())
+    context = pki.context(pki.issue("app"))
+    with ExitStack() as stack:
+        gateway = stack.enter_context(
+            serving(certificates=Certificates(pki.certificate, pki.key, pki.ca), metrics=metrics)
+        )
+        gateway.load.connections.limit = 3
+        established = stack.enter_context(connect(gateway, context))
+        before = post(established)
+        for _ in range(5):
+            plain = stack.enter_context(
+                socket.create_connection(metrics if to_metrics else ("127.0.0.1", gateway.port), 30)
+            )
+            plain.sendall(b"GET /livez HTTP/1.1\r\nHost: gateway\r\n\r\n")
+            plain.recv(1)
+        assert accepts(gateway, context)
+        assert post(established) == before
+
+
+def livez(gateway, context, session=None):
+    """Return whether the gateway responded, and the TLS session."""
+    plain = socket.create_connection(("127.0.0.1", gateway.port), 30)
+    with context.wrap_socket(plain, server_hostname="127.0.0.1", session=session) as connection:
+        connection.sendall(b"GET /livez HTTP/1.0\r\n\r\n")
+        return b"200 OK" in connection.recv(100), connection.session
+
+
+@pytest.mark.parametrize(("version", "is_served"), [(ssl.TLSVersion.TLSv1_2, False), (ssl.TLSVersion.TLSv1_3, True)])
+def test_resumption_after_the_client_certificate_expired(secured, pki, monkeypatch, version, is_served):
+    """In TLS 1.2 the old session is refused. In TLS 1.3 there is none, so the client sends its renewed certificate."""
+    context = pki.context(pki.issue("app", not_after=datetime(2100, 1, 1)))
+    context.maximum_version = version
+    was_served, session = livez(secured, context)
+    context.load_cert_chain(*pki.issue("app", not_after=datetime(2200, 1, 1)))
+    monkeypatch.setattr(
+        "zraft.etcd.tls.time", SimpleNamespace(time=datetime(2150, 1, 1).timestamp, monotonic=lambda: 0)
+    )
+    assert (was_served, livez(secured, context, session)[0]) == (True, is_served)
+
+
+def test_one_refused_client_does_not_hide_another(secured, pki, caplog):
+    assert not accepts(secured, pki.context(None))
+    with socket.create_connection(("127.0.0.1", secured.port), 30) as plain:
+        plain.sendall(b"PRI * HTTP/2.0\r\n\r\n")
+        eventually("the second reason is logged", lambda: "must use https" in caplog.text)
+
+
+def test_each_renewal_is_logged_once(pki, caplog):
+    caplog.set_level("INFO")
+    certificates = Certificates(pki.certificate, pki.key)
+    for year in (2101, 2102):
+        certificate, key = pki.issue("gateway", not_after=datetime(year, 1, 1))
+        certificate.replace(pki.certificate)
+        key.replace(pki.key)
+        assert certificates.reload() == certificates.reload() == []
+        assert caplog.text.count(f"expires on {year}-01-01") == 1
+
+
+def pem(subject, issuer, until=2100, usage=x509.ExtendedKeyUsageOID.SERVER_AUTH):
+    key = ec.generate_private_key(ec.SECP256R1())
+    names = [x509.Name.from_rfc4514_string(f"CN={name}") for name in (issuer, subject)]
+    builder = x509.CertificateBuilder(*names, key.public_key(), 1, datetime(2000, 1, 1), datetime(until, 1, 1))
+    builder = builder.add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
+    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+def test_certificates_that_clients_would_reject(pki):
+    for content, problem in (
+        (pem("app", "ca", usage=x509.ExtendedKeyUsageOID.CLIENT_AUTH), "not a server certificate"),
+        (pem("gateway", "issuer") + pem("issuer", "ca", until=2020), "intermediate certificate expired on 2020"),
+    ):
+        pki.certificate.write_bytes(content)
+        with pytest.raises(ConfigError, match=problem):
+            Certificates(pki.certificate, pki.key)
+
+
+@pytest.mark.parametrize(
+    ("value", "missing"), [("", "--trusted-ca-file"), ("=true", "--trusted-ca-file"), ("=false", "--client-cert-auth")]
+)
+def test_client_cert_auth_takes_a_value_as_in_etcd(value, missing):
+    assert (
+        f"requires {missing}" in CliRunner().invoke(cli, [f"--client-cert-auth{value}", "--credentials-dir=x"]).output
+    )
+
+
+@pytest.mark.parametrize("file", ["certificate", "ca"])
+def test_no_certificate_of_a_bundle_is_skipped(pki, other, file):
+    path = getattr(pki, file)
+    first, second = path.read_text(), other.ca.read_text()
+    path.write_text(f"{first}# twice\n{second}{second}", encoding="utf-8-sig", newline="\r\n")
+    certificates = Certificates(pki.certificate, pki.key, pki.ca)
+    for content in (first + indent(second, "  "), first.strip() + second, first + second[:200]):
+        path.write_text(content)
+        assert certificates.reload()[0].startswith(f"{path}: malformed PEM")
