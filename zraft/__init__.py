@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from zraft.client.sync import Client, Lease, Transaction, Watch
     from zraft.client.values import Change, ChangeBatch, Entries, KeyValue
     from zraft.client.writes import Fence
+    from zraft.local.embedded import EmbeddedNode, start_node
 
 __all__ = [
     "AsyncClient",
@@ -59,6 +60,7 @@ __all__ = [
     "ConfigError",
     "Data",
     "Duration",
+    "EmbeddedNode",
     "Entries",
     "Fence",
     "FutureRevision",
@@ -82,6 +84,7 @@ __all__ = [
     "Watch",
     "ZraftError",
     "__version__",
+    "start_node",
     # Aliases
     "Forgotten",
     "RevisionForgotten",
@@ -101,6 +104,7 @@ _LAZY = {
     "Client": "zraft.client.sync",
     "Data": "zraft.client.requests",
     "Duration": "zraft.client.durations",
+    "EmbeddedNode": "zraft.local.embedded",
     "Entries": "zraft.client.values",
     "Fence": "zraft.client.writes",
     "KeyValue": "zraft.client.values",
@@ -110,6 +114,7 @@ _LAZY = {
     "SavedSnapshot": "zraft.client.requests",
     "Transaction": "zraft.client.sync",
     "Watch": "zraft.client.sync",
+    "start_node": "zraft.local.embedded",
 }
 
 

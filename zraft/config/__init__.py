@@ -1,6 +1,6 @@
 """Loads a node's YAML configuration file as an immutable, validated `Config`. See configs/ for examples."""
 
-from zraft.config.reader import load_config
+from zraft.config.reader import load_config, parse_config
 from zraft.config.settings import (
     ACTORS,
     DEFAULT_THREADS,
@@ -19,5 +19,6 @@ __all__ = [
     "Config",
     "load_config",
     "parse_address",
+    "parse_config",
     "parse_node_id",
 ]

@@ -62,6 +62,11 @@ def load_config(path: str | os.PathLike[str]) -> Config:
     return _Reader(Path(path)).read()
 
 
+def parse_config(values: dict[str, object]) -> Config:
+    """Validate settings from a dictionary, with paths relative to the working directory. Raises ConfigError."""
+    return _Reader(Path("config")).validate(values)
+
+
 def _one_line(text: str) -> str:
     """Escape control characters and shorten `text`, which may quote any part of the file."""
     text = "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
@@ -78,7 +83,10 @@ class _Reader:
         self._values: Mapping[str, object] = {}
 
     def read(self) -> Config:
-        self._values = self._mapping((), self._parse())
+        return self.validate(self._parse())
+
+    def validate(self, values: object) -> Config:
+        self._values = self._mapping((), values)
         self._check_names((), self._values, _REQUIRED + _OPTIONAL, required=_REQUIRED)
         node = self._node_id(("node",), self._values["node"])
         join = self._flag("join")
@@ -302,8 +310,9 @@ class _Reader:
     def _check_listeners(self, bind: Addresses, own: Mapping[str, str], cluster: Mapping[str, Addresses]) -> None:
         """Reject conflicting listen addresses, and non-loopback addresses without `auth_dir` or `insecure`."""
         listeners: dict[_Key, str] = {}
+        given = self._mapping(("bind",), self._values.get("bind", {}))
         for use, address in zip(Addresses._fields, bind, strict=True):
-            where: _Key = ("bind", use) if ("bind", use) in self._lines else ("cluster", str(self._values["node"]), use)
+            where: _Key = ("bind", use) if use in given else ("cluster", str(self._values["node"]), use)
             listeners[where] = address
         for name, address in own.items():
             listeners[(name,)] = address

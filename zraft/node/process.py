@@ -145,8 +145,9 @@ class NodeRuntime:
     The constructor raises PortInUse.
     """
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, notify: Callable[[str], None] | None = None) -> None:
         self.config = config
+        self._notify = notify
         self.context: zmq.Context[Any] = zmq.Context()
         self.context.set(zmq.MAX_SOCKETS, 4096)
         with short_time_slices():
@@ -208,7 +209,7 @@ class NodeRuntime:
             peers=devices.peer_port,
             clients=clients,
             unix_us=lambda: time.time_ns() // 1000,
-            notify=find_notifier(),
+            notify=self._notify or find_notifier(),
             keys=keys,
             zap=zap,
             parse_fault=devices.parse_fault,
@@ -279,11 +280,11 @@ class NodeRuntime:
             self._signal_outbox.send("supervisor", ("program", 1, 1, StopRequest(reason)))
 
 
-def run(config: Config, log_level: str = "info") -> int:
+def run(config: Config, log_level: str = "info", notify: Callable[[str], None] | None = None) -> int:
     """Run a node in the foreground until SIGTERM or SIGINT, and return the exit status.
 
     Raises ZraftError with a one-line message for problems that an operator can fix, such as a port or data directory in
-    use, or a corrupt log.
+    use, or a corrupt log. If `notify` is given, it receives the status notifications instead of systemd.
     """
     configure_logging(config.node, log_level, config.log == "json")
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
@@ -292,7 +293,7 @@ def run(config: Config, log_level: str = "info") -> int:
         settle(config.data_dir)
         if os.path.exists(config.data_dir / "meta"):  # the node has run before, so its addresses should return
             wait_for_addresses(filter(None, (config.bind_client, config.bind_peer, config.json, config.http)))
-        node = NodeRuntime(config)
+        node = NodeRuntime(config, notify)
     except ZraftError as error:
         log.warning("failed to start: %s", error)  # the CLI prints this too, but without a timestamp
         raise

@@ -31,6 +31,7 @@ ALIASES = {
 WITHOUT_CONSTRUCTOR = {
     "Acquisition", "Attribute", "Change", "ChangeBatch", "Comparison", "Entries", "Fence", "Item", "Keys", "KeyValue",
     "Leaders", "Lease", "LeaseState", "Operation", "SavedSnapshot", "Transaction", "TxnResult", "Watch",
+    "EmbeddedNode",
 }  # fmt: skip
 """Classes that users receive but do not instantiate."""
 

@@ -77,7 +77,14 @@ RULES = {
     "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),
     "threading is restricted": Reserved(
         ("threading", "_thread", "concurrent.futures", "multiprocessing"),
-        ("zraft/bus/", "zraft/node/process.py", "zraft/client/thread.py", "zraft/recipes/", "zraft/cli/sim.py"),
+        (
+            "zraft/bus/",
+            "zraft/node/process.py",
+            "zraft/node/child.py",
+            "zraft/client/thread.py",
+            "zraft/recipes/",
+            "zraft/cli/sim.py",
+        ),
     ),
     "the simulator is deterministic": Forbidden(
         ("zraft/sim/",),

@@ -1,0 +1,139 @@
+"""`zraft.start_node` ties a node's lifetime to that of the application."""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import textwrap
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+
+import pytest
+
+import zraft
+from zraft.local.ports import PortReservation
+
+
+@pytest.fixture
+def config(tmp_path):
+    ports = PortReservation()
+    cluster = {"n1": {use: f"127.0.0.1:{ports.take()}" for use in ("client", "peer")}}
+    yield {"node": "n1", "data_dir": tmp_path / "n1", "cluster": cluster, "election_timeout_ms": (150, 300)}
+    ports.close()
+
+
+@pytest.fixture
+def application(config, tmp_path):
+    """Return a function that runs code beside a node in a new process group, and returns the process."""
+    path = tmp_path / "n1.yaml"
+    path.write_text(json.dumps(config, default=str))
+    started = []
+
+    def run(body):
+        program = (
+            "import os, signal, sys, time, zraft\n"
+            "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+            "with zraft.start_node(sys.argv[1]) as node, zraft.Client(node.endpoints, 20) as client:"
+        )
+        command = [sys.executable, "-uc", program + textwrap.indent(textwrap.dedent(body), "    "), path]
+        started.append(subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True))
+        return started[-1]
+
+    yield run
+    for process in started:
+        with process, suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def test_a_node_outlives_the_starting_thread_and_stops_with_the_block(config):
+    with ThreadPoolExecutor() as pool:
+        node = pool.submit(zraft.start_node, config).result()
+    with node, zraft.Client(node.endpoints, 20) as client:
+        assert client.set("k", "v") == 1
+        assert node.is_running
+    assert not node.is_running
+    node.stop()
+
+
+def test_startup_needs_no_quorum_and_does_not_notify_systemd(config, tmp_path_factory, monkeypatch):
+    ports = PortReservation()
+    config["cluster"]["n2"] = {use: f"127.0.0.1:{ports.take()}" for use in ("client", "peer")}
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path_factory.mktemp("s") / "s"))
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(os.environ["NOTIFY_SOCKET"])
+        with zraft.start_node(config):
+            assert (config["data_dir"] / "meta").exists()
+        with pytest.raises(BlockingIOError):
+            manager.recv(100, socket.MSG_DONTWAIT)
+    assert "NOTIFY_SOCKET" in os.environ
+    ports.close()
+
+
+def test_a_restart_after_sigkill_waits_for_the_old_node_although_a_worker_survives(application, config):
+    process = application("""
+        client.set("k", "v")
+        if os.fork():
+            print(node.pid)
+        time.sleep(60)
+    """)
+    old = int(process.stdout.readline())
+    os.kill(old, signal.SIGSTOP)  # makes the old node slow to exit
+    process.kill()
+    with ThreadPoolExecutor() as pool:
+        starting = pool.submit(zraft.start_node, config)
+        wait([starting], 2)
+        os.kill(old, signal.SIGCONT)
+    with starting.result() as node, zraft.Client(node.endpoints, 20) as client:
+        assert client.get("k") == b"v"
+
+
+def test_neither_a_forked_worker_nor_ctrl_c_stops_the_node(application):
+    process = application("""
+        if not (worker := os.fork()):
+            node.stop()
+            print(node.is_running)
+            os._exit(0)
+        os.waitpid(worker, 0)
+        try:
+            os.killpg(0, signal.SIGINT)
+            time.sleep(60)
+        except KeyboardInterrupt:
+            time.sleep(0.5)
+            print(client.set("cleaned", "up"))
+    """)
+    assert process.communicate(timeout=50)[0].split() == ["True", "1"]
+
+
+def test_a_port_in_use_is_reported(config):
+    host, port = config["cluster"]["n1"]["peer"].split(":")
+    with socket.create_server((host, int(port))), pytest.raises(zraft.ZraftError, match=f"{port}.* is in use"):
+        zraft.start_node(config)
+
+
+def test_corrupt_storage_is_reported(config):
+    zraft.start_node(config).stop()
+    (config["data_dir"] / "meta").write_bytes(b"corrupt")
+    with pytest.raises(zraft.ZraftError, match="n1/meta"):
+        zraft.start_node(config)
+
+
+def test_an_exit_without_a_report_is_noticed(config, monkeypatch):
+    monkeypatch.setattr(sys, "executable", "false")
+    with pytest.raises(zraft.ZraftError, match="n1 exited with status 1 during startup"):
+        zraft.start_node(config)
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"heartbeat": 5}, "^config: heartbeat: unknown setting; did you mean `heartbeat_ms`"),
+        ({"data_dir": {1}}, "^config: data_dir: expected the path"),
+        ({"bind": {"peer": "*:1"}}, "^config: bind.peer: .* without authentication"),
+    ],
+)
+def test_an_invalid_dictionary_is_rejected(config, change, message):
+    with pytest.raises(zraft.ConfigError, match=message):
+        zraft.start_node(config | change)
+    assert not config["data_dir"].exists()

@@ -1,0 +1,81 @@
+"""The process behind `zraft.start_node`: a node that reports its startup to its parent, and exits with it."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from zraft.config import load_config, parse_config
+from zraft.errors import ConfigError, ZraftError
+from zraft.node.logs import configure_logging
+from zraft.node.process import run
+from zraft.offline import settle
+from zraft.storage import RealDisk
+
+POLL_SECONDS = 0.05
+ORPHAN_SECONDS = 3.0
+"""How long a node may take to transfer leadership and stop after its parent has exited."""
+
+
+def exit_with(parent: int) -> None:
+    """Stop this process once `parent` has exited.
+
+    It polls, because forked workers would keep a pipe open, and PDEATHSIG fires when the starting thread ends.
+    """
+    while os.getppid() == parent:
+        time.sleep(POLL_SECONDS)
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(ORPHAN_SECONDS)
+    os._exit(1)
+
+
+def wait_for_predecessor(data_dir: Path) -> None:
+    """Wait for the node of a killed application to exit, by locking the directory for the life of this process.
+
+    The log's own lock does not suffice, because it does not cover the whole time in which the ports are bound.
+    """
+    settle(data_dir)  # first, because it must see whether the directory is missing
+    deadline = time.monotonic() + ORPHAN_SECONDS + 2
+    with suppress(OSError):  # the node reports an unusable or busy directory with a better message
+        RealDisk().make_directory(str(data_dir))
+        directory = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY)
+        while time.monotonic() < deadline:
+            with suppress(BlockingIOError):
+                fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            time.sleep(POLL_SECONDS)
+
+
+def main() -> None:
+    plan = json.loads(sys.argv[1])
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the mask is inherited from the starting thread
+    threading.Thread(target=exit_with, args=(plan["parent"],), name="parent watch", daemon=True).start()
+
+    def report(**fields: object) -> None:
+        with suppress(BrokenPipeError):  # the parent reads only the first report
+            os.write(plan["pipe"], json.dumps(fields).encode() + b"\n")
+
+    reported_ready = False
+
+    def notify(text: str) -> None:
+        nonlocal reported_ready
+        if text.startswith("READY=1") and not reported_ready:
+            reported_ready = True
+            report()
+
+    try:
+        source = plan["config"]
+        config = parse_config(source) if isinstance(source, dict) else load_config(source)
+        configure_logging(config.node, plan["log_level"], config.log == "json")
+        wait_for_predecessor(config.data_dir)
+        run(config, plan["log_level"], notify)
+    except ZraftError as error:
+        report(error=str(error), is_config_error=isinstance(error, ConfigError))
+        sys.exit(1)
