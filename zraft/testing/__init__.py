@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from zraft.local.cluster import Cluster, NodeNotFound, NotInTime
 from zraft.local.node import Node
+from zraft.testing.determinism import check
 
-__all__ = ["Cluster", "Node", "NodeNotFound", "NotInTime", "cluster"]
+__all__ = ["Cluster", "Node", "NodeNotFound", "NotInTime", "check", "cluster"]
 
 if TYPE_CHECKING:  # a type checker that sees `__getattr__` accepts any misspelled name
     from zraft.testing.fixture import cluster
