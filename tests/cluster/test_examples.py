@@ -4,6 +4,7 @@ import signal
 import subprocess
 import sys
 import urllib.request
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -71,3 +72,31 @@ def test_a_running_server_picks_up_configuration_changes(start, cluster):
     with cluster.client() as client:
         client.set("config/greeting", "Good morning")
     eventually("it has the new greeting", lambda: page() == b"Good morning\n")
+
+
+def test_three_copies_form_a_cluster_and_survive_sigkill(tmp_path):
+    def start_copy(name):
+        command = [sys.executable, EXAMPLES / "own_cluster.py", name, "--ports", *ports]
+        process = subprocess.Popen(command, cwd=tmp_path, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        cleanup.enter_context(process)
+        cleanup.callback(process.kill)
+        return process
+
+    def ask(process, line):
+        print(line, file=process.stdin, flush=True)
+        return process.stdout.readline().strip()
+
+    with closing(PortReservation()) as reservation, ExitStack() as cleanup:
+        ports = [str(reservation.take()) for _ in range(6)]
+        n1, n2, n3 = map(start_copy, ("n1", "n2", "n3"))
+        assert [each.stdout.readline() for each in (n1, n2, n3)] == ["ready\n"] * 3
+        assert ask(n1, "12A alice") == "booked"
+        n1.kill()
+        assert [ask(n2, "12A bob"), ask(n3, "12B bob")] == ["taken", "booked"]
+        n1 = start_copy("n1")
+        assert n1.stdout.readline() == "ready\n"
+        n2.kill()
+        assert [ask(n1, "12A"), ask(n1, "12B")] == ["alice", "bob"]
+        for each in (n1, n3):
+            each.stdin.close()
+            assert each.wait(30) == 0
