@@ -1,0 +1,14 @@
+"""A smoke test of the benchmark of `Replicated`."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+SCRIPT = Path(__file__).parents[2] / "benchmarks" / "replicated.py"
+
+
+def test_each_load_gets_a_row():
+    command = [sys.executable, SCRIPT, "--rounds", "1", "--seconds", "0.3", "--keys", "100"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
+    assert "| 1 | zraft |" in done.stdout and "| 64 | zraft |" in done.stdout
