@@ -76,7 +76,7 @@ class SerialReplay:
 
     def _apply(self, entry: bytes) -> None:
         tokens = [token.decode() for token in _TOKEN.findall(entry)]
-        if not tokens:
+        if not entry.endswith(b"\0"):  # the last field is the version to upgrade to
             if isinstance(self.ledger, LedgerV2):
                 raise Violation("a command is applied once", "the upgrade is in the log twice")
             self.ledger = LedgerV2.migrate(self.ledger)

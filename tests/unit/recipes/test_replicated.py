@@ -1,10 +1,11 @@
 """Replicated objects: calls, checkpoints, failures and upgrades."""
 
 import asyncio
+import errno
 import os
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import count
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
+from tests.unit.recipes.journal import Journal
 from zraft.recipes import (
     AsyncReplicated,
     Diverged,
@@ -20,28 +22,8 @@ from zraft.recipes import (
     ResultLost,
     VersionMismatch,
     command,
-    query,
 )
 from zraft.recipes.replicated import checkpoints, loading
-
-
-@dataclass
-class Journal:
-    items: list = field(default_factory=list)
-
-    @command
-    def add(self, item):
-        self.items.append(item)
-        return len(self.items)
-
-    @command
-    def drop(self, number):
-        for _ in range(number):
-            self.items.pop()
-
-    @query
-    def read(self):
-        return self.items
 
 
 def test_replicas_agree_across_checkpoints(client, other):
@@ -100,7 +82,7 @@ def test_invalid_calls_are_not_appended(client):
         with pytest.raises(TypeError, match="is a command"):
             journal.stale.add(1)
         with pytest.raises(AttributeError, match="no @command"):
-            journal.call.items()
+            bool(journal.stale.items)
         assert (journal.call.read(), journal.position) == ([], 0)
 
 
@@ -142,6 +124,31 @@ def test_a_local_failure_reloads_once(client, failures):
                 journal.stale.read()
     with Replicated(client, "j", Journal) as journal:
         assert journal.call.read() == ["a"]
+
+
+def test_a_permission_error_is_a_result_unless_it_comes_from_the_os(client):
+    class Guarded(Journal):
+        @command
+        def deny(self, *arguments):
+            raise PermissionError(*arguments)
+
+    with Replicated(client, "j", Guarded) as journal:
+        with pytest.raises(PermissionError, match="not the owner"):
+            journal.call.deny("not the owner")
+        assert journal.call.add("a") == 1
+        with pytest.raises(ResultLost):
+            journal.call.deny(errno.EACCES, "Permission denied")
+
+
+def test_recovery_applies_only_to_the_first_start(node):
+    async def main():
+        async with zraft.AsyncClient([node.endpoint]) as client:
+            async with AsyncReplicated(client, "j", Journal, recover=True) as journal:
+                await client.set("j/live/diverged", "1")
+            with pytest.raises(Diverged):
+                await journal.start()
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("in_result", [True, False])

@@ -15,9 +15,8 @@ from zraft.client.sync import Client
 from zraft.client.waiting import finish
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client
-from zraft.recipes.replicated.checkpoints import WRITE_BYTES
 from zraft.recipes.replicated.engine import Engine
-from zraft.recipes.replicated.layout import Manifest, digest
+from zraft.recipes.replicated.layout import WRITE_BYTES, Manifest, digest
 from zraft.recipes.replicated.model import Model
 
 P = ParamSpec("P")
@@ -37,7 +36,8 @@ class AsyncCalls(Protocol[T_co]):
 
 
 class _Proxy:
-    def __init__(self, invoke: Callable[..., Any]) -> None:
+    def __init__(self, invoke: Callable[..., Any], methods: set[str]) -> None:
+        self.__methods = methods
         self.__invoke = invoke
 
     def __call__(self, method: Callable[..., Any], /, *args: object, **kwargs: object) -> Any:
@@ -46,6 +46,8 @@ class _Proxy:
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
             raise AttributeError(name)
+        if name not in self.__methods:  # or a field would evaluate to a function, which is always true
+            raise AttributeError(f"the class has no @command or @query named {name!r}: read fields through a @query")
         return partial(self.__invoke, name)
 
 
@@ -70,6 +72,7 @@ class _Replicated(Generic[T]):
             if old.version >= model.version or not hasattr(cls, "migrate"):
                 raise TypeError(f"{model.name} needs a `version` above {old.version} and the classmethod migrate(old)")
             models[old.version] = old
+        self._methods = {name for each in models.values() for name in each.commands | each.queries}
         data = model.encode(cls())
         model.decode(data)  # a broken `restore` fails before anything is stored
         self._initial = Manifest(checkpoint_every, chunk_bytes, model.version, state_hash=digest(data))
@@ -84,7 +87,7 @@ class _Replicated(Generic[T]):
     @property
     def stale(self) -> T:
         """The queries, run on the local replica without a request. They may miss recent commands of other replicas."""
-        return cast(T, _Proxy(self._query))
+        return cast(T, _Proxy(self._query, self._methods))
 
     def _query(self, name: str, /, *args: object, **kwargs: object) -> Any:
         return self._running().query(name, args, kwargs).unwrap()
@@ -124,7 +127,8 @@ class Replicated(_Replicated[T]):
         cls: A dataclass with defaults for all fields, and methods marked with `command` or `query`.
         previous: The preceding version of the class, which runs until `upgrade` is called.
         checkpoint_every: The number of log entries between checkpoints of a small state. Fixed at creation.
-        chunk_bytes: The size of the values that store a checkpoint. Fixed at creation.
+        chunk_bytes: The size of the values that store a checkpoint. Fixed at creation. Below the default, their
+            keys may need more quota than is reserved.
         recover: After `Diverged`, replay the log without verification and publish the result as the agreed state.
 
     Raises:
@@ -179,7 +183,7 @@ class Replicated(_Replicated[T]):
     @property
     def call(self) -> T:
         """The commands and linearizable queries. After `OutcomeUnknown` or `ResultLost`, do not repeat a command."""
-        return cast(T, _Proxy(self._call))
+        return cast(T, _Proxy(self._call, self._methods))
 
     def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
         return finish(self._running().call(name, args, kwargs)).unwrap()
@@ -258,12 +262,13 @@ class AsyncReplicated(_Replicated[T]):
             except BaseException:
                 await self.close()
                 raise
+            self._recover = False  # a restart must not hide a later divergence
         return self
 
     @property
     def call(self) -> AsyncCalls[T]:
         """The commands and linearizable queries, as coroutines."""
-        return cast("AsyncCalls[T]", _Proxy(self._call))
+        return cast("AsyncCalls[T]", _Proxy(self._call, self._methods))
 
     async def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
         return (await self._running().call(name, args, kwargs)).unwrap()

@@ -16,6 +16,7 @@ from zraft.recipes.replicated.follower import Follower
 from zraft.recipes.replicated.layout import Entry, head_value
 from zraft.recipes.replicated.loading import read_status
 from zraft.recipes.replicated.model import Outcome
+from zraft.recipes.replicated.reserve import placeholder
 
 log = logging.getLogger(__name__)
 
@@ -143,12 +144,17 @@ class Appender:
             if batch.error or timeout <= 0:
                 return
             self._sequence += 1
-            batch.key = keys.log + b"%x-%x" % (self._writer, self._sequence)
+            entry_id = b"%x-%x" % (self._writer, self._sequence)
+            batch.key = keys.log + entry_id
         follower.outcomes[batch.key] = batch.outcomes
         conditions = [*keys.writable(), key(keys.head).value == head_value(batch.version)]
         if batch.calls:  # other entries lead to a checkpoint, so a full log accepts them
             conditions.append(key(keys.head).version < follower.manifest.max_position)
-        writes = [put(batch.key, entry), put(keys.head, head_value(batch.upgrade_to or batch.version))]
+        writes = [
+            put(batch.key, entry),
+            put(keys.reserve + entry_id, placeholder(entry)),
+            put(keys.head, head_value(batch.upgrade_to or batch.version)),
+        ]
         result = await follower.client.txn(conditions, writes, timeout=timeout)
         if not result.succeeded:
             follower.outcomes.pop(batch.key, None)

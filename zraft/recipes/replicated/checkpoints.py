@@ -3,22 +3,20 @@
 One replica claims the checkpoint, overwrites the unpublished slot, and then switches the manifest to it. Each of these
 writes is fenced by the claim, so a paused writer cannot damage its successor's chunks. Only entries that a published
 manifest covers are deleted. They are normally kept for one more interval, for lagging replicas.
-
-Chunks are padded and the spare slot stays allocated, so a checkpoint needs no quota unless the state has outgrown it.
 """
 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 
-from zraft.client.txn import Operation, between, delete, entry, key, prefix, put, txn
+from zraft.client.txn import Operation, delete, entry, key, prefix, put, txn
 from zraft.errors import Closed, InvalidRequest, PermissionDenied, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.follower import Follower
 from zraft.recipes.replicated.layout import NO, YES, Manifest
 from zraft.recipes.replicated.loading import read_status
 from zraft.recipes.replicated.replica import Checkpoint
+from zraft.recipes.replicated.reserve import Reserve
 
 log = logging.getLogger(__name__)
 
@@ -26,8 +24,6 @@ TAKEOVER_SECONDS = 2.0
 """A claim that makes no progress for this long is taken over. Safety does not depend on it."""
 POLL_SECONDS = 0.1
 RETRY_SECONDS = 1.0
-WRITE_BYTES = 512 * 1024
-WRITE_CHUNKS = 16
 PUBLISH_BYTES = 1536 * 1024
 PUBLISH_CHUNKS = 120
 PUBLISH_DELETES = 850  # with the chunks, below the limit on the operations of a transaction
@@ -43,10 +39,11 @@ class Checkpointer:
         self._follower = follower
         self._client = follower.client
         self._keys = follower.keys
+        self._reserve = Reserve(follower)
         self._claim = 0
         self._observed = (0, 0.0)  # the revision of another replica's claim, and when it was first seen
         self._patience = TAKEOVER_SECONDS
-        self._needs_space = False
+        self._needs_space = self._is_trim_due = False
         self.error: ZraftError | None = None
 
     def free_space(self) -> None:
@@ -80,6 +77,7 @@ class Checkpointer:
                 raise
             except PermissionDenied:  # a read-only replica leaves checkpoints to the writers
                 follower.replica.checkpoint = None
+                self._needs_space = False
             except ZraftError as error:
                 if type(error) is not type(self.error):
                     log.warning("%s: checkpoint failed, and will be retried: %s", self._keys.title, error)
@@ -89,10 +87,12 @@ class Checkpointer:
 
     async def _step(self) -> None:
         follower = self._follower
+        if self._needs_space or self._is_trim_due:
+            await self.trim((await read_status(self._client, self._keys)).manifest)
+            self._is_trim_due = False
         if self._needs_space:
-            self._needs_space = False
-            await self.trim(follower.manifest.revision)
             await self.request()
+            self._needs_space = False
         if (checkpoint := follower.replica.checkpoint) is not None:
             if checkpoint.manifest.position > follower.manifest.position:
                 await self._write(checkpoint)
@@ -105,14 +105,22 @@ class Checkpointer:
         status = await read_status(self._client, self._keys)
         if status.manifest.position >= checkpoint.manifest.position:
             return
+        # An interrupted writer may have spent the placeholders of a later checkpoint on this slot.
+        follower = self._follower
+        await follower.wait(lambda: follower.is_valid and follower.replica.position >= status.position)
+        if (latest := follower.replica.checkpoint) and latest.manifest.position > checkpoint.manifest.position:
+            checkpoint = latest
         await self._acquire(status.claim.mod_revision, status.claim.value == YES)
-        await self.trim(status.manifest.revision)
-        manifest = checkpoint.manifest._replace(slot=1 - status.manifest.slot)
+        await self.trim(status.manifest)
+        manifest = checkpoint.manifest._replace(slot=status.manifest.spare.slot)
         await self._publish(manifest, await self._upload(manifest, checkpoint.data))
         if checkpoint.is_requested:
-            await self.trim(manifest.revision)
-        with suppress(QuotaExceeded):
-            await self._reserve(manifest)
+            self._is_trim_due = True  # so that a failure is retried, although the checkpoint is published
+            await self.trim(manifest)
+            self._is_trim_due = False
+        if manifest.chunks < status.manifest.chunks:
+            await self._shrink(manifest.spare._replace(slot=manifest.slot))
+        await self._shrink(manifest.spare)
         await self._fenced([], claimed=NO)
 
     async def _acquire(self, claim: int, is_held: bool) -> None:
@@ -142,17 +150,14 @@ class Checkpointer:
         ]
 
     async def _upload(self, manifest: Manifest, data: bytes) -> list[Operation]:
-        """Write the chunks, and return those that are left for `_publish`: the last, and any beyond the quota."""
-        *groups, last = _groups(manifest, 0, manifest.chunks)
-        for group in groups:
-            try:
-                await self._fenced(self._puts(manifest, group, data))
-            except QuotaExceeded:
-                last = range(group.start, manifest.chunks)
-                if len(last) > PUBLISH_CHUNKS or len(last) * manifest.chunk_bytes > PUBLISH_BYTES:
-                    raise
-                break
-        return self._puts(manifest, last, data)
+        """Write the chunks, and return those beyond the quota, for which `_publish` may find room."""
+        missing = await self._reserve.allocate(manifest, [self._keys.reserve])
+        if missing > PUBLISH_CHUNKS or missing * manifest.chunk_bytes > PUBLISH_BYTES:
+            raise _too_large(manifest)
+        allocated = manifest.chunks - missing
+        for group in manifest.groups(0, allocated):
+            await self._fenced(self._puts(manifest, group, data))
+        return self._puts(manifest, range(allocated, manifest.chunks), data)
 
     async def _publish(self, manifest: Manifest, chunks: list[Operation]) -> None:
         keys = self._keys
@@ -160,27 +165,32 @@ class Checkpointer:
         try:
             await self._fenced(writes)
         except QuotaExceeded:
-            # The quota counts net growth, so pay for the chunks with what this very transaction makes obsolete.
+            # The state has grown by more than its commands. As a last resort, use what this transaction makes obsolete.
             covered = await self._client.range(keys.log, where=[entry.mod_revision < manifest.revision + 1])
             covered.sort(key=lambda each: len(each.value), reverse=True)
             deletes = [delete(each.key) for each in covered[:PUBLISH_DELETES]]
             largest = [txn([], deletes[at : at + DELETE_KEYS]) for at in range(0, len(deletes), DELETE_KEYS)]
             trim = txn([key(keys.head).mod_revision == manifest.revision], [delete(prefix(keys.log))], largest)
-            await self._fenced([*writes, trim, delete(prefix(keys.slot(1 - manifest.slot)))])
+            try:
+                await self._fenced([*writes, trim, delete(prefix(keys.slot(manifest.spare.slot)))])
+            except QuotaExceeded:
+                raise _too_large(manifest) from None
 
-    async def _reserve(self, published: Manifest) -> None:
-        """Resize the spare slot for the next checkpoint, with room for the state to grow by a third."""
-        spare, wanted = published._replace(slot=1 - published.slot), published.chunks * 4 // 3
-        present = (await self._client.range(self._keys.slot(spare.slot), limit=0)).total
-        for group in _groups(spare, present, wanted):
-            await self._fenced(self._puts(spare, group, b""))
-        for group in _groups(spare, wanted, present)[::-1]:  # from the end, so that a crash leaves no gap
-            start, end = (self._keys.chunk(spare.slot, number) for number in (group.start, group.stop))
-            await self._fenced([delete(between(start, end))])
+    async def _shrink(self, spare: Manifest) -> None:
+        present = await self._client.range(self._keys.slot(spare.slot), keys_only=True)
+        for group in spare.groups(spare.chunks, len(present))[::-1]:  # from the end, so that a crash leaves no gap
+            await self._fenced([delete(present[number].key) for number in group])
 
-    async def trim(self, revision: int) -> None:
-        """Delete the entries up to `revision`, which a published checkpoint must cover."""
-        covered = await self._client.range(self._keys.log, keys_only=True, where=[entry.mod_revision < revision + 1])
+    async def trim(self, published: Manifest) -> None:
+        """Delete the entries that a published checkpoint covers, and keep as much space as the next one needs."""
+        sources = [self._keys.reserve, self._keys.log]
+        if await self._reserve.allocate(published.spare, sources):
+            return  # they have all been exchanged for chunks
+        for source in sources:
+            await self._delete(source, published.revision)
+
+    async def _delete(self, source: bytes, revision: int) -> None:
+        covered = await self._client.range(source, keys_only=True, where=[entry.mod_revision < revision + 1])
         count = DELETE_KEYS
         while covered:
             self._follower.check()
@@ -193,7 +203,8 @@ class Checkpointer:
                 count //= 2
 
 
-def _groups(manifest: Manifest, start: int, stop: int) -> list[range]:
-    """Split chunk numbers into transactions."""
-    step = min(WRITE_CHUNKS, WRITE_BYTES // manifest.chunk_bytes)
-    return [range(first, min(first + step, stop)) for first in range(start, stop, step)]
+def _too_large(manifest: Manifest) -> QuotaExceeded:
+    return QuotaExceeded(
+        f"the state has grown to {manifest.size} bytes, and the store has no room for two copies of it: "
+        "delete other keys, or raise `quota_bytes`"
+    )

@@ -9,7 +9,7 @@ from copy import deepcopy
 from typing import Any
 
 from zraft.client.aio import AsyncClient
-from zraft.errors import Closed, OutcomeUnknown, Unavailable, ZraftError
+from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.appender import Appender, Superseded
 from zraft.recipes.replicated.checkpoints import TAKEOVER_SECONDS, Checkpointer
@@ -129,14 +129,14 @@ class Engine:
         position = follower.replica.position
         while follower.manifest.position < position:  # a pending request may cover less
             await self._request_checkpoint()
-        await self.checkpointer.trim(follower.manifest.revision)
+        await self.checkpointer.trim(follower.manifest)
 
     async def _request_checkpoint(self) -> None:
         follower = self.follower
-        if follower.replica.checkpoint_error is not None:
+        if follower.replica.checkpoint_error is not None or isinstance(self.checkpointer.error, QuotaExceeded):
             # The request key may hold the failed attempt. An entry without calls makes another.
             version = follower.replica.model.version
-            with suppress(Superseded):
+            with suppress(Superseded, QuotaExceeded):
                 await self._appender.checkpoint(version)
         revision = await self.checkpointer.request()
         await self._wait_for_checkpoint(lambda: follower.manifest.revision >= revision)

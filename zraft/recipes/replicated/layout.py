@@ -6,6 +6,7 @@
     NAME/live/manifest    the `Manifest` of the published checkpoint
     NAME/live/diverged    set after a divergence, which stops appends and trimming
     NAME/chunks/SLOT/N    the encoded state; checkpoints alternate between two slots
+    NAME/reserve/ID       a placeholder that reserves quota for what entry ID adds to the state
     NAME/claim            its revision is the fencing token of the replica that writes a checkpoint
     NAME/ids              rewritten to obtain a revision as a unique writer id
 
@@ -26,6 +27,8 @@ from zraft.wire.objects import pack, unpack
 NO, YES = b"0", b"1"
 _FORMAT = b"\x01"
 _MANIFEST = struct.Struct(">7Q16s16s")
+WRITE_BYTES = 512 * 1024
+WRITE_CHUNKS = 16
 
 
 def digest(data: bytes) -> bytes:
@@ -70,6 +73,16 @@ class Manifest(NamedTuple):
         return -(-self.size // self.chunk_bytes)
 
     @property
+    def spare(self) -> Manifest:
+        """The slot of the next checkpoint. It has one more chunk, because one more byte of state may need that."""
+        return self._replace(slot=1 - self.slot, size=self.size + self.chunk_bytes)
+
+    def groups(self, start: int, stop: int) -> list[range]:
+        """Split chunk numbers into transactions."""
+        step = min(WRITE_CHUNKS, WRITE_BYTES // self.chunk_bytes)
+        return [range(first, min(first + step, stop)) for first in range(start, stop, step)]
+
+    @property
     def max_position(self) -> int:
         """Where appends stop until the next checkpoint, which bounds the log if checkpoints fail."""
         return self.position + 16 * max(self.checkpoint_every, 1000, self.size // 1024)
@@ -98,6 +111,8 @@ class Layout:
         self.diverged = self.live + b"diverged"
         self.claim = name + b"/claim"
         self.ids = name + b"/ids"
+        self.reserve = name + b"/reserve/"
+        self.remainder = self.reserve + b"-"
         self._chunks = name + b"/chunks/"
 
     def slot(self, slot: int) -> bytes:

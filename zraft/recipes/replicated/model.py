@@ -13,6 +13,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 LOCAL_FAILURES = (MemoryError, RecursionError, OSError, ImportError)
 """These depend on the process rather than on the log, so they cannot be the result of a command."""
+_APPLICATION_ERRORS = (PermissionError, FileExistsError, FileNotFoundError)
+"""Commands raise these to reject a call, which must not stop every replica. Those from the OS have an `errno`."""
 
 
 def command(method: F) -> F:
@@ -100,7 +102,9 @@ class Model:
         method = getattr(state, name)
         try:
             return Outcome(pack(method(*args, **kwargs), f"{self.name}.{name} was executed, but its result"))
-        except LOCAL_FAILURES:
+        except LOCAL_FAILURES as error:
+            if isinstance(error, _APPLICATION_ERRORS) and error.errno is None:
+                return Outcome(error=error)
             raise
         except Exception as error:
             return Outcome(error=error)

@@ -15,7 +15,7 @@ from zraft.sim.mutants.mutant import instead_of, mutant
 @instead_of(Checkpointer, "_write")
 async def _trims_before_publishing(original: Any, self: Any, checkpoint: Any) -> Any:
     """Deletes the commands that a checkpoint covers before the checkpoint is stored."""
-    await self.trim(checkpoint.manifest.revision)
+    await self.trim(checkpoint.manifest)
     return await original(self, checkpoint)
 
 

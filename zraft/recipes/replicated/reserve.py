@@ -1,0 +1,103 @@
+"""Reserves quota for checkpoints, so that a full store cannot prevent trimming.
+
+The state occupies two slots, so a command that adds its arguments to the state needs their size twice. Each entry is
+therefore appended with a placeholder of its own size. The placeholder makes room in the slot of the next checkpoint;
+once that is published, the entry makes room in the other slot. The quota counts the net growth of a transaction, so
+these exchanges succeed in a full store, and no other client can take the space in between.
+
+No claim is required: chunks are only created, never overwritten, and only obsolete keys are deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from zraft.client.txn import Comparison, Operation, delete, entry, key, put
+from zraft.client.values import KeyValue
+from zraft.errors import QuotaExceeded
+from zraft.recipes.replicated.follower import Follower
+from zraft.recipes.replicated.layout import WRITE_CHUNKS, Manifest
+
+KEY_OVERHEAD_BYTES = 256  # what the quota charges for a key
+EXCHANGE_KEYS = 100  # with the chunks, below the limit on the operations of a transaction
+CONFLICT_SECONDS = 0.05
+
+
+class _Conflict(Exception):
+    """Another replica has changed the same keys."""
+
+
+def placeholder(log_entry: bytes) -> bytes:
+    """The margin covers the keys of the chunks."""
+    return bytes(len(log_entry) * 33 // 32)
+
+
+def _usage(name: bytes, value: bytes = b"") -> int:
+    return KEY_OVERHEAD_BYTES + len(name) + len(value)
+
+
+class Reserve:
+    def __init__(self, follower: Follower) -> None:
+        self._follower = follower
+        self._client = follower.client
+        self._keys = follower.keys
+
+    async def allocate(self, manifest: Manifest, sources: Sequence[bytes]) -> int:
+        """Create the chunks that the manifest's slot lacks, and return how many did not fit.
+
+        In a full store they replace keys under the prefixes in `sources`, up to the manifest's revision.
+        """
+        wanted = {self._keys.chunk(manifest.slot, number) for number in range(manifest.chunks)}
+        while True:
+            present = await self._client.range(self._keys.slot(manifest.slot), keys_only=True)
+            missing = sorted(wanted - {each.key for each in present})
+            try:
+                return await self._extend(manifest, missing, sources)
+            except _Conflict:
+                await self._follower.sleep(CONFLICT_SECONDS)
+
+    async def _extend(self, manifest: Manifest, missing: list[bytes], sources: Sequence[bytes]) -> int:
+        blank = bytes(manifest.chunk_bytes)
+        for group in manifest.groups(0, len(missing)):
+            try:
+                await self._create(missing[group.start : group.stop], blank, [], [])
+            except QuotaExceeded:
+                covered = [entry.mod_revision < manifest.revision + 1]
+                obsolete = [each for source in sources for each in await self._client.range(source, where=covered)]
+                return await self._exchange(missing[group.start :], blank, obsolete)
+        return 0
+
+    async def _exchange(self, missing: list[bytes], blank: bytes, obsolete: list[KeyValue]) -> int:
+        """Replace obsolete keys with chunks. The remainder key carries surplus space to the next transaction."""
+        remainder, chunk_usage = self._keys.remainder, _usage(missing[0], blank)
+        obsolete = [each for each in obsolete if each.key != remainder]
+        stored = await self._client.get_entry(remainder)
+        space, revision = (_usage(remainder, stored.value), stored.mod_revision) if stored else (0, 0)
+        while missing and (obsolete or space >= chunk_usage):
+            conditions = [key(remainder).mod_revision == revision]
+            writes: list[Operation] = []
+            while obsolete and space < chunk_usage and len(writes) < EXCHANGE_KEYS:
+                each = obsolete.pop()
+                space += _usage(each.key, each.value)
+                conditions.append(key(each.key).mod_revision == each.mod_revision)
+                writes.append(delete(each.key))
+            count = min(space // chunk_usage, len(missing), WRITE_CHUNKS)
+            space -= count * chunk_usage
+            if space < _usage(remainder):
+                space = 0
+            writes.append(put(remainder, bytes(space - _usage(remainder))) if space else delete(remainder))
+            written = await self._create(missing[:count], blank, conditions, writes)
+            missing, revision = missing[count:], written if space else 0
+        return len(missing)
+
+    async def _create(
+        self, chunks: list[bytes], blank: bytes, conditions: list[Comparison], writes: list[Operation]
+    ) -> int:
+        self._follower.check()
+        result = await self._client.txn(
+            [*self._keys.writable(), *conditions, *(key(name).version == 0 for name in chunks)],
+            [*writes, *(put(name, blank) for name in chunks)],
+        )
+        if not result.succeeded:
+            raise _Conflict
+        return result.revision
