@@ -35,7 +35,8 @@ from tests.unit.actors.frontend_scene import (
     Scene,
 )
 from zraft.actors.frontend import pending as module
-from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, OVERLOADED, REPLY_FRAME_BYTES
+from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, OVERLOADED
+from zraft.actors.frontend.responses import REPLY_FRAME_BYTES
 from zraft.bus.status_gatherer import DISK_STATUS_TIMEOUT_MS, STATUS_TIMEOUT_MS
 from zraft.messages import (
     ChangeMembers,

@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zraft.actors.frontend.pending import PendingRequests
+from zraft.actors.frontend.responses import ResponseBuffer
 from zraft.actors.frontend.scheduler import WriteScheduler
 from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS, find_unwanted
 from zraft.auth.access import FORGED_HEADER, Access
@@ -45,24 +46,13 @@ from zraft.messages import (
 )
 from zraft.statemachine.permissions import MARKER
 from zraft.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
-from zraft.wire import (
-    MAX_REQUESTS_PER_FRAME,
-    ReplyStatus,
-    RequestKind,
-    WireError,
-    cluster_text,
-    pack_chunk,
-    pack_replies,
-    unpack_requests,
-)
+from zraft.wire import ReplyStatus, RequestKind, WireError, cluster_text, pack_chunk, unpack_requests
 from zraft.wire.tokens import lane_bits
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.bus.ports import RouterPort
 
 MAX_COMMAND_BYTES = 3_200_000  # a cas with the longest key and the two largest values, and their envelope
-
-REPLY_FRAME_BYTES = 1024 * 1024
 
 BACKUP_CHUNK_BYTES = 256 * 1024
 MAX_INTEGER = (1 << 63) - 1  # in the JSON of a request
@@ -115,7 +105,7 @@ class Frontend(Actor):
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
         # The (token, body) pairs of the current batch, by request kind. Each kind is forwarded as one message.
         self.gathered: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
-        self.replies: dict[bytes, list[tuple[int, int, bytes]]] = {}
+        self.responses = ResponseBuffer(self.port, self.epoch)
         self.counts: FrontendStatus = {
             "client_frames_in": 0,
             "client_dropped_in": 0,
@@ -215,7 +205,7 @@ class Frontend(Actor):
         pending = self.pending.take(token)
         if pending is not None:
             self.writes.remove(token)
-            self.reply(pending[0], pending[1], status, body)
+            self.responses.add(pending[0], pending[1], status, body)
 
     def gather(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         """Queue a request to be forwarded with others of its kind after this batch, or when it is its turn."""
@@ -224,10 +214,10 @@ class Frontend(Actor):
             self.gathered[kind].append((token, body))
 
     def on_ping(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        self.reply(connection, request_id, ReplyStatus.OK, b"")
+        self.responses.add(connection, request_id, ReplyStatus.OK, b"")
 
     def on_endpoints_request(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        self.reply(connection, request_id, ReplyStatus.OK, self.endpoints)
+        self.responses.add(connection, request_id, ReplyStatus.OK, self.endpoints)
 
     def on_change_members(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         self.context.send("consensus", ChangeMembers(self.token(connection, request_id, kind, len(body)), body))
@@ -240,7 +230,7 @@ class Frontend(Actor):
     def reject(self, connection: bytes, request_id: int, status: int, body: bytes = b"", reason: str = "") -> None:
         """Reject a request without forwarding it, and count it under `reason`, which defaults to the status name."""
         self.pending.refused[reason or ReplyStatus(status).name.lower()] += 1
-        self.reply(connection, request_id, status, body)
+        self.responses.add(connection, request_id, status, body)
 
     def on_transfer(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         try:
@@ -342,18 +332,10 @@ class Frontend(Actor):
                     self.writes.remove(token, now_ms if status == ReplyStatus.OK else None)
                 if access is not None:
                     status, body = access.review(connection, kind, status, body, now_ms)
-                self.reply(connection, request_id, status, body)
+                self.responses.add(connection, request_id, status, body)
                 group = kind, status, arrived_ms
                 answered[group] = answered.get(group, 0) + 1
         self.pending.count_times(answered, now_ms)
-
-    def reply(self, connection: bytes, request_id: int, status: int, body: bytes) -> None:
-        """Queue a response until the end of the batch."""
-        replies = self.replies.get(connection)
-        if replies is None:
-            self.replies[connection] = [(request_id, status, body)]
-        else:
-            replies.append((request_id, status, body))
 
     def end_batch(self) -> None:
         """Send one message for each kind of request, and one frame to each client, or more if they are large."""
@@ -366,22 +348,8 @@ class Frontend(Actor):
                 receiver, make_message = GATHERED[kind]
                 self.context.send(receiver, make_message(tuple(requests)))
             self.gathered.clear()
-        if self.replies:
-            all_replies, self.replies = self.replies, {}
-            for connection, replies in all_replies.items():
-                self.context.kill_point()
-                self.send_replies(connection, replies)
-
-    def send_replies(self, connection: bytes, replies: list[tuple[int, int, bytes]]) -> None:
-        """Send replies in frames of about REPLY_FRAME_BYTES, each with MAX_REQUESTS_PER_FRAME replies at most."""
-        size, start = 0, 0
-        for position, reply in enumerate(replies, 1):
-            size += len(reply[2])
-            if size > REPLY_FRAME_BYTES or position - start == MAX_REQUESTS_PER_FRAME:
-                self.port.send(connection, pack_replies(self.epoch, replies[start:position]))
-                size, start = 0, position
-        if start < len(replies):
-            self.port.send(connection, pack_replies(self.epoch, replies[start:]))
+        if self.responses.queued:
+            self.responses.flush(self.context.kill_point)
 
     def on_neighbour_restarted(self, name: str) -> None:
         """Respond with UNKNOWN to requests that the restarted actor may have lost. Sessions make the retries safe."""
