@@ -6,9 +6,10 @@ Commands and reads of restricted credentials get a header with their prefixes, w
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from zraft.auth.audit import denials_in, log_administration
+from zraft.auth.audit import denials_in, log_administration, log_compaction
 from zraft.auth.connection import address_of, key_of
 from zraft.auth.roles import REQUIRED_ROLE, Role
 from zraft.messages import AccessEntry
@@ -58,7 +59,8 @@ class Access:
         self._clients: dict[bytes, tuple[str, int]] | None = None
         self.restricted: dict[bytes, Permissions] = {}  # by public key
         self._changed: set[bytes] = set()  # the public keys whose prefixes the latest access list changed
-        self._log = RefusalLog(log)
+        # By name, so that one client in a retry loop cannot hide the denials of the others.
+        self._logs: defaultdict[str, RefusalLog] = defaultdict(lambda: RefusalLog(log))
 
     def set_clients(self, clients: Mapping[str, AccessEntry]) -> None:
         """Replace the access list. Call `withdraw` for each pending request afterwards."""
@@ -105,8 +107,14 @@ class Access:
             else:
                 allowed.append(request)
         if refusals:
-            self._log.add(now_ms, address_of(connection), name or "an unknown client", refusals[0][2].decode())
+            self._logs[name].add(now_ms, address_of(connection), name or "an unknown client", refusals[0][2].decode())
         return tuple(allowed), refusals
+
+    def audit_compaction(self, connection: bytes, revision: int) -> None:
+        """Log a history compaction, which affects every application although it needs only the role write."""
+        key = key_of(connection)
+        if self._clients and key not in self.restricted:  # otherwise `review` logs the denial
+            log_compaction(self._clients[key][0], address_of(connection), revision)
 
     def review(self, connection: bytes, kind: int, status: int, body: bytes, now_ms: int) -> tuple[int, bytes]:
         """Log the state machine's denials in a response, and return it, as FORBIDDEN if the whole request is denied."""
@@ -115,7 +123,7 @@ class Access:
             return status, body
         denials, is_whole = denials_in(status, body, kind in _COMMANDS)
         for denial in denials:
-            self._log.add(now_ms, address_of(connection), permissions.name, denial)
+            self._logs[permissions.name].add(now_ms, address_of(connection), permissions.name, denial)
         return (int(ReplyStatus.FORBIDDEN), denials[0].encode()) if is_whole else (status, body)
 
     def withdraw(self, connection: bytes, kind: int) -> tuple[int, bytes] | None:

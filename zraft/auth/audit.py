@@ -29,6 +29,10 @@ def log_administration(name: str, address: str, kind: int, body: bytes) -> None:
         log.info("audit: %s at %s requested %s: %r", name, address, _OPERATIONS[kind], arguments)
 
 
+def log_compaction(name: str, address: str, revision: int) -> None:
+    log.info("audit: %s at %s requested history compaction: revision %d", name, address, revision)
+
+
 def denials_in(status: int, body: bytes, may_be_batch: bool) -> tuple[list[str], bool]:
     """Return the denial messages in a state machine's response, and whether it denies the request as a whole."""
     if status not in (ReplyStatus.OK, ReplyStatus.IN_TERM):

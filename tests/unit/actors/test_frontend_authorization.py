@@ -1,12 +1,16 @@
 """The frontend authorizes each request by role, and fails pending requests when credentials are revoked."""
 
+import logging
+
 import pytest
 
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
+from zraft.auth.access import LOG_EVERY_MS, Access
 from zraft.auth.connection import connection_of
 from zraft.auth.roles import Role
 from zraft.messages import AccessListUpdate, Propose, Read, Replies, StatusReply, Watch
+from zraft.statemachine.codec import Op, pack_batch, pack_command
 from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 KEYS = {"reader": "r" * 40, "writer": "w" * 40}
@@ -84,3 +88,36 @@ def test_changing_prefixes_makes_pending_requests_retry(scene):
     scene.ask(WRITER, RequestKind.READ)
     scene.set_access_list(restricted)
     assert scene.answers(WRITER) == []
+
+
+COMPACTION = pack_command(1, 1, 0, Op.FORGET, (7,))
+LOGGED = ["audit: writer at 10.0.0.1 requested history compaction: revision 7"]
+RESTRICTED = {KEYS["writer"]: ("writer", int(Role.WRITE), (b"app/",), ())}
+
+
+@pytest.mark.parametrize(
+    ("clients", "body", "logged"),
+    [
+        pytest.param(ROLES, COMPACTION, LOGGED, id="alone"),
+        pytest.param(
+            ROLES, pack_batch(1, 1, 0, [(Op.SET, b"k", b"v"), (Op.FORGET,), (Op.FORGET, 7)]), LOGGED, id="batch"
+        ),
+        pytest.param(ROLES, pack_command(1, 1, 0, Op.FORGET, (b"value",)), [], id="malformed"),
+        pytest.param(RESTRICTED, COMPACTION, [], id="denied later"),
+    ],
+)
+def test_history_compaction_is_audited(caplog, clients, body, logged):
+    scene = Scene()
+    scene.set_access_list(clients)
+    with caplog.at_level(logging.INFO, "zraft.auth.audit"):
+        scene.actor.receive_frames("clients", [(WRITER, pack_requests([(1, RequestKind.COMMAND, body)]))])
+    assert caplog.messages == logged
+
+
+def test_one_client_cannot_suppress_the_denials_of_another(caplog):
+    access = Access(logging.getLogger(__name__))
+    access.set_clients(ROLES)
+    for client, now_ms in ((READER, 0), (READER, 1), (WRITER, 2), (READER, LOG_EVERY_MS)):
+        access.sort(client, [(1, RequestKind.MEMBERS, b"")], now_ms)
+    assert [message.split()[1] for message in caplog.messages] == ["reader", "writer", "reader"]
+    assert "1 more refused" in caplog.messages[-1]

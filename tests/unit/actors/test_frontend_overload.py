@@ -79,7 +79,7 @@ def scene():
     ids=["comparison", "sorted read", "unlimited read", "nested", "range delete in a batch"],
 )
 def test_commands_that_scan_are_expensive(body):
-    cost, is_renewal = estimate(body)
+    cost, is_renewal, _ = estimate(body)
     assert cost >= SCAN_COST and not is_renewal
 
 
@@ -92,7 +92,7 @@ def test_malformed_commands_have_a_positive_cost():
     body = encoded([txn.key("a").version > 0], txn.range("a", limit=3))
     for position in range(len(body)):
         for byte in range(256):
-            cost, _ = estimate(body[:position] + bytes([byte]) + body[position + 1 :])
+            cost, _, _ = estimate(body[:position] + bytes([byte]) + body[position + 1 :])
             assert type(cost) is int and cost > 0
 
 

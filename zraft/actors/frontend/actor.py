@@ -98,7 +98,7 @@ class Frontend(Actor):
         self.port: RouterPort = context.ports["clients"]
         self.epoch = context.rng.getrandbits(62)
         self.pending = PendingRequests(context.incarnation)
-        self.writes = WriteScheduler()
+        self.writes = WriteScheduler(self.access.audit_compaction if self.access else None)
         self.sweep_at_ms = 0
         self.now_ms = 0  # the arrival time of the latest frames
         self.endpoints = b"[]"  # the response to ENDPOINTS requests

@@ -20,25 +20,33 @@ BYTES_PER_COST = 64
 SCAN_COST = 20_000
 """A range may hold any number of keys, so assume that it uses up the entry's budget (`statemachine.capacity`)."""
 
-_BATCH, _TRANSACTION, _RENEW = int(Op.BATCH), int(Op.TRANSACTION), int(Op.RENEW)
+_BATCH, _TRANSACTION, _FORGET = int(Op.BATCH), int(Op.TRANSACTION), int(Op.FORGET)
+_ONLY_RENEW = {int(Op.RENEW)}
 _op = itemgetter(0)
 
 
-def estimate(body: bytes) -> tuple[int, bool]:
-    """Return the cost of an encoded command or batch, and whether it does nothing but renew leases."""
+def estimate(body: bytes) -> tuple[int, bool, int | None]:
+    """Return the cost of a command or batch, whether it only renews leases, and the revision it compacts to, if any.
+
+    The last is for the audit log, which would otherwise have to decode every command again.
+    """
     cost = ENTRY_COST + len(body) // BYTES_PER_COST
+    compacts_to = None
     try:
         fields = unpack_fields(split_header(body)[1])
         commands = fields[4] if fields[3] == _BATCH else (fields[3:],)
         cost += COMMAND_COST * len(commands)
         ops = set(map(_op, commands))
-        if ops == {_RENEW}:
-            return cost + KEY_COST * sum(len(command[1]) for command in commands), True
+        if ops == _ONLY_RENEW:
+            return cost + KEY_COST * sum(len(command[1]) for command in commands), True, None
+        if _FORGET in ops:
+            revisions = [each[1] for each in commands if each[:-1] == (_FORGET,) and type(each[1]) is int]
+            compacts_to = max(revisions, default=None)
         if _TRANSACTION in ops:
             cost += min(SCAN_COST, sum(_transaction_cost(*each[1:]) for each in commands if each[0] == _TRANSACTION))
     except Exception:  # the state machine rejects what is malformed; msgpack's errors have no common base class
         pass
-    return cost, False
+    return cost, False, compacts_to
 
 
 def _transaction_cost(comparisons: Any, then: Any, otherwise: Any) -> int:

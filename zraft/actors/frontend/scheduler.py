@@ -9,7 +9,7 @@ A lane with very little outstanding work bypasses the window, so light clients a
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 
 from zraft.actors.frontend.costs import estimate
@@ -34,9 +34,10 @@ class _Lane:
 
 
 class WriteScheduler:
-    """The commands that are queued or in flight, by token."""
+    """The commands that are queued or in flight, by token. `on_compaction` gets (connection, revision)."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_compaction: Callable[[bytes, int], None] | None = None) -> None:
+        self._on_compaction = on_compaction
         self.window = Window()
         self.queued: dict[int, tuple[_Lane, int, int, bytes]] = {}  # (lane, cost, request kind, body)
         # (lane, cost, the part of it that occupies the window, `_in_flight` after it was sent, when it was sent)
@@ -48,7 +49,9 @@ class WriteScheduler:
 
     def add(self, connection: bytes, token: int, kind: int, body: bytes, now_ms: int) -> bool:
         """Return True if a command may be sent now. Otherwise queue it for `take_due`."""
-        cost, is_renewal = estimate(body)
+        cost, is_renewal, compacts_to = estimate(body)
+        if compacts_to is not None and self._on_compaction is not None:
+            self._on_compaction(connection, compacts_to)
         key = connection, is_renewal
         lane = self._lanes.get(key)
         if lane is None:
@@ -70,7 +73,7 @@ class WriteScheduler:
 
     def is_light_renewal(self, connection: bytes, body: bytes) -> bool:
         """Return whether a command only renews leases, and its connection has few renewals outstanding."""
-        cost, is_renewal = estimate(body)
+        cost, is_renewal, _ = estimate(body)
         lane = self._lanes.get((connection, True))
         return is_renewal and cost + (lane.cost if lane else 0) <= LIGHT_RENEWAL_COST
 
