@@ -88,11 +88,16 @@ def remove(directory: Path, name: str) -> None:
     """Remove a client from the access list and delete its credentials file. Raises ConfigError on failure."""
     with _locked(directory):
         path = credentials_path(directory, name)
-        is_listed = name in (client.name for client in read_clients(directory).by_key.values())
+        list_path = directory / CLIENTS_FILE
+        text = read_text(list_path)
+        before = parse_clients(text, list_path)  # not `read_clients`: a mistake in one line must not block a revocation
+        remaining = without_client(text, name)
         # An interrupted change can leave a credentials file that is not in the access list.
-        if not is_listed and not (NAME.fullmatch(name) and path.exists()):
-            raise ConfigError(f"{directory / CLIENTS_FILE}: no client named {redact(name)}")
-        _write_clients(directory, without_client(read_text(directory / CLIENTS_FILE), name))
+        if not NAME.fullmatch(name) or (remaining == text and not path.exists()):
+            raise ConfigError(f"{list_path}: no client named {redact(name)}")
+        if parse_clients(remaining, list_path).by_key.keys() - before.by_key.keys():
+            raise ConfigError(before.errors[0])  # the public key would become valid under another name
+        _write_clients(directory, remaining)
         path.unlink(missing_ok=True)
 
 

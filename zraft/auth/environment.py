@@ -11,6 +11,7 @@ import os
 import re
 from contextlib import suppress
 
+from zraft.auth.files import decode_secret
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
 
@@ -48,7 +49,7 @@ def _content(variable: str) -> str:
     if not text.strip():
         raise ConfigError(f"{variable}: this environment variable is empty or not set")
     with suppress(ValueError):  # not base64
-        return base64.b64decode("".join(text.split()), validate=True).decode(errors="replace")
+        return decode_secret(base64.b64decode("".join(text.split()), validate=True))
     return text
 
 

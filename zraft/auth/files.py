@@ -9,6 +9,7 @@ prefixes. They skip the line as a comment, so they reject that client and still 
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import logging
 import os
@@ -35,6 +36,8 @@ NAME = re.compile(r"(?!cluster\Z)[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 EXPECTED_NAME = (
     "expected a name of 1 to 64 letters, digits, `_`, `-`, `.`, starting with a letter or digit, other than `cluster`"
 )
+
+_UTF_16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 _CLUSTER_TEXT = """\
 # The secret key shared by all nodes. Anyone with this file can act as a node: keep it on the nodes' hosts only.
@@ -118,10 +121,22 @@ def _name_in(words: list[str]) -> str | None:
     return words[1] if words[0] == RESTRICTED else words[0]
 
 
+def decode_secret(data: bytes) -> str:
+    """Decode a file with a secret key. PowerShell's `>` writes UTF-16."""
+    return data.decode("utf-16" if data.startswith(_UTF_16_MARKS) else "utf-8-sig", errors="replace")
+
+
 def read_text(path: Path) -> str:
-    """Read an auth file. Bytes that are not UTF-8, as in a Latin-1 comment, survive a later `write_file`."""
+    """Read an access list. Bytes that are not UTF-8, as in a Latin-1 comment, survive a later `write_file`."""
+    data = _read_bytes(path)
+    if data.startswith(_UTF_16_MARKS):  # nodes of 0.2.0 would reject it, and keep accepting revoked credentials
+        raise ConfigError(f"{path}: this file is encoded as UTF-16: save it as UTF-8")
+    return re.sub(r"\r\n?", "\n", data.decode("utf-8-sig", errors="surrogateescape"))
+
+
+def _read_bytes(path: Path) -> bytes:
     try:
-        return path.read_text(encoding="utf-8-sig", errors="surrogateescape")
+        return path.read_bytes()
     except OSError as error:
         hint = "; pass the path of the file, not its contents" if contains_secret(str(path)) else ""
         raise ConfigError(f"{redact(path)}: cannot read this file: {error.strerror}{hint}") from None
@@ -135,7 +150,9 @@ def _lines(text: str) -> list[tuple[int, list[str]]]:
 
 def _fields(path: Path) -> dict[str, str]:
     fields = {}
-    for number, words in _lines(read_text(path)):
+    for number, words in _lines(decode_secret(_read_bytes(path))):
+        if words[0].startswith("#"):  # indented, as in a copy from a YAML manifest
+            continue
         if len(words) != 2 or words[0] in fields:
             raise ConfigError(f"{path}:{number}: expected a unique field name followed by one value")
         fields[words[0]] = words[1]
@@ -166,6 +183,8 @@ def parse_clients(text: str, path: Path) -> AccessList:
     names = set()
     for number, words in _lines(text):
         where = f"{path}:{number}"
+        if words[0].startswith("#"):  # nodes of 0.2.0 reject this too
+            raise ConfigError(f"{where}: remove the indentation before #")
         if not cluster:
             if len(words) != 2 or words[0] != "cluster" or not is_key(words[1]):
                 raise ConfigError(f"{where}: expected `cluster` and the nodes' public key in the first line")
