@@ -10,6 +10,7 @@ The denial messages are replicated state and must never change (see `limits`).
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from functools import lru_cache
 from itertools import repeat
@@ -41,7 +42,7 @@ class KeySpace:
     def __init__(self, name: str, access: str, prefixes: tuple[bytes, ...]) -> None:
         self._name, self._access = name, access
         self.prefixes = prefixes
-        self._ranges = [(prefix, prefix_end(prefix)) for prefix in sorted(prefixes)]
+        self._starts, self._ends = _merged_ranges(prefixes)
 
     def has_all(self, keys: Iterable[bytes]) -> bool:
         return all(map(bytes.startswith, keys, repeat(self.prefixes)))
@@ -55,13 +56,9 @@ class KeySpace:
         if end == start + b"\0":
             self.check_key(start)
             return
-        covered_to = start
-        for low, high in self._ranges:  # adjacent prefixes can cover a range together
-            if low <= covered_to:
-                if high is None:
-                    return
-                covered_to = max(covered_to, high)
-        if end is not None and end <= covered_to:
+        position = bisect_right(self._starts, start)
+        covered_to = self._ends[position - 1] if position else start
+        if covered_to is None or (end is not None and end <= max(start, covered_to)):
             return
         if end == prefix_end(start):
             raise self.denial(f"the prefix {_quoted(start)}" if start else "all keys")
@@ -114,6 +111,19 @@ def _parse(array: bytes) -> Permissions:
     except Exception:  # msgpack's decoding errors have no common base class
         pass
     raise CodecError("malformed permissions header")
+
+
+def _merged_ranges(prefixes: tuple[bytes, ...]) -> tuple[list[bytes], list[bytes | None]]:
+    """Return the sorted bounds of disjoint ranges. Adjacent prefixes are merged, because a range can span them."""
+    starts: list[bytes] = []
+    ends: list[bytes | None] = []
+    for prefix in sorted(prefixes):
+        if ends and ends[-1] == prefix:
+            ends[-1] = prefix_end(prefix)
+        elif not ends or (ends[-1] is not None and ends[-1] < prefix):  # otherwise a shorter prefix covers it
+            starts.append(prefix)
+            ends.append(prefix_end(prefix))
+    return starts, ends
 
 
 def _quoted(key: bytes) -> str:
