@@ -12,7 +12,7 @@ from zraft.client.durations import Duration, to_seconds
 from zraft.client.protocol.link import WATCH_SECONDS, Call, OnDone
 from zraft.client.requests import Request, command, query, watch
 from zraft.client.values import Change, ChangeBatch
-from zraft.errors import InvalidRequest, ZraftError
+from zraft.errors import InvalidRequest, PermissionDenied, ZraftError
 from zraft.statemachine.codec import Op, Query
 from zraft.statemachine.limits import MAX_RESPONSE_BYTES, MAX_TTL_MS, MIN_TTL_MS
 from zraft.statemachine.query_schema import WatchDetails
@@ -151,6 +151,7 @@ class KeptLease:
         valid_until: One TTL after the last acknowledged renewal was *sent*, on the client's clock. The cluster counts
             from a later moment, so the lease cannot expire earlier.
         on_lost: Called once, when `loss` is set.
+        denial: The error message if the latest renewal was denied, which tells that apart from an outage.
         slept: See `clock.slept`.
         unwanted: Stops the renewals, so that the lease expires. Any thread may set this.
         cleanup: For an unwanted lease, a request to send if the cluster can be reached before the lease expires.
@@ -175,6 +176,7 @@ class KeptLease:
         self.guard: Guard | None = None
         self.cleanup: Request | None = None
         self.loss: Loss | None = None
+        self.denial = ""
 
     @property
     def valid_until(self) -> float:
@@ -218,7 +220,8 @@ class HeldLease:
             return None
         if self._pid != os.getpid():
             return Loss.FORKED.value
-        return (self.kept.loss or (Loss.RELEASED if self.kept.unwanted else Loss.TIMED_OUT)).value
+        loss = self.kept.loss or (Loss.RELEASED if self.kept.unwanted else Loss.TIMED_OUT)
+        return f"{loss.value} ({self.kept.denial})" if loss is Loss.TIMED_OUT and self.kept.denial else loss.value
 
     def _check_process(self) -> None:
         if self._pid != os.getpid():
@@ -297,6 +300,7 @@ class KeptLeases:
             if not self._is_kept(lease):
                 return
             lease.renewal = None
+            lease.denial = str(error) if isinstance(error, PermissionDenied) else ""
             if error is not None:
                 lease.renew_at = now + lease.ttl * RETRY_FRACTION
             elif response[0]:

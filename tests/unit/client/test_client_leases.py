@@ -8,7 +8,8 @@ import pytest
 
 import zraft
 from tests.unit.client.scripted_cluster import CLUSTER, A, Script, ok
-from zraft.client.leases import KeptLease, KeptLeases
+from zraft.client.leases import HeldLease, KeptLease, KeptLeases
+from zraft.errors import PermissionDenied
 from zraft.statemachine.codec import Op, ResultCode, encode_result
 from zraft.txn import get, key, put
 from zraft.wire import ReplyStatus, RequestKind
@@ -239,3 +240,18 @@ def test_an_out_of_range_ttl_is_rejected(client, ttl):
 def test_a_lease_id_of_the_wrong_type_is_rejected(client):
     with pytest.raises(TypeError, match="a lease must be an int or a lease object, not str"):
         client.revoke_lease("7")
+
+
+@pytest.mark.parametrize("recovers", [False, True])
+def test_the_reason_for_a_loss_includes_a_denial_of_the_last_renewal(recovers):
+    asked = []
+    leases = KeptLeases(lambda request, deadline, on_done: asked.append(on_done) or SimpleNamespace(done=False))
+    lease = KeptLease(7, 9.0, 9.0, lambda: None)
+    leases.add(lease)
+    leases.tick(3.0)
+    asked.pop()(None, PermissionDenied("no permission"))
+    if recovers:
+        leases.tick(5.0)
+        asked.pop()((9.0, 1), None)
+    leases.tick(20.0)
+    assert ("no permission" in HeldLease(lease, lambda: 20.0).lost_reason) is not recovers
