@@ -24,6 +24,9 @@ MARKER = b"\xc1P"
 PERMISSION_DENIED = "permission denied: "
 """The start of every denial. It has no result code, because released clients treat those as an unknown outcome."""
 
+NEEDS_LEVEL_3 = "has restricted credentials, which need feature level 3: run `zraft-cli finalize-upgrade`"
+"""The only denial of a command that precedes duplicate detection, and that its session does not cache."""
+
 MAX_NAME_LENGTH = 256
 _ARRAY_START = len(MARKER) + 4
 _SHOWN_BYTES = 100
@@ -80,9 +83,7 @@ class Permissions:
 
     def check_level(self, level: int) -> None:
         if level < LEVEL_3:
-            raise Denied(
-                self.name, "has restricted credentials, which need feature level 3: run `zraft-cli finalize-upgrade`"
-            )
+            raise Denied(self.name, NEEDS_LEVEL_3)
 
 
 def split_header(data: bytes, level: int = HIGHEST_LEVEL) -> tuple[Permissions | None, bytes]:

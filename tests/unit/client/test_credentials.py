@@ -13,6 +13,7 @@ from zraft.auth import directory as keys
 from zraft.client.credentials import CredentialsFile, find_credentials
 from zraft.client.protocol.route import REVOKED
 from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
+from zraft.statemachine.permissions import NEEDS_LEVEL_3, Denied
 from zraft.wire import ReplyStatus
 
 WHY = b"this needs the role write; web has the role read"
@@ -69,6 +70,18 @@ def test_a_write_in_doubt_before_revocation_has_an_unknown_outcome():
     surely_not = script.set()
     script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
     assert type(surely_not.error) is PermissionDenied
+
+
+@pytest.mark.parametrize(
+    ("reason", "error"), [("does not own lease 7", PermissionDenied), (NEEDS_LEVEL_3, OutcomeUnknown)]
+)
+def test_only_a_denial_that_the_session_caches_settles_earlier_attempts(reason, error):
+    script = Script()
+    outcome = script.set()
+    (attempt,) = script.open_session(script.sent())
+    script.reply(attempt, ReplyStatus.UNKNOWN)
+    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, str(Denied("app", reason)).encode())
+    assert type(outcome.error) is error
 
 
 def test_the_timeout_error_includes_the_authentication_failure():

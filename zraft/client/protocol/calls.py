@@ -11,7 +11,7 @@ from math import inf
 from zraft.client.protocol.link import Call
 from zraft.client.requests import COMMAND, failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
-from zraft.statemachine.permissions import PERMISSION_DENIED
+from zraft.statemachine.permissions import NEEDS_LEVEL_3, PERMISSION_DENIED
 from zraft.wire import ReplyStatus
 
 CLOSED = "this client is closed"
@@ -74,6 +74,8 @@ class Calls:
     def _forbid(self, call: Call, text: str) -> None:
         """Fail a call that the credentials do not allow. This attempt had no effect, but an earlier one may have."""
         call.attempts_in_doubt -= 1
+        if call.session is not None and text.startswith(PERMISSION_DENIED) and not text.endswith(NEEDS_LEVEL_3):
+            call.attempts_in_doubt = 0  # the session has cached this denial as the result of every attempt
         error = self.failure(call, text)
         self.end(call)
         call.on_done(None, error if type(error) is OutcomeUnknown else PermissionDenied(f"{call.request.name}: {text}"))
