@@ -8,7 +8,6 @@ when it restarts. To run the copies on separate machines, change the addresses a
 
 import argparse
 import sys
-from contextlib import suppress
 from dataclasses import dataclass, field
 
 import zraft
@@ -66,5 +65,9 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    with suppress(KeyboardInterrupt):
+    try:
         main()
+    except zraft.ZraftError as error:
+        sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        pass

@@ -9,6 +9,7 @@ import sys
 import textwrap
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -106,6 +107,12 @@ def test_neither_a_forked_worker_nor_ctrl_c_stops_the_node(application):
     assert process.communicate(timeout=50)[0].split() == ["True", "1"]
 
 
+def test_a_daemon_with_closed_standard_streams_starts_a_node(config):
+    program = "import json, os, sys, zraft; os.closerange(0, 3); zraft.start_node(json.loads(sys.argv[1])).stop()"
+    done = subprocess.run([sys.executable, "-c", program, json.dumps(config, default=str)], timeout=30)
+    assert done.returncode == 0
+
+
 def test_a_port_in_use_is_reported(config):
     host, port = config["cluster"]["n1"]["peer"].split(":")
     with socket.create_server((host, int(port))), pytest.raises(zraft.ZraftError, match=f"{port}.* is in use"):
@@ -137,3 +144,10 @@ def test_an_invalid_dictionary_is_rejected(config, change, message):
     with pytest.raises(zraft.ConfigError, match=message):
         zraft.start_node(config | change)
     assert not config["data_dir"].exists()
+
+
+def test_the_example_reports_a_startup_error_without_a_traceback(tmp_path):
+    example = Path(__file__).parents[2] / "examples/own_cluster.py"
+    arguments = [sys.executable, example, "n1", "--ports", *["99999"] * 6]
+    done = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, timeout=30)
+    assert (done.returncode, done.stderr[:7], done.stderr.count("\n")) == (1, "error: ", 1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import selectors
@@ -91,7 +92,7 @@ def start_node(config: str | PathLike[str] | Mapping[str, object], *, log_level:
     if not isinstance(source, str | dict):
         raise ConfigError(f"config: expected a path or a dictionary, got {type(config).__name__}")
     settings = parse_config(source) if isinstance(source, dict) else load_config(source)
-    read_end, write_end = os.pipe()
+    read_end, write_end = map(_above_standard_streams, os.pipe())
     with open(read_end, "rb") as reports, open(write_end, "wb"):
         plan = {"config": source, "log_level": log_level, "parent": os.getpid(), "pipe": write_end}
         process = subprocess.Popen(
@@ -99,6 +100,7 @@ def start_node(config: str | PathLike[str] | Mapping[str, object], *, log_level:
             env=python_environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
+            stderr=None if _has_stderr() else subprocess.DEVNULL,
             pass_fds=[write_end],
             start_new_session=True,  # after Ctrl-C, the application still needs its node to clean up
         )
@@ -109,6 +111,21 @@ def start_node(config: str | PathLike[str] | Mapping[str, object], *, log_level:
             node.stop()
             raise
     return node
+
+
+def _has_stderr() -> bool:
+    try:
+        return os.get_inheritable(2)
+    except OSError:
+        return False
+
+
+def _above_standard_streams(descriptor: int) -> int:
+    """Move a descriptor above 2. A daemon may have closed its standard streams, and the child's would replace it."""
+    try:
+        return fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, 3)
+    finally:
+        os.close(descriptor)
 
 
 def _wait_until_started(name: str, process: subprocess.Popen[bytes], reports: IO[bytes]) -> None:

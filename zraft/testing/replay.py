@@ -6,6 +6,7 @@ import datetime
 import hashlib
 import importlib.util
 import inspect
+import random
 import sys
 import time
 from contextlib import suppress
@@ -108,7 +109,10 @@ def _trace(model: Model, calls: list[bytes], restore: bool = False) -> Trace:
         state = model.decode(data)  # as in a new replica
         trace.append({"the state": _observe(data, state)})
         for call in calls:
+            generator = random.getstate()
             outcome = model.run(state, call)
+            if random.getstate() != generator:  # replays can agree by chance
+                return [*trace, "it used the `random` module: pass random values as arguments"]
             if isinstance(outcome.error, TypeError) and "cannot be replicated" in str(outcome.error):
                 raise outcome.error
             before, data = data, model.encode(state)
