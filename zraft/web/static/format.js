@@ -1,0 +1,41 @@
+// Formats numbers and times. A value that was not measured is shown as a dash, never as zero.
+
+const MISSING = "–";
+const GROUPED = new Intl.NumberFormat("en-US");
+const COMPACT = new Intl.NumberFormat("en-US", { notation: "compact" });
+const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+
+/** Format an integer, which may be a string, exactly: "12,345". */
+export function count(value) {
+  return value == null ? MISSING : GROUPED.format(value);
+}
+
+/** Format a measurement in about four characters: "2.5", "340", "12K". */
+export function compact(value) {
+  return value == null ? MISSING : COMPACT.format(value);
+}
+
+/** Format a size: "1.5 KiB". */
+export function bytes(value) {
+  if (value == null) return MISSING;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, value)) / 10));
+  return `${(value / 1024 ** power).toFixed(power ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** Format a duration in seconds: "45 s", "3 min". */
+export function seconds(value) {
+  if (value == null) return MISSING;
+  if (value < 120) return `${Math.round(value)} s`;
+  return value < 7200 ? `${Math.round(value / 60)} min` : `${Math.round(value / 3600)} h`;
+}
+
+/** Format a duration in milliseconds: "2.5 ms", "1.2 s". */
+export function milliseconds(value) {
+  if (value == null) return MISSING;
+  return value < 999.5 ? `${compact(value)} ms` : `${compact(value / 1000)} s`;
+}
+
+/** Format seconds since the epoch as local time: "14:03:59". */
+export function clock(epochSeconds) {
+  return CLOCK.format(epochSeconds * 1000);
+}
