@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 TESTS = Path(__file__).parent
-CLUSTER_DIRECTORIES = ("cluster", "compatibility", "interop")
+CLUSTER_DIRECTORIES = ("cluster", "compatibility", "interop", "web")
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with SIGINT ignored, and the tests' child processes would inherit that.

@@ -108,7 +108,7 @@ LAYERS = (
     "local",
     "chaos testing",
     "bench",
-    "cli etcd",
+    "cli etcd web",
 )
 """The parts of zraft, lowest first. A file imports from its own layer and from lower ones."""
 

@@ -1,0 +1,96 @@
+"""zraft-web: a web console for a zraft cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import os
+import re
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from importlib.util import find_spec
+from urllib.parse import SplitResult, urlsplit
+
+import click
+
+from zraft.cli.shared.output import echo
+from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
+from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
+
+PROGRAM = "zraft-web"
+DEFAULT_PORT = 7400
+
+
+def require_extra() -> None:
+    if find_spec("aiohttp") is None:
+        what_to_do = f"run: {sys.executable} -m pip install 'zraft[web]'"
+        raise Failure(f"the Python package aiohttp is missing; {what_to_do}", ExitStatus.USAGE)
+
+
+def _url(text: str) -> SplitResult:
+    with suppress(ValueError):  # an invalid port or host name
+        url = urlsplit(text)
+        host = (url.hostname or "").encode("idna")
+        if url.scheme == "http" and host and url.port is not None and not url.path.strip("/"):
+            return url
+    raise ValueError(f"expected http://HOST:PORT, got {text!r}")
+
+
+def _host_name(text: str) -> str:
+    if not re.fullmatch(r"[\w.-]+", text, re.ASCII):
+        raise ValueError(f"expected a host name without scheme or port, got {text!r}")
+    return text.lower()
+
+
+def _announce(host: str, token: str, bound: str, port: int) -> None:
+    address = ipaddress.ip_address(bound)
+    if not address.is_loopback:
+        echo(f"{PROGRAM}: warning: the token and all data cross the network unencrypted; use a TLS proxy", err=True)
+    if address.is_unspecified:
+        host = "127.0.0.1" if address.version == 4 else "::1"
+    echo(f"{PROGRAM}: open this address in a browser; press Ctrl-C to stop", err=True)
+    echo(f"http://{f'[{host}]' if ':' in host else host}:{port}/?token={token}")
+
+
+@click.command(cls=Command, params=session_options(*CLUSTER, "--timeout"), context_settings=SESSION_SETTINGS)
+@click.option(
+    "--listen",
+    default=f"http://127.0.0.1:{DEFAULT_PORT}",
+    type=Parsed("URL", _url),
+    help="Address on which to serve the console. Port 0 selects a free port.",
+)
+@click.option("--read-only", is_flag=True, help="Reject all writes and faults.")
+@click.option(
+    "--allow-host",
+    multiple=True,
+    type=Parsed("NAME", _host_name),
+    help="Also accept requests for this host name, such as that of a reverse proxy; may be repeated.",
+)
+@version_option(PROGRAM)
+@click.pass_obj
+def cli(session: CliSession, /, listen: SplitResult, read_only: bool, allow_host: Sequence[str]) -> None:
+    """Serve a web console that shows a cluster's nodes, actors and keys.
+
+    The printed address contains a random token. Anyone who has it can act with the console's credentials.
+    """
+    require_extra()
+    from zraft.web.security import Policy
+    from zraft.web.server import serve
+
+    host = listen.hostname or ""
+    policy = Policy(frozenset({host, *allow_host}), read_only)
+    on_ready = partial(_announce, host, policy.token)
+    try:
+        asyncio.run(serve(session.endpoints(), session.timeout, policy, host, listen.port or 0, on_ready))
+    except OSError as error:
+        # asyncio's own message repeats the address. Resolver errors have negative numbers.
+        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or error
+        raise Failure(f"cannot listen on {listen.geturl()}: {reason}; change --listen", ExitStatus.USAGE) from None
+
+
+main = partial(cli.main, prog_name=PROGRAM)
+
+if __name__ == "__main__":
+    main()

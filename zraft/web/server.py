@@ -1,0 +1,56 @@
+"""Assembles the console's HTTP application, and runs it."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Callable, Sequence
+
+from aiohttp import web
+
+from zraft import __version__
+from zraft.web import assets
+from zraft.web.api import CLIENT, json_errors
+from zraft.web.client import ConsoleClient
+from zraft.web.security import POLICY, Policy, add_headers, enforce_policy
+
+MAX_BODY_BYTES = 8 * 1024 * 1024  # the largest value, even if JSON escapes every byte
+MAX_LINE_BYTES = 64 * 1024  # a query may contain several percent-encoded keys
+SHUTDOWN_SECONDS = 1.0
+
+
+async def get_session(request: web.Request) -> web.Response:
+    return web.json_response({"version": __version__, "read_only": request.app[POLICY].read_only, "role": None})
+
+
+def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) -> web.Application:
+    app = web.Application(middlewares=[json_errors, enforce_policy], client_max_size=MAX_BODY_BYTES)
+    app[CLIENT] = client
+    app[POLICY] = policy
+    app.on_response_prepare.append(add_headers)
+    app.router.add_get("/api/session", get_session)
+    app.add_routes(assets.routes)
+    return app
+
+
+async def serve(
+    endpoints: Sequence[str], timeout: float, policy: Policy, host: str, port: int, on_ready: Callable[[str, int], None]
+) -> None:
+    """Serve until SIGINT or SIGTERM. `on_ready` receives the bound IP address and port."""
+    stop = asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    async with ConsoleClient(endpoints, timeout) as client:
+        runner = web.AppRunner(
+            create_app(client, endpoints, policy),
+            access_log=None,  # it would record the token
+            max_line_size=MAX_LINE_BYTES,
+            shutdown_timeout=SHUTDOWN_SECONDS,
+        )
+        await runner.setup()
+        try:
+            await web.TCPSite(runner, host, port).start()
+            on_ready(*runner.addresses[0][:2])
+            await stop.wait()
+        finally:
+            await runner.cleanup()
