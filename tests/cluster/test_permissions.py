@@ -87,6 +87,7 @@ QUERIES = WATCHES | {
     Query.LEASES: [((None, 100), True)],
     Query.CONTENDERS: [((b"app", 9), True), ((b"cfg/l", 9), True), ((b"ap", 9), False), ((b"z", 9), False)],
     Query.POSITION: keys(READ, None),
+    Query.LOCKS: ranges(READ, after=(100,)),
     Query.TRANSACTION: transactions(READS | {Operation.TRANSACTION: transactions(READS)}),
 }
 COMMAND_KINDS = (Kind.WRITE, Kind.COMMAND)

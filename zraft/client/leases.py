@@ -94,14 +94,14 @@ def show(lease: int) -> Request:
     return query("show lease", convert, Query.LEASE, lease)
 
 
-def page_of_leases(after: int | None) -> Request:
+def page_of_leases(after: int | None, limit: int = PAGE_LEASES) -> Request:
     """List the leases with ids above `after`; the response is their states and whether more follow."""
 
     def convert(result: tuple[Any, ...]) -> tuple[list[LeaseState], bool]:
         _, rows, more, revision = result[:4]
         return [LeaseState(lease, ttl_ms / 1000, left_ms / 1000, revision) for lease, ttl_ms, left_ms in rows], more
 
-    return query("list leases", convert, Query.LEASES, after, PAGE_LEASES)
+    return query("list leases", convert, Query.LEASES, after, limit)
 
 
 # ---- renewals ----------------------------------------------------------------------------------------------------

@@ -40,7 +40,7 @@ def authorize_query(permissions: Permissions, query: int, arguments: Arguments) 
     read = permissions.read
     if query == Query.GET:
         read.check_key(arguments[0])
-    elif query == Query.RANGE:
+    elif query in (Query.RANGE, Query.LOCKS):
         read.check_range(*arguments[:2])
     elif query in (Query.WATCH, Query.CHANGES):
         read.check_range(*arguments[1:3])

@@ -71,6 +71,8 @@ def _execute(
             return encode_result(_OK, *store.leases.contenders.oldest(store.records, *arguments), store.revision)
         if query == Query.POSITION:
             return encode_result(_OK, store.leases.contenders.position(store.records, *arguments), store.revision)
+        if query == Query.LOCKS:
+            return (yield from _locks(store, step, *arguments))
         after, limit = arguments
         return (yield from _leases(store, step, after, limit, now_ms, permissions.name if permissions else ""))
     except CodecError as error:
@@ -147,6 +149,15 @@ def _changes(store: Store, since: int, start: bytes, end: bytes | None, details:
     if since > store.revision:
         raise Rejected(ResultCode.FUTURE, store.revision)
     return encode_changes(store, store.changes_since(since, start, end, details))
+
+
+def _locks(store: Store, step: int, start: bytes, end: bytes | None, limit: int) -> Work[bytes]:
+    revision, names = store.revision, list(store.leases.contenders.by_name)
+    yield len(names) // 8  # for the copy
+    prefixes = (name + b"/" for name in names)
+    in_range = (prefix if prefix >= start and (end is None or prefix < end) else None for prefix in prefixes)
+    found = yield from smallest(in_range, limit, step)
+    return encode_result(_OK, [prefix[:-1] for prefix in found], revision)
 
 
 def _lease(store: Store, step: int, lease_id: int, now_ms: int, permissions: Permissions | None) -> Work[bytes]:

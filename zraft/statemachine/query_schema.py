@@ -21,6 +21,8 @@ from zraft.statemachine.limits import (
 )
 from zraft.statemachine.txn_schema import Read, Transaction, check_lease, parse_read, parse_transaction
 
+MAX_LOCK_NAMES = 1000  # even the longest names then fit into a response
+
 
 @direct_members
 class Query(IntEnum):
@@ -36,6 +38,7 @@ class Query(IntEnum):
     - CONTENDERS: name of a lock, limit
     - POSITION: key of a contender, value of the contenders to skip (or None)
     - TRANSACTION: comparisons, then, otherwise, all without puts and deletes
+    - LOCKS: start, end, limit
     """
 
     GET = 1
@@ -48,6 +51,7 @@ class Query(IntEnum):
     CONTENDERS = 8
     POSITION = 9
     TRANSACTION = 10
+    LOCKS = 11
 
 
 class WatchDetails(NamedTuple):
@@ -130,6 +134,12 @@ def _check_contenders(arguments: Arguments) -> None:
     check_integer("contenders limit", arguments[1], 1)
 
 
+def _check_locks(arguments: Arguments) -> None:
+    check_count("locks", arguments, 3, "start, end, limit")
+    check_bounds(*arguments[:2])
+    check_integer("locks limit", arguments[2], 1, MAX_LOCK_NAMES)
+
+
 def _check_position(arguments: Arguments) -> None:
     check_count("position", arguments, 2, "key, skip")
     check_key(arguments[0])
@@ -162,4 +172,5 @@ _PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
     Query.CONTENDERS: _check_contenders,
     Query.POSITION: _check_position,
     Query.TRANSACTION: _parse_transaction,
+    Query.LOCKS: _check_locks,
 }

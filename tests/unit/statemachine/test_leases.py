@@ -33,6 +33,9 @@ def test_contenders_are_indexed_in_order_of_arrival(user):
         user.machine = machine
         _, (first, second), total, _ = user.query(Query.CONTENDERS, b"x", 2)
         assert (first[0], second[0], total) == (b"x/c", b"x/a", 3)
+        assert user.query(Query.LOCKS, b"x/", b"x0", 9)[1] == (b"x", b"x/nested")
+        assert user.query(Query.LOCKS, b"x/\0", None, 9)[1] == (b"x/nested",)
+        assert user.query(Query.LOCKS, b"", b"x/n", 9)[1] == user.query(Query.LOCKS, b"", None, 1)[1] == (b"x",)
         assert user.query(Query.POSITION, b"x/c", None)[1] == (0, 2, None)
         assert user.query(Query.POSITION, b"x/b", None)[1] == (2, 0, second)
         assert user.query(Query.POSITION, b"x/b", b"reader")[1] == (2, 0, first)
