@@ -22,6 +22,7 @@ class ProcessStatus(TypedDict, total=False):
     version: str
     pid: int
     threads: Sequence[Sequence[str]]  # the actors of each thread
+    chaos: bool  # the node accepts injected faults
 
 
 class MemberStatus(TypedDict):
@@ -53,6 +54,7 @@ class ConsensusStatus(TypedDict, total=False):
     durable_index: int
     snapshot_index: int
     compacted_index: int
+    log_terms: list[tuple[int, int, int]]  # (first index, last index, term) of the latest terms in the log
     cluster_id: str
     store_id: str
     members: list[MemberStatus]
@@ -102,6 +104,7 @@ class SnapshotWriterStatus(TypedDict, total=False):
 
 class TransportStatus(TypedDict, total=False):
     peer_frames_in: int
+    peer_frames_from: dict[str, int]  # by member
     peer_frames_out: int
     peer_dropped_in: int
     peer_dropped_out: int
@@ -149,6 +152,7 @@ class ActorStatus(MailboxStatus):
 class SupervisorStatus(TypedDict, total=False):
     faults: dict[str, Any]  # the active injected faults
     actors: dict[str, ActorStatus]
+    actors_sampled_ms: int  # when `messages` and `queue` were read, on the node's monotonic clock
 
 
 class NodeStatus(
@@ -167,6 +171,7 @@ class NodeStatus(
     """The status of one node."""
 
     dropped: int  # only in responses to clients: the sum of `drop_counters`
+    client_role: str | None  # only in responses to clients: the role of the requesting client
     disk_busy: bool  # only for metrics: log_writer did not respond in time
 
 

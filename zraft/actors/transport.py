@@ -72,6 +72,7 @@ class Transport(Actor):
             "peer_dropped_in": 0,
             "peer_dropped_out": 0,
         }
+        self.frames_from: dict[str, int] = {}  # only for peers, so that unknown senders cannot grow it
         self.refused: set[str] = set()  # warnings that have already been logged
         self.handlers |= {Outbound: self.on_outbound, Identity: self.on_identity, FindNode: self.on_find_node}
 
@@ -80,6 +81,7 @@ class Transport(Actor):
             if message.peers.get(peer) != ids:
                 self.sending.pop(peer, None)  # the queued data was meant for the peer's previous store
         self.identity = message
+        self.frames_from = {peer: self.frames_from.get(peer, 0) for peer in message.peers}
         self.alternate_addresses.clear()
         # After a restart, consensus assumes that every node supports only level 1.
         self.new_levels += [(node, level) for node, level in self.levels.items() if level > LEVEL_1]
@@ -143,6 +145,8 @@ class Transport(Actor):
                 self.levels[frame.sender] = frame.level
                 self.new_levels.append((frame.sender, frame.level))
             self.counts["peer_frames_in"] += 1
+            if peer is not None:
+                self.frames_from[frame.sender] += 1
             bodies = self.receive_part(frame) if frame.part else frame.bodies
             if bodies:
                 self.inbound.append((frame.sender, frame.store_id, frame.receiver_store_id, bodies))
@@ -296,4 +300,5 @@ class Transport(Actor):
     def status(self) -> TransportStatus:
         counts = self.counts.copy()
         counts["peer_dropped_in"] += self.port.surplus_parts
+        counts["peer_frames_from"] = self.frames_from.copy()
         return counts

@@ -110,6 +110,10 @@ class Access:
             self._logs[name].add(now_ms, address_of(connection), name or "an unknown client", refusals[0][2].decode())
         return tuple(allowed), refusals
 
+    def role_of(self, connection: bytes) -> str | None:
+        client = (self._clients or {}).get(key_of(connection))
+        return Role(client[1]).word if client else None
+
     def audit_compaction(self, connection: bytes, revision: int) -> None:
         """Log a history compaction, which affects every application although it needs only the role write."""
         key = key_of(connection)

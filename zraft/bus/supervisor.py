@@ -313,6 +313,7 @@ class Supervisor(Actor):
     def status(self) -> SupervisorStatus:
         return {
             "faults": self.active_faults(),
+            "actors_sampled_ms": self.watchdog.sampled_ms,
             "actors": {
                 name: {"incarnation": self.incarnations.get(name, 0), **self.watchdog.status_of(name)}
                 for name in self.start_order

@@ -27,6 +27,7 @@ class Watchdog:
 
     def __init__(self, context: Context, host_of: Mapping[str, str], stall_ms: int) -> None:
         self.stalled: tuple[str, ...] = ()
+        self.sampled_ms = context.now_ms()
         self._context = context
         self._host_of = host_of
         self._stall_ms = stall_ms
@@ -71,6 +72,7 @@ class Watchdog:
 
     def _sample(self) -> None:
         """Combine the hosts' counters after a round of probes, when they were all read at about the same time."""
+        self.sampled_ms = self._context.now_ms()
         sent: Counter[str] = Counter()
         self._received = Counter()
         for reply in self._replies.values():

@@ -213,7 +213,7 @@ class NodeRuntime:
             keys=keys,
             zap=zap,
             parse_fault=devices.parse_fault,
-            facts={"version": __version__, "pid": os.getpid(), "threads": config.threads},
+            facts={"version": __version__, "pid": os.getpid(), "threads": config.threads, "chaos": config.chaos},
             classes=classes_of(config)._replace(transport=devices.transport),
         )
         if config.json:

@@ -114,6 +114,12 @@ class RaftLog:
             return self.base_index
         return self._run_first[run] - 1 if run < len(self._run_first) else self.last_index
 
+    def latest_runs(self, count: int) -> list[tuple[int, int, int]]:
+        """Return the (first index, last index, term) of up to `count` latest terms after the base, ascending."""
+        firsts = [max(first, self.base_index + 1) for first in self._run_first[-count:]]
+        runs = zip(firsts, [*firsts[1:], self.last_index + 1], self._run_term[-count:], strict=True)
+        return [(first, end - 1, term) for first, end, term in runs if first < end]
+
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return the entries first..last from the tail, limited to MAX_RUN_BYTES but at least one.
 

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+import time
+from collections import deque
+from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from zraft.client import requests
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import At, Step
-from zraft.client.survey import STATUS_SECONDS
 from zraft.wire import RequestKind
+
+STATUS_SECONDS = 2.5
+"""A node waits up to 2 s for a stalled actor before it responds without that actor's fields."""
+OWN_READ_SECONDS = 3.0
+"""A read that no node has counted after this time probably failed, and must not cancel out other clients' reads."""
 
 _READS = (RequestKind.READ, RequestKind.READ_IN_TERM, RequestKind.READ_HERE)
 
@@ -18,7 +24,16 @@ _READS = (RequestKind.READ, RequestKind.READ_IN_TERM, RequestKind.READ_HERE)
 class ConsoleClient(AsyncClient):
     """A client that can poll a single node, and counts its reads so that they can be excluded from the throughput."""
 
-    reads_sent = 0
+    def __init__(self, endpoints: Sequence[str], timeout: float) -> None:
+        super().__init__(endpoints, timeout)
+        self._read_times: deque[float] = deque(maxlen=10_000)
+
+    def claim_own_reads(self, counted: int) -> int:
+        """Return how many of the reads that a node has just counted are this client's. Each is claimed once."""
+        claimed, oldest = 0, time.monotonic() - OWN_READ_SECONDS
+        while self._read_times and claimed < counted:
+            claimed += self._read_times.popleft() > oldest
+        return claimed
 
     async def node_status(self, endpoint: str) -> dict[str, Any]:
         loop = asyncio.get_running_loop()
@@ -28,5 +43,6 @@ class ConsoleClient(AsyncClient):
     def _answer(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:
         for part in step if isinstance(step, list) else [step]:
             request = part.request if isinstance(part, At) else part
-            self.reads_sent += isinstance(request, requests.Request) and request.kind in _READS
+            if isinstance(request, requests.Request) and request.kind in _READS:
+                self._read_times.append(time.monotonic())
         return super()._answer(step, deadline, loop)

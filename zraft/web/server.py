@@ -10,8 +10,10 @@ from aiohttp import web
 
 from zraft import __version__
 from zraft.web import assets
-from zraft.web.api import CLIENT, json_errors
+from zraft.web.api import CLIENT, json_body, json_errors
 from zraft.web.client import ConsoleClient
+from zraft.web.faults import FAULTS, FaultInjector
+from zraft.web.sampler import SAMPLER, Sampler
 from zraft.web.security import POLICY, Policy, add_headers, enforce_policy
 
 MAX_BODY_BYTES = 8 * 1024 * 1024  # the largest value, even if JSON escapes every byte
@@ -20,15 +22,32 @@ SHUTDOWN_SECONDS = 1.0
 
 
 async def get_session(request: web.Request) -> web.Response:
-    return web.json_response({"version": __version__, "read_only": request.app[POLICY].read_only, "role": None})
+    return web.json_response(await _session(request.app))
+
+
+async def get_cluster(request: web.Request) -> web.Response:
+    return web.json_response(await _session(request.app) | await request.app[SAMPLER].view())
+
+
+async def post_fault(request: web.Request) -> web.Response:
+    return web.json_response(await request.app[FAULTS].apply(await json_body(request)))
+
+
+async def _session(app: web.Application) -> dict[str, object]:
+    return {"version": __version__, "read_only": app[POLICY].read_only, "role": await app[SAMPLER].role()}
 
 
 def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) -> web.Application:
     app = web.Application(middlewares=[json_errors, enforce_policy], client_max_size=MAX_BODY_BYTES)
     app[CLIENT] = client
     app[POLICY] = policy
+    app[SAMPLER] = Sampler(client, endpoints)
+    app[FAULTS] = FaultInjector(client, app[SAMPLER])
+    app.on_cleanup.append(lambda app: app[SAMPLER].close())
     app.on_response_prepare.append(add_headers)
     app.router.add_get("/api/session", get_session)
+    app.router.add_get("/api/cluster", get_cluster)
+    app.router.add_post("/api/faults", post_fault)
     app.add_routes(assets.routes)
     return app
 

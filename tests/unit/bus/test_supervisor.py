@@ -332,6 +332,7 @@ def test_status_reports_incarnations_and_queues():
         4,
         {
             "faults": {},
+            "actors_sampled_ms": 1_000_000,
             "actors": {
                 "disk": {"incarnation": 2, "messages": 0, "queue": 0, "stalled": False},
                 "consensus": {"incarnation": 1, "messages": 0, "queue": 0, "stalled": False},

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from zraft.raft import Address, Membership, Raft, Role
 from zraft.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
 
+MAX_LOG_TERMS = 32
+
 AddressOf = Callable[[Membership, str], Address]
 
 
@@ -58,6 +60,7 @@ def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) ->
         "durable_index": raft.log.durable_index,
         "snapshot_index": raft.snapshot.index,
         "compacted_index": raft.log.base_index,
+        "log_terms": raft.log.latest_runs(MAX_LOG_TERMS),
         "cluster_id": f"{cluster_id:016x}",
         "store_id": f"{store_id:016x}",
         "members": [member_report(raft, node, address(raft.membership, node)) for node in raft.membership.members],

@@ -292,7 +292,8 @@ class Frontend(Actor):
 
     def on_status(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         token = self.token(connection, request_id, kind)
-        self.statuses.ask(lambda fields, missing: self.answer_status(token, fields))
+        role = self.access.role_of(connection) if self.access else "admin"
+        self.statuses.ask(lambda fields, missing: self.answer_status(token, {**fields, "client_role": role}))
 
     def on_wakeup(self, now_ms: int) -> None:
         self.statuses.on_wakeup(now_ms)

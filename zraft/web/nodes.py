@@ -1,0 +1,156 @@
+"""What the console knows about each node, and how the API presents nodes, links and throughput."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any
+
+from zraft.faults.inject import Rule, in_force, is_cut
+from zraft.faults.state import ANY_PEER
+from zraft.web.rates import Histogram, Interval, Status
+
+MIN_INTERVAL_SECONDS = 0.7  # extra polls, as after a fault, would give noisy rates
+STALE_SECONDS = 4.0
+
+_LOG_FIELDS = {
+    "compacted": "compacted_index",
+    "snapshot": "snapshot_index",
+    "applied": "last_applied",
+    "commit": "commit_index",
+    "durable": "durable_index",
+    "last": "last_index",
+}
+
+
+@dataclass(eq=False)
+class Node:
+    """The latest status from one endpoint. Times are monotonic seconds at which a status was requested."""
+
+    endpoint: str
+    id: str
+    voter: bool | None = None
+    status: Status = field(default_factory=dict)
+    sampled_at: float = -inf
+    error: str | None = None
+    interval: Interval | None = None
+    _baseline: tuple[Status, float] = ({}, -inf)
+
+    def record(self, status: Status, at: float) -> Interval | None:
+        """Store a status, and return the interval that it completes, if any."""
+        self.id, self.status, self.sampled_at, self.error = status["node"], status, at, None
+        before, began = self._baseline
+        is_continuous = before.get("pid") == status.get("pid") and at - began < STALE_SECONDS
+        if is_continuous and at - began < MIN_INTERVAL_SECONDS:
+            return None
+        self._baseline = status, at
+        self.interval = Interval(before, status, at - began) if is_continuous else None
+        return self.interval
+
+    def is_stale(self, now: float) -> bool:
+        return self.error is not None or now - self.sampled_at > STALE_SECONDS
+
+    def rates(self, now: float) -> Interval | None:
+        return None if self.is_stale(now) else self.interval
+
+
+def node_view(node: Node, now: float) -> dict[str, Any]:
+    status, rates = node.status, node.rates(now)
+    actors = [
+        {
+            "name": name,
+            "rate": rates and rates.message_rate(name),
+            "backlog": actor.get("queue"),
+            "restarts": max(0, actor["incarnation"] - 1),
+            "stalled": actor.get("stalled", False) or name in in_force(status, "stalls"),
+        }
+        for name, actor in status.get("actors", {}).items()
+    ]
+    return {
+        "id": node.id,
+        "endpoint": node.endpoint,
+        "voter": node.voter,
+        "stale": node.is_stale(now),
+        "age": round(now - node.sampled_at, 1) if status else None,
+        "error": node.error,
+        **{name: status.get(name) for name in ("role", "term", "leader", "version", "chaos", "keys")},
+        "actors": actors,
+        "log": {**{name: status.get(source) for name, source in _LOG_FIELDS.items()}, "terms": _term_runs(status)},
+        "faults": describe_faults(status),
+    }
+
+
+def _term_runs(status: Status) -> list[dict[str, int]] | None:
+    if "log_terms" not in status:
+        return None
+    return [{"first": first, "last": last, "term": term} for first, last, term in status["log_terms"]]
+
+
+def link_view(sender: Node, receiver: Node, leader: str | None, now: float) -> dict[str, Any]:
+    sent, received = sender.rates(now), receiver.rates(now)
+    rate = received.frame_rate(sender.id) if received else None
+    ends = (sender, receiver, "out"), (receiver, sender, "in")
+    rules = [_link_rule(node.status, peer.id, direction) for node, peer, direction in ends if not node.is_stale(now)]
+    if any(map(is_cut, rules)):
+        state = "cut"
+    elif rate == 0 and (leader in (sender.id, receiver.id) or sender.is_stale(now)):
+        state = "down"
+    elif any(rules):
+        state = "degraded"
+    elif rate is None:
+        state = "unknown"
+    else:
+        state = "up" if rate else "idle"  # followers send each other nothing
+    rtt_ms = sent and sent.round_trip_ms(receiver.id)
+    return {"from": sender.id, "to": receiver.id, "state": state, "rate": rate, "rtt_ms": rtt_ms}
+
+
+def _link_rule(status: Status, peer: str, direction: str) -> Rule:
+    links = in_force(status, "links")
+    return links.get(peer, links.get(ANY_PEER, {})).get(direction) or {}
+
+
+def throughput_view(intervals: Sequence[Interval]) -> dict[str, Any]:
+    writes = sum((interval.writes for interval in intervals), Histogram())
+    return {
+        "writes": round(sum(interval.writes.total / interval.seconds for interval in intervals), 1),
+        "reads": round(sum(interval.reads / interval.seconds for interval in intervals), 1),
+        "mean_ms": writes.mean_ms,
+        "p50_ms": writes.quantile_ms(0.5),
+        "p99_ms": writes.quantile_ms(0.99),
+    }
+
+
+def describe_faults(status: Status) -> list[str]:
+    """Return one phrase for each injected fault. It stays the same for as long as the fault is active."""
+    phrases = [f"{actor} stalled" for actor in in_force(status, "stalls")]
+    links = in_force(status, "links")
+    for peer, rules in links.items():
+        if peer != ANY_PEER and rules == links.get(ANY_PEER):
+            continue
+        subject = f"link to {peer}"
+        if peer == ANY_PEER:
+            exceptions = [name for name, own in links.items() if own != rules]
+            subject = f"all links except to {', '.join(exceptions)}" if exceptions else "all links"
+        if rules and rules.get("in") == rules.get("out"):
+            phrases.append(f"{subject} {_link_effect(rules['in'])}")
+        else:
+            phrases += [f"{subject} {_link_effect(rule)} ({direction}bound)" for direction, rule in rules.items()]
+    disk = in_force(status, "disk")
+    if "slow_ms" in disk:
+        phrases.append(f"disk slowed by {_span(*disk['slow_ms'])}")
+    return phrases + [text for name, text in (("full", "disk full"), ("fail_sync", "fsync failing")) if name in disk]
+
+
+def _link_effect(rule: Rule) -> str:
+    if is_cut(rule):
+        return "cut"
+    effects = [f"dropping {rule['drop'] * 100:g}% of frames"] if "drop" in rule else []
+    if "delay_ms" in rule:
+        effects.append(f"delayed by {_span(*rule['delay_ms'])}")
+    return " and ".join(effects)
+
+
+def _span(min_ms: float, max_ms: float) -> str:
+    return f"{min_ms:g} ms" if min_ms == max_ms else f"{min_ms:g} to {max_ms:g} ms"

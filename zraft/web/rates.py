@@ -1,0 +1,101 @@
+"""Derives rates and latencies from the counters in two statuses of a node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from zraft.bus.latencies import BOUNDS_MS
+
+Status = Mapping[str, Any]
+
+_WRITES = ("write", "command")
+_READS = ("read", "read_in_term", "read_here")
+_SUCCESS = ("ok", "in_term")  # redirects and rejections are not throughput
+
+
+@dataclass
+class Histogram:
+    """Latencies, counted by their bucket's index in `BOUNDS_MS`."""
+
+    counts: Counter[int] = field(default_factory=Counter)
+    sum_ms: int = 0
+
+    @classmethod
+    def of(cls, report: Status | None) -> Histogram:
+        return cls(Counter(dict(enumerate(report["counts"]))), report["sum_ms"]) if report else cls()
+
+    def __add__(self, other: Histogram) -> Histogram:
+        return Histogram(self.counts + other.counts, self.sum_ms + other.sum_ms)
+
+    def since(self, before: Histogram) -> Histogram:
+        if before.counts - self.counts:  # the counters were reset
+            return self
+        return Histogram(self.counts - before.counts, self.sum_ms - before.sum_ms)
+
+    @property
+    def total(self) -> int:
+        return self.counts.total()
+
+    @property
+    def mean_ms(self) -> float | None:
+        return round(self.sum_ms / self.total, 2) if self.total else None
+
+    def quantile_ms(self, share: float) -> int | None:
+        """Return the upper bound of the bucket that holds this quantile, but at most the highest bound."""
+        if not self.total:
+            return None
+        seen = 0
+        for bucket, bound in enumerate(BOUNDS_MS):
+            seen += self.counts[bucket]
+            if seen >= share * self.total:
+                return bound
+        return BOUNDS_MS[-1]
+
+
+class Interval:
+    """What one node process did between two statuses. A result is None if a status lacks its counter."""
+
+    def __init__(self, before: Status, after: Status, seconds: float) -> None:
+        self._before, self._after = before, after
+        self.seconds = seconds
+        self.counts_requests = "requests" in after
+        self.writes = _requests(after, _WRITES).since(_requests(self._baseline("frontend"), _WRITES))
+        self.reads = _requests(after, _READS).since(_requests(self._baseline("frontend"), _READS)).total
+
+    def message_rate(self, actor: str) -> float | None:
+        before, after = (actor_of(status, actor).get("messages") for status in (self._before, self._after))
+        # The node samples these counters on its own schedule. They belong to mailboxes, which outlive actors.
+        elapsed_ms = self._after.get("actors_sampled_ms", 0) - self._before.get("actors_sampled_ms", 0)
+        return None if before is None or after is None or elapsed_ms <= 0 else _rate(before, after, elapsed_ms / 1000)
+
+    def frame_rate(self, sender: str) -> float | None:
+        if "peer_frames_from" not in self._before or "peer_frames_from" not in self._after:
+            return None
+        before = self._baseline("transport").get("peer_frames_from", {})
+        return _rate(before.get(sender, 0), self._after["peer_frames_from"].get(sender, 0), self.seconds)
+
+    def round_trip_ms(self, peer: str) -> float | None:
+        statuses = self._baseline("consensus"), self._after
+        before, after = (Histogram.of(status.get("round_trips", {}).get(peer)) for status in statuses)
+        return after.since(before).mean_ms
+
+    def _baseline(self, actor: str) -> Status:
+        """Return the earlier status, or an empty one if the actor has restarted and so counts from zero."""
+        before, after = (actor_of(status, actor).get("incarnation") for status in (self._before, self._after))
+        return {} if before and after and before != after else self._before
+
+
+def actor_of(status: Status, name: str) -> Status:
+    return status.get("actors", {}).get(name) or {}
+
+
+def _rate(before: int, after: int, seconds: float) -> float:
+    return round((after - before if after >= before else after) / seconds, 1)
+
+
+def _requests(status: Status, kinds: Iterable[str]) -> Histogram:
+    reports = (status.get("requests", {}).get(kind, {}).get(outcome) for kind in kinds for outcome in _SUCCESS)
+    return sum(map(Histogram.of, reports), Histogram())

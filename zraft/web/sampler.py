@@ -1,0 +1,175 @@
+"""Polls the nodes' statuses for all open pages. Each node responds for itself, so this needs no quorum."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Sequence
+from itertools import permutations
+from typing import Any
+
+from aiohttp import web
+
+from zraft.client.endpoints import is_endpoint
+from zraft.client.survey import most_authoritative
+from zraft.errors import ZraftError
+from zraft.web.client import ConsoleClient
+from zraft.web.nodes import Node, link_view, node_view, throughput_view
+from zraft.web.rates import Status
+from zraft.web.timeline import Timeline
+
+INTERVAL_SECONDS = 1.0
+ROUND_SECONDS = 0.4
+"""How long a round waits for responses. Later ones still count, but delay nobody."""
+IDLE_SECONDS = 60.0
+"""Polling outlasts the last page request, so that the timeline covers a short visit to a terminal."""
+HISTORY_SECONDS = 120
+
+
+class Sampler:
+    """Tracks the members of the cluster at `endpoints`. It polls only while `view` is being called."""
+
+    def __init__(self, client: ConsoleClient, endpoints: Sequence[str]) -> None:
+        self._client = client
+        self._seeds = [Node(endpoint, endpoint) for endpoint in endpoints]
+        self._members: list[Node] = []
+        self._membership: Status = {}  # the status that `_members` came from
+        self._timeline = Timeline()
+        self._history: deque[dict[str, Any]] = deque(maxlen=HISTORY_SECONDS)
+        self._polls: set[asyncio.Task[None]] = set()
+        self._task: asyncio.Task[None] | None = None
+        self._starting = asyncio.Lock()
+        self._wanted_at = 0.0
+
+    @property
+    def nodes(self) -> list[Node]:
+        """The members or, until one has responded, the configured endpoints."""
+        return self._members or self._seeds
+
+    async def view(self) -> dict[str, Any]:
+        """Return the response to GET /api/cluster."""
+        await self._start()
+        now, wall_time = time.monotonic(), time.time()
+        fresh = self._fresh()
+        leader, term = _leadership(fresh)
+        store = max(fresh, key=lambda status: status.get("revision", -1), default={})
+        return {
+            "time": wall_time,
+            "cluster_id": self._membership.get("cluster_id"),
+            "leader": leader,
+            "term": term,
+            "quorum": leader is not None if fresh else None,  # a leader without a quorum steps down
+            "chaos": any(node.status.get("chaos") for node in self.nodes),
+            "keys": store.get("keys"),
+            "revision": store.get("revision"),
+            "error": None if fresh else self.nodes[0].error or "no node has responded yet",
+            "nodes": [node_view(node, now) for node in self.nodes],
+            "links": [link_view(*pair, leader, now) for pair in permutations(self.nodes, 2)],
+            "history": [point for point in self._history if point["time"] > wall_time - HISTORY_SECONDS],
+            "events": list(self._timeline.events),
+        }
+
+    async def role(self) -> str | None:
+        """Return the role of the console's credentials, or None if no node reports it."""
+        await self._start()
+        return next((status["client_role"] for status in self._fresh() if "client_role" in status), None)
+
+    async def statuses(self) -> dict[str, dict[str, Any]]:
+        """Poll now, and return the statuses by node. Waits for slow nodes, but not for those known to be down."""
+        await self._start()
+        began = time.monotonic()
+        await self.refresh(wait_for_slow=True)
+        return {node.id: dict(node.status) for node in self.nodes if node.sampled_at >= began}
+
+    async def refresh(self, wait_for_slow: bool = False) -> None:
+        """Poll all nodes once, and update the membership and the timeline."""
+        nodes = {node.endpoint: node for node in (*self._seeds, *self._members)}
+        polls = {asyncio.create_task(self._poll(node)): node for node in nodes.values()}
+        self._polls = {poll for poll in (*self._polls, *polls) if not poll.done()}
+        _, pending = await asyncio.wait(polls, timeout=ROUND_SECONDS)
+        if wait_for_slow and (slow := [poll for poll in pending if polls[poll].error is None]):
+            await asyncio.wait(slow)
+        now = time.monotonic()
+        self._update_members([node.status for node in nodes.values() if not node.is_stale(now)])
+        for node in self._members:
+            self._timeline.observe_node(node.id, node.status, node.error is not None)
+        if fresh := self._fresh():
+            self._timeline.observe_leader(*_leadership(fresh))
+
+    async def close(self) -> None:
+        tasks = [*self._polls, *([self._task] if self._task else [])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _start(self) -> None:
+        self._wanted_at = time.monotonic()
+        async with self._starting:
+            if self._task is not None and not self._task.done():
+                return
+            self._timeline.after_pause = self._task is not None
+            await self.refresh()
+            if any(not node.status for node in self._members):  # just discovered
+                await self.refresh()
+            self._timeline.after_pause = False
+            self._task = asyncio.create_task(self._run())
+
+    async def _run(self) -> None:
+        began = time.monotonic()
+        while began - self._wanted_at < IDLE_SECONDS:
+            await asyncio.sleep(began + INTERVAL_SECONDS - time.monotonic())
+            began = time.monotonic()
+            await self.refresh()
+            intervals = [rates for node in self.nodes if (rates := node.rates(began)) and rates.counts_requests]
+            if intervals:
+                self._history.append({"time": time.time(), **throughput_view(intervals)})
+
+    async def _poll(self, node: Node) -> None:
+        began = time.monotonic()
+        try:
+            status = await self._client.node_status(node.endpoint)
+        except ZraftError as error:
+            if began > node.sampled_at:  # polls overlap, and a later one may have finished first
+                node.error = str(error)
+            return
+        if began > node.sampled_at and (interval := node.record(status, began)) and node in self.nodes:
+            interval.reads -= self._client.claim_own_reads(interval.reads)
+
+    def _fresh(self) -> list[Status]:
+        now = time.monotonic()
+        return [node.status for node in self.nodes if not node.is_stale(now)]
+
+    def _update_members(self, statuses: Sequence[Status]) -> None:
+        best = most_authoritative(statuses)
+        if best is None:
+            return
+        is_same_cluster = best.get("cluster_id") == self._membership.get("cluster_id")
+        is_older = best.get("members_index", 0) < self._membership.get("members_index", 0)
+        if is_same_cluster and is_older and best["role"] != "leader":
+            return
+        self._membership = best
+        members = sorted((each for each in best["members"] if is_endpoint(each["client"])), key=lambda each: each["id"])
+        self._members = [self._node_for(member) for member in members]
+        self._timeline.observe_members({member["id"]: member["role"] for member in members})
+
+    def _node_for(self, member: Status) -> Node:
+        # A configured endpoint that works comes first: behind NAT, the advertised one is unreachable.
+        candidates = [node for node in self._seeds if node.id == member["id"] and node.error is None]
+        candidates += [node for node in (*self._seeds, *self._members) if node.endpoint == member["client"]]
+        node = candidates[0] if candidates else Node(member["client"], member["id"])
+        node.id, node.voter = member["id"], member["role"] == "voter"
+        return node
+
+
+def _leadership(statuses: Sequence[Status]) -> tuple[str | None, int | None]:
+    """Return the leader and the term. Followers count too, because only the console may have lost the leader."""
+    others = {status["node"] for status in statuses if status.get("role", "leader") != "leader"}
+    claims = [(status["term"], status["leader"]) for status in statuses if status.get("leader") not in (None, *others)]
+    if claims:
+        term, leader = max(claims)
+        return leader, term
+    return None, max((status["term"] for status in statuses if "term" in status), default=None)
+
+
+SAMPLER = web.AppKey("sampler", Sampler)
