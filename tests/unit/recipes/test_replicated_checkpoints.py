@@ -74,6 +74,7 @@ def test_a_backlog_is_trimmed_each_time_the_store_is_full(store, client, size, c
                     with pytest.raises(zraft.QuotaExceeded):
                         journal.call.add("rejected")
             assert_trimmed(client, items)
+            eventually(lambda: not client.range("j/reserve/", keys_only=True))
 
 
 def test_an_interrupted_exchange_loses_neither_space_nor_data(store, client, monkeypatch):

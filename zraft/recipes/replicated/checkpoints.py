@@ -183,11 +183,15 @@ class Checkpointer:
 
     async def trim(self, published: Manifest) -> None:
         """Delete the entries that a published checkpoint covers, and keep as much space as the next one needs."""
-        sources = [self._keys.reserve, self._keys.log]
+        keys = self._keys
+        sources = [keys.reserve, keys.log]
         if await self._reserve.allocate(published.spare, sources):
             return  # they have all been exchanged for chunks
         for source in sources:
             await self._delete(source, published.revision)
+        # The remainder is newer than the checkpoint. If no entry follows, it would only keep the next one out.
+        is_log_empty = key(keys.head).mod_revision == published.revision
+        await self._client.txn([*keys.writable(), is_log_empty], [delete(keys.remainder)])
 
     async def _delete(self, source: bytes, revision: int) -> None:
         covered = await self._client.range(source, keys_only=True, where=[entry.mod_revision < revision + 1])
