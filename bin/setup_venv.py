@@ -16,7 +16,7 @@ LOG = os.path.join(VENV, "zraft-set-up.log")
 LOCK = os.path.join(ROOT, ".venv.lock")
 MIN_PYTHON = (3, 10)
 
-EXTRAS = ("plain", "etcd", "test")
+EXTRAS = ("plain", "web", "etcd", "test")
 """The extras from setup.cfg, each of which includes the ones before it. "plain" means no extra."""
 
 NO_NETWORK_SIGNS = (
@@ -45,7 +45,9 @@ def run(program):
 def extra_for(program, arguments):
     """Return the extra that this command needs."""
     starts_gateways = program == "zraft-cluster" and any(argument.startswith("--etcd") for argument in arguments)
-    return "etcd" if program == "zraft-etcd" or starts_gateways else "plain"
+    if program == "zraft-etcd" or starts_gateways:
+        return "etcd"
+    return "web" if program == "zraft-web" or (program == "zraft-cluster" and "--web" in arguments) else "plain"
 
 
 def ensure_venv(extra):

@@ -26,8 +26,10 @@ from zraft.cli.shared.program import (
     version_option,
 )
 from zraft.cli.shared.session import use_credentials
+from zraft.cli.web import DEFAULT_PORT, require_extra
 from zraft.config import Config, load_config
 from zraft.local.configs import FIRST_PORT, write_configs
+from zraft.local.console import ConsoleProcess
 from zraft.local.gateway_ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import GatewayProcess, NodeProcess, Signals, stop_all
 
@@ -77,6 +79,9 @@ SILENT_POLLS = 3
     metavar="N",
     help="Run the etcd gateways on consecutive ports from N. Implies --etcd.",
 )
+@click.option(
+    "--web", is_flag=True, help=f"Also run the web console, on port {DEFAULT_PORT} or, if it is in use, on a free port."
+)
 @version_option(PROGRAM)
 def cli(
     configs: tuple[Path, ...],
@@ -86,6 +91,7 @@ def cli(
     keys: bool,
     etcd: bool,
     etcd_port: int | None,
+    web: bool,
 ) -> None:
     """Run all nodes of a cluster in this terminal and show their status until Ctrl-C.
 
@@ -95,17 +101,19 @@ def cli(
     if init is not None:
         paths = write_configs(init, port or FIRST_PORT, auth or keys)
         gateways = f" --etcd-port {etcd_port}" if etcd_port else " --etcd" * etcd
-        command = f"{how_to_run(PROGRAM)} --configs {shell_path(init)}{gateways}"
+        command = f"{how_to_run(PROGRAM)} --configs {shell_path(init)}{gateways}{' --web' * web}"
         echo(f"wrote {', '.join(map(str, paths))}; next: {command}")
         return
     if port is not None:
         raise click.UsageError("--port requires --init; an existing cluster's ports are in its configuration files")
     if auth or keys:
         raise click.UsageError("--auth requires --init")
+    if web:
+        require_extra()
     settings = _load(configs)
     urls = gateway_urls(settings, etcd_port) if etcd or etcd_port else {}
     with Signals() as signals:
-        status = ClusterRunner(settings, signals, urls).run()
+        status = ClusterRunner(settings, signals, urls, web).run()
     sys.exit(status)
 
 
@@ -160,11 +168,15 @@ class Row(NamedTuple):
 class ClusterRunner:
     """Runs the node processes of a cluster and displays their status."""
 
-    def __init__(self, settings: Sequence[Config], signals: Signals, gateways: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, settings: Sequence[Config], signals: Signals, gateways: Mapping[str, str] | None = None, web: bool = False
+    ) -> None:
         self._settings = settings
         self._signals = signals
         self._nodes = [NodeProcess(config) for config in settings]
         self._gateways = [GatewayProcess(config, gateways) for config in settings] if gateways else []
+        self._endpoints = [config.cluster[config.node].client for config in settings if config.node in config.cluster]
+        self._consoles = [ConsoleProcess(self._endpoints, DEFAULT_PORT, settings[0].data_dir.parent)] if web else []
         self._status: dict[str, Mapping[str, Any]] = {}
         self._had_leader = False
         self._ended: set[str] = set()
@@ -178,15 +190,16 @@ class ClusterRunner:
         # Imported here, because --help, --version and bad files do not need pyzmq, which is slow to import.
         from zraft.client.sync import Client
 
-        endpoints = [config.cluster[config.node].client for config in self._settings if config.node in config.cluster]
         if self._credentials is not None:
             use_credentials(self._credentials)
         logs = ", ".join(shell_path(node.log_path) for node in self._nodes)
         self._screen.say(f"{PROGRAM}: starting {', '.join(node.name for node in self._nodes)} (logs: {logs})")
         try:
-            for process in (*self._nodes, *self._gateways):
+            for process in (*self._nodes, *self._gateways, *self._consoles):
                 process.start()
-            with Client(endpoints) as client:
+            if address := self._console_address():  # also useful if no leader is ever elected
+                self._screen.say(address.rstrip())
+            with Client(self._endpoints) as client:
                 return self._watch(client)
         finally:
             self._stop()
@@ -233,7 +246,7 @@ class ClusterRunner:
 
     def _report_exits(self) -> None:
         """Report each process exit once, with the command that restarts the node."""
-        for process in (*self._nodes, *self._gateways):
+        for process in (*self._nodes, *self._gateways, *self._consoles):
             end = process.how_it_ended()
             if end and process.name not in self._ended:
                 self._ended.add(process.name)
@@ -294,14 +307,18 @@ class ClusterRunner:
             f"    kill -9 {leader['pid']}    # kill the leader; `get` still works after the failover\n"
             f"    {how_to_run('zraft-node')} {shell_path(config)}    # restart it\n"
             + (f"    etcdctl --endpoints {gateways} get greeting\n" if gateways else "")
+            + self._console_address()
             + "Press Ctrl-C here to stop all nodes.\n"
         )
+
+    def _console_address(self) -> str:
+        return "".join(f"Web console: {console.url}\n" for console in self._consoles if console.url)
 
     def _stop(self) -> None:
         running = [node.name for node in self._nodes if node.is_running]
         if running:
             self._screen.say(f"{PROGRAM}: ending {', '.join(running)}")
-        late = stop_all([*self._gateways, *self._nodes], self._signals)
+        late = stop_all([*self._consoles, *self._gateways, *self._nodes], self._signals)
         if late:
             self._screen.say(f"{PROGRAM}: killed {', '.join(late)}, which did not stop in time", err=True)
         for name, status in self._status.items():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import os
 import re
@@ -76,6 +75,8 @@ def cli(session: CliSession, /, listen: SplitResult, read_only: bool, allow_host
     The printed address contains a random token. Anyone who has it can act with the console's credentials.
     """
     require_extra()
+    import asyncio  # slow to import, and zraft-cluster uses this module without it
+
     from zraft.web.security import Policy
     from zraft.web.server import serve
 

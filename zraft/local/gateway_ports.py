@@ -22,10 +22,10 @@ def gateway_urls(settings: Sequence[Config], first_port: int | None) -> dict[str
         ports = list(range(first_port, first_port + len(settings)))
     else:
         # All or none, so that the well-known ports never lead to a mixture of two clusters.
-        ports = list(ETCD_PORTS[: len(settings)]) if all(map(_is_free, ETCD_PORTS)) else []
+        ports = list(ETCD_PORTS[: len(settings)]) if all(map(is_free, ETCD_PORTS)) else []
         ports += [_client_port(config) + PORT_OFFSET for config in settings[len(ports) :]]
     for port in ports:
-        if not _is_free(port):
+        if not is_free(port):
             raise ConfigError(f"port {port} is not available for an etcd gateway; choose other ports with --etcd-port")
     return {config.node: f"http://{HOST}:{port}" for config, port in zip(settings, ports, strict=True)}
 
@@ -34,7 +34,7 @@ def _client_port(config: Config) -> int:
     return int(split_endpoint(config.bind_client)[1])
 
 
-def _is_free(port: int) -> bool:
+def is_free(port: int) -> bool:
     try:
         socket.create_server((HOST, port)).close()
     except (OSError, OverflowError):

@@ -43,6 +43,8 @@ class ChildProcess:
     It runs in its own session, so that Ctrl-C reaches only the parent.
     """
 
+    pipes_stdout = False
+
     def __init__(self, name: str, log_path: Path) -> None:
         self.name = name
         self.log_path = log_path
@@ -61,7 +63,7 @@ class ChildProcess:
                 self._process = subprocess.Popen(
                     self.command(),
                     stdin=subprocess.DEVNULL,
-                    stdout=log,
+                    stdout=subprocess.PIPE if self.pipes_stdout else log,
                     stderr=log,
                     start_new_session=True,
                 )

@@ -16,7 +16,7 @@ from zraft.web.faults import FAULTS, FaultInjector
 from zraft.web.sampler import SAMPLER, Sampler
 from zraft.web.security import POLICY, Policy, add_headers, enforce_policy
 
-MAX_BODY_BYTES = 8 * 1024 * 1024  # the largest value, even if JSON escapes every byte
+MAX_BODY_BYTES = 8 * 1024 * 1024  # well above the largest value in base64
 MAX_LINE_BYTES = 64 * 1024  # a query may contain several percent-encoded keys
 SHUTDOWN_SECONDS = 1.0
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 
 import click
 
-from zraft.cli import bench, chaos, cluster, etcd, main, node, sim
+from zraft.cli import bench, chaos, cluster, etcd, main, node, sim, web
 from zraft.cli.shared.program import CHECKOUT
 
 PAGE = CHECKOUT / "docs" / "COMMANDS.md"
-PROGRAMS = (main, node, cluster, etcd, chaos, bench, sim)
+PROGRAMS = (main, node, cluster, web, etcd, chaos, bench, sim)
 INTRODUCTION = """\
 # Command reference
 

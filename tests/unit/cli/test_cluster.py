@@ -378,7 +378,7 @@ def test_without_a_terminal_only_changes_are_printed(capsys):
 def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypatch):
     prints = "import sys, time; print(*sys.argv[1:], flush=True); time.sleep(60)"
     monkeypatch.setattr(processes, "RUN_NODE", prints)
-    monkeypatch.setattr("zraft.local.gateway_ports._is_free", lambda port: True)
+    monkeypatch.setattr("zraft.local.gateway_ports.is_free", lambda port: True)
     logs = [configs / "var" / f"{node}-etcd.log" for node in NODES]
     Running(client, monkeypatch, 1 << 30)
 

@@ -87,9 +87,12 @@ def test_each_wrapper_starts_the_installed_program_with_its_name(program, monkey
         ("zraft-cluster --configs other --etcd", "etcd"),
         ("zraft-cluster --etcd-port=4000", "etcd"),
         ("zraft-etcd", "etcd"),
+        ("zraft-web", "web"),
+        ("zraft-cluster --web", "web"),
+        ("zraft-cluster --web --etcd", "etcd"),
         ("zraft-cli set -- flag --etcd", "plain"),
     ],
 )
-def test_only_commands_that_start_a_gateway_install_its_extra(set_up, command, extra):
+def test_a_command_installs_only_the_extra_that_it_needs(set_up, command, extra):
     program, *arguments = command.split()
     assert set_up.extra_for(program, arguments) == extra
