@@ -57,7 +57,7 @@ function identity(node) {
 
 function update(node, wanted) {
   if (node instanceof Text) {
-    if (node.data !== wanted.data && !isSelected(node)) node.data = wanted.data;
+    if (node.data !== wanted.data && !isHeld(node, wanted)) node.data = wanted.data;
     return;
   }
   for (const name of node.getAttributeNames()) {
@@ -80,9 +80,10 @@ document.addEventListener("selectionchange", () => {
   selectedRange = selection.isCollapsed ? null : selection.getRangeAt(0);
 });
 
-/** Selected text is frozen so that it can be copied, except in a status, which must never be out of date. */
-function isSelected(text) {
-  return selectedRange?.intersectsNode(text) && !text.parentElement.closest("[role=status]");
+/** A selected number stops counting so that it can be copied. Words still change: an old role would mislead. */
+function isHeld(text, wanted) {
+  const words = (node) => node.data.replace(/\b\d[\d,.]*/g, "0");
+  return selectedRange?.intersectsNode(text) && words(text) === words(wanted);
 }
 
 /** Add a style sheet, and resolve when it applies. */

@@ -1,0 +1,88 @@
+// Interprets a sample of the cluster for the panels.
+
+import { clock } from "../format.js";
+
+const LINK_STATES_WORST_FIRST = ["cut", "down", "degraded", "unknown", "up", "idle"];
+const ROLE_TONES = { leader: "info", follower: "", learner: "", stalled: "bad" };
+
+/** Return the sample with undirected links and the user's permissions. While offline, everything in it is stale. */
+export function viewModel({ cluster, connected, receivedAt }) {
+  const elapsed = (Date.now() - receivedAt) / 1000;
+  const permitted = !cluster.read_only && (cluster.role ?? "admin") === "admin";
+  const nodes = cluster.nodes.map((node) => ({
+    ...node,
+    ...(connected ? {} : asStale(node, elapsed)),
+    controllable: Boolean(permitted && node.chaos),
+  }));
+  return {
+    ...cluster,
+    nodes,
+    links: pairLinks(nodes, connected ? cluster.links : []),
+    offline: !connected,
+    controllable: nodes.some((node) => node.controllable),
+    faultsHint: faultsHint(cluster, permitted),
+  };
+}
+
+function asStale(node, elapsed) {
+  const actors = node.actors.map((actor) => ({ ...actor, rate: null }));
+  return { stale: true, age: node.age === null ? null : node.age + elapsed, actors };
+}
+
+function faultsHint(cluster, permitted) {
+  if (cluster.read_only || !cluster.nodes.some((node) => node.role)) return "";
+  if (!cluster.chaos) return "Fault injection requires chaos: true";
+  return permitted ? "Select a node, link or actor to inject a fault" : "Fault injection requires the admin role";
+}
+
+function pairLinks(nodes, directed) {
+  const find = (from, to) => directed.find((link) => link.from === from.id && link.to === to.id);
+  return nodes.flatMap((a, index) =>
+    nodes.slice(index + 1).map((b) => {
+      const directions = [find(a, b), find(b, a)].filter(Boolean);
+      const state = LINK_STATES_WORST_FIRST.find((each) => directions.some((link) => link.state === each));
+      const roundTrip = directions.find((link) => link.rtt_ms != null)?.rtt_ms;
+      return { a, b, directions, state: state ?? "unknown", roundTrip };
+    }),
+  );
+}
+
+/** Return the label and tone of a node's role. A stale node's last role is not presented as current. */
+export function roleOf(node) {
+  if (node.stale) return { label: "Stale", tone: "bad" };
+  const role = node.role ?? "unknown";
+  return { label: role[0].toUpperCase() + role.slice(1), tone: ROLE_TONES[role] ?? "warn" };
+}
+
+/** Return the overall health as `{tone, title, detail}`. */
+export function healthOf(cluster) {
+  const bad = (title, detail) => ({ tone: "bad", title, detail });
+  if (cluster.offline) {
+    return bad("Console offline", `zraft-web is not responding. Data from ${clock(cluster.time)}. Reconnecting…`);
+  }
+  if (cluster.nodes.every((node) => node.stale)) return bad("Unreachable", cluster.error ?? "No node is responding.");
+  const voters = cluster.nodes.filter((node) => node.voter).length;
+  const quorum = Math.floor(voters / 2) + 1;
+  if (!cluster.quorum) {
+    return bad("No quorum", `Writes cannot commit until a leader reaches ${quorum} of ${voters} voters.`);
+  }
+  const [problem, ...others] = problemsOf(cluster);
+  if (problem) {
+    return { tone: "warn", title: "Degraded", detail: `${problem}${others.length ? ` (+${others.length} more)` : ""}` };
+  }
+  const tolerance = `${voters - quorum} node ${voters - quorum === 1 ? "failure" : "failures"}`;
+  return { tone: "ok", title: "Healthy", detail: `Quorum is ${quorum} of ${voters} voters. Tolerates ${tolerance}.` };
+}
+
+function problemsOf({ nodes, links, leader }) {
+  const live = nodes.filter((node) => !node.stale && node.role !== "removed");
+  const down = links.filter(({ a, b, state }) => state === "down" && !a.stale && !b.stale);
+  const stalled = live.filter((node) => !node.faults.length && node.actors.some((actor) => actor.stalled));
+  return [
+    ...nodes.filter((node) => node.stale).map((node) => `${node.id} is not responding`),
+    ...live.filter((node) => node.leader !== leader).map((node) => `${node.id} is not following the leader`),
+    ...stalled.map((node) => `${node.id} has a stalled actor`),
+    ...live.filter((node) => node.faults.length).map((node) => `${node.id}: ${node.faults.join(", ")}`),
+    ...down.map(({ a, b }) => `The link between ${a.id} and ${b.id} is down`),
+  ];
+}
