@@ -97,7 +97,7 @@ class Replicas(Zraft):
         self._pipes = []
         for _ in range(REPLICAS):
             ours, theirs = context.Pipe()
-            process = context.Process(target=run_replica, args=(self._cluster.endpoints, theirs))
+            process = context.Process(target=run_replica, args=(self.cluster.endpoints, theirs))
             process.start()
             theirs.close()
             self._cleanup.callback(process.join)

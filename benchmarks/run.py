@@ -13,12 +13,7 @@ from __future__ import annotations
 
 import datetime
 import json
-import signal
 import subprocess
-import sys
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +21,7 @@ import click
 import machine
 import table
 from peers import NotInstalled, Peer, etcd, pysyncobj, redis, zookeeper, zraft
+from rounds import Benchmark, log, running
 from workload import KEYS, Cell, measure
 
 IN_FLIGHT = (1, 16, 64, 256)
@@ -42,32 +38,9 @@ class Pace:
         self.settle_s = 1.0 if quick else 4.0
 
 
-def log(text: str) -> None:
-    click.echo(f"{time.strftime('%H:%M:%S')} {text}", err=True)
-
-
-def exit_on_signal(number: int, frame: object) -> None:
-    """Exit through the `finally` blocks. The servers have their own sessions, so no signal reaches them."""
-    sys.exit(128 + number)
-
-
-@contextmanager
-def sigterm_deferred() -> Iterator[None]:
-    """Delay SIGTERM until the block ends, so that it cannot interrupt a cleanup."""
-    received: list[int] = []
-    previous = signal.signal(signal.SIGTERM, lambda number, frame: received.append(number))
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, previous)
-        if received:
-            signal.raise_signal(signal.SIGTERM)
-
-
 def measure_peer(peer: Peer, pace: Pace) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Measure one store. Return its table cells and the memory usage of its nodes."""
-    try:
-        peer.start()
+    with running(peer):
         empty_mib = machine.memory_mib(peer.pids())
         peer.fill()
         for operation in peer.operations:
@@ -81,9 +54,6 @@ def measure_peer(peer: Peer, pace: Pace) -> tuple[list[dict[str, Any]], dict[str
                 disturbed = "" if table.is_clean(cell) else f" (others used {cell['others_cores']:.2f} cores)"
                 log(f"{peer.name}: {operation} x {in_flight}: {cell['ops_per_s']:,.0f}/s{disturbed}")
         return cells, {"empty_mib": empty_mib, "loaded_mib": machine.memory_mib(peer.pids())}
-    finally:
-        with sigterm_deferred():
-            peer.stop()
 
 
 def measure_round(peers: list[Peer], pace: Pace) -> dict[str, Any]:
@@ -129,7 +99,7 @@ def numbers(context: click.Context, parameter: click.Parameter, value: str) -> t
     return found
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.command(cls=Benchmark, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--quick", is_flag=True, help="Run one short round as a smoke test.")
 @click.option("--rounds", type=click.IntRange(min=1), metavar="N", help=f"[default: {ROUNDS}; 1 if --quick]")
 @click.option("--only", default="", metavar="LIST", help="Comma-separated stores to measure.")
@@ -163,7 +133,6 @@ def main(
         documents = [json.loads(file.read_text()) for file in files]
         click.echo(table.render(documents))
         return
-    signal.signal(signal.SIGTERM, exit_on_signal)
     pace = Pace(quick, in_flight)
     peers = chosen(only)
     for peer in peers:

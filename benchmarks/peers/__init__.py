@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TypeVar
 
@@ -114,6 +115,12 @@ def need(program: str, package: str) -> str:
     if found is None:
         raise NotInstalled(f"{program} was not found (Debian: apt-get install {package})")
     return found
+
+
+def need_module(name: str) -> None:
+    """Raise NotInstalled if a Python package is missing."""
+    if find_spec(name) is None:
+        raise NotInstalled(f"{name} was not found (pip install -r benchmarks/requirements.txt)")
 
 
 def free_ports(count: int) -> list[int]:

@@ -76,7 +76,7 @@ class Etcd(Peer):
         options.update(self.client_options, endpoint=self._leader.partition("://")[2])
         return [str(self._loader), *(f"-{name}={value}" for name, value in options.items())]
 
-    def run(self, operation: str, cell: Cell) -> Loaded:
+    def run(self, operation: str, cell: Cell, **options: object) -> Loaded:
         command = self.generator(
             op=operation,
             inflight=cell.in_flight,
@@ -84,6 +84,7 @@ class Etcd(Peer):
             duration=cell.duration_s,
             keys=self.keys,
             value=VALUE_BYTES,
+            **options,
         )
         return run_generator(command, cell)
 

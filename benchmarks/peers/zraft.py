@@ -29,12 +29,12 @@ class Zraft(Peer):
         return str(zraft.__version__)
 
     def launch(self) -> None:
-        self._cluster = Cluster(3, self.directory, chaos=False)
-        self._cleanup.callback(self._cluster.close)
-        self._cluster.start()
+        self.cluster = Cluster(3, self.directory, chaos=False)
+        self._cleanup.callback(self.cluster.close)
+        self.cluster.start()
 
     def pids(self) -> list[int]:
-        return [node.pid for node in self._cluster.nodes.values() if node.pid is not None]
+        return [node.pid for node in self.cluster.nodes.values() if node.pid is not None]
 
     def fill(self) -> None:
         self._load(Cell("put", 1, 0.0, 0.0), fill=True)
@@ -52,7 +52,7 @@ class Zraft(Peer):
         workload = Workload(
             cell.operation, put_share, cell.in_flight, 1, 0.0, self.keys, VALUE_BYTES, cell.duration_s, cell.warm_up_s
         )
-        with Clients(workload.plans(self._cluster.endpoints, time.time_ns(), fill)) as clients:
+        with Clients(workload.plans(self.cluster.endpoints, time.time_ns(), fill)) as clients:
             clients.begin(time.monotonic() + LEAD_SECONDS)
             return clients.results()
 

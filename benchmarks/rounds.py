@@ -1,0 +1,148 @@
+"""Interleaved rounds of measurements, and Markdown tables of their medians."""
+
+from __future__ import annotations
+
+import resource
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from statistics import median
+from typing import Any, NamedTuple, TypeVar
+
+import click
+from machine import QUIET_CORES
+from peers import NotInstalled, Peer
+
+from zraft import ZraftError
+
+Subject = TypeVar("Subject")
+Row = tuple[str, ...]
+
+rounds_option = click.option(
+    "--rounds", type=click.IntRange(1), default=5, show_default=True, help="Measurements per median."
+)
+seconds_option = click.option(
+    "--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True, help="Duration of one measurement."
+)
+
+
+def list_option(name: str, kind: click.ParamType[Any], default: Sequence[object]) -> Callable[[Any], Any]:
+    """Return an option that takes comma-separated values."""
+
+    def split(context: click.Context, parameter: click.Parameter, text: str) -> list[Any]:
+        return [kind.convert(word.strip(), parameter, context) for word in text.split(",")]
+
+    return click.option(name, default=",".join(map(str, default)), show_default=True, metavar="LIST", callback=split)
+
+
+def subset_option(name: str, *choices: str) -> Callable[[Any], Any]:
+    return list_option(name, click.Choice(choices), choices)
+
+
+class Benchmark(click.Command):
+    """A command that stops its servers on SIGTERM, and reports a missing program or a failed load in one line."""
+
+    def invoke(self, context: click.Context) -> None:
+        # The servers have their own sessions, so only our `finally` blocks can stop them.
+        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
+        _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # 1,000 connections exceed the usual soft limit
+        try:
+            super().invoke(context)
+        except (NotInstalled, RuntimeError, TimeoutError, ZraftError) as error:
+            raise click.ClickException(str(error)) from None
+
+
+def log(text: str) -> None:
+    click.echo(f"{time.strftime('%H:%M:%S')} {text}", err=True)
+
+
+@contextmanager
+def running(store: Peer) -> Iterator[None]:
+    """Run a new, empty cluster during the block."""
+    try:
+        store.start()
+        yield
+    finally:
+        with _sigterm_deferred():
+            store.stop()
+
+
+@contextmanager
+def _sigterm_deferred() -> Iterator[None]:
+    """Delay SIGTERM until the block ends, so that it cannot interrupt a cleanup."""
+    received: list[int] = []
+    previous = signal.signal(signal.SIGTERM, lambda number, frame: received.append(number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+        if received:
+            signal.raise_signal(signal.SIGTERM)
+
+
+def interleaved(subjects: Sequence[Subject], rounds: int) -> Iterator[Subject]:
+    """Yield each subject once per round, in rotating order, so that changes in the machine's speed affect all."""
+    for number in range(rounds):
+        log(f"round {number + 1} of {rounds}")
+        first = number % len(subjects)
+        yield from (*subjects[first:], *subjects[:first])
+
+
+class Column(NamedTuple):
+    heading: str
+    field: str
+    scale: float = 1
+    decimals: int = 0
+
+    def format(self, value: float) -> str:
+        return f"{value * self.scale:,.{self.decimals}f}"
+
+
+RATE = Column("ops/s", "ops_per_s")
+LATENCY = (Column("p50, ms", "p50_us", 1e-3, 2), Column("p99, ms", "p99_us", 1e-3, 2))
+CPU = (
+    Column("server CPU, µs/op", "nodes_cpu_s_per_1000", 1000),
+    Column("client CPU, µs/op", "client_cpu_s_per_1000", 1000),
+)
+
+
+class Results:
+    """Samples by row. A row's last label names the subject, and the others name the load.
+
+    The first column also shows its range, and its ratio to the subject `baseline` under the same load.
+    """
+
+    def __init__(self, labels: Row, columns: Sequence[Column], baseline: str = "etcd") -> None:
+        self._labels, self._columns, self._baseline = labels, columns, baseline
+        self._samples: dict[Row, list[Mapping[str, Any]]] = {}
+
+    def add(self, row: Row, sample: Mapping[str, Any]) -> None:
+        name, first = ", ".join(row), self._columns[0]
+        if sample.get("errors") or not sample[first.field]:
+            raise click.ClickException(f"{name}: requests failed or timed out; retry on an idle machine")
+        self._samples.setdefault(row, []).append(sample)
+        others = sample.get("others_cores", 0.0)
+        warning = f" (other processes used {others:.2f} cores)" if others > QUIET_CORES else ""
+        log(f"{name}: {first.format(sample[first.field])} {first.heading}{warning}")
+
+    def values(self, row: Row, column: Column) -> list[float]:
+        return [sample[column.field] for sample in self._samples.get(row, [])]
+
+    def table(self) -> str:
+        first, *others = (column.heading for column in self._columns)
+        headings = [*self._labels, first, "range", f"ratio to {self._baseline}", *others]
+        rule = ["---" if heading in self._labels else "---:" for heading in headings]
+        loads = [row[:-1] for row in self._samples]
+        rows = sorted(self._samples, key=lambda row: loads.index(row[:-1]))
+        return "\n".join(f"| {' | '.join(line)} |" for line in (headings, rule, *map(self._cells, rows)))
+
+    def _cells(self, row: Row) -> list[str]:
+        first = self._columns[0]
+        values, baseline = self.values(row, first), self.values((*row[:-1], self._baseline), first)
+        spread = f"{first.format(min(values))} to {first.format(max(values))}"
+        ratio = f"{median(values) / median(baseline):.2f}" if baseline else "-"
+        medians = [column.format(median(self.values(row, column))) for column in self._columns]
+        return [*row, medians[0], spread, ratio, *medians[1:]]
