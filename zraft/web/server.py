@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from aiohttp import web
 
 from zraft import __version__
-from zraft.web import assets
+from zraft.web import assets, data, tour
 from zraft.web.api import CLIENT, json_body, json_errors
 from zraft.web.client import ConsoleClient
 from zraft.web.faults import FAULTS, FaultInjector
@@ -48,6 +48,8 @@ def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) 
     app.router.add_get("/api/session", get_session)
     app.router.add_get("/api/cluster", get_cluster)
     app.router.add_post("/api/faults", post_fault)
+    app.add_routes(data.routes)
+    tour.setup(app)
     app.add_routes(assets.routes)
     return app
 

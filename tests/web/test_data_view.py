@@ -1,0 +1,216 @@
+"""The data view in a browser."""
+
+import random
+from urllib.parse import quote
+
+import pytest
+from playwright.sync_api import expect
+
+from zraft.auth import directory
+from zraft.auth.roles import Role
+from zraft.local.cluster import Cluster
+
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture
+def client(cluster):
+    with cluster.client(15) as client:
+        yield client
+
+
+def browse(page, console, prefix="", tab="keys"):
+    page.goto(f"{console.url}#/data/{tab}?prefix={quote(prefix)}")
+
+
+def button(page, name):
+    return page.get_by_role("button", name=name, exact=True)
+
+
+def field(page, name="Value"):
+    return page.get_by_role("textbox", name=name, exact=True)
+
+
+def submit(page, name="Save"):
+    button(page, name).click()
+    expect(page.locator("dialog")).to_have_count(0)
+
+
+def tab_to(page, target):
+    expect(target).to_be_visible()
+    for _ in range(30):
+        if target.evaluate("element => element === document.activeElement"):
+            return
+        page.keyboard.press("Tab")
+    pytest.fail(f"{target} is not reachable by keyboard")
+
+
+def activate(page, name):
+    tab_to(page, button(page, name))
+    page.keyboard.press("Enter")
+
+
+def test_create_edit_and_delete_by_keyboard(page, console, client):
+    browse(page, console, "keyboard/")
+    activate(page, "New key")
+    page.keyboard.type("k\\xff")
+    page.keyboard.press("Tab")
+    page.keyboard.type("one")
+    page.keyboard.press("Control+Enter")
+    activate(page, "k\\xff")
+    expect(field(page)).to_be_focused()
+    page.keyboard.type("two ")
+    page.keyboard.press("Escape")
+    activate(page, "Cancel")
+    activate(page, "Save")
+    expect(page.locator("dialog")).to_have_count(0)
+    assert client.get(b"keyboard/k\xff") == b"two one"
+    for name in ("k\\xff", "Delete", "Delete key"):
+        activate(page, name)
+    expect(page.get_by_text("No keys with this prefix.")).to_be_visible()
+    assert client.range("keyboard/") == []
+
+
+def test_folders_and_pages_are_live(page, console, client):
+    client.set_many({f"live/dir/{number:02}": "" for number in range(60)})
+    browse(page, console)
+    page.get_by_label("Prefix").press_sequentially("live/")
+    page.get_by_role("link", name="dir/ 60 keys").click()
+    button(page, "Next").click()
+    expect(page.locator("#data tbody tr")).to_have_count(10)
+    client.set("live/dir/new", "")
+    expect(button(page, "new")).to_be_visible()
+    expect(button(page, "Next")).to_be_focused()
+
+
+def test_a_conflict_shows_both_versions(page, console, client):
+    client.set("conflict/k", "original")
+    browse(page, console, "conflict/")
+    button(page, "k").click()
+    field(page).fill("mine")
+    for theirs, action in (("theirs", "Save"), (MARKUP, "Overwrite")):
+        client.set("conflict/k", theirs)
+        button(page, action).click()
+        expect(field(page, "Stored value")).to_have_value(theirs)
+        expect(field(page, "Your draft")).to_have_value("mine")
+        assert client.get("conflict/k") == theirs.encode()
+    client.delete("conflict/k")
+    button(page, "Overwrite").click()
+    submit(page, "Create")
+    assert client.get("conflict/k") == b"mine"
+
+
+def test_markup_and_control_characters_are_text(page, console, client):
+    client.set(f"markup/{MARKUP}/{MARKUP}\u202e\n", f"</textarea>{MARKUP}\u202e")
+    browse(page, console, "markup/")
+    page.get_by_role("link", name=MARKUP).click()
+    button(page, MARKUP + r"\u{202e}\n").click()
+    expect(field(page)).to_have_value(f"</textarea>{MARKUP}" + r"\u{202e}")
+    button(page, "Delete").click()
+    expect(page.get_by_role("dialog", name="Delete this key?")).to_contain_text(MARKUP)
+    expect(page.locator("#data img, dialog img")).to_have_count(0)
+
+
+def test_an_edit_keeps_the_lease_and_all_other_bytes(page, console, client):
+    values = [b"\xef\xbb\xbfa\r\nb\r\n", b"a\r\nb\nc\r", b"\n\\x41 \n\n", bytes(range(256)), "é\xa0😀\0".encode()]
+    lease = client.grant_lease(600).id
+    client.set_many({f"bytes/k{index}": value for index, value in enumerate(values)}, lease=lease)
+    browse(page, console, "bytes/")
+    for index, value in enumerate(values):
+        button(page, f"k{index}").click()
+        field(page).press("Control+End")
+        page.keyboard.type("!")
+        submit(page)
+        entry = client.get_entry(f"bytes/k{index}")
+        assert (entry.value, entry.lease) == (value + b"!", lease)
+
+
+def test_the_largest_value_is_uploaded_and_downloaded(page, console, client, tmp_path):
+    value, path = random.Random(1).randbytes(1536 * 1024), tmp_path / "value"
+    client.set("large/k", value[::-1])
+    browse(page, console, "large/")
+    button(page, "k").click()
+    with page.expect_download() as download:
+        button(page, "Download").click()
+    assert download.value.path().read_bytes() == value[::-1]
+    preview = field(page).input_value()
+    path.write_bytes(value + b"!")
+    page.locator("input[type=file]").set_input_files(path)
+    expect(page.get_by_role("alert")).to_contain_text("the limit is")
+    path.write_bytes(value)
+    page.locator("input[type=file]").set_input_files(path)
+    expect(field(page)).not_to_have_value(preview)
+    submit(page)
+    assert client.get("large/k") == value
+
+
+def test_locks_and_their_leases(page, console, client):
+    for lease, value in ((903, "reader"), (902, "reader"), (901, "writer"), (904, "reader")):
+        client.set(f"shared/{lease:x}", value, lease=client.grant_lease(600, lease).id)
+    browse(page, console, "shared", "locks")
+    expect(page.locator("#data .badge")).to_have_text(["Holder", "Holder", "Waiter 1", "Waiter 2"])
+    page.get_by_role("link", name="Leases").click()
+    expect(page.get_by_role("heading", name="Leases")).to_be_visible()
+    button(page, "901").click()
+    button(page, f"shared/{901:x}").click()
+    expect(field(page)).to_have_value("writer")
+
+
+def test_reads_without_a_quorum_are_marked_stale(page, console, cluster, client):
+    client.set("stale/k", "old", ttl=600)
+    cluster.wait_converged()
+    cluster.partition(["n1"], ["n2"], ["n3"])
+    browse(page, console, "stale/")
+    expect(page.locator("#data")).to_contain_text("Stale: no quorum")
+    button(page, "k").click()
+    expect(field(page)).to_have_value("old")
+    expect(page.locator("dialog")).to_contain_text("Stale")
+    leases = console.get("/api/leases")
+    assert leases["stale"] and leases["rows"]
+    cluster.heal()
+    expect(page.locator("#data")).not_to_contain_text("Stale")
+
+
+def test_an_unknown_outcome_keeps_the_draft_and_is_safe_to_retry(page, make_cluster, make_console):
+    cluster = make_cluster(1)
+    browse(page, make_console(cluster, "--timeout=2"), "k")
+    button(page, "New key").click()
+    submit(page, "Create")
+    button(page, "k").click()
+    field(page).fill("mine")
+    cluster.pause("n1")
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("Outcome unknown")
+    cluster.resume("n1")
+    expect(page.locator("dialog")).to_contain_text("has changed since you opened it")
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("already has this value")
+    with cluster.client(15) as client:
+        assert client.get_entry("k").version == 2
+
+
+def test_restricted_credentials(page, make_console, tmp_path):
+    with Cluster(1, tmp_path / "cluster", auth=True) as cluster:
+        cluster.start()
+        directory.add(cluster.folder / "keys", "app", Role.WRITE, [b"app/"], [b"cfg/"])
+        with cluster.client(15) as admin:
+            admin.set("cfg/k", "v")
+        console = make_console(cluster, credentials=cluster.folder / "keys" / "app.key")
+        browse(page, console)
+        expect(page.locator("#data")).to_contain_text("Enter a prefix")
+        page.get_by_label("Prefix").fill("cfg/")
+        button(page, "k").click()
+        field(page).fill("draft")
+        button(page, "Save").click()
+        expect(page.get_by_role("alert")).to_contain_text("needs write permission")
+        expect(field(page)).to_have_value("draft")
+        assert "requires admin credentials" in console.get("/api/tour")["steps"][0]["unavailable"]
+
+
+def test_a_read_only_console_offers_no_changes(page, make_console, cluster, client):
+    client.set("readonly/k", "v")
+    browse(page, make_console(cluster, "--read-only"), "readonly/")
+    button(page, "k").click()
+    expect(field(page)).not_to_be_editable()
+    expect(page.locator("dialog").get_by_role("button")).to_have_text(["Download", "Close"])
+    expect(button(page, "New key")).to_be_hidden()

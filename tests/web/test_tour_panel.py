@@ -1,0 +1,53 @@
+"""The guided tour in a browser."""
+
+import re
+
+from playwright.sync_api import expect
+
+from tests.web.test_tour import faults
+from zraft.local.cluster import eventually
+
+RESULTS = {
+    "Write a key": "is applied on n1, n2, n3",
+    "Kill an applier": "rebuilt its state",
+    "Isolate the leader": "won the election",
+    "Write to a minority": "Not acknowledged",
+    "Diverge and heal": "was discarded",
+    "Snapshot the leader": "snapshot index advanced",
+}
+
+
+def open_tour(page, console):
+    page.goto(console.url)
+    page.get_by_role("button", name="Tour").press("Enter")
+    return page.locator("#tour")
+
+
+def test_every_step_by_keyboard(page, console, cluster):
+    panel = open_tour(page, console)
+    for action, result in RESULTS.items():
+        expect(panel.get_by_role("button", name=action, disabled=False)).to_be_focused()
+        page.keyboard.press("Enter")
+        expect(panel.get_by_role("log")).to_contain_text(re.compile(f"Verified.*{result}"))
+        assert faults(cluster) == []
+        page.keyboard.press("Tab")
+        page.keyboard.press("Enter")
+    expect(panel).to_be_hidden()
+    expect(page.locator("#tour-toggle")).to_be_focused()
+
+
+def test_an_abandoned_step_heals_its_fault(page, make_console, cluster):
+    console = make_console(cluster)
+    panel = open_tour(page, console)
+    panel.get_by_role("button", name="Elect a leader").click()
+    panel.get_by_role("button", name="Isolate the leader").click()
+    expect(panel).to_contain_text("Isolated")
+    page.close()
+    eventually("the end of the step", lambda: console.get("/api/tour")["steps"][2]["state"] == "verified")
+    assert faults(cluster) == []
+
+
+def test_a_read_only_console_says_why(page, make_console, cluster):
+    panel = open_tour(page, make_console(cluster, "--read-only"))
+    expect(panel).to_contain_text("--read-only")
+    expect(panel.get_by_role("button", name="Write a key")).to_be_disabled()

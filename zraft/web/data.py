@@ -1,0 +1,132 @@
+"""The routes of the data view. Keys and values are unpadded base64url; revisions and lease ids are decimal strings."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from aiohttp import web
+
+from zraft.client import txn
+from zraft.client.values import KeyValue
+from zraft.web.api import CLIENT, ApiError, json_body
+from zraft.web.data_reader import PAGE_ROWS, LockQueue, read
+
+PREVIEW_BYTES = 80
+
+routes = web.RouteTableDef()
+
+
+@routes.get("/api/keys")
+async def get_keys(request: web.Request) -> web.Response:
+    prefix, start = _page_bounds(request)
+    (rows, total), stale = await read(request.app[CLIENT], lambda reader: reader.keys(prefix, start))
+    following = [*(row.remaining for row in rows[1:]), 0]
+    listed = [
+        _metadata(row.entry) if row.entry else {"key": _encode(row.key), "keys": row.remaining - remaining}
+        for row, remaining in zip(rows[:PAGE_ROWS], following, strict=False)
+    ]
+    cursor = _encode(rows[PAGE_ROWS].key) if len(rows) > PAGE_ROWS else None
+    return web.json_response({"rows": listed, "total": total, "next": cursor, "stale": stale})
+
+
+@routes.get("/api/entry")
+async def get_entry(request: web.Request) -> web.Response:
+    key, keys_only = _bytes(request.query, "key"), "keys_only" in request.query
+    entry, stale = await read(request.app[CLIENT], lambda reader: reader.entry(key, keys_only))
+    return web.json_response({"entry": entry and _with_value(entry), "stale": stale})
+
+
+@routes.post("/api/entry")
+async def put_entry(request: web.Request) -> web.Response:
+    body = await json_body(request)
+    key, revision = _bytes(body, "key"), _integer(body, "mod_revision")
+    put = txn.put(key, _bytes(body, "value"), lease=None if revision else 0)  # None keeps the key's lease
+    return await _write_if_unchanged(request, key, revision, put)
+
+
+@routes.post("/api/entry/delete")
+async def delete_entry(request: web.Request) -> web.Response:
+    body = await json_body(request)
+    key = _bytes(body, "key")
+    return await _write_if_unchanged(request, key, _integer(body, "mod_revision"), txn.delete(key))
+
+
+async def _write_if_unchanged(request: web.Request, key: bytes, revision: int, write: txn.Operation) -> web.Response:
+    """Execute `write` if the key was last modified at `revision` (0 if missing). Otherwise return what is stored."""
+    result = await request.app[CLIENT].txn([txn.key(key).mod_revision == revision], [write], [txn.range(txn.key(key))])
+    if result.succeeded:
+        return web.json_response({"succeeded": True, "revision": str(result.revision)})
+    (found,) = result.results
+    return web.json_response({"succeeded": False, "entry": _with_value(found[0]) if found else None})
+
+
+@routes.get("/api/leases")
+async def get_leases(request: web.Request) -> web.Response:
+    after = _integer(request.query, "cursor") if "cursor" in request.query else None
+    (leases, more), stale = await read(request.app[CLIENT], lambda reader: reader.leases(after))
+    rows = [{"id": str(lease.id), "ttl": lease.ttl, "left": lease.left} for lease in leases]
+    return web.json_response({"rows": rows, "next": rows[-1]["id"] if more else None, "stale": stale})
+
+
+@routes.get("/api/lease")
+async def get_lease(request: web.Request) -> web.Response:
+    lease = _integer(request.query, "id")
+    keys, stale = await read(request.app[CLIENT], lambda reader: reader.lease_keys(lease))
+    return web.json_response({"keys": list(map(_encode, keys[:PAGE_ROWS])), "total": len(keys), "stale": stale})
+
+
+@routes.get("/api/locks")
+async def get_locks(request: web.Request) -> web.Response:
+    prefix, start = _page_bounds(request)
+    locks, stale = await read(request.app[CLIENT], lambda reader: reader.locks(prefix, start))
+    rows = [_lock(lock) for lock in locks[:PAGE_ROWS] if lock.total]  # it may have been released since it was listed
+    cursor = _encode(locks[PAGE_ROWS].name + b"/") if len(locks) > PAGE_ROWS else None
+    return web.json_response({"rows": rows, "next": cursor, "stale": stale})
+
+
+def _lock(lock: LockQueue) -> dict[str, Any]:
+    contenders = [{**_metadata(each), "preview": _encode(each.value[:PREVIEW_BYTES])} for each in lock.contenders]
+    return {"name": _encode(lock.name), "contenders": contenders, "holders": lock.holders, "total": lock.total}
+
+
+def _metadata(entry: KeyValue) -> dict[str, Any]:
+    return {
+        "key": _encode(entry.key),
+        "create_revision": str(entry.create_revision),
+        "mod_revision": str(entry.mod_revision),
+        "version": entry.version,
+        "lease": str(entry.lease) if entry.lease else None,
+    }
+
+
+def _with_value(entry: KeyValue) -> dict[str, Any]:
+    return {**_metadata(entry), "value": _encode(entry.value)}
+
+
+def _encode(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def _page_bounds(request: web.Request) -> tuple[bytes, bytes]:
+    """Return the prefix, and the key at which the page starts."""
+    fields = {"prefix": "", "cursor": "", **request.query}
+    prefix = _bytes(fields, "prefix")
+    return prefix, max(prefix, _bytes(fields, "cursor"))
+
+
+def _bytes(fields: Mapping[str, Any], name: str) -> bytes:
+    try:
+        text = fields[name]
+        return base64.b64decode(text + "=" * (-len(text) % 4), "-_", validate=True)
+    except (KeyError, TypeError, ValueError):
+        raise ApiError(400, "invalid", f"{name}: expected a base64url string") from None
+
+
+def _integer(fields: Mapping[str, Any], name: str) -> int:
+    text = fields.get(name)
+    if not isinstance(text, str) or not re.fullmatch(r"-?[0-9]{1,19}", text):
+        raise ApiError(400, "invalid", f"{name}: expected a 64-bit integer as a decimal string")
+    return int(text)

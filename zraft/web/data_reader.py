@@ -1,0 +1,143 @@
+"""Reads pages of keys, leases and locks for the data view. The cost of a page does not depend on the number of keys."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from itertools import takewhile
+from typing import Any, NamedTuple, TypeVar
+
+from zraft.client import leases, txn
+from zraft.client.aio import AsyncClient
+from zraft.client.operations import Step, Steps
+from zraft.client.requests import READ_HERE, Request, query
+from zraft.client.values import KeyValue, key_value
+from zraft.errors import Unavailable, Unsupported
+from zraft.recipes.acquisition import READER
+from zraft.statemachine.codec import Query
+from zraft.statemachine.contenders import name_of
+
+PAGE_ROWS = 50
+MAX_CONTENDERS = 20
+LINEARIZABLE_SECONDS = 1.5
+"""How long a read waits for a quorum before it falls back to a stale read. Several election timeouts."""
+
+KEYS_AFTER_FOLDER = 4
+"""The size of the read after a large folder. It is small because the next folder is probably large too."""
+
+T = TypeVar("T")
+
+
+class Row(NamedTuple):
+    """A key, or a folder if `entry` is None. `remaining` counts the keys from this row to the end of the prefix."""
+
+    key: bytes
+    entry: KeyValue | None
+    remaining: int
+
+
+class LockQueue(NamedTuple):
+    """The oldest of a lock's `total` contenders."""
+
+    name: bytes
+    contenders: list[KeyValue]
+    total: int
+
+    @property
+    def holders(self) -> int:
+        """How many contenders hold the lock. A semaphore may have more, but its limit is not stored."""
+        return max(1, len(list(takewhile(lambda contender: contender.value == READER, self.contenders))))
+
+
+async def send(client: AsyncClient, step: Step, timeout: float | None = None) -> Any:
+    """Send a request for which the client has no method, and return the response."""
+
+    def steps() -> Steps[Any]:
+        return (yield step)
+
+    return await client._run(steps(), timeout)
+
+
+class Reader:
+    """Reads either linearizably or, if `stale`, from any node."""
+
+    def __init__(self, client: AsyncClient, stale: bool) -> None:
+        self._client = client
+        self._stale = stale
+        self._timeout = None if stale else LINEARIZABLE_SECONDS
+        self._options: dict[str, Any] = {"stale": stale, "timeout": self._timeout}
+
+    async def entry(self, key: bytes, keys_only: bool = False) -> KeyValue | None:
+        found = await self._client.range(txn.key(key), keys_only=keys_only, **self._options)
+        return found[0] if found else None
+
+    async def keys(self, prefix: bytes, start: bytes) -> tuple[list[Row], int]:
+        """Return the rows from `start`, with one extra if another page follows, and the number of keys in `prefix`.
+
+        Keys with a slash after the prefix are grouped into folders, which are skipped rather than read.
+        """
+        whole = await self._client.range(prefix, limit=0, **self._options)
+        end, limit = txn.prefix(prefix).end, PAGE_ROWS + 1
+        rows: list[Row] = []
+        while len(rows) <= PAGE_ROWS:
+            found = await self._client.range(
+                txn.between(start, end), limit=limit, keys_only=True, revision=whole.revision, **self._options
+            )
+            for position, entry in enumerate(found):
+                name, slash, _ = entry.key[len(prefix) :].partition(b"/")
+                row = Row(prefix + name + slash, None if slash else entry, found.total - position)
+                if not rows or rows[-1].key != row.key:
+                    rows.append(row)
+            if not found.more:
+                break
+            if rows[-1].entry is None:
+                start, limit = rows[-1].key[:-1] + b"0", KEYS_AFTER_FOLDER  # "0" follows "/"
+            else:
+                start, limit = rows[-1].key + b"\0", PAGE_ROWS + 1 - len(rows)
+        return rows[: PAGE_ROWS + 1], whole.total
+
+    async def leases(self, after: int | None) -> tuple[list[leases.LeaseState], bool]:
+        """Return a page of leases, and whether more follow."""
+        (page,) = await self._query([leases.page_of_leases(after, PAGE_ROWS)])
+        return page[0], page[1]
+
+    async def lease_keys(self, lease: int) -> list[bytes]:
+        (state,) = await self._query([leases.show(lease)])
+        return list(state.keys)
+
+    async def locks(self, prefix: bytes, start: bytes) -> list[LockQueue]:
+        """Return the locks whose `NAME/` is at least `start`, with one extra if another page follows."""
+        end = txn.prefix(prefix).end
+        try:
+            (listed,) = await self._query([query("list locks", tuple, Query.LOCKS, start, end, PAGE_ROWS + 1)])
+        except Unsupported:
+            return await self._scan_locks(start, end)
+        names = listed[1]
+        queues = await self._query([query("list locks", tuple, Query.CONTENDERS, n, MAX_CONTENDERS) for n in names])
+        return [
+            LockQueue(name, list(map(key_value, rows)), total)
+            for name, (_, rows, total, *_) in zip(names, queues, strict=True)
+        ]
+
+    async def _scan_locks(self, start: bytes, end: bytes | None) -> list[LockQueue]:
+        """Find the locks on nodes of 0.2.0, which have no index of them."""
+        leased = await self._client.range(txn.between(start, end), where=[txn.entry.lease != 0], **self._options)
+        queues: dict[bytes, list[KeyValue]] = {}
+        for entry in sorted(leased, key=lambda entry: entry.create_revision):
+            name = name_of(entry.key, entry.lease)
+            if name is not None and name + b"/" >= start:
+                queues.setdefault(name, []).append(entry)
+        names = sorted(queues, key=lambda name: name + b"/")[: PAGE_ROWS + 1]
+        return [LockQueue(name, queues[name][:MAX_CONTENDERS], len(queues[name])) for name in names]
+
+    async def _query(self, requests: list[Request]) -> list[Any]:
+        if self._stale:
+            requests = [request._replace(kind=READ_HERE) for request in requests]
+        return list(await send(self._client, requests, self._timeout))
+
+
+async def read(client: AsyncClient, action: Callable[[Reader], Awaitable[T]]) -> tuple[T, bool]:
+    """Return the result of `action`, and whether it is stale because no quorum responded."""
+    try:
+        return await action(Reader(client, stale=False)), False
+    except Unavailable:
+        return await action(Reader(client, stale=True)), True

@@ -1,0 +1,112 @@
+// Renders a page of keys, leases or locks. `open(key)` opens the editor.
+
+import { get } from "../api.js";
+import { openDialog, toast } from "../dialogs.js";
+import { h } from "../dom.js";
+import { count, seconds } from "../format.js";
+import { decode, encode, escaped, label } from "./bytes.js";
+import { linkTo } from "./route.js";
+
+const SLASH = 47;
+const ICONS = {
+  folder: "M1.5 3h4.5l1.5 2h7v8h-13z",
+  key: "M3.5 1.5h6l3 3v10h-9zM6 8h4M6 11h4",
+  lock: "M3 7h10v7h-10zM5 7v-2a3 3 0 0 1 6 0v2",
+};
+
+const icon = (name) => h(`svg.icon-${name}`, { viewBox: "0 0 16 16", "aria-hidden": true }, h("path", { d: ICONS[name] }));
+const nameOf = (key) => h("bdi.mono", { dir: "ltr" }, label(key));
+const table = (headings, ...bodies) => h("table.table", h("thead", h("tr", headings)), bodies);
+const leaseButton = (id, open) => h("button.data-link.mono", { onclick: () => showLease(id, open) }, id);
+
+/** Format a number of keys: "1 key", "2 keys". */
+export function keyCount(total) {
+  return `${count(total)} ${total === 1 ? "key" : "keys"}`;
+}
+
+/** Render links to the folders that contain the bytes `prefix`. */
+export function breadcrumbs(prefix) {
+  const links = [h("a", { href: linkTo("keys") }, "All keys")];
+  for (let start = 0, end; (end = prefix.indexOf(SLASH, start) + 1); start = end) {
+    const href = linkTo("keys", escaped(prefix.subarray(0, end)));
+    links.push(h("span.muted", { "aria-hidden": true }, "›"), h("a", { href }, nameOf(encode(prefix.slice(start, end)))));
+  }
+  return h("nav.row", { "aria-label": "Folders" }, links);
+}
+
+/** Render keys and folders, named relative to the folder of the bytes `prefix`. */
+export function keyTable(rows, open, prefix) {
+  const cells = (row) => {
+    const name = nameOf(encode(decode(row.key).subarray(prefix.lastIndexOf(SLASH) + 1)) || row.key);
+    const link = row.keys
+      ? h("a.data-link", { href: linkTo("keys", label(row.key)) }, icon("folder"), name, h("span.badge", keyCount(row.keys)))
+      : h("button.data-link", { onclick: () => open(row.key) }, icon("key"), name);
+    return [
+      h("td", link),
+      h("td.number.optional", row.lease && leaseButton(row.lease, open)),
+      h("td.number.optional", !row.keys && count(row.version)),
+      h("td.number", !row.keys && count(row.mod_revision)),
+    ];
+  };
+  return table(
+    [h("th", "Name"), h("th.number.optional", "Lease"), h("th.number.optional", "Version"), h("th.number", "Revision")],
+    h("tbody", rows.map((row) => h("tr", { key: row.key }, cells(row)))),
+  );
+}
+
+/** Render leases with their remaining time. */
+export function leaseTable(rows, open) {
+  const cells = ({ id, ttl, left }) => [
+    h("td", leaseButton(id, open)),
+    h("td.optional", h("progress", { max: ttl, value: left, "aria-label": "Remaining time" })),
+    h("td.number", seconds(left)),
+    h("td.number", seconds(ttl)),
+  ];
+  return table(
+    [h("th", "Lease"), h("th.optional", "Remaining"), h("th.number", "Expires in"), h("th.number", "TTL")],
+    h("tbody", rows.map((row) => h("tr", { key: row.id }, cells(row)))),
+  );
+}
+
+/** Render locks, each with its holders and waiters in order. */
+export function lockTable(rows, open) {
+  const cells = (contender, position) => [
+    h("td", position < 1 ? h("span.badge.ok", "Holder") : h("span.badge", `Waiter ${position}`)),
+    h("td", h("button.data-link", { onclick: () => open(contender.key) }, nameOf(contender.preview))),
+    h("td.number.optional", leaseButton(contender.lease, open)),
+    h("td.number", count(contender.create_revision)),
+  ];
+  const group = ({ name, contenders, holders, total }) =>
+    h(
+      "tbody",
+      { key: name },
+      h("tr", h("th", { colspan: 4, scope: "rowgroup" }, icon("lock"), " ", nameOf(name))),
+      contenders.map((contender, index) => h("tr", { key: contender.key }, cells(contender, index + 1 - holders))),
+      total > contenders.length && h("tr", h("td.muted", { colspan: 4 }, `${count(total - contenders.length)} more`)),
+    );
+  return table(
+    [h("th", "Lock"), h("th", "Value"), h("th.number.optional", "Lease"), h("th.number", "Fencing token")],
+    rows.map(group),
+  );
+}
+
+async function showLease(id, open) {
+  try {
+    const { keys, total, stale } = await get("/api/lease", { id });
+    if (document.querySelector("dialog")) return; // a double click
+    const choose = (key) => {
+      dialog.close();
+      open(key);
+    };
+    const dialog = openDialog(
+      `Lease ${id}`,
+      stale && h("p.notice.warn", "Stale: no quorum has confirmed that this list is current."),
+      h("p.muted", `${keyCount(total)} will be deleted when this lease expires.`),
+      h("div", keys.map((key) => h("p", h("button.data-link", { onclick: () => choose(key) }, nameOf(key))))),
+      total > keys.length && h("p.muted", `${count(total - keys.length)} more`),
+      h("div.actions", h("button", { onclick: () => dialog.close() }, "Close")),
+    );
+  } catch (error) {
+    toast(error.message, "bad");
+  }
+}

@@ -1,0 +1,139 @@
+"""What the steps of the tour do to the cluster: measure it, write scratch keys and partition it temporarily."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, cast
+
+from zraft.client import txn
+from zraft.client.aio import AsyncClient
+from zraft.client.operations import OPERATIONS
+from zraft.client.requests import OPEN_SESSION, Request
+from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
+from zraft.faults import inject
+from zraft.statemachine.codec import encode_command
+from zraft.web.data_reader import send
+
+KEY_PREFIX = "zraft-tour/"
+KEY_TTL_SECONDS = 300
+WAIT_SECONDS = 20.0
+POLL_SECONDS = 0.05
+HEAL_ATTEMPTS = 5
+
+DISPLAY_SECONDS = 3.0
+"""How long a fault outlasts its measurement, so that the cluster view, which samples once a second, shows it."""
+
+Nodes = dict[str, dict[str, Any]]
+"""Statuses by node name."""
+
+
+class StepFailed(ZraftError):
+    """A step could not run, or did not observe what it claims."""
+
+
+def leader_of(nodes: Nodes) -> str:
+    """Return the name of the leader with the highest term, or "" if there is none."""
+    leaders = [name for name, status in nodes.items() if status.get("role") == "leader"]
+    return max(leaders, key=lambda name: nodes[name]["term"], default="")
+
+
+def voters_of(nodes: Nodes) -> list[str]:
+    return [member["id"] for member in nodes[leader_of(nodes)]["members"] if member["role"] == "voter"]
+
+
+def is_settled(nodes: Nodes) -> bool:
+    """Whether all nodes follow the same leader."""
+    leader = leader_of(nodes)
+    return bool(leader) and all(status.get("leader") == leader for status in nodes.values())
+
+
+def _scratch_key() -> str:
+    return KEY_PREFIX + secrets.token_hex(4)
+
+
+class Experiment:
+    """One run of a step. `nodes` is the latest measurement, and `report` shows an observation to the user."""
+
+    def __init__(self, client: AsyncClient, report: Callable[[str], None], stopping: asyncio.Event) -> None:
+        self.client = client
+        self.report = report
+        self.nodes: Nodes = {}
+        self._stopping = stopping
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait, and abort if the console stops. Task cancellation is not used because it could interrupt a heal."""
+        try:
+            await asyncio.wait_for(self._stopping.wait(), seconds)
+        except asyncio.TimeoutError:
+            return
+        raise StepFailed("the console is stopping")
+
+    async def display(self) -> None:
+        await self.sleep(DISPLAY_SECONDS)
+
+    async def until(self, what: str, condition: Callable[[Nodes], object]) -> Nodes:
+        """Measure until every node reports a complete status and `condition` holds."""
+        deadline = time.monotonic() + WAIT_SECONDS
+        while time.monotonic() < deadline:
+            nodes = inject.by_name(await self.client.status(all_members=True))
+            fields = [status.get(field) for status in nodes.values() for field in ("term", "revision", "actors")]
+            if nodes and None not in fields and nodes.keys() >= self.nodes.keys() and condition(nodes):
+                self.nodes = nodes
+                return nodes
+            await self.sleep(POLL_SECONDS)
+        raise StepFailed(f"timed out after {WAIT_SECONDS:g} s waiting for {what}")
+
+    async def settled(self) -> str:
+        """Wait until all nodes follow one leader, and return its name."""
+        return leader_of(await self.until("all nodes to follow one leader", is_settled))
+
+    async def applied(self, revision: int) -> Nodes:
+        return await self.until(
+            f"all nodes to apply revision {revision}",
+            lambda nodes: all(status["revision"] >= revision for status in nodes.values()),
+        )
+
+    async def write(self) -> tuple[str, int]:
+        """Create a key that expires, never replacing an existing one. Return it and the revision of the write."""
+        while True:
+            key = _scratch_key()
+            put = txn.put(key, "Written by the guided tour.", ttl=KEY_TTL_SECONDS)
+            result = await self.client.txn([txn.key(key).version == 0], [put])
+            if result.succeeded:
+                return key, result.revision
+
+    async def prepare_write(self) -> tuple[str, Request]:
+        """Return a key and a request that creates it, for sending to one node.
+
+        The request has a session of its own, because the client would retry its own writes on the next leader.
+        """
+        key, lease = _scratch_key(), await self.client.grant_lease(KEY_TTL_SECONDS)
+        put = txn.put(key, "Sent to a minority by the guided tour.", lease=lease.id)
+        request = cast(Request, next(OPERATIONS.txn([txn.key(key).version == 0], [put])))
+        body = encode_command(await send(self.client, OPEN_SESSION), 1, 0, request.op, *request.arguments)
+        return key, Request("write", request.kind, request.convert, body, repeatable=False)
+
+    @asynccontextmanager
+    async def partition(self, minority: Sequence[str]) -> AsyncIterator[None]:
+        """Cut off the nodes of `minority`, in that order, for the duration of the block."""
+        rules = inject.partition([minority, [name for name in self.nodes if name not in minority]])
+        try:
+            for name in minority:
+                await self.client.inject_fault(self.nodes[name]["endpoint"], inject.links_fault(rules[name]))
+            yield
+        finally:
+            for error in await asyncio.gather(*map(self._heal, minority), return_exceptions=True):
+                if error is not None:
+                    raise error
+
+    async def _heal(self, name: str) -> None:
+        for _ in range(HEAL_ATTEMPTS):
+            try:
+                return await self.client.inject_fault(self.nodes[name]["endpoint"], inject.links_fault({}), timeout=1)
+            except (OutcomeUnknown, Unavailable):
+                await asyncio.sleep(POLL_SECONDS)
+        raise StepFailed(f"{name} does not respond, so its links may still be cut: run `zraft-chaos heal`")

@@ -1,0 +1,215 @@
+"""The steps of the guided tour.
+
+Each starts from a healthy cluster and heals its own faults, so steps run in any order and a tour can be abandoned.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import NamedTuple
+
+from zraft.client.operations import At
+from zraft.client.requests import READ_HERE, get_value
+from zraft.errors import OutcomeUnknown, Unavailable
+from zraft.web.data_reader import send
+from zraft.web.tour_experiment import WAIT_SECONDS, Experiment, StepFailed, leader_of, voters_of
+
+MINORITY_WRITE_SECONDS = 1.0
+PARTITION_ATTEMPTS = 3
+
+
+class TourStep(NamedTuple):
+    """`section` refers to the extended Raft paper, and `action` labels the button."""
+
+    id: str
+    title: str
+    text: str
+    section: str
+    action: str
+    run: Callable[[Experiment], Awaitable[None]]
+    needs_chaos: bool = False
+    min_voters: int = 1
+
+
+async def _write(experiment: Experiment) -> None:
+    leader = await experiment.settled()
+    before = experiment.nodes[leader]["commit_index"]
+    key, revision = await experiment.write()
+    experiment.report(f"The leader acknowledged {key} at revision {revision}.")
+    nodes = await experiment.applied(revision)
+    experiment.report(f"The commit index of {leader} advanced from {before} to {nodes[leader]['commit_index']}.")
+    experiment.report(f"Revision {revision} is applied on {', '.join(nodes)}.")
+
+
+async def _kill_actor(experiment: Experiment) -> None:
+    leader = await experiment.settled()
+    name = next((name for name in experiment.nodes if name != leader), leader)
+    _, revision = await experiment.write()
+    before = (await experiment.applied(revision))[name]
+    incarnation = before["actors"]["applier"]["incarnation"]
+    await experiment.client.inject_fault(before["endpoint"], {"op": "kill-actor", "actor": "applier"})
+    experiment.report(f"Killed the applier of {name} at revision {before['revision']}.")
+    nodes = await experiment.until(
+        "the applier to restart", lambda nodes: nodes[name]["actors"]["applier"]["incarnation"] > incarnation
+    )
+    if nodes[name]["pid"] != before["pid"]:
+        raise StepFailed(f"the whole process of {name} restarted")
+    experiment.report(f"The supervisor restarted it within the same process, pid {before['pid']}.")
+    _, revision = await experiment.write()
+    await experiment.applied(revision)
+    experiment.report(f"The new applier rebuilt its state and applied a new write, revision {revision}.")
+
+
+async def _successor(experiment: Experiment, minority: list[str]) -> str:
+    nodes = await experiment.until("an election", lambda nodes: leader_of(nodes) not in ("", *minority))
+    return leader_of(nodes)
+
+
+async def _election(experiment: Experiment) -> None:
+    old = await experiment.settled()
+    async with experiment.partition([old]):
+        started = time.monotonic()
+        experiment.report(f"Isolated {old}, the leader of term {experiment.nodes[old]['term']}.")
+        new = await _successor(experiment, [old])
+        elapsed_ms = (time.monotonic() - started) * 1000
+        experiment.report(
+            f"{new} won the election for term {experiment.nodes[new]['term']} within {elapsed_ms:.0f} ms."
+        )
+        await experiment.display()
+    leader = await experiment.settled()
+    experiment.report(f"Healed the partition. All nodes, including {old}, accept {leader} as the leader.")
+
+
+@asynccontextmanager
+async def _diverged(experiment: Experiment) -> AsyncIterator[tuple[str, str]]:
+    """Leave a write uncommitted on a leader in a minority, while the majority moves on. Yields the node and the key."""
+    for _ in range(PARTITION_ATTEMPTS):
+        key, request = await experiment.prepare_write()
+        old = await experiment.settled()
+        followers = [name for name in voters_of(experiment.nodes) if name != old]
+        # The leader is cut off last, because it steps down an election timeout later.
+        minority = [*followers[: len(followers) // 2 - 1], old]
+        async with experiment.partition(minority):
+            experiment.report(f"Cut off {' and '.join(minority)} from the majority, and sent {key} to leader {old}.")
+            with suppress(OutcomeUnknown, Unavailable):
+                await send(experiment.client, At(experiment.nodes[old]["endpoint"], request), MINORITY_WRITE_SECONDS)
+                raise StepFailed(f"{old} committed the write; the partition may have been healed during the step")
+            new = await _successor(experiment, minority)
+            last, commit = experiment.nodes[old]["last_index"], experiment.nodes[old]["commit_index"]
+            if last > commit:
+                experiment.report(
+                    f"Not acknowledged: the log of {old} ends at {last}, but its commit index is {commit}."
+                )
+                _, revision = await experiment.write()
+                experiment.report(f"The majority elected {new} and committed another write, revision {revision}.")
+                await experiment.display()
+                yield old, key
+                return
+            experiment.report(f"{old} stepped down before the write arrived. Trying again.")
+    raise StepFailed("the leader always stepped down before the write arrived; try again when the machine is less busy")
+
+
+async def _minority(experiment: Experiment) -> None:
+    async with _diverged(experiment) as (old, _):
+        before = experiment.nodes[old]["commit_index"]
+        nodes = await experiment.until("the status of all nodes", leader_of)
+        if nodes[old]["commit_index"] != before:
+            raise StepFailed(f"the commit index of {old} advanced; the partition may have been healed during the step")
+        majority = nodes[leader_of(nodes)]["commit_index"]
+        experiment.report(f"The commit index is {majority} in the majority, and still {before} on {old}.")
+    await experiment.settled()
+    experiment.report("Healed the partition.")
+
+
+async def _repair(experiment: Experiment) -> None:
+    async with _diverged(experiment) as (old, key):
+        index = experiment.nodes[old]["last_index"]
+    leader = await experiment.settled()
+    _, revision = await experiment.write()
+    nodes = await experiment.applied(revision)
+    experiment.report(
+        f"Healed the partition. {old} has applied the log of {leader} up to {nodes[old]['last_applied']}."
+    )
+    if await send(experiment.client, At(nodes[old]["endpoint"], get_value(key)._replace(kind=READ_HERE))) is not None:
+        raise StepFailed(f"{key} was committed; the partition may have been healed during the step")
+    experiment.report(f"Its uncommitted entry {index} was discarded: {key} does not exist on {old}.")
+
+
+async def _snapshot(experiment: Experiment) -> None:
+    name = await experiment.settled()
+    before = experiment.nodes[name]
+    _, revision = await experiment.write()
+    saved = await experiment.client.snapshot(before["endpoint"], revision, timeout=WAIT_SECONDS)
+    experiment.report(f"{name} saved the state after entry {saved.index} in {saved.size:,} bytes.")
+    after = (await experiment.until("the snapshot", lambda nodes: nodes[name]["snapshot_index"] >= saved.index))[name]
+    experiment.report(f"Its snapshot index advanced from {before['snapshot_index']} to {after['snapshot_index']}.")
+    experiment.report(
+        f"Its log starts at entry {after['compacted_index'] + 1}: compaction keeps recent entries for slow followers."
+    )
+
+
+STEPS = (
+    TourStep(
+        "write",
+        "Replicate a write",
+        "The leader appends a write to its log and sends it to the followers. "
+        "Once a majority has it on disk it is committed, and every node applies it.",
+        "§5.3 Log replication",
+        "Write a key",
+        _write,
+    ),
+    TourStep(
+        "kill",
+        "Kill an actor",
+        "Actors share nothing but messages, so one can crash without stopping its node. "
+        "The supervisor restarts the applier, which rebuilds its state from the snapshot and the log.",
+        "§5.5 Follower and candidate crashes",
+        "Kill an applier",
+        _kill_actor,
+        needs_chaos=True,
+    ),
+    TourStep(
+        "election",
+        "Elect a leader",
+        "A follower that receives no heartbeat within its randomized election timeout asks the others for votes. "
+        "With a majority of them it becomes the leader of a new term.",
+        "§5.2 Leader election",
+        "Isolate the leader",
+        _election,
+        needs_chaos=True,
+        min_voters=3,
+    ),
+    TourStep(
+        "minority",
+        "A minority cannot commit",
+        "A leader that is cut off from the majority can append a write to its log, but cannot commit it. "
+        "The client gets no acknowledgment, so the majority can safely continue without that write.",
+        "§5.4 Safety",
+        "Write to a minority",
+        _minority,
+        needs_chaos=True,
+        min_voters=3,
+    ),
+    TourStep(
+        "repair",
+        "Repair a log",
+        "After a partition, a former leader can hold entries that were never committed. "
+        "The new leader finds the last entry on which both logs agree, and replaces everything after it.",
+        "§5.3 Log replication, Figure 7",
+        "Diverge and heal",
+        _repair,
+        needs_chaos=True,
+        min_voters=3,
+    ),
+    TourStep(
+        "snapshot",
+        "Take a snapshot",
+        "A log cannot grow forever, so each node periodically saves its state as a snapshot. "
+        "Older entries can then be discarded, and a follower that still needs them receives the snapshot instead.",
+        "§7 Log compaction",
+        "Snapshot the leader",
+        _snapshot,
+    ),
+)
