@@ -528,6 +528,7 @@ class SetFaults(NamedTuple):
     token: int
     faults: dict[str, Any]  # of "links", "disk" or both, see faults.state
     end_stalls: bool = False
+    links_ms: int = 0  # the link faults heal after this time; 0 means never
 
 
 FaultRequest = KillRequest | StallRequest | SetFaults

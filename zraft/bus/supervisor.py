@@ -97,6 +97,7 @@ class Supervisor(Actor):
         self.injected_stalls: dict[str, tuple[str, int]] = {}  # host -> (actor, end time)
         self.start_thread = start_thread
         self.faults = faults
+        self.heal_links_at_ms: int | None = None
         self.incarnations: dict[str, int] = {}
         self.deaths: dict[str, deque[int]] = {}
         self.up = False
@@ -220,7 +221,13 @@ class Supervisor(Actor):
             self.context.send(host, StallHost(until_ms))
 
     def on_set_faults(self, sender: str, message: SetFaults) -> None:
-        """Replace the active faults. They are kept here, because the supervisor never dies or waits for a disk."""
+        self.respond(sender, message.token, self.set_faults(message))
+
+    def set_faults(self, message: SetFaults) -> str:
+        """Replace the active faults. Return an error text if they are rejected, otherwise "".
+
+        They are kept here, because the supervisor never dies or waits for a disk.
+        """
         refusal = (
             self.faults.set(message.faults) if self.faults is not None else "fault injection is disabled on this node"
         )
@@ -231,7 +238,9 @@ class Supervisor(Actor):
                     self.context.send(mailbox, message)
             while message.end_stalls and self.injected_stalls:
                 self.context.send(self.injected_stalls.popitem()[0], StallHost(0))
-        self.respond(sender, message.token, refusal)
+            if "links" in message.faults:
+                self.heal_links_at_ms = self.context.now_ms() + message.links_ms if message.links_ms else None
+        return refusal
 
     def on_linked_peers(self, sender: str, message: LinkedPeers) -> None:
         if self.faults is not None:
@@ -280,6 +289,8 @@ class Supervisor(Actor):
         if not self._stopping:
             self.wakeup_ms = now_ms + PROBE_INTERVAL_MS
             self.check_progress()
+            if self.heal_links_at_ms is not None and now_ms >= self.heal_links_at_ms:
+                self.set_faults(SetFaults(0, {"links": {}}))
         elif self._stopping == "hand over":
             self.stop_hosts()
         elif self._stopping == "stop hosts":

@@ -69,7 +69,8 @@ def parse_fault(body: bytes) -> FaultRequest:
     if op == "stall-actor":
         return _stall(_only("a fault", fault, "op", "actor", "ms"))
     if op == "links":
-        return SetFaults(NO_TOKEN, {"links": _links(_only("a fault", fault, "op", "rules").get("rules"))})
+        rules = _links(_only("a fault", fault, "op", "rules", "ms").get("rules"))
+        return SetFaults(NO_TOKEN, {"links": rules}, links_ms=_duration_ms(fault.get("ms", 0)))
     if op == "disk":
         return SetFaults(NO_TOKEN, {"disk": _disk(_only("a fault", fault, "op", "slow_ms", "full", "fail_sync"))})
     if op == "heal":
@@ -86,10 +87,14 @@ def _kill(fault: Mapping[str, Any]) -> KillRequest:
 
 
 def _stall(fault: Mapping[str, Any]) -> StallRequest:
-    duration_ms = fault.get("ms")
+    duration_ms = _duration_ms(fault.get("ms"))
+    return StallRequest(NO_TOKEN, _name("actor", fault.get("actor")), duration_ms)
+
+
+def _duration_ms(duration_ms: object) -> int:
     if type(duration_ms) is not int or not 0 <= duration_ms <= MAX_STALL_MS:
         raise InvalidRequest(f"ms: expected an integer from 0 to {MAX_STALL_MS}, got {_shown(duration_ms)}")
-    return StallRequest(NO_TOKEN, _name("actor", fault.get("actor")), duration_ms)
+    return duration_ms
 
 
 def _links(rules: object) -> dict[str, Any]:
