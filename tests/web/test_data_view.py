@@ -92,6 +92,7 @@ def test_a_conflict_shows_both_versions(page, console, client):
         client.set("conflict/k", theirs)
         button(page, action).click()
         expect(field(page, "Stored value")).to_have_value(theirs)
+        page.keyboard.press("Control+Enter")
         expect(field(page, "Your draft")).to_have_value("mine")
         assert client.get("conflict/k") == theirs.encode()
     client.delete("conflict/k")

@@ -71,6 +71,18 @@ def test_stopping_the_console_heals_the_running_step(cluster, make_console):
     assert faults(cluster) == []
 
 
+def test_a_partition_expires_if_the_console_never_heals_it(cluster, monkeypatch):
+    monkeypatch.setattr(tour_experiment, "PARTITION_MS", 500)
+
+    async def isolate(experiment):
+        async with experiment.partition([await experiment.settled()]):
+            eventually("the expiry", lambda: not faults(cluster))
+            _, revision = await experiment.write()
+            await experiment.applied(revision)
+
+    run(cluster, BY_ID["election"]._replace(run=isolate))
+
+
 def test_faults_of_the_user_block_the_tour_and_remain(cluster, console):
     cluster.slow_disk("n1", 1, 1)
     assert "Heal the active faults" in console.request("POST", "/api/tour/election").json["error"]

@@ -79,8 +79,9 @@ class Reader:
         end, limit = txn.prefix(prefix).end, PAGE_ROWS + 1
         rows: list[Row] = []
         while len(rows) <= PAGE_ROWS:
+            # The revision determines the result, so these reads need no further round trip to a quorum.
             found = await self._client.range(
-                txn.between(start, end), limit=limit, keys_only=True, revision=whole.revision, **self._options
+                txn.between(start, end), limit=limit, keys_only=True, revision=whole.revision, stale=True
             )
             for position, entry in enumerate(found):
                 name, slash, _ = entry.key[len(prefix) :].partition(b"/")

@@ -24,6 +24,9 @@ WAIT_SECONDS = 20.0
 POLL_SECONDS = 0.05
 HEAL_ATTEMPTS = 5
 
+PARTITION_MS = 30_000
+"""When the nodes heal a partition themselves, in case the console was killed."""
+
 DISPLAY_SECONDS = 3.0
 """How long a fault outlasts its measurement, so that the cluster view, which samples once a second, shows it."""
 
@@ -123,7 +126,10 @@ class Experiment:
         rules = inject.partition([minority, [name for name in self.nodes if name not in minority]])
         try:
             for name in minority:
-                await self.client.inject_fault(self.nodes[name]["endpoint"], inject.links_fault(rules[name]))
+                fault = inject.links_fault(rules[name])
+                if "chaos" in self.nodes[name]:  # nodes before 0.3.0 know neither field
+                    fault["ms"] = PARTITION_MS
+                await self.client.inject_fault(self.nodes[name]["endpoint"], fault)
             yield
         finally:
             for error in await asyncio.gather(*map(self._heal, minority), return_exceptions=True):

@@ -74,6 +74,7 @@ class Editor {
     const poller = this.key === null ? null : poll(() => this.checkForChanges(), POLL_MS);
     this.dialog = openDialog(this.key === null ? "New key" : label(this.key), form);
     this.dialog.classList.add("editor");
+    (this.key === null ? this.name : this.draft.area).focus();
     this.name.selectionStart = this.name.value.length;
     this.dialog.oncancel = (event) => event.target === this.dialog && this.close(event);
     this.dialog.onkeydown = (event) => {
@@ -81,9 +82,11 @@ class Editor {
       if (event.key === "Escape" && !event.isComposing) this.close(event);
       if (event.key === "Enter" && (event.ctrlKey || event.metaKey) && !this.saveButton.hidden) {
         event.preventDefault();
-        if (!event.repeat) form.requestSubmit();
+        if (!this.isConflict) form.requestSubmit();
       }
     };
+    // Neither a repeated shortcut nor a double click may resolve a conflict that its first half revealed.
+    this.saveButton.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
     addEventListener("beforeunload", warnOfDraft);
     this.dialog.onclose = () => {
       removeEventListener("beforeunload", warnOfDraft);
@@ -101,6 +104,7 @@ class Editor {
   /** Show `entry`, which is null for a missing key, as the version that the next write replaces. */
   setBase(entry, isConflict) {
     this.base = entry;
+    this.isConflict = isConflict;
     this.draft.rename(isConflict ? "Your draft" : "Value");
     this.stored.element.hidden = !(isConflict && entry);
     if (isConflict && entry) this.stored.load(decode(entry.value));

@@ -14,7 +14,8 @@ const ICONS = {
   lock: "M3 7h10v7h-10zM5 7v-2a3 3 0 0 1 6 0v2",
 };
 
-const icon = (name) => h(`svg.icon-${name}`, { viewBox: "0 0 16 16", "aria-hidden": true }, h("path", { d: ICONS[name] }));
+const icon = (name) =>
+  h(`svg.icon-${name}`, { viewBox: "0 0 16 16", "aria-hidden": true }, h("path", { d: ICONS[name] }));
 const nameOf = (key) => h("bdi.mono", { dir: "ltr" }, label(key));
 const table = (headings, ...bodies) => h("table.table", h("thead", h("tr", headings)), bodies);
 const leaseButton = (id, open) => h("button.data-link.mono", { onclick: () => showLease(id, open) }, id);
@@ -29,7 +30,8 @@ export function breadcrumbs(prefix) {
   const links = [h("a", { href: linkTo("keys") }, "All keys")];
   for (let start = 0, end; (end = prefix.indexOf(SLASH, start) + 1); start = end) {
     const href = linkTo("keys", escaped(prefix.subarray(0, end)));
-    links.push(h("span.muted", { "aria-hidden": true }, "›"), h("a", { href }, nameOf(encode(prefix.slice(start, end)))));
+    const name = nameOf(encode(prefix.slice(start, end)));
+    links.push(h("span.muted", { "aria-hidden": true }, "›"), h("a", { href }, name));
   }
   return h("nav.row", { "aria-label": "Folders" }, links);
 }
@@ -38,8 +40,9 @@ export function breadcrumbs(prefix) {
 export function keyTable(rows, open, prefix) {
   const cells = (row) => {
     const name = nameOf(encode(decode(row.key).subarray(prefix.lastIndexOf(SLASH) + 1)) || row.key);
+    const size = row.keys && h("span.badge", keyCount(row.keys));
     const link = row.keys
-      ? h("a.data-link", { href: linkTo("keys", label(row.key)) }, icon("folder"), name, h("span.badge", keyCount(row.keys)))
+      ? h("a.data-link", { href: linkTo("keys", label(row.key)) }, icon("folder"), name, size)
       : h("button.data-link", { onclick: () => open(row.key) }, icon("key"), name);
     return [
       h("td", link),

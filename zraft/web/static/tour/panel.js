@@ -12,7 +12,7 @@ const BADGES = { running: ["info", "Running…"], verified: ["ok", "Verified"], 
 /** Create the tour panel in `root`. */
 export async function mount(root, { close }) {
   await loadStyles(new URL("tour.css", import.meta.url));
-  root.onkeydown = (event) => event.key === "Escape" && close();
+  root.addEventListener("keydown", (event) => event.key === "Escape" && close());
   return new TourPanel(root, close);
 }
 
