@@ -4,7 +4,6 @@ import re
 
 from playwright.sync_api import expect
 
-from tests.web.test_tour import faults
 from zraft.local.cluster import eventually
 
 RESULTS = {
@@ -29,7 +28,7 @@ def test_every_step_by_keyboard(page, console, cluster):
         expect(panel.get_by_role("button", name=action, disabled=False)).to_be_focused()
         page.keyboard.press("Enter")
         expect(panel.get_by_role("log")).to_contain_text(re.compile(f"Verified.*{result}"))
-        assert faults(cluster) == []
+        assert not any(status["faults"] for status in cluster.statuses().values())
         page.keyboard.press("Tab")
         page.keyboard.press("Enter")
     expect(panel).to_be_hidden()
@@ -44,7 +43,7 @@ def test_an_abandoned_step_heals_its_fault(page, make_console, cluster):
     expect(panel).to_contain_text("Isolated")
     page.close()
     eventually("the end of the step", lambda: console.get("/api/tour")["steps"][2]["state"] == "verified")
-    assert faults(cluster) == []
+    assert not any(status["faults"] for status in cluster.statuses().values())
 
 
 def test_a_read_only_console_says_why(page, make_console, cluster):
