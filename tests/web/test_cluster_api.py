@@ -124,3 +124,9 @@ def test_the_view_follows_membership_changes_and_a_lost_quorum(make_cluster):
         cluster.wait_converged()
         client.remove_member("n1")
         assert [node["id"] for node in wait_for_event(console, "n1 was removed")["nodes"]] == ["n2"]
+
+
+def test_the_consoles_own_reads_are_not_throughput(make_cluster, make_console):
+    console = make_console(make_cluster(1))
+    view = view_when(console, lambda view: console.get("/api/keys") and len(view["history"]) >= 3)
+    assert {(point["reads"], point["writes"]) for point in view["history"]} == {(0, 0)}

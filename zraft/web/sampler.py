@@ -97,7 +97,7 @@ class Sampler:
         if fresh := self._fresh():
             self._timeline.observe_leader(*_leadership(fresh))
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
         tasks = [*self._polls, *([self._task] if self._task else [])]
         for task in tasks:
             task.cancel()

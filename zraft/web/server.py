@@ -43,7 +43,7 @@ def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) 
     app[POLICY] = policy
     app[SAMPLER] = Sampler(client, endpoints)
     app[FAULTS] = FaultInjector(client, app[SAMPLER])
-    app.on_cleanup.append(lambda app: app[SAMPLER].close())
+    app.on_cleanup.append(lambda app: app[SAMPLER].aclose())
     app.on_response_prepare.append(add_headers)
     app.router.add_get("/api/session", get_session)
     app.router.add_get("/api/cluster", get_cluster)
