@@ -61,6 +61,7 @@ class Sampler:
             "term": term,
             "quorum": leader is not None if fresh else None,  # a leader without a quorum steps down
             "chaos": any(node.status.get("chaos") for node in self.nodes),
+            "role": next((status["client_role"] for status in fresh if "client_role" in status), None),
             "keys": store.get("keys"),
             "revision": store.get("revision"),
             "error": None if fresh else self.nodes[0].error or "no node has responded yet",
@@ -69,11 +70,6 @@ class Sampler:
             "history": [point for point in self._history if point["time"] > wall_time - HISTORY_SECONDS],
             "events": list(self._timeline.events),
         }
-
-    async def role(self) -> str | None:
-        """Return the role of the console's credentials, or None if no node reports it."""
-        await self._start()
-        return next((status["client_role"] for status in self._fresh() if "client_role" in status), None)
 
     async def statuses(self) -> dict[str, dict[str, Any]]:
         """Poll now, and return the statuses by node. Waits for slow nodes, but not for those known to be down."""

@@ -21,20 +21,13 @@ MAX_LINE_BYTES = 64 * 1024  # a query may contain several percent-encoded keys
 SHUTDOWN_SECONDS = 1.0
 
 
-async def get_session(request: web.Request) -> web.Response:
-    return web.json_response(await _session(request.app))
-
-
 async def get_cluster(request: web.Request) -> web.Response:
-    return web.json_response(await _session(request.app) | await request.app[SAMPLER].view())
+    view = await request.app[SAMPLER].view()
+    return web.json_response({**view, "version": __version__, "read_only": request.app[POLICY].read_only})
 
 
 async def post_fault(request: web.Request) -> web.Response:
     return web.json_response(await request.app[FAULTS].apply(await json_body(request)))
-
-
-async def _session(app: web.Application) -> dict[str, object]:
-    return {"version": __version__, "read_only": app[POLICY].read_only, "role": await app[SAMPLER].role()}
 
 
 def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) -> web.Application:
@@ -45,7 +38,6 @@ def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) 
     app[FAULTS] = FaultInjector(client, app[SAMPLER])
     app.on_cleanup.append(lambda app: app[SAMPLER].aclose())
     app.on_response_prepare.append(add_headers)
-    app.router.add_get("/api/session", get_session)
     app.router.add_get("/api/cluster", get_cluster)
     app.router.add_post("/api/faults", post_fault)
     app.add_routes(data.routes)
@@ -61,7 +53,8 @@ async def serve(
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    async with ConsoleClient(endpoints, timeout) as client:
+    client = ConsoleClient(endpoints, timeout)
+    async with client:
         runner = web.AppRunner(
             create_app(client, endpoints, policy),
             access_log=None,  # it would record the token
