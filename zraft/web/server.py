@@ -49,9 +49,11 @@ def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) 
 async def serve(
     endpoints: Sequence[str], timeout: float, policy: Policy, host: str, port: int, on_ready: Callable[[str, int], None]
 ) -> None:
-    """Serve until SIGINT or SIGTERM. `on_ready` receives the bound IP address and port."""
+    """Serve until SIGINT, SIGTERM or SIGHUP. `on_ready` receives the bound IP address and port."""
     stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN:
+            continue  # under nohup
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     client = ConsoleClient(endpoints, timeout)
     async with client:
