@@ -30,7 +30,8 @@ function chart({ history, events, time, offline }, title, unit, labels, emptyTex
   const lines = fields.map((field, index) =>
     stretches(samples, field).map((run) => line(run.map((sample) => [x(sample), 1 - sample[field] / top]), index)),
   );
-  const elections = events.filter((event) => event.kind === "election" && x(event) >= 0);
+  // An event before the first sample only reports the leader that the console found.
+  const elections = events.filter((event) => event.kind === "election" && event.time > samples[0]?.time);
   const plot = h(
     "svg",
     { role: "img", "aria-label": `${title} in ${unit} over the last ${WINDOW_SECONDS} seconds` },
@@ -44,7 +45,7 @@ function chart({ history, events, time, offline }, title, unit, labels, emptyTex
 
 function axisMaximum(value) {
   const magnitude = 10 ** Math.floor(Math.log10(value));
-  return magnitude * [2, 3, 4, 6, 8, 10].find((step) => step * magnitude >= value);
+  return magnitude * [1, 2, 3, 4, 6, 8, 10].find((step) => step * magnitude >= value);
 }
 
 function axes(top, unit) {

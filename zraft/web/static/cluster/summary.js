@@ -13,7 +13,7 @@ export function summary(cluster) {
   const responding = cluster.offline ? null : cluster.nodes.filter((node) => !node.stale).length;
   const faulty = cluster.nodes.some((node) => node.faults.length);
   const figures = {
-    Leader: responding ? (cluster.leader ?? "none") : "unknown",
+    Leader: responding ? (cluster.leader ?? "none") : "–",
     Term: count(cluster.term),
     Nodes: `${count(responding)} of ${cluster.nodes.length}`,
     Keys: count(cluster.keys),

@@ -45,13 +45,14 @@ function linkLabel(link, from, to, size) {
   const { a, b, state, roundTrip } = link;
   // With an even number of nodes, the diagonals share their midpoint.
   const share = size > 2 && Math.hypot(from.x + to.x, from.y + to.y) < 1 ? 0.33 : 0.5;
-  const text = state === "up" && roundTrip != null ? milliseconds(roundTrip) : state === "cut" ? "✕ cut" : state;
+  const timed = state === "up" && roundTrip != null;
+  const text = timed ? milliseconds(roundTrip) : state === "cut" ? "✕ cut" : state;
   const width = text.length > 6 ? 54 : 44;
   const attributes = {
     key: `${a.id} ${b.id}`,
     class: LINK_TONES[state],
     transform: `translate(${from.x + share * (to.x - from.x)} ${from.y + share * (to.y - from.y)})`,
-    "aria-label": `Link between ${a.id} and ${b.id}: ${state}`,
+    "aria-label": `Link between ${a.id} and ${b.id}: ${state}${timed ? `, ${text}` : ""}`,
     ...(a.controllable && b.controllable ? linkMenu(link) : { role: "img" }),
   };
   return h(
@@ -88,7 +89,7 @@ function nodeBox(node, { x, y }) {
     attributes,
     h("title", description),
     h("rect.shape", { x: -46, y: -22, width: 92, height: 44, rx: 10 }),
-    h("text.name", { y: -3 }, name),
+    h(name.length > 7 ? "text.name.long" : "text.name", { y: -3 }, `${name} `),
     h("text", { y: 13 }, label),
   );
 }
