@@ -1,0 +1,110 @@
+"""The cluster view in a browser: health, stale data, layout, and updates that do not disturb the user."""
+
+import re
+
+from playwright.sync_api import expect
+
+from tests.web.cluster_page import ClusterPage
+from tests.web.console import Console
+
+
+def test_shows_the_leader_links_and_logs(cluster, console, page):
+    view = ClusterPage(page, console)
+    with cluster.client() as client:
+        client.set("shown", "1")
+    leader = cluster.wait_for_leader()
+    followers = sorted(set(cluster.nodes) - {leader})
+    expect(view.node(leader).locator(".badge")).to_have_text("Leader")
+    view.expect_link(leader, followers[0], "up")
+    view.expect_link(*followers, "idle")
+    for name, status in cluster.wait_converged().items():
+        log = page.get_by_label(f"Log of {name}")
+        expect(log.locator(".commit b")).to_have_text(f"{status['commit_index']:,}")
+        expect(log.locator(".committed text").last).to_have_text(str(status["term"]))
+    assert console.token not in page.url
+
+
+def test_lost_quorum_marks_stale_nodes_and_recovers(make_cluster, make_console, page):
+    cluster = make_cluster(3)
+    view = ClusterPage(page, make_console(cluster))
+    layout = view.layout()
+    cluster.kill_node("n1")
+    expect(view.health).to_have_text("Degraded")
+    cluster.kill_node("n2")
+    expect(view.health).to_have_text("No quorum")
+    for name in ("n1", "n2"):
+        expect(view.node(name)).to_contain_text(re.compile(r"Stale.*Last response \d+ s ago"))
+        expect(page.get_by_label(f"Log of {name}")).to_contain_text("Stale")
+    expect(view.node("n3")).to_contain_text("no leader")
+    assert view.layout() == layout
+
+    cluster.restart_node("n1")
+    cluster.restart_node("n2")
+    expect(view.health).to_have_text("Healthy")
+    expect(page.locator("[data-stale]")).to_have_count(0)
+
+
+def test_reconnects_after_a_network_failure(console, page):
+    view = ClusterPage(page, console)
+    page.context.set_offline(True)
+    expect(view.health).to_have_text("Console offline")
+    page.context.set_offline(False)
+    expect(view.health).to_have_text("Healthy")
+
+
+def test_restarted_server_requires_its_new_token(cluster, make_console, page):
+    with Console(cluster.endpoints, f"--credentials={cluster.credentials or ''}") as first:
+        view = ClusterPage(page, first)
+    expect(view.health).to_have_text("Console offline")
+    expect(page.locator(".node .badge")).to_have_text(["Stale"] * 3)
+    view.expect_link("n1", "n2", "unknown")
+
+    second = make_console(cluster, "--listen", first.origin, "--read-only")
+    expect(page.get_by_text("The token is invalid or has expired.")).to_be_visible()
+    page.get_by_label("Address or token").fill(second.url)
+    page.keyboard.press("Enter")
+    expect(view.health).to_have_text("Healthy")
+    expect(view.controls).to_have_count(0)
+
+
+def test_updates_keep_the_selection_a_click_and_the_menu(cluster, console, page):
+    view = ClusterPage(page, console)
+
+    def cause_update():
+        with cluster.client() as client:
+            revision = client.set("update", "1")
+        expect(page.locator(".summary dd").last).to_have_text(f"{revision:,}")
+
+    page.locator(".log .last b").first.select_text()
+    selected = page.evaluate("getSelection().toString()")
+    cause_update()
+    cause_update()
+    assert selected and page.evaluate("getSelection().toString()") == selected
+
+    view.actor("n1", "applier").get_by_role("button").hover()
+    page.mouse.down()
+    cause_update()
+    page.mouse.up()
+    cause_update()
+    expect(page.get_by_role("menuitem", name="Kill")).to_be_focused()
+    page.keyboard.press("Escape")
+    cause_update()
+    expect(view.actor("n1", "applier").get_by_role("button")).to_be_focused()
+
+
+def test_five_nodes_fit_a_desktop_with_the_tour_and_a_phone(make_cluster, make_console, make_page):
+    page = make_page(viewport={"width": 1440, "height": 900})
+    ClusterPage(page, make_console(make_cluster(5)))
+    page.locator("#tour-toggle").click()
+    expect(page.locator("#tour h2").first).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollHeight") == 900
+    for width in (1440, 1024, 800, 390, 320):
+        page.set_viewport_size({"width": width, "height": 900})
+        assert page.evaluate("document.documentElement.scrollWidth") == width
+
+
+def test_chosen_theme_survives_a_reload(console, page):
+    ClusterPage(page, console)
+    page.get_by_label("Dark theme").click()
+    page.reload()
+    expect(page.locator("html")).to_have_css("color-scheme", "dark")
