@@ -46,6 +46,14 @@ def test_an_abandoned_step_heals_its_fault(page, make_console, cluster):
     assert not any(status["faults"] for status in cluster.statuses().values())
 
 
+def test_a_phone_shows_the_logs_above_the_panel(make_page, make_console, cluster):
+    page = make_page(viewport={"width": 390, "height": 800})
+    panel = open_tour(page, make_console(cluster))
+    panel.get_by_role("button", name="Write a key").click()
+    expect(panel).to_contain_text("Verified")
+    assert 0 < page.locator("#cluster .logs").bounding_box()["y"] < panel.bounding_box()["y"] / 2
+
+
 def test_a_read_only_console_says_why(page, make_console, cluster):
     panel = open_tour(page, make_console(cluster, "--read-only"))
     expect(panel).to_contain_text("--read-only")

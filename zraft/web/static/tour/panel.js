@@ -62,6 +62,7 @@ class TourPanel {
     location.hash = "#/cluster";
     try {
       this.steps = (await post(`/api/tour/${step.id}`)).steps;
+      document.querySelector(`#cluster .${document.body.dataset.spotlight}`)?.scrollIntoView({ block: "nearest" });
       this.render();
     } catch (error) {
       toast(error.message, "bad");
