@@ -27,7 +27,7 @@ HEAL_ATTEMPTS = 5
 PARTITION_MS = 30_000
 """When the nodes heal a partition themselves, in case the console was killed."""
 
-DISPLAY_SECONDS = 3.0
+DISPLAY_SECONDS = 5.0
 """How long a fault outlasts its measurement, so that the cluster view, which samples once a second, shows it."""
 
 Nodes = dict[str, dict[str, Any]]

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from zraft.client.operations import At
-from zraft.client.requests import READ_HERE, get_value
+from zraft.client.requests import READ_HERE, Request, get_value
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.web.data_reader import send
 from zraft.web.tour_experiment import WAIT_SECONDS, Experiment, StepFailed, leader_of, voters_of
@@ -82,6 +82,15 @@ async def _election(experiment: Experiment) -> None:
     experiment.report(f"Healed the partition. All nodes, including {old}, accept {leader} as the leader.")
 
 
+async def _write_to_minority(experiment: Experiment, name: str, request: Request) -> bool:
+    """Send a write that must not commit. Return False if the node rejected it without appending it to its log."""
+    try:
+        await send(experiment.client, At(experiment.nodes[name]["endpoint"], request), MINORITY_WRITE_SECONDS)
+    except (OutcomeUnknown, Unavailable) as error:
+        return isinstance(error, OutcomeUnknown)
+    raise StepFailed(f"{name} committed the write; the partition may have been healed during the step")
+
+
 @asynccontextmanager
 async def _diverged(experiment: Experiment) -> AsyncIterator[tuple[str, str]]:
     """Leave a write uncommitted on a leader in a minority, while the majority moves on. Yields the node and the key."""
@@ -93,12 +102,10 @@ async def _diverged(experiment: Experiment) -> AsyncIterator[tuple[str, str]]:
         minority = [*followers[: len(followers) // 2 - 1], old]
         async with experiment.partition(minority):
             experiment.report(f"Cut off {' and '.join(minority)} from the majority, and sent {key} to leader {old}.")
-            with suppress(OutcomeUnknown, Unavailable):
-                await send(experiment.client, At(experiment.nodes[old]["endpoint"], request), MINORITY_WRITE_SECONDS)
-                raise StepFailed(f"{old} committed the write; the partition may have been healed during the step")
+            is_accepted = await _write_to_minority(experiment, old, request)
             new = await _successor(experiment, minority)
             last, commit = experiment.nodes[old]["last_index"], experiment.nodes[old]["commit_index"]
-            if last > commit:
+            if is_accepted and last > commit:
                 experiment.report(
                     f"Not acknowledged: the log of {old} ends at {last}, but its commit index is {commit}."
                 )
