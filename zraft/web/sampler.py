@@ -71,9 +71,6 @@ class Sampler:
             "events": list(self._timeline.events),
         }
 
-    async def role(self) -> Any:
-        return (await self.view())["role"]
-
     async def statuses(self) -> dict[str, dict[str, Any]]:
         """Poll now, and return the statuses by node. Waits for slow nodes, but not for those known to be down."""
         await self._start()

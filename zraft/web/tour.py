@@ -52,7 +52,7 @@ class Tour:
         self._stopping = asyncio.Event()
 
     async def get(self, request: web.Request) -> web.Response:
-        cluster = await self._cluster()
+        cluster = await self._app[SAMPLER].view()
         steps = [
             {name: getattr(step, name) for name in ("id", "title", "text", "section", "action")}
             | asdict(self._runs[step.id])
@@ -66,7 +66,7 @@ class Tour:
         if step is None:
             raise ApiError(404, "not_found", f"unknown step; expected one of {', '.join(self._runs)}")
         await self._app[SAMPLER].statuses()  # a fault may be newer than the last sample
-        if obstacle := self._obstacle(step, await self._cluster()):
+        if obstacle := self._obstacle(step, await self._app[SAMPLER].view()):
             raise ApiError(409, "conflict", obstacle)
         self._runs[step.id] = run = Run("running")
         self._task = asyncio.create_task(self._execute(step, run))
@@ -77,10 +77,6 @@ class Tour:
         self._stopping.set()
         if self._task is not None:
             await asyncio.wait([self._task])
-
-    async def _cluster(self) -> dict[str, Any]:
-        sampler = self._app[SAMPLER]
-        return await sampler.view() | {"role": await sampler.role()}
 
     def _obstacle(self, step: TourStep, cluster: Mapping[str, Any]) -> str | None:
         if self._app[POLICY].read_only:
