@@ -94,6 +94,8 @@ def link_view(sender: Node, receiver: Node, leader: str | None, now: float) -> d
     rules = [_link_rule(node.status, peer.id, direction) for node, peer, direction in ends if not node.is_stale(now)]
     if any(map(is_cut, rules)):
         state = "cut"
+    elif rate == 0 and (_was_cut(sent, receiver.id, "out") or _was_cut(received, sender.id, "in")):
+        state = "unknown"  # just healed, and not measured since
     elif rate == 0 and (leader in (sender.id, receiver.id) or sender.is_stale(now)):
         state = "down"
     elif any(rules):
@@ -104,6 +106,10 @@ def link_view(sender: Node, receiver: Node, leader: str | None, now: float) -> d
         state = "up" if rate else "idle"  # followers send each other nothing
     rtt_ms = sent and sent.round_trip_ms(receiver.id)
     return {"from": sender.id, "to": receiver.id, "state": state, "rate": rate, "rtt_ms": rtt_ms}
+
+
+def _was_cut(interval: Interval | None, peer: str, direction: str) -> bool:
+    return interval is not None and any(is_cut(_link_rule(status, peer, direction)) for status in interval.statuses)
 
 
 def _link_rule(status: Status, peer: str, direction: str) -> Rule:

@@ -65,6 +65,10 @@ class Interval:
         self.writes = _requests(after, _WRITES).since(_requests(self._baseline("frontend"), _WRITES))
         self.reads = _requests(after, _READS).since(_requests(self._baseline("frontend"), _READS)).total
 
+    @property
+    def statuses(self) -> tuple[Status, Status]:
+        return self._before, self._after
+
     def message_rate(self, actor: str) -> float | None:
         before, after = (actor_of(status, actor).get("messages") for status in (self._before, self._after))
         # The node samples these counters on its own schedule. They belong to mailboxes, which outlive actors.

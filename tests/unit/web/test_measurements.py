@@ -73,6 +73,11 @@ def test_link_states(frames, leader, rule, state):
     assert link_view(sender, receiver, leader, 1)["state"] == state
 
 
+def test_a_link_is_not_down_just_after_it_was_healed():
+    receiver = sampled(status(0, faults={"links": {"n2": {"in": {"drop": 1}}}}), status(0))
+    assert link_view(sampled(status(0), status(0, node="n2")), receiver, "n2", 1)["state"] == "unknown"
+
+
 def test_faults_are_described():
     links = {"*": {"out": {"drop": 0.25, "delay_ms": [1, 5]}}, "n2": {}}
     assert describe_faults({"faults": {"links": links, "disk": {"full": True}}}) == [
