@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from statistics import mean
 from typing import Any
 
 import zmq
@@ -37,8 +38,14 @@ def cpu_s(pids: Iterable[int]) -> float:
 
 def memory_mib(pids: Iterable[int]) -> float:
     """Return the mean resident memory of these processes."""
-    sizes = [int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids]
-    return sum(sizes) / len(sizes) * os.sysconf("SC_PAGE_SIZE") / 2**20
+    return mean(resident_bytes(pid)["rss"] for pid in pids) / 2**20
+
+
+def resident_bytes(pid: int) -> dict[str, int]:
+    """Return a process's resident memory, and the part of it that no file backs."""
+    pages = Path(f"/proc/{pid}/statm").read_text().split()
+    resident, shared = (int(count) * os.sysconf("SC_PAGE_SIZE") for count in pages[1:3])
+    return {"rss": resident, "anonymous": resident - shared}
 
 
 def wait_until_quiet() -> None:

@@ -9,9 +9,16 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from statistics import median
 
 import click
+from rounds import (
+    RATE,
+    Benchmark,
+    Results,
+    interleaved,
+    rounds_option,
+    seconds_option,
+)
 
 from zraft.auth import directory
 from zraft.auth.roles import Role
@@ -28,24 +35,21 @@ def throughput(cluster: Cluster, credentials: Path, operation: str, seconds: flo
     return float(report["ops_per_s"])
 
 
-@click.command(help=__doc__)
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="Measurements per median.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=1.3, show_default=True, help="Length of a measurement.")
+@click.command(cls=Benchmark, help=__doc__)
+@rounds_option
+@seconds_option
 def main(rounds: int, seconds: float) -> None:
+    results = Results(("operation", "credentials"), (RATE,), ("unrestricted",))
     with Cluster(auth=True, chaos=False) as cluster:
         auth_dir = cluster.folder / "keys"
         unrestricted = directory.add(auth_dir, "unrestricted", Role.WRITE)
         restricted = directory.add(auth_dir, "restricted", Role.WRITE, [b"app/", KEY_PREFIX], [b"config/"])
         cluster.start()
-        for operation in ("put", "get"):
-            rates: dict[Path, list[float]] = {unrestricted: [], restricted: []}
-            for number in range(rounds):
-                for credentials in reversed(rates) if number % 2 else rates:
-                    rates[credentials].append(throughput(cluster, credentials, operation, seconds))
-            for credentials, measured in rates.items():
-                rate, spread = median(measured), f"{min(measured):,.0f} to {max(measured):,.0f}"
-                share = rate / median(rates[unrestricted])
-                click.echo(f"{operation} {credentials.stem:12} {rate:8,.0f} ops/s {share:5.0%}  ({spread})")
+        for credentials in interleaved([unrestricted, restricted], rounds):
+            for operation in ("put", "get"):
+                rate = throughput(cluster, credentials, operation, seconds)
+                results.add((operation, credentials.stem), {RATE.field: rate})
+    click.echo(results.table())
 
 
 if __name__ == "__main__":

@@ -112,11 +112,11 @@ CPU = (
 class Results:
     """Samples by row. A row's last label names the subject, and the others name the load.
 
-    The first column also shows its range, and its ratio to the subject `baseline` under the same load.
+    The first column also shows its range, and its ratio to each subject in `baselines` under the same load.
     """
 
-    def __init__(self, labels: Row, columns: Sequence[Column], baseline: str = "etcd") -> None:
-        self._labels, self._columns, self._baseline = labels, columns, baseline
+    def __init__(self, labels: Row, columns: Sequence[Column], baselines: Row = ("etcd",)) -> None:
+        self._labels, self._columns, self._baselines = labels, columns, baselines
         self._samples: dict[Row, list[Mapping[str, Any]]] = {}
 
     def add(self, row: Row, sample: Mapping[str, Any]) -> None:
@@ -126,14 +126,14 @@ class Results:
         self._samples.setdefault(row, []).append(sample)
         others = sample.get("others_cores", 0.0)
         warning = f" (other processes used {others:.2f} cores)" if others > QUIET_CORES else ""
-        log(f"{name}: {first.format(sample[first.field])} {first.heading}{warning}")
+        log(f"{name}: {first.heading} = {first.format(sample[first.field])}{warning}")
 
     def values(self, row: Row, column: Column) -> list[float]:
         return [sample[column.field] for sample in self._samples.get(row, [])]
 
     def table(self) -> str:
         first, *others = (column.heading for column in self._columns)
-        headings = [*self._labels, first, "range", f"ratio to {self._baseline}", *others]
+        headings = [*self._labels, first, "range", *(f"ratio to {name}" for name in self._baselines), *others]
         rule = ["---" if heading in self._labels else "---:" for heading in headings]
         loads = [row[:-1] for row in self._samples]
         rows = sorted(self._samples, key=lambda row: loads.index(row[:-1]))
@@ -141,8 +141,9 @@ class Results:
 
     def _cells(self, row: Row) -> list[str]:
         first = self._columns[0]
-        values, baseline = self.values(row, first), self.values((*row[:-1], self._baseline), first)
+        values = self.values(row, first)
+        baselines = [self.values((*row[:-1], name), first) for name in self._baselines]
         spread = f"{first.format(min(values))} to {first.format(max(values))}"
-        ratio = f"{median(values) / median(baseline):.2f}" if baseline else "-"
+        ratios = [f"{median(values) / median(baseline):.2f}" if baseline else "-" for baseline in baselines]
         medians = [column.format(median(self.values(row, column))) for column in self._columns]
-        return [*row, medians[0], spread, ratio, *medians[1:]]
+        return [*row, medians[0], spread, *ratios, *medians[1:]]

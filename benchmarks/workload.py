@@ -7,7 +7,7 @@ import os
 import resource
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -55,11 +55,11 @@ class Store(Protocol):
     def load(self, cell: Cell) -> Loaded: ...
 
 
-def measure(peer: Store, cell: Cell) -> dict[str, Any]:
-    """Run one load, and return the result with the CPU time of nodes, client and other programs."""
+def measure(peer: Store, cell: Cell, load: Callable[[Cell], Loaded] | None = None) -> dict[str, Any]:
+    """Run `load` or the store's own generator, and return the result with the CPU time of nodes, client and others."""
     pids = peer.pids()
     nodes, busy, began = machine.cpu_s(pids), cpu.of_machine(), time.monotonic()
-    loaded = peer.load(cell)
+    loaded = (load or peer.load)(cell)
     nodes, wall_s = machine.cpu_s(pids) - nodes, time.monotonic() - began
     busy = cpu.of_machine() - busy
     thousands = max(loaded.total, 1) / 1000
@@ -89,4 +89,5 @@ def run_generator(command: Sequence[str | Path], cell: Cell, **environment: str)
     if done.returncode:
         raise RuntimeError(f"{command[0]} exited with status {done.returncode}: {done.stderr.strip()[-300:]}")
     used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-    return Loaded(client_cpu_s=used, **json.loads(done.stdout.splitlines()[-1]))
+    # A generator may report its own CPU time, to exclude its startup.
+    return Loaded(**{"client_cpu_s": used, **json.loads(done.stdout.splitlines()[-1])})

@@ -35,13 +35,28 @@ type options struct {
 type seen struct {
 	latencies     []float64
 	total, errors int
+	from, end     time.Time
+}
+
+func newSeen(o options, begin time.Time) seen {
+	return seen{from: begin.Add(o.warmUp), end: begin.Add(o.warmUp + o.duration)}
+}
+
+func (found *seen) record(started time.Time, err error) {
+	ended := time.Now()
+	found.total++
+	if err != nil {
+		found.errors++
+	} else if !ended.Before(found.from) && ended.Before(found.end) {
+		found.latencies = append(found.latencies, float64(ended.Sub(started))/1e3)
+	}
 }
 
 func readOptions() options {
 	var o options
 	var warmUp, duration float64
 	flag.StringVar(&o.endpoint, "endpoint", "", "host:port")
-	flag.StringVar(&o.op, "op", "put", "put, get, newest (read the 10 newest keys), or fill (put every key once)")
+	flag.StringVar(&o.op, "op", "put", "put, get, lock, watch, newest (read the 10 newest keys), or fill (put every key once)")
 	flag.StringVar(&o.cacert, "cacert", "", "PEM file of the CA; enables mutual TLS")
 	flag.StringVar(&o.cert, "cert", "", "PEM file with the client certificate and its private key")
 	flag.IntVar(&o.connections, "connections", 1, "connections, which share the operations in flight")
@@ -78,7 +93,11 @@ func connect(endpoint string, security grpc.DialOption) pb.KVClient {
 	if err != nil {
 		log.Fatalf("cannot reach %s: %v", endpoint, err)
 	}
-	return pb.NewKVClient(connection)
+	client := pb.NewKVClient(connection)
+	// A connection's first request is the slowest, so it is sent before the clock starts.
+	_, err = client.Range(ctx, &pb.RangeRequest{Key: []byte("bench/"), Serializable: true})
+	check(err)
+	return client
 }
 
 func ask(client pb.KVClient, op string, key, value []byte) error {
@@ -100,11 +119,10 @@ func ask(client pb.KVClient, op string, key, value []byte) error {
 }
 
 func worker(number int, client pb.KVClient, o options, begin time.Time) seen {
-	var found seen
+	found := newSeen(o, begin)
 	source := rand.New(rand.NewSource(time.Now().UnixNano() + int64(number)))
 	value := make([]byte, o.value)
 	source.Read(value)
-	from, end := begin.Add(o.warmUp), begin.Add(o.warmUp+o.duration)
 	next := number // for a fill, the goroutines share the keys
 	for {
 		key := source.Intn(o.keys)
@@ -114,22 +132,19 @@ func worker(number int, client pb.KVClient, o options, begin time.Time) seen {
 				return found
 			}
 			key, next = next, next+o.inFlight
-		} else if !started.Before(end) {
+		} else if !started.Before(found.end) {
 			return found
 		}
-		err := ask(client, o.op, []byte(fmt.Sprintf("bench/%010d", key)), value)
-		ended := time.Now()
-		found.total++
-		if err != nil {
-			found.errors++
-		} else if !ended.Before(from) && ended.Before(end) {
-			found.latencies = append(found.latencies, float64(ended.Sub(started))/1e3)
-		}
+		found.record(started, ask(client, o.op, []byte(fmt.Sprintf("bench/%010d", key)), value))
 	}
 }
 
 func main() {
 	o := readOptions()
+	if o.op == "lock" || o.op == "watch" {
+		report([]seen{coordinate(o)}, o)
+		return
+	}
 	clients := make([]pb.KVClient, o.connections)
 	for number := range clients {
 		clients[number] = connect(o.endpoint, security(o))

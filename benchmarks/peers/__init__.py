@@ -65,7 +65,8 @@ class Peer:
 
     def fill(self) -> None:
         """Write every key once."""
-        self.run("fill", Cell("put", 256, 0.0, 0.0))
+        if errors := self.run("fill", Cell("put", 256, 0.0, 0.0)).errors:
+            raise RuntimeError(f"{self.name}: {errors} writes failed during the fill; {self.last_log_line()}")
 
     def load(self, cell: Cell) -> Loaded:
         return self.run(cell.operation, cell)

@@ -6,6 +6,9 @@ import json
 import os
 import subprocess
 import urllib.request
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from machine import data_directory
@@ -21,16 +24,19 @@ class Etcd(Peer):
 
     name = "etcd"
     about = "3 members, defaults; one client process in Go with one connection to the leader"
+    election_timeout_ms = (1000, 2000)  # etcd randomizes between its setting and twice that
+    heartbeat_ms = 100
 
     def __init__(self) -> None:
         super().__init__()
         self.client_options: dict[str, object] = {}
         self._etcd = need("etcd", "etcd-server")
-        source = HERE / "loadgen" / "etcd.go"
+        sources = sorted(HERE.glob("loadgen/etcd*.go"))
+        newest = max(sources, key=os.path.getmtime)
         target = data_directory() / "zraft-benchmarks-etcd-load"
         go = need("go", "golang-go golang-etcd-server-dev")
         # Debian's packages of Go libraries need a GOPATH.
-        self._loader = build([go, "build", "-o", target, source], source, target, GO111MODULE="off", GOPATH=GOPATH)
+        self._loader = build([go, "build", "-o", target, *sources], newest, target, GO111MODULE="off", GOPATH=GOPATH)
 
     def version(self) -> str:
         return subprocess.check_output([self._etcd, "--version"], text=True).splitlines()[0]
@@ -41,6 +47,7 @@ class Etcd(Peer):
         peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
         names = ["e1", "e2", "e3"]
         members = ",".join(f"{name}={peer}" for name, peer in zip(names, peers, strict=True))
+        self._commands = {}
         for name, client, peer in zip(names, self._clients, peers, strict=True):
             options = {
                 "name": name,
@@ -51,11 +58,45 @@ class Etcd(Peer):
                 "initial-advertise-peer-urls": peer,
                 "initial-cluster": members,
                 "initial-cluster-state": "new",
+                "election-timeout": self.election_timeout_ms[0],
+                "heartbeat-interval": self.heartbeat_ms,
                 "log-level": "error",
                 "logger": "zap",
             }
-            self.spawn([self._etcd, *(f"--{key}={value}" for key, value in options.items())], name)
-        self._leader = eventually("etcd has a leader", self._find_leader)
+            self._commands[name] = [self._etcd, *(f"--{key}={value}" for key, value in options.items())]
+        self.relaunch()
+        self.leader = eventually("etcd has a leader", self._find_leader)
+
+    def relaunch(self) -> None:
+        """Start the members on their data directories, without waiting for them."""
+        for name, command in self._commands.items():
+            self.spawn(command, name)
+
+    def kill(self) -> None:
+        for process in self.processes:
+            process.kill()
+            process.wait()
+        self.processes = []
+
+    def stop(self) -> None:
+        self.kill()  # after SIGTERM, the leader would wait seconds for a successor
+        super().stop()
+
+    def leader_pid(self) -> int:
+        self.leader = eventually("etcd has a leader", self._find_leader)
+        return self.processes[self._clients.index(self.leader)].pid
+
+    def writer(self, timeout_s: float) -> Callable[[], object]:
+        """Return a function that writes one key through a follower."""
+        fields = {"key": b64encode(b"probe").decode()}
+        return lambda: _post(self._clients[self._clients.index(self.leader) - 1], "kv/put", fields, timeout_s)
+
+    def has(self, key: bytes) -> bool:
+        """Return whether any member finds the key with a linearizable read."""
+        for client in self._clients:
+            with suppress(OSError):  # a member that is still starting must not delay the result
+                return "kvs" in _post(client, "kv/range", {"key": b64encode(key).decode()}, 0.1)
+        return False
 
     def _find_leader(self) -> str | None:
         """Return the leader's client address, once all members follow it."""
@@ -69,11 +110,11 @@ class Etcd(Peer):
 
     def call(self, method: str, **fields: str) -> dict[str, Any]:
         """Call a method of the JSON API on the leader."""
-        return _post(self._leader, method, fields, 30)
+        return _post(self.leader, method, fields, 30)
 
     def generator(self, **options: object) -> list[str]:
         """Return the command line of the load generator."""
-        options.update(self.client_options, endpoint=self._leader.partition("://")[2])
+        options.update(self.client_options, endpoint=self.leader.partition("://")[2])
         return [str(self._loader), *(f"-{name}={value}" for name, value in options.items())]
 
     def run(self, operation: str, cell: Cell, **options: object) -> Loaded:

@@ -30,9 +30,9 @@ class Gateway(Etcd):
     def launch(self, *options: str) -> None:
         self._cluster = self._cleanup.enter_context(Cluster(3, self.directory, chaos=False))
         self._cluster.start()
-        self._leader = f"{self.scheme}://127.0.0.1:{free_ports(1)[0]}"
+        self.leader = f"{self.scheme}://127.0.0.1:{free_ports(1)[0]}"
         nodes = ",".join(self._cluster.endpoints)
-        self.spawn([sys.executable, "-m", "zraft.cli.etcd", "-e", nodes, "--listen", self._leader, *options], "gateway")
+        self.spawn([sys.executable, "-m", "zraft.cli.etcd", "-e", nodes, "--listen", self.leader, *options], "gateway")
         eventually("the gateway listens", lambda: "listening on" in (self.directory / "gateway.log").read_text())
 
     def pids(self) -> list[int]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 
 from workload import VALUE_BYTES, Cell, Loaded
 
@@ -20,6 +21,8 @@ class Zraft(Peer):
 
     name = "zraft"
     about = "3 nodes, defaults; one client process in Python with one connection"
+    election_timeout_ms = (150, 300)
+    heartbeat_ms = 50
 
     def __init__(self) -> None:
         super().__init__()
@@ -29,9 +32,35 @@ class Zraft(Peer):
         return str(zraft.__version__)
 
     def launch(self) -> None:
-        self.cluster = Cluster(3, self.directory, chaos=False)
+        timeouts = {"election_timeout_ms": list(self.election_timeout_ms), "heartbeat_ms": self.heartbeat_ms}
+        self.cluster = Cluster(3, self.directory, chaos=False, **timeouts)
         self._cleanup.callback(self.cluster.close)
         self.cluster.start()
+
+    def relaunch(self) -> None:
+        """Start the nodes on their data directories, without waiting for them."""
+        for node in self.cluster.nodes.values():
+            node.start()
+
+    def kill(self) -> None:
+        for node in self.cluster.running:
+            node.kill()
+
+    def leader_pid(self) -> int:
+        pid = self.cluster.leader().pid
+        assert pid is not None
+        return pid
+
+    def writer(self, timeout_s: float) -> Callable[[], object]:
+        """Return a function that writes one key through a client of the whole cluster."""
+        client = self._cleanup.enter_context(self.cluster.client(timeout_s))
+        return lambda: client.set("probe", "")
+
+    def has(self, key: bytes) -> bool:
+        """Return whether a linearizable read finds the key."""
+        with suppress(zraft.Unavailable), self.cluster.client(1.0) as client:
+            return client.get(key) is not None
+        return False
 
     def pids(self) -> list[int]:
         return [node.pid for node in self.cluster.nodes.values() if node.pid is not None]
