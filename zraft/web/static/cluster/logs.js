@@ -10,7 +10,7 @@ const TERM_COLORS = 5;
 const BAR = { y: 3, height: 18, rx: 3 };
 const POSITIONS = ["snapshot", "applied", "commit", "last"];
 const MARKERS = {
-  snapshot: { shape: "M0 -1.5l4.5 4.5-4.5 4.5-4.5-4.5z", center: 3, help: "The last entry that the newest snapshot contains" },
+  snapshot: { shape: "M0 -1.5l4.5 4.5-4.5 4.5-4.5-4.5z", center: 3, help: "The last entry in the newest snapshot" },
   applied: { shape: "M0 20l5 7h-10z", center: 23, help: "The last entry applied to the state machine" },
   commit: { shape: "M-1.25 1h2.5v19h-2.5z", center: 12, help: "The last entry known to be committed by a quorum" },
 };
