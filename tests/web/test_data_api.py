@@ -4,6 +4,7 @@ import asyncio
 import base64
 import random
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -50,7 +51,7 @@ def test_a_page_skips_the_keys_in_folders(cluster):
     async def read_page():
         async with CountingClient(cluster.endpoints, 15, cluster.credentials) as client:
             await client.set_many({f"skip/{number % 3}/{number}": "" for number in range(3000)})
-            return await Reader(client, stale=False).keys(b"skip/", b"skip/")
+            return await Reader(client).keys(b"skip/", b"skip/")
 
     rows, total = asyncio.run(read_page())
     assert (len(rows), total) == (3, 3000)
@@ -69,8 +70,7 @@ def test_leases_and_locks_are_paged(cluster, console):
 
     async def index_and_scan():
         async with AsyncClient(cluster.endpoints, 15, cluster.credentials) as client:
-            await client.revision()  # finds the leader, so that the stale reads are current
-            reader = Reader(client, stale=True)
+            reader = Reader(client, cluster.leader().endpoint)
             return await reader.locks(b"locks/", b"locks/"), await reader._scan_locks(b"locks/", b"locks0")
 
     indexed, scanned = asyncio.run(index_and_scan())
@@ -90,3 +90,20 @@ def test_writes_require_the_current_revision(cluster, console, path):
         for invalid in ({"mod_revision": None}, {"mod_revision": "-" + "9" * 19}, {"key": 1}, {"key": "é"}):
             assert console.request("POST", path, body | {"mod_revision": str(current)} | invalid).status == 400
         assert client.get_entry("guarded").mod_revision == current
+
+
+def test_stale_reads_avoid_nodes_that_hang(make_cluster, make_console):
+    cluster = make_cluster(3)
+    console = make_console(cluster)
+    with cluster.client(15) as client:
+        client.set("lock/1", "writer", lease=client.grant_lease(600, 1).id)
+    cluster.wait_converged()
+    console.get("/api/keys")
+    hanging = [cluster.leader().name, cluster.followers()[0].name]
+    for name in hanging:
+        cluster.pause(name)
+    with ThreadPoolExecutor() as pool:
+        pages = list(pool.map(console.get, ["/api/keys", "/api/leases", "/api/locks"]))
+    assert [(page["stale"], len(page["rows"])) for page in pages] == [(True, 1)] * 3
+    for name in hanging:
+        cluster.resume(name)

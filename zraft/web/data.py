@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeVar
 
 from aiohttp import web
 
 from zraft.client import txn
 from zraft.client.values import KeyValue
+from zraft.errors import Unavailable
 from zraft.web.api import CLIENT, ApiError, json_body
-from zraft.web.data_reader import PAGE_ROWS, LockQueue, read
+from zraft.web.data_reader import PAGE_ROWS, LockQueue, Reader
+from zraft.web.sampler import SAMPLER
 
 PREVIEW_BYTES = 80
+
+T = TypeVar("T")
 
 routes = web.RouteTableDef()
 
@@ -22,7 +26,7 @@ routes = web.RouteTableDef()
 @routes.get("/api/keys")
 async def get_keys(request: web.Request) -> web.Response:
     prefix, start = _page_bounds(request)
-    (rows, total), stale = await read(request.app[CLIENT], lambda reader: reader.keys(prefix, start))
+    (rows, total), stale = await _read(request, lambda reader: reader.keys(prefix, start))
     following = [*(row.remaining for row in rows[1:]), 0]
     listed = [
         _metadata(row.entry) if row.entry else {"key": _encode(row.key), "keys": row.remaining - remaining}
@@ -35,7 +39,7 @@ async def get_keys(request: web.Request) -> web.Response:
 @routes.get("/api/entry")
 async def get_entry(request: web.Request) -> web.Response:
     key, keys_only = _bytes(request.query, "key"), "keys_only" in request.query
-    entry, stale = await read(request.app[CLIENT], lambda reader: reader.entry(key, keys_only))
+    entry, stale = await _read(request, lambda reader: reader.entry(key, keys_only))
     return web.json_response({"entry": entry and _with_value(entry), "stale": stale})
 
 
@@ -66,7 +70,7 @@ async def _write_if_unchanged(request: web.Request, key: bytes, revision: int, w
 @routes.get("/api/leases")
 async def get_leases(request: web.Request) -> web.Response:
     after = _integer(request.query, "cursor") if "cursor" in request.query else None
-    (leases, more), stale = await read(request.app[CLIENT], lambda reader: reader.leases(after))
+    (leases, more), stale = await _read(request, lambda reader: reader.leases(after))
     rows = [{"id": str(lease.id), "ttl": lease.ttl, "left": lease.left} for lease in leases]
     return web.json_response({"rows": rows, "next": rows[-1]["id"] if more else None, "stale": stale})
 
@@ -74,17 +78,29 @@ async def get_leases(request: web.Request) -> web.Response:
 @routes.get("/api/lease")
 async def get_lease(request: web.Request) -> web.Response:
     lease = _integer(request.query, "id")
-    keys, stale = await read(request.app[CLIENT], lambda reader: reader.lease_keys(lease))
+    keys, stale = await _read(request, lambda reader: reader.lease_keys(lease))
     return web.json_response({"keys": list(map(_encode, keys[:PAGE_ROWS])), "total": len(keys), "stale": stale})
 
 
 @routes.get("/api/locks")
 async def get_locks(request: web.Request) -> web.Response:
     prefix, start = _page_bounds(request)
-    locks, stale = await read(request.app[CLIENT], lambda reader: reader.locks(prefix, start))
+    locks, stale = await _read(request, lambda reader: reader.locks(prefix, start))
     rows = [_lock(lock) for lock in locks[:PAGE_ROWS] if lock.total]  # it may have been released since it was listed
     cursor = _encode(locks[PAGE_ROWS].name + b"/") if len(locks) > PAGE_ROWS else None
     return web.json_response({"rows": rows, "next": cursor, "stale": stale})
+
+
+async def _read(request: web.Request, action: Callable[[Reader], Awaitable[T]]) -> tuple[T, bool]:
+    """Return the result of `action`, and whether it is stale because no quorum responded."""
+    try:
+        return await action(Reader(request.app[CLIENT])), False
+    except Unavailable:
+        # While the client searches for a leader, its requests visit every node, including those that hang or lag.
+        endpoint = await request.app[SAMPLER].most_current_endpoint()
+        if endpoint is None:
+            raise
+        return await action(Reader(request.app[CLIENT], endpoint)), True
 
 
 def _lock(lock: LockQueue) -> dict[str, Any]:

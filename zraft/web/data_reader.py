@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
 from itertools import takewhile
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 from zraft.client import leases, txn
 from zraft.client.aio import AsyncClient
-from zraft.client.operations import Step, Steps
+from zraft.client.operations import OPERATIONS, At, Step, Steps
 from zraft.client.requests import READ_HERE, Request, query
-from zraft.client.values import KeyValue, key_value
-from zraft.errors import Unavailable, Unsupported
+from zraft.client.values import Entries, KeyValue, key_value
+from zraft.errors import Unsupported
 from zraft.recipes.acquisition import READER
 from zraft.statemachine.codec import Query
 from zraft.statemachine.contenders import name_of
@@ -57,17 +57,25 @@ async def send(client: AsyncClient, step: Step, timeout: float | None = None) ->
     return await client._run(steps(), timeout)
 
 
-class Reader:
-    """Reads either linearizably or, if `stale`, from any node."""
+def _at_node(endpoint: str, steps: Steps[T]) -> Steps[T]:
+    """Send every request of an operation to one node, without failover."""
+    response = None
+    try:
+        while True:
+            response = yield At(endpoint, cast(Request, steps.send(response)))
+    except StopIteration as done:
+        return cast(T, done.value)
 
-    def __init__(self, client: AsyncClient, stale: bool) -> None:
+
+class Reader:
+    """Reads linearizably or, with an `endpoint`, from that node's local state."""
+
+    def __init__(self, client: AsyncClient, endpoint: str | None = None) -> None:
         self._client = client
-        self._stale = stale
-        self._timeout = None if stale else LINEARIZABLE_SECONDS
-        self._options: dict[str, Any] = {"stale": stale, "timeout": self._timeout}
+        self._endpoint = endpoint
 
     async def entry(self, key: bytes, keys_only: bool = False) -> KeyValue | None:
-        found = await self._client.range(txn.key(key), keys_only=keys_only, **self._options)
+        found = await self._range(txn.key(key), keys_only=keys_only)
         return found[0] if found else None
 
     async def keys(self, prefix: bytes, start: bytes) -> tuple[list[Row], int]:
@@ -75,14 +83,11 @@ class Reader:
 
         Keys with a slash after the prefix are grouped into folders, which are skipped rather than read.
         """
-        whole = await self._client.range(prefix, limit=0, **self._options)
+        whole = await self._range(prefix, limit=0)
         end, limit = txn.prefix(prefix).end, PAGE_ROWS + 1
         rows: list[Row] = []
         while len(rows) <= PAGE_ROWS:
-            # The revision determines the result, so these reads need no further round trip to a quorum.
-            found = await self._client.range(
-                txn.between(start, end), limit=limit, keys_only=True, revision=whole.revision, stale=True
-            )
+            found = await self._range(txn.between(start, end), limit=limit, keys_only=True, revision=whole.revision)
             for position, entry in enumerate(found):
                 name, slash, _ = entry.key[len(prefix) :].partition(b"/")
                 row = Row(prefix + name + slash, None if slash else entry, found.total - position)
@@ -121,7 +126,7 @@ class Reader:
 
     async def _scan_locks(self, start: bytes, end: bytes | None) -> list[LockQueue]:
         """Find the locks on nodes of 0.2.0, which have no index of them."""
-        leased = await self._client.range(txn.between(start, end), where=[txn.entry.lease != 0], **self._options)
+        leased = await self._range(txn.between(start, end), where=[txn.entry.lease != 0])
         queues: dict[bytes, list[KeyValue]] = {}
         for entry in sorted(leased, key=lambda entry: entry.create_revision):
             name = name_of(entry.key, entry.lease)
@@ -130,15 +135,17 @@ class Reader:
         names = sorted(queues, key=lambda name: name + b"/")[: PAGE_ROWS + 1]
         return [LockQueue(name, queues[name][:MAX_CONTENDERS], len(queues[name])) for name in names]
 
+    async def _range(self, keys: bytes | txn.Keys, **options: Any) -> Entries:
+        if self._endpoint:
+            return await self._client._run(
+                _at_node(self._endpoint, OPERATIONS.range(keys, stale=True, **options)), None
+            )
+        if options.get("revision"):  # which determines the result, so no round trip to a quorum is needed
+            return await self._client.range(keys, stale=True, **options)
+        return await self._client.range(keys, timeout=LINEARIZABLE_SECONDS, **options)
+
     async def _query(self, requests: list[Request]) -> list[Any]:
-        if self._stale:
-            requests = [request._replace(kind=READ_HERE) for request in requests]
-        return list(await send(self._client, requests, self._timeout))
-
-
-async def read(client: AsyncClient, action: Callable[[Reader], Awaitable[T]]) -> tuple[T, bool]:
-    """Return the result of `action`, and whether it is stale because no quorum responded."""
-    try:
-        return await action(Reader(client, stale=False)), False
-    except Unavailable:
-        return await action(Reader(client, stale=True)), True
+        if self._endpoint:
+            local = [At(self._endpoint, request._replace(kind=READ_HERE)) for request in requests]
+            return await asyncio.gather(*(send(self._client, step) for step in local))
+        return list(await send(self._client, requests, LINEARIZABLE_SECONDS))

@@ -78,6 +78,11 @@ class Sampler:
         await self.refresh(wait_for_slow=True)
         return {node.id: dict(node.status) for node in self.nodes if node.sampled_at >= began}
 
+    async def most_current_endpoint(self) -> str | None:
+        """Poll now, and return the endpoint of the responding node with the highest revision, if there is one."""
+        serving = [status for status in (await self.statuses()).values() if "revision" in status]
+        return max(serving, key=lambda status: status["revision"])["endpoint"] if serving else None
+
     async def refresh(self, wait_for_slow: bool = False) -> None:
         """Poll all nodes once, and update the membership and the timeline."""
         nodes = {node.endpoint: node for node in (*self._seeds, *self._members)}
