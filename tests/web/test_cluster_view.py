@@ -1,11 +1,16 @@
 """The cluster view in a browser: health, stale data, layout, and updates that do not disturb the user."""
 
+import json
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.web.cluster_page import ClusterPage
 from tests.web.console import Console
+
+CLUSTER_SETTINGS = {"chaos": True}
+"""A cluster of its own: in the shared one, other tests' expiring leases would change the revision at any time."""
 
 
 def test_shows_the_leader_links_and_logs(cluster, console, page):
@@ -108,3 +113,51 @@ def test_chosen_theme_survives_a_reload(console, page):
     page.get_by_label("Dark theme").click()
     page.reload()
     expect(page.locator("html")).to_have_css("color-scheme", "dark")
+
+
+def show_sample(page, console, change):
+    """Open the console, and then keep showing one real sample, as modified by `change`."""
+    ClusterPage(page, console)
+    sample = change(console.get("/api/cluster"))
+    page.route("**/api/cluster", lambda route: route.fulfill(json=sample))
+
+
+@pytest.mark.parametrize("name", ["zraft-{}.eu-west.internal", "production-zraft-{}", "production-zraft-{}-eu-west-b"])
+def test_long_node_names_stay_distinct(console, make_page, name):
+    def rename(sample):
+        return json.loads(re.sub(r'"n(\d)"', lambda match: f'"{name.format(match[1])}"', json.dumps(sample)))
+
+    page = make_page(viewport={"width": 700, "height": 900})
+    show_sample(page, console, rename)
+    expect(page.locator(".node h3")).to_have_text([name.format(number) for number in "123"])
+    assert page.locator(".node h3").evaluate_all("all => all.every(name => name.scrollWidth <= name.clientWidth)")
+    expect(page.locator(".peer .name")).to_contain_text(["zraft-1", "zraft-2", "zraft-3"])
+
+
+def test_charts_show_past_values_by_pointer_and_keyboard(console, page):
+    def add_history(sample):
+        history = [{"time": sample["time"] - age, "writes": 500 + age} for age in reversed(range(120))]
+        return sample | {"history": history}
+
+    show_sample(page, console, add_history)
+    plot, writes = page.locator(".plot").first, page.locator(".chart .note b").first
+    expect(writes).to_have_text("500")
+    plot.hover()
+    expect(writes).to_have_text("560")
+    page.mouse.move(0, 0)
+    expect(writes).to_have_text("500")
+    plot.press("ArrowLeft")
+    expect(writes).to_have_text("501")
+
+
+def test_works_under_a_path_of_a_reverse_proxy(console, page):
+    def proxy(route):
+        origin, prefix, path = route.request.url.partition("/zraft/")
+        if prefix:
+            route.continue_(url=f"{origin}/{path}")
+        else:
+            route.abort()
+
+    page.route("**/*", proxy)
+    page.goto(f"{console.origin}/zraft/?token={console.token}")
+    expect(page.locator(".health h2")).to_have_text("Healthy")

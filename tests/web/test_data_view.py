@@ -6,6 +6,7 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import expect
 
+from tests.web.console import Console
 from zraft.auth import directory
 from zraft.auth.roles import Role
 from zraft.local.cluster import Cluster
@@ -143,6 +144,31 @@ def test_the_largest_value_is_uploaded_and_downloaded(page, console, client, tmp
     expect(field(page)).not_to_have_value(preview)
     submit(page)
     assert client.get("large/k") == value
+
+
+def test_the_largest_value_is_edited_inline(page, console, client):
+    value = b"x" * (1536 * 1024 - 1)
+    client.set("inline/k", value)
+    browse(page, console, "inline/")
+    button(page, "k").click()
+    expect(field(page)).not_to_be_editable()  # saving the preview would truncate the value
+    button(page, "Show all").click()
+    field(page).press("!")
+    submit(page)
+    assert client.get("inline/k") == b"!" + value
+
+
+def test_a_draft_survives_a_restart_of_the_console(page, make_console, cluster, client):
+    with Console(cluster.endpoints, f"--credentials={cluster.credentials or ''}") as first:
+        browse(page, first, "restart/k")
+        button(page, "New key").click()
+        field(page).fill("draft")
+    second = make_console(cluster, "--listen", first.origin)
+    page.get_by_label("Address or token").click()
+    page.get_by_label("Address or token").fill(second.url)
+    button(page, "Sign in").click()
+    submit(page, "Create")
+    assert client.get("restart/k") == b"draft"
 
 
 def test_locks_and_their_leases(page, console, client):

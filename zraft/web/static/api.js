@@ -38,7 +38,8 @@ export async function request(method, path, body, timeoutMs = TIMEOUT_MS) {
   let response, result;
   try {
     const signal = AbortSignal.timeout(timeoutMs);
-    response = await fetch(path, { method, headers, signal, body: JSON.stringify(body) });
+    // Relative, because a reverse proxy may serve the console under a path.
+    response = await fetch(`.${path}`, { method, headers, signal, body: JSON.stringify(body) });
     result = response.status === 204 ? null : await response.json();
   } catch {
     const error = response ? `Invalid response (HTTP ${response.status}).` : "The console's server did not respond.";

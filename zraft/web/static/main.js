@@ -1,6 +1,7 @@
 // The entry point: sign-in, routing and the header.
 
 import { adoptToken, hasToken, setToken } from "./api.js";
+import { openDialog } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import { refresh, store, subscribe } from "./store.js";
 import { setUpTheme } from "./theme.js";
@@ -54,8 +55,18 @@ function authenticate() {
   refresh();
 }
 
+/** An open editor makes the page inert, and closing it would lose the draft, so the form then goes on top of it. */
+function showSignIn(visible) {
+  const form = byId("sign-in");
+  form.hidden = !visible;
+  if (!visible) form.closest("dialog")?.close();
+  else if (document.querySelector("dialog")) {
+    openDialog("The console has restarted", form).onclose = () => byId("cluster").before(form);
+  }
+}
+
 function render({ cluster, connected, authenticated }) {
-  byId("sign-in").hidden = authenticated;
+  if (byId("sign-in").hidden !== authenticated) showSignIn(!authenticated);
   byId("sign-in").querySelector("[role=alert]").hidden = !hasToken();
   byId("read-only").hidden = !cluster?.read_only;
   const badge = connected ? h("span.badge.ok", "Live") : h("span.badge.bad", "Offline");

@@ -1,29 +1,33 @@
 // Throughput and latency over the last two minutes.
 
 import { h } from "../dom.js";
-import { compact } from "../format.js";
+import { clock, compact } from "../format.js";
 import { panel, percent } from "./panel.js";
 
 const WINDOW_SECONDS = 120;
 const MAX_GAP_SECONDS = 4;
+const ARROW_SECONDS = { ArrowLeft: -1, ArrowRight: 1 };
+
+/** The time that the user points at, or null. Both charts share it, and their legends show its values. */
+let cursor = null;
 
 /** Render reads and writes per second. */
-export function throughputChart(cluster) {
-  return chart(cluster, "Throughput", "requests/s", { writes: "writes", reads: "reads" }, "No samples yet");
+export function throughputChart(cluster, redraw) {
+  return chart(cluster, redraw, "Throughput", "requests/s", { writes: "writes", reads: "reads" }, "No samples yet");
 }
 
 /** Render the write latency. The 99th percentile is the upper bound of a histogram bucket. */
-export function latencyChart(cluster) {
-  return chart(cluster, "Write latency", "ms", { mean_ms: "mean", p99_ms: "p99 ≤" }, "No recent writes");
+export function latencyChart(cluster, redraw) {
+  return chart(cluster, redraw, "Write latency", "ms", { mean_ms: "mean", p99_ms: "p99 ≤" }, "No recent writes");
 }
 
-function chart({ history, events, time, offline }, title, unit, labels, emptyText) {
+function chart({ history, events, time, offline }, redraw, title, unit, labels, emptyText) {
   const fields = Object.keys(labels);
   const x = (item) => Math.min(1, 1 - (time - item.time) / WINDOW_SECONDS);
   const samples = history.filter((sample) => x(sample) >= 0);
   const values = samples.flatMap((sample) => fields.map((field) => sample[field])).filter((value) => value != null);
   const top = axisMaximum(Math.max(1, ...values));
-  const current = offline ? null : samples.findLast((sample) => time - sample.time < MAX_GAP_SECONDS);
+  const current = offline && cursor === null ? null : nearest(samples, cursor ?? time);
   const legend = fields.map((field, index) =>
     h("span", h(`i.stroke.series-${index}`), `${labels[field]} `, h("b", compact(current?.[field]))),
   );
@@ -39,8 +43,41 @@ function chart({ history, events, time, offline }, title, unit, labels, emptyTex
     h("svg", { viewBox: "0 0 1 1", preserveAspectRatio: "none" }, lines),
     elections.map((event, index) => electionMark(event, percent(x(event)), index === elections.length - 1)),
     !values.length && h("text", { x: "50%", y: "32%", "text-anchor": "middle" }, emptyText),
+    cursor !== null && current && cursorMark(current, x(current)),
   );
-  return panel("chart", title, legend, h("div.plot", plot));
+  return panel("chart", title, legend, h("div.plot", cursorControls(time, redraw), plot));
+}
+
+function nearest(samples, time) {
+  const distance = (sample) => Math.abs(sample.time - time);
+  return samples.filter((sample) => distance(sample) < MAX_GAP_SECONDS).sort((a, b) => distance(a) - distance(b))[0];
+}
+
+function cursorControls(now, redraw) {
+  const move = (time) => {
+    cursor = time && Math.max(now - WINDOW_SECONDS, Math.min(now, time));
+    redraw();
+  };
+  return {
+    tabindex: 0,
+    role: "group",
+    "aria-label": "Arrow keys select a time",
+    onpointermove: (event) => {
+      const { right, width } = event.currentTarget.getBoundingClientRect();
+      move(now - (WINDOW_SECONDS * (right - event.clientX)) / width);
+    },
+    onkeydown: ({ key }) => {
+      if (key in ARROW_SECONDS) move((cursor ?? now) + ARROW_SECONDS[key]);
+    },
+    onpointerleave: () => move(null),
+    onblur: () => move(null),
+  };
+}
+
+function cursorMark(sample, share) {
+  const x = percent(share);
+  const side = share > 0.5 ? { dx: -4, "text-anchor": "end" } : { dx: 4 };
+  return [h("line.cursor", { x1: x, x2: x, y2: "100%" }), h("text", { x, y: 12, ...side }, clock(sample.time))];
 }
 
 function axisMaximum(value) {

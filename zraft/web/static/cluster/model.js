@@ -3,14 +3,17 @@
 import { clock } from "../format.js";
 
 const LINK_STATES_WORST_FIRST = ["cut", "down", "degraded", "unknown", "up", "idle"];
+const SHORT_NAME_LENGTH = 9;
 const ROLE_TONES = { leader: "info", follower: "", learner: "", stalled: "bad" };
 
 /** Return the sample with undirected links and the user's permissions. While offline, everything in it is stale. */
 export function viewModel({ cluster, connected, receivedAt }) {
   const elapsed = (Date.now() - receivedAt) / 1000;
   const permitted = !cluster.read_only && (cluster.role ?? "admin") === "admin";
-  const nodes = cluster.nodes.map((node) => ({
+  const names = shortNames(cluster.nodes.map((node) => node.id));
+  const nodes = cluster.nodes.map((node, index) => ({
     ...node,
+    shortName: names[index],
     ...(connected ? {} : asStale(node, elapsed)),
     controllable: Boolean(permitted && node.chaos),
   }));
@@ -22,6 +25,19 @@ export function viewModel({ cluster, connected, receivedAt }) {
     controllable: nodes.some((node) => node.controllable),
     faultsHint: faultsHint(cluster, permitted),
   };
+}
+
+/** Shorten long names to the part that best tells them apart. Host names often share both a prefix and a domain. */
+function shortNames(names) {
+  const excerpt = (name, offset) => {
+    if (name.length <= SHORT_NAME_LENGTH + 2) return name;
+    const start = Math.min(offset, name.length - SHORT_NAME_LENGTH);
+    const end = start + SHORT_NAME_LENGTH;
+    return `${start ? "…" : ""}${name.slice(start, end)}${end < name.length ? "…" : ""}`;
+  };
+  const length = Math.max(...names.map((name) => name.length));
+  const candidates = Array.from({ length }, (_, offset) => names.map((name) => excerpt(name, offset)));
+  return candidates.reduce((best, each) => (new Set(each).size > new Set(best).size ? each : best), []);
 }
 
 function asStale(node, elapsed) {

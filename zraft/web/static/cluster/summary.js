@@ -12,8 +12,9 @@ export function summary(cluster) {
   const { tone, title, detail } = healthOf(cluster);
   const responding = cluster.offline ? null : cluster.nodes.filter((node) => !node.stale).length;
   const faulty = cluster.nodes.some((node) => node.faults.length);
+  const leader = cluster.nodes.find((node) => node.id === cluster.leader);
   const figures = {
-    Leader: responding ? (cluster.leader ?? "none") : "–",
+    Leader: responding ? (leader?.shortName ?? cluster.leader ?? "none") : "–",
     Term: count(cluster.term),
     Nodes: `${count(responding)} of ${cluster.nodes.length}`,
     Keys: count(cluster.keys),

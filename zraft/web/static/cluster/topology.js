@@ -7,7 +7,6 @@ import { roleOf } from "./model.js";
 import { panel } from "./panel.js";
 
 const RADIUS = { x: 152, y: 104 };
-const MAX_NAME_LENGTH = 11;
 const LINK_TONES = { up: "info", cut: "bad", down: "bad", degraded: "warn" };
 
 /** Render the nodes on a ring. Positions depend only on the membership, so nothing moves during an election. */
@@ -49,20 +48,19 @@ function linkLabel(link, from, to, size) {
   const text = timed ? milliseconds(roundTrip) : state === "cut" ? "✕ cut" : state;
   const width = text.length > 6 ? 54 : 44;
   const attributes = {
-    key: `${a.id} ${b.id}`,
     class: LINK_TONES[state],
     transform: `translate(${from.x + share * (to.x - from.x)} ${from.y + share * (to.y - from.y)})`,
     "aria-label": `Link between ${a.id} and ${b.id}: ${state}${timed ? `, ${text}` : ""}`,
     ...(a.controllable && b.controllable ? linkMenu(link) : { role: "img" }),
   };
-  return h(
+  const label = h(
     "g.link",
     attributes,
-    h("title", describeLink(link)),
     h("rect.target", { x: -27, y: -14, width: 54, height: 28 }),
     h("rect.shape", { x: -width / 2, y: -9, width, height: 18, rx: 9 }),
     h("text", { y: 4 }, text),
   );
+  return withTooltip(`${a.id} ${b.id}`, describeLink(link), label);
 }
 
 function describeLink({ directions, state, roundTrip }) {
@@ -74,22 +72,24 @@ function describeLink({ directions, state, roundTrip }) {
 
 function nodeBox(node, { x, y }) {
   const { label, tone } = roleOf(node);
-  const description = `${node.id}: ${label}, term ${count(node.term)}`;
+  const description = `${label}, term ${count(node.term)}`;
   const attributes = {
-    key: node.id,
     transform: `translate(${x} ${y})`,
-    "aria-label": description,
+    "aria-label": `${node.shortName}: ${description}`,
     "data-stale": node.stale,
     ...(node.controllable ? nodeMenu(node) : { role: "img" }),
   };
-  // Host names and endpoints usually differ at the end.
-  const name = node.id.length > MAX_NAME_LENGTH ? `…${node.id.slice(1 - MAX_NAME_LENGTH)}` : node.id;
-  return h(
+  const box = h(
     `g.peer.${tone}`,
     attributes,
-    h("title", description),
     h("rect.shape", { x: -46, y: -22, width: 92, height: 44, rx: 10 }),
-    h(name.length > 7 ? "text.name.long" : "text.name", { y: -3 }, `${name} `),
+    h(node.shortName.length > 7 ? "text.name.long" : "text.name", { y: -3 }, `${node.shortName} `),
     h("text", { y: 13 }, label),
   );
+  return withTooltip(node.id, `${node.id}: ${description}`, box);
+}
+
+/** The tooltip is outside the control, where accessibility tools would take it for a part of the visible label. */
+function withTooltip(key, text, control) {
+  return h("g", { key }, h("title", text), control);
 }

@@ -1,4 +1,4 @@
-// The cluster view. Each panel is a pure function of the latest sample.
+// The cluster view. Each panel is a function of the latest sample, and may request a redraw.
 
 import { h, loadStyles, patch } from "../dom.js";
 import { store, subscribe } from "../store.js";
@@ -11,6 +11,7 @@ import { timeline } from "./timeline.js";
 import { topology } from "./topology.js";
 
 const PANELS = [summary, topology, logs, nodeCards, throughputChart, latencyChart, timeline];
+const INLINE_NAME_LENGTH = 5; // what fits beside the role in the narrowest card
 const STYLES = ["cluster.css", "diagrams.css"];
 
 /** Render the cluster view into `root`, and keep it up to date while it is visible. */
@@ -20,7 +21,9 @@ export async function mount(root) {
   function show() {
     if (root.hidden) return;
     const cluster = viewModel(store);
-    patch(root, h("div.dashboard", { "data-offline": cluster.offline }, PANELS.map((panel) => panel(cluster))));
+    const hasLongNames = cluster.nodes.some((node) => node.id.length > INLINE_NAME_LENGTH);
+    const attributes = { "data-offline": cluster.offline, "data-long-names": hasLongNames };
+    patch(root, h("div.dashboard", attributes, PANELS.map((panel) => panel(cluster, show))));
   }
 
   subscribe(show);
