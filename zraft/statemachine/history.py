@@ -135,6 +135,17 @@ def runs_of(steps: Sequence[Step], command_bytes: int, keeps_replaced: bool) -> 
     return runs
 
 
+def runs_of_sets(step: Step, commands: Sequence[bytes], keeps_replaced: bool) -> list[Run]:
+    """Like `runs_of`, for a step in which each change is the SET of a separate entry."""
+    first, _, keys, replaced, records = step
+    runs = []
+    for revision, (data, key, old, record) in enumerate(zip(commands, keys, replaced, records, strict=True), first):
+        size_bytes = len(data) + _ENTRY_BYTES + _CHANGE_BYTES
+        before, replaced_bytes = ((old,), len(old or b"")) if keeps_replaced else ((), 0)
+        runs.append(_new(Run, (revision, revision, (key,), (record,), before, size_bytes, replaced_bytes)))
+    return runs
+
+
 def _merge_steps(steps: Sequence[Step]) -> Iterator[Step]:
     """Merge adjacent steps that have one revision per change."""
     for distinct_revisions, series in groupby(steps, has_distinct_revisions):

@@ -38,6 +38,7 @@ from zraft.statemachine.query_handlers import encode_changes, start_query
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
 from zraft.statemachine.sessions import Answers, Session, Sessions
+from zraft.statemachine.set_groups import SET_START, take_sets
 from zraft.statemachine.snapshot_encoder import StateEncoder, hash_state, hashed_numbers
 from zraft.statemachine.store import Store
 from zraft.statemachine.work import STEP_KEYS, Work, finish
@@ -183,6 +184,37 @@ class StateMachine:
         if writes.has_deleted:
             writes.release()
         return answer
+
+    def apply_all(self, time_ms: int, commands: Sequence[bytes]) -> list[bytes]:
+        """Apply the next committed commands, which share a timestamp. Equivalent to `apply` for each of them."""
+        results: list[bytes] = []
+        while (start := len(results)) < len(commands):
+            may_group = start + 1 < len(commands) and commands[start][:1] == commands[start + 1][:1] == SET_START
+            grouped = self._apply_sets(max(time_ms, self.log_time_ms), commands, start) if may_group else ()
+            results += grouped or (self.apply(self.last_applied + 1, time_ms, commands[start]),)
+        return results
+
+    def _apply_sets(self, now_ms: int, commands: Sequence[bytes], start: int) -> Sequence[bytes]:
+        """Apply the group that begins at `start`, which may be empty. See `set_groups`."""
+        group = take_sets(self._store, self._sessions, now_ms, commands, start)
+        if not group:
+            return ()
+        sessions, numbers, acknowledged, keys, values = zip(*group, strict=True)
+        index = self.last_applied
+        writes = WriteSet(self._store, index + 1, now_ms)
+        results = _stage_sets(writes, keys, values)
+        if results is None:
+            return ()
+        for session in sessions:
+            self._sessions.keep(session)
+        self._store.commit_sets(writes, commands[start : start + len(group)])
+        for session, number, through, result in zip(sessions, numbers, acknowledged, results, strict=True):
+            index += 1
+            self._sessions.use(session, index, now_ms, through, {number: result})
+        self.commands += len(group)
+        self.log_time_ms, self.last_applied, self._expected = now_ms, index, None
+        self.on_progress()
+        return results
 
     def expect(self, index: int, time_ms: int, data: bytes) -> None:
         """Precompute the effect of an uncommitted entry, so that `apply` with the same arguments is faster.
@@ -436,14 +468,20 @@ def _execute_sets(
         return None
     if writes.permissions is not None and not writes.permissions.write.has_all(columns[0]):
         return None
+    answers = _stage_sets(writes, *columns)
+    if answers is not None:
+        new_answers.update(zip(range(first, first + count), answers, strict=True))
+    return answers
+
+
+def _stage_sets(writes: WriteSet, keys: Sequence[bytes], values: Sequence[bytes]) -> Sequence[bytes] | None:
     try:
-        answers = encode_revisions(writes.revision + 1, count)
-        writes.set_all(*columns)
+        answers = encode_revisions(writes.revision + 1, len(keys))
+        writes.set_all(keys, values)
     except MemoryError:
         raise  # see _execute
     except Exception:
         return None  # fall back to executing them one by one, so that only the offending command fails
-    new_answers.update(zip(range(first, first + count), answers, strict=True))
     return answers
 
 

@@ -23,6 +23,7 @@ _ROW_OVERHEAD_BYTES = 40
 
 # The memory of a cached result beyond its length. Eviction depends on it, so it must never change.
 _RESULT_OVERHEAD_BYTES = 100
+_MAX_SET_RESULT_BYTES = 11
 
 Answers = dict[int, bytes]
 """Encoded command results by sequence number."""
@@ -179,6 +180,11 @@ class Sessions:
         session.size_bytes = size_bytes
         if self.cached_bytes > self.max_cached_bytes > 0:
             self._evict_large()
+
+    def keeps_all(self, now_ms: int, count: int) -> bool:
+        """Whether no session expires at `now_ms`, and the results of `count` SETs evict none."""
+        cached_bytes = self.cached_bytes + count * (_RESULT_OVERHEAD_BYTES + _MAX_SET_RESULT_BYTES)
+        return now_ms < self._earliest_expiry_ms and not cached_bytes > self.max_cached_bytes > 0
 
     def _evict_large(self) -> None:
         """Free a quarter of the result cache by closing the least recently used sessions that exceed their share.

@@ -18,7 +18,7 @@ from zraft.errors import impossible
 from zraft.levels import LEVEL_2, LEVEL_3
 from zraft.statemachine.codec import MAX_CHUNK_ROWS, Entry
 from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
-from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of
+from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of, runs_of_sets
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
 from zraft.statemachine.write_set import Step, WriteSet, look_up
@@ -48,13 +48,18 @@ class Store(Contents):
 
     def commit(self, writes: WriteSet, command_bytes: int = 0) -> None:
         """Apply a write set that was started at the current revision. `command_bytes` is the size of its command."""
-        if not (writes.steps or writes.leases or writes.oldest > self.oldest):
-            return
+        if writes.steps or writes.leases or writes.oldest > self.oldest:
+            self._commit(writes, runs_of(writes.steps, command_bytes, self.level >= LEVEL_2))
+
+    def commit_sets(self, writes: WriteSet, commands: Sequence[bytes]) -> None:
+        """Like `commit`, for the write set of several entries that each set one key."""
+        self._commit(writes, runs_of_sets(writes.steps[0], commands, self.level >= LEVEL_2))
+
+    def _commit(self, writes: WriteSet, runs: list[Run]) -> None:
         records = self.records
         changed: dict[bytes, Any] = writes.records  # None only for keys that are deleted
         # Do the steps that allocate first, since they can fail: preserving records for a snapshot and updating the key
         # index. The preserved records are harmless if a later step fails.
-        runs = runs_of(writes.steps, command_bytes, self.level >= LEVEL_2)
         if self._frozen is not None:
             self._frozen.keep(writes)
         if self.bounds.cached:

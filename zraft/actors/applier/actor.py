@@ -7,6 +7,8 @@ replays the log from there.
 from __future__ import annotations
 
 import logging
+from itertools import groupby
+from operator import itemgetter
 
 from zraft.actors.applier.hash_samples import HashSamples
 from zraft.actors.applier.reads import PAUSE_MS, Reads
@@ -51,6 +53,7 @@ CREDIT_RETRY_MS = 10
 _COMMAND = int(EntryKind.COMMAND)
 _CONFIG = int(EntryKind.CONFIG)
 _OK = int(ReplyStatus.OK)
+_time_and_kind, _data = itemgetter(1, 2), itemgetter(3)  # of an entry
 
 log = logging.getLogger(__name__)
 
@@ -179,22 +182,18 @@ class Applier(Actor):
         index = message.first_index
         if index != machine.last_applied + 1:
             raise impossible("a gap in what is applied", first_index=index, last_applied=machine.last_applied)
-        tokens = dict(message.tokens)
         entries = unpack_rows(message.entries)
-        for _, time_ms, kind, data in entries:
+        results: list[bytes] = []
+        for (time_ms, kind), group in groupby(entries, _time_and_kind):
             if time_ms >= self.hashes.due_ms:
                 self.hashes.take(machine, time_ms)
             if kind == _COMMAND:
-                result = machine.apply(index, time_ms, data)
-                if index in tokens:
-                    self.replies.append((tokens[index], _OK, result))
-            elif kind == _CONFIG:
-                machine.skip(index, time_ms, level_of(data), epoch_of(data))
-                machine.set_quota(quota_of(data))
-                self.config = data
-            else:
-                machine.skip(index, time_ms)
-            index += 1
+                results += machine.apply_all(time_ms, [*map(_data, group)])
+                continue
+            for data in map(_data, group):
+                self.skip(time_ms, kind, data)
+                results.append(b"")
+        self.replies += [(token, _OK, results[at - index]) for at, token in message.tokens if at >= index]
         if entries:
             self.term = entries[-1][0]
         self.taker.on_applied(machine, len(message.entries))
@@ -203,6 +202,16 @@ class Applier(Actor):
             self.answer_watches()
         if self.reads.waiting:
             self.reads.answer(machine)
+
+    def skip(self, time_ms: int, kind: int, data: bytes) -> None:
+        """Apply an entry that is not a command."""
+        machine = self.machine
+        if kind == _CONFIG:
+            machine.skip(machine.last_applied + 1, time_ms, level_of(data), epoch_of(data))
+            machine.set_quota(quota_of(data))
+            self.config = data
+        else:
+            machine.skip(machine.last_applied + 1, time_ms)
 
     def on_expect(self, sender: str, message: Expect) -> None:
         self.expected = message

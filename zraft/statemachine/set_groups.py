@@ -1,0 +1,59 @@
+"""Plans consecutive entries that each set one key, the typical load of many clients, with a single write set.
+
+This only saves CPU time. Nodes group entries differently, so the effect must equal that of applying them one by one.
+A group therefore ends before any entry that needs a decision: a retry, an error, an expiry or a limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from zraft.statemachine.codec import CodecError, decode_command
+from zraft.statemachine.command_schema import Op
+from zraft.statemachine.limits import MAX_CACHED_RESULTS, check_set
+from zraft.statemachine.quota import KEY_BYTES
+from zraft.statemachine.sessions import Session, Sessions
+from zraft.statemachine.store import Store
+
+MAX_GROUP = 256
+SET_START = b"\x96"
+"""The first byte of a SET from an unrestricted client: an array of six fields."""
+
+_SET = int(Op.SET)
+
+PlainSet = tuple[Session, int, int, bytes, bytes]
+"""(session, number, acknowledged, key, value)"""
+
+
+def take_sets(store: Store, sessions: Sessions, now_ms: int, commands: Sequence[bytes], start: int) -> list[PlainSet]:
+    """Decode the commands from `start` on, as far as they can be applied together at log time `now_ms`."""
+    commands = commands[start : start + MAX_GROUP]
+    if not _is_uneventful(store, sessions, now_ms, len(commands)):
+        return []
+    group: dict[int, PlainSet] = {}  # by session ID
+    used_bytes = store.used_bytes
+    for data in commands:
+        if data[:1] != SET_START:
+            break
+        try:
+            session_id, number, acknowledged, op, arguments = decode_command(data, store.level)
+            check_set(arguments, store.level)
+        except CodecError:
+            break
+        session = sessions.find(session_id, now_ms)
+        if op != _SET or session is None or session_id in group:
+            break
+        if number <= session.acknowledged or number in session.answers or len(session.answers) >= MAX_CACHED_RESULTS:
+            break
+        key, value = arguments
+        used_bytes += KEY_BYTES + len(data)
+        if used_bytes > store.quota_bytes > 0:
+            break
+        group[session_id] = session, number, acknowledged, key, value
+    return list(group.values())
+
+
+def _is_uneventful(store: Store, sessions: Sessions, now_ms: int, count: int) -> bool:
+    """Whether `count` SETs cause no expiry and no eviction, which happen between entries."""
+    lease_ms = store.leases.next_due_ms
+    return (lease_ms is None or now_ms < lease_ms) and sessions.keeps_all(now_ms, count)
