@@ -16,7 +16,7 @@ from typing import Any
 import zmq
 
 from zraft.bus.delivery import MAX_BACKLOG, Envelope
-from zraft.bus.poller import is_readable
+from zraft.bus.poller import NOBLOCK, is_readable, send_frame
 from zraft.messages import Credit
 from zraft.wire.bus import pack_bus, unpack_bus
 
@@ -26,8 +26,6 @@ MESSAGE_COST_BYTES = CREDIT_BYTES // MAX_BACKLOG
 """Charged on top of a message's size, so that one number limits both bytes and messages."""
 RETURN_BYTES = CREDIT_BYTES // 16
 """Credit is returned in amounts of this size, because each return wakes the sender's thread."""
-
-_NOBLOCK = int(zmq.NOBLOCK)
 
 
 def mailbox_address(node: str, name: str) -> str:
@@ -47,7 +45,7 @@ class Outbox:
 
     def send(self, to: str, envelope: Envelope) -> None:
         frame = pack_bus(*envelope)
-        self.connect(to).send(frame, _NOBLOCK)
+        send_frame(self._sockets.get(to) or self.connect(to), frame, NOBLOCK)
         self.sent[to] += 1
         self._used_credit[to] += len(frame) + MESSAGE_COST_BYTES
 
@@ -55,7 +53,7 @@ class Outbox:
         return self._used_credit[to] < CREDIT_BYTES
 
     def return_credit(self, mailbox: str, to: str, amount: int) -> None:
-        self.connect(to).send(pack_bus(mailbox, 0, 0, Credit(amount)), _NOBLOCK)
+        self.connect(to).send(pack_bus(mailbox, 0, 0, Credit(amount)), NOBLOCK)
 
     def on_credit(self, mailbox: str, credit: Credit) -> None:
         self._used_credit[mailbox] -= credit.amount
@@ -94,7 +92,7 @@ class Mailbox:
     def receive(self) -> Envelope | None:
         """Return the next message, or None if the mailbox is empty."""
         while is_readable(self.socket):
-            frame = self.socket.recv(_NOBLOCK)
+            frame = self.socket.recv(NOBLOCK)
             sender, _, _, message = envelope = unpack_bus(frame)
             if type(message) is Credit:
                 self._outbox.on_credit(sender, message)

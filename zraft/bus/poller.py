@@ -12,9 +12,14 @@ from collections.abc import Callable
 from typing import Any
 
 import zmq
+import zmq.backend
 
 _POLLIN = int(zmq.POLLIN)  # arithmetic with a zmq.PollEvent takes a microsecond
 _EVENTS = zmq.EVENTS
+NOBLOCK = int(zmq.NOBLOCK)
+
+send_frame: Callable[[Any, bytes, int], object] = zmq.backend.Socket.send
+"""`Socket.send` without its Python wrapper, which only adds options that zraft does not use."""
 
 
 def is_readable(socket: Any) -> bool:

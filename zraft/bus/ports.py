@@ -18,7 +18,7 @@ import zmq
 from zraft.auth.access import RefusalLog
 from zraft.auth.connection import connection_of, identity_of
 from zraft.bus.admission import Admission
-from zraft.bus.poller import is_readable
+from zraft.bus.poller import NOBLOCK, is_readable, send_frame
 from zraft.net.dealer import CHECK_SECONDS, Dealer
 from zraft.net.listening import PortInUse, bind_address
 from zraft.net.options import Security, set_options
@@ -152,14 +152,18 @@ class RouterPort:
         socket = self._socket
         size = 0
         self.may_have_frames = True
-        for _ in range(limit):
+        for count in range(limit):
             if size > MAX_FRAME_BYTES:
                 break
-            if not is_readable(socket):
+            # Asking costs two system calls per frame, and an exception costs more once, so only short bursts ask.
+            try:
+                identity = socket.recv(NOBLOCK) if count > 1 or is_readable(socket) else None
+            except zmq.Again:
+                identity = None
+            if identity is None:
                 self.may_have_frames = False
                 break
-            identity = socket.recv(zmq.NOBLOCK)
-            part = socket.recv(zmq.NOBLOCK, copy=False)
+            part = socket.recv(NOBLOCK, copy=False)
             frame, descriptor, is_multipart = part.bytes, _source_of(part), part.more
             length = len(frame)
             while part.more:
@@ -200,8 +204,8 @@ class RouterPort:
         if self._admission is not None and not self._admission.reserve(identity, len(frame)):
             return
         try:
-            self._socket.send(identity, _MORE_FOLLOWS)
-            self._socket.send(frame, zmq.NOBLOCK)
+            send_frame(self._socket, identity, _MORE_FOLLOWS)
+            send_frame(self._socket, frame, NOBLOCK)
         except zmq.ZMQError as error:
             if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
                 raise

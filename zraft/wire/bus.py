@@ -5,10 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from zraft.messages import BUS_MESSAGES
-from zraft.wire.values import Packer, unpackb
+from zraft.wire.values import Packer, new_tuple, unpackb
 
 _BUS_TAGS = {cls: tag for tag, cls in enumerate(BUS_MESSAGES)}
-_BUS_MAKERS = [cls._make for cls in BUS_MESSAGES]
 
 
 def pack_bus(sender: str, incarnation: int, to_incarnation: int, message: Any) -> bytes:
@@ -18,4 +17,4 @@ def pack_bus(sender: str, incarnation: int, to_incarnation: int, message: Any) -
 def unpack_bus(frame: bytes) -> tuple[str, int, int, Any]:
     """Return (sender, its incarnation, the receiver's incarnation as the sender knew it, message)."""
     sender, incarnation, to_incarnation, tag, fields = unpackb(frame, use_list=False)
-    return sender, incarnation, to_incarnation, _BUS_MAKERS[tag](fields)
+    return sender, incarnation, to_incarnation, new_tuple(BUS_MESSAGES[tag], fields)

@@ -185,9 +185,6 @@ def unpack_replies(frame: bytes) -> ReplyFrame:
     return ReplyFrame(fields[1], fields[2])
 
 
-_ITEM_TYPES = (int, int, bytes)
-
-
 def _client_fields(frame: bytes, length: int) -> tuple[Any, ...]:
     """Split a client frame of `length` fields, the last of which is a list of (int, int, bytes)."""
     if len(frame) > MAX_FRAME_BYTES:
@@ -199,7 +196,10 @@ def _client_fields(frame: bytes, length: int) -> tuple[Any, ...]:
         raise WireError(f"unsupported protocol version {repr(fields[0])[:20]} (this side speaks {CLIENT_VERSION})")
     if len(fields) != length or type(fields[-1]) is not tuple:
         raise WireError("a client frame with invalid fields")
-    for item in fields[-1]:
-        if type(item) is not tuple or (*map(type, item),) != _ITEM_TYPES or item[0] < 0:
-            raise WireError("a client frame with invalid fields")
+    try:
+        for request_id, kind, body in fields[-1]:
+            if type(request_id) is not int or type(kind) is not int or type(body) is not bytes or request_id < 0:
+                raise TypeError
+    except (TypeError, ValueError):
+        raise WireError("a client frame with invalid fields") from None
     return fields

@@ -10,6 +10,7 @@ from typing import Any
 
 from zraft.statemachine.codec import Op, unpack_fields
 from zraft.statemachine.permissions import split_header
+from zraft.statemachine.set_groups import SET_START
 from zraft.statemachine.txn_schema import Operation, Read
 
 ENTRY_COST = 30
@@ -32,6 +33,8 @@ def estimate(body: bytes) -> tuple[int, bool, int | None]:
     """
     cost = ENTRY_COST + len(body) // BYTES_PER_COST
     compacts_to = None
+    if body[:1] == SET_START:  # none of the commands below has as many fields as a SET
+        return cost + COMMAND_COST, False, None
     try:
         fields = unpack_fields(split_header(body)[1])
         commands = fields[4] if fields[3] == _BATCH else (fields[3:],)

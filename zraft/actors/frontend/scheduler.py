@@ -46,6 +46,7 @@ class WriteScheduler:
         self._lanes: dict[tuple[bytes, bool], _Lane] = {}
         self._deadlines: list[tuple[int, int]] = []  # a heap of (deadline, token); may hold removed commands
         self._virtual_time = 0
+        self._last_sample: tuple[int, ...] = ()
 
     def add(self, connection: bytes, token: int, kind: int, body: bytes, now_ms: int) -> bool:
         """Return True if a command may be sent now. Otherwise queue it for `take_due`."""
@@ -92,8 +93,10 @@ class WriteScheduler:
         if token in self._sent:
             lane, cost, occupied, in_flight, sent_ms = self._sent.pop(token)
             self._in_flight -= occupied
-            if applied_ms is not None:
-                self.window.on_applied(occupied, in_flight, sent_ms, applied_ms)
+            # The light commands of one batch all give the same sample.
+            if applied_ms is not None and (sample := (occupied, in_flight, sent_ms, applied_ms)) != self._last_sample:
+                self._last_sample = sample
+                self.window.on_applied(*sample)
         elif token in self.queued:
             lane, cost, _, _ = self.queued.pop(token)
             lane.queued -= 1
