@@ -15,12 +15,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from zraft.actors.frontend.group_commit import GroupCommit
 from zraft.actors.frontend.pending import PendingRequests
 from zraft.actors.frontend.responses import ResponseBuffer
 from zraft.actors.frontend.scheduler import WriteScheduler
 from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS, find_unwanted
 from zraft.auth.access import FORGED_HEADER, Access
-from zraft.bus.actor import Actor, Context
+from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
 from zraft.levels import LEVEL_1, LEVEL_2
@@ -61,6 +62,7 @@ OVERLOADED = b"too many requests or bytes in flight"
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE) = map(int, RequestKind)  # fmt: skip
+_OK = int(ReplyStatus.OK)
 
 log = logging.getLogger(__name__)
 
@@ -99,11 +101,12 @@ class Frontend(Actor):
         self.epoch = context.rng.getrandbits(62)
         self.pending = PendingRequests(context.incarnation)
         self.writes = WriteScheduler(self.access.audit_compaction if self.access else None)
+        self.group = GroupCommit()
         self.sweep_at_ms = 0
         self.now_ms = 0  # the arrival time of the latest frames
         self.endpoints = b"[]"  # the response to ENDPOINTS requests
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
-        # The (token, body) pairs of the current batch, by request kind. Each kind is forwarded as one message.
+        # The (token, body) pairs of the current group, by request kind. Each kind is forwarded as one message.
         self.gathered: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
         self.responses = ResponseBuffer(self.port, self.epoch)
         self.counts: FrontendStatus = {
@@ -330,7 +333,7 @@ class Frontend(Actor):
             if pending is not None:
                 connection, request_id, kind, _, arrived_ms = pending
                 if kind in (WRITE, COMMAND):
-                    self.writes.remove(token, now_ms if status == ReplyStatus.OK else None)
+                    self.writes.remove(token, now_ms if status == _OK else None)
                 if access is not None:
                     status, body = access.review(connection, kind, status, body, now_ms)
                 self.responses.add(connection, request_id, status, body)
@@ -345,12 +348,21 @@ class Frontend(Actor):
             for token, kind, body in self.writes.take_due(self.context.now_ms()):
                 self.gathered[kind].append((token, body))
         if self.gathered:
-            for kind, requests in self.gathered.items():
-                receiver, make_message = GATHERED[kind]
-                self.context.send(receiver, make_message(tuple(requests)))
-            self.gathered.clear()
+            self.forward()
         if self.responses.queued:
             self.responses.flush(self.context.kill_point)
+
+    def forward(self) -> None:
+        """Send the gathered requests, unless they should wait for a larger group."""
+        waiting = sum(map(len, self.gathered.values()))
+        in_progress = self.pending.load.count - len(self.writes.queued) - waiting
+        if self.group.should_wait(waiting, in_progress, self.context.now_ms()):
+            self.wakeup_ms = earliest(self.wakeup_ms, self.group.due_ms)
+            return
+        for kind, requests in self.gathered.items():
+            receiver, make_message = GATHERED[kind]
+            self.context.send(receiver, make_message(tuple(requests)))
+        self.gathered.clear()
 
     def on_neighbour_restarted(self, name: str) -> None:
         """Respond with UNKNOWN to requests that the restarted actor may have lost. Sessions make the retries safe."""
