@@ -270,16 +270,6 @@ class Apply(NamedTuple):
     tokens: tuple[tuple[int, int], ...]  # (index, token) of the entries for which a client of this node waits
 
 
-class Expect(NamedTuple):
-    """consensus -> applier: precompute this entry, which will probably be applied next.
-
-    Overlapping this work with the log write gains 5 to 15% throughput. It is only a hint, and has no response.
-    """
-
-    first_index: int
-    entries: bytes  # one entry, encoded as in Apply
-
-
 class ReadAt(NamedTuple):
     """consensus -> applier: serve these reads once `read_index` is applied (dissertation 6.4).
 
@@ -736,7 +726,7 @@ PEER_REPLIES = (VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
 ADDRESSED_TO_REQUESTER = (*PEER_REPLIES, Removed)
 
 BUS_MESSAGES = (
-    Recover, Recovered, Append, Appended, ReadLog, LogRead, CompactLog, SaveClusterId, DiskFull, Apply, Expect, ReadAt,
+    Recover, Recovered, Append, Appended, ReadLog, LogRead, CompactLog, SaveClusterId, DiskFull, Apply, ReadAt,
     Applied, RestoreSnapshot, WriteSnapshot, SnapshotWritten, SnapshotSaved, SnapshotFailed, ReadSnapshot, SnapshotRead,
     TakeSnapshot, Propose, Read, ReadInTerm, Watch, TermRequest, ChangeMembers, Endpoints, TransferLeadership, Replies,
     StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,

@@ -254,23 +254,6 @@ def encode_revisions(first: int, count: int) -> list[bytes]:
     return [pack(head, kind, revision) for revision in range(first, first + count)]
 
 
-def decode_revisions(results: Sequence[bytes]) -> Sequence[int]:
-    """Decode many SET results at once and return their revisions.
-
-    This fast path requires revisions above 65,535 that all have the same encoded width. For any other results it
-    returns an empty sequence, and the caller must fall back to `decode_result`.
-    """
-    sizes = set(map(len, results))
-    if sizes == {_REVISION.size}:
-        layout, (head, kind) = _REVISION, _REVISION_HEAD
-    elif sizes == {_WIDE_REVISION.size}:
-        layout, (head, kind) = _WIDE_REVISION, _WIDE_REVISION_HEAD
-    else:
-        return ()
-    heads, kinds, revisions = zip(*layout.iter_unpack(b"".join(results)), strict=True)
-    return revisions if (set(heads), set(kinds)) == ({head}, {kind}) else ()
-
-
 def batch_results(result: tuple[Any, ...], count: int) -> Sequence[bytes]:
     """Split the result of a successful batch into `count` encoded results. Raises `CodecError` if malformed."""
     if len(result) < 2 or type(result[1]) is not tuple or len(result[1]) != count:

@@ -83,7 +83,6 @@ class StateMachine:
         self._frozen: StateEncoder | None = None
         self.on_progress: Callable[[], None] = _ignore_progress
         """Called between commands, because one entry with many transactions can take seconds."""
-        self._expected: tuple[tuple[int, int, bytes], Effect] | None = None
 
     @classmethod
     def restored(cls, store: Store, sessions: Sessions, last_applied: int, log_time_ms: int) -> StateMachine:
@@ -164,11 +163,7 @@ class StateMachine:
         if index != self.last_applied + 1:
             raise impossible("an entry was applied out of order", index=index, last_applied=self.last_applied)
         now_ms = time_ms if time_ms > self.log_time_ms else self.log_time_ms
-        expected, self._expected = self._expected, None
-        if expected is not None and expected[0] == (index, time_ms, data):
-            effect: Effect | None = expected[1]
-        else:
-            effect = self._plan(index, now_ms, data)
+        effect = self._plan(index, now_ms, data)
         if effect is None:
             return self._open_or_close(index, now_ms, data)
         session, acknowledged, writes, new_answers, answer, commands = effect
@@ -212,19 +207,9 @@ class StateMachine:
             index += 1
             self._sessions.use(session, index, now_ms, through, {number: result})
         self.commands += len(group)
-        self.log_time_ms, self.last_applied, self._expected = now_ms, index, None
+        self.log_time_ms, self.last_applied = now_ms, index
         self.on_progress()
         return results
-
-    def expect(self, index: int, time_ms: int, data: bytes) -> None:
-        """Precompute the effect of an uncommitted entry, so that `apply` with the same arguments is faster.
-
-        Overlapping this work with the log write is worth 5 to 15% of throughput with 64 writes in flight. The state is
-        not changed, and the work is discarded if a different entry commits.
-        """
-        if index == self.last_applied + 1:  # otherwise keep the effect precomputed for the next entry
-            effect = self._plan(index, max(self.log_time_ms, time_ms), data)
-            self._expected = None if effect is None else ((index, time_ms, data), effect)
 
     def skip(self, index: int, time_ms: int, level: int = LEVEL_1, epoch: int = 0) -> None:
         """Advance past a committed entry that is not a command, such as a leader's no-op.

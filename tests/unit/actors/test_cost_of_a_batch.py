@@ -177,8 +177,6 @@ def test_a_write_batch_has_a_fixed_cost(scene: tuple[Client, Costs], count: int)
     # Every node stores the results. A batch is one command with one additional, combined result.
     results = NODES * (count + (count > 1))
     expected = {**WRITES, "encodings of commands": 1, "encodings of results": results}
-    if count > 1:
-        expected["bus: Expect"] = 1  # the leader precomputes a large entry during the log write
     assert costs.spent() == expected
 
 

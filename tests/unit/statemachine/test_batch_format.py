@@ -15,7 +15,6 @@ from zraft.statemachine.codec import (
     batch_results,
     decode_command,
     decode_result,
-    decode_revisions,
     encode_result,
     encode_revisions,
     pack_batch,
@@ -135,17 +134,6 @@ def test_encode_revisions_matches_encode_result(boundary, count):
     }:
         expected = [encode_result(ResultCode.OK, revision) for revision in range(first, first + count)]
         assert encode_revisions(first, count) == expected, first
-
-
-def test_decode_revisions_requires_uniform_results():
-    several = encode_revisions(70_000, 3)
-    assert [*decode_revisions(several)] == [70_000, 70_001, 70_002]
-    assert [*decode_revisions(encode_revisions(1 << 50, 2))] == [1 << 50, (1 << 50) + 1]
-    others = (ResultCode.OK, 7), (ResultCode.OK, b"abc"), (ResultCode.OK, False), (ResultCode.SESSION_UNKNOWN, 70_000)
-    for other in [encode_result(*fields) for fields in others]:
-        for results in ([*several, other], [other, *several], [other]):
-            assert not decode_revisions(results)
-    assert not decode_revisions([b""]) and not decode_revisions([])
 
 
 @pytest.mark.parametrize("boundary", BOUNDARIES)

@@ -23,7 +23,6 @@ from zraft.messages import (
     Apply,
     CancelReads,
     EntryKind,
-    Expect,
     Read,
     ReadAt,
     Recover,
@@ -83,14 +82,12 @@ class Applier(Actor):
         self.watches_resume_ms = 0  # the end of the pause after a full slice of watch responses
         self.loader = SnapshotLoader(context, history_bytes)
         self.taker = SnapshotTaker(context, policy, self.replies)
-        self.expected: Expect | None = None  # the entry to precompute next
         self.unanswered = 0  # outstanding Recover and RestoreSnapshot requests
         self.unannounced_runs = 0  # Apply messages since the last progress report
         self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
         self.handlers |= {
             Recover: self.on_recover,
             Apply: self.on_apply,
-            Expect: self.on_expect,
             ReadAt: self.on_read_at,
             Watch: self.on_watch,
             CancelReads: self.on_cancel_reads,
@@ -213,17 +210,6 @@ class Applier(Actor):
         else:
             machine.skip(machine.last_applied + 1, time_ms)
 
-    def on_expect(self, sender: str, message: Expect) -> None:
-        self.expected = message
-
-    def precompute(self) -> None:
-        """Precompute the result of the next entry while it is being written to disk and replicated."""
-        expected, self.expected = self.expected, None
-        if expected is not None:
-            [(_, time_ms, kind, data)] = unpack_rows(expected.entries)
-            if kind == _COMMAND:
-                self.machine.expect(expected.first_index, time_ms, data)
-
     def on_read_at(self, sender: str, message: ReadAt) -> None:
         """Answer reads as soon as their index is applied."""
         self.reads.add(message, self.machine if self.loader.loading is None else None)
@@ -273,7 +259,6 @@ class Applier(Actor):
 
     def on_wakeup(self, now_ms: int) -> None:
         """Continue deferred work."""
-        self.precompute()
         self.reads.answer(self.machine)
         self.reads.run_slice(self.machine, now_ms)
         self.taker.on_wakeup(now_ms)
@@ -300,7 +285,7 @@ class Applier(Actor):
         if not self.context.has_credit("frontend"):
             self.reads.run_slice(machine, self.context.now_ms())  # batches postpone the wakeup, but reads hold memory
             self.wakeup_ms = self.context.now_ms() + CREDIT_RETRY_MS
-        elif self.expected is not None or self.loader.discarded:
+        elif self.loader.discarded:
             self.wakeup_ms = 0  # continue right after the queued messages
         else:
             watches_ms = self.watches.next_ms if is_complete else None

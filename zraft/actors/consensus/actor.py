@@ -36,7 +36,6 @@ from zraft.messages import (
     DiskFull,
     Entry,
     EntryKind,
-    Expect,
     HandOver,
     Inbound,
     LogRead,
@@ -71,10 +70,6 @@ from zraft.wire import ReplyStatus, WireError
 from zraft.wire.peers import EntriesCache, unpack_peer
 
 log = logging.getLogger(__name__)
-
-# Precomputing an entry during its log write gains 5 to 15% of throughput with 64 writes in flight. Below this size, the
-# `Expect` message costs more than it saves.
-MIN_PRECOMPUTE_BYTES = 4096
 
 _CONFIG = int(EntryKind.CONFIG)
 _kind = itemgetter(Entry._fields.index("kind"))
@@ -390,13 +385,6 @@ class Consensus(Actor):
         replies = self.packed(waiting) if waiting else ()
         hard_state = (state[0], state[1] or "") if state else ()
         self.context.send("log_writer", Append(sequence, hard_state, tuple(batches), replies, reset or (), level))
-        if (
-            self.proposals.waiting
-            and len(batches) == 1
-            and batches[0][1] == 1
-            and len(batches[0][3]) >= MIN_PRECOMPUTE_BYTES
-        ):
-            self.context.send("applier", Expect(batches[0][0], batches[0][3]))
 
     def send_apply(self, first: int, entries: Sequence[Entry]) -> None:
         """Send committed entries to the applier, along with the tokens of the requests that are waiting for them."""

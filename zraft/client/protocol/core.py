@@ -39,7 +39,7 @@ from zraft.client.protocol.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.protocol.term_check import TermChecks
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
-from zraft.statemachine.codec import CodecError, ResultCode, decode_result, decode_revisions
+from zraft.statemachine.codec import CodecError, ResultCode, decode_result
 from zraft.statemachine.permissions import PERMISSION_DENIED
 from zraft.wire import KINDS_WITH_RESULT, ReplyStatus, WireError, unpack_replies
 
@@ -235,9 +235,6 @@ class ClientCore:
                 self._on_reply(link, request_id, status, body, now)
                 continue
             bodies = split_results(body, count) if status == _OK else [body] * count
-            if status == _OK and (revisions := decode_revisions(bodies)):
-                self._on_sets(link, request_id, bodies, revisions, now)
-                continue
             for one, its_body in enumerate(bodies, start=request_id):
                 self._on_reply(link, one, status, its_body, now)
         if now >= self._checks.due_at:
@@ -246,21 +243,6 @@ class ClientCore:
             self._on_frontend_restart(link, life)
         if self._cluster.round is not None:
             self._settle_cluster(now)
-
-    def _on_sets(self, link: Link, first: int, bodies: Sequence[bytes], revisions: Sequence[int], now: float) -> None:
-        """Complete a batch of sets with ids from `first` on: a fast path of `_on_reply` for first attempts."""
-        pending, live = link.pending, self._calls.live
-        if self._route.settled(link):
-            self._on_leader_found(link, now)
-        for one, revision in enumerate(revisions, start=first):
-            call = pending.get(one)
-            if call is None or call.session is None or call.earlier:
-                self._on_reply(link, one, _OK, bodies[one - first], now)
-                continue
-            del pending[one], live[call]
-            call.done = True
-            call.session.settle(call.number)
-            call.on_done(call.request.convert((_OK_CODE, revision)), None)
 
     def _on_reply(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
         current = link.pending.pop(request_id, None) or link.watches.pop(request_id, None)
