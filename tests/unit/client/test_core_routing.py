@@ -259,6 +259,14 @@ def test_calls_on_a_silent_link_move_to_the_new_leader(script):
     assert outcomes[1].times == 1
 
 
+def test_a_stale_read_leaves_silent_nodes_without_waiting_for_a_leader(script):
+    outcome = script.submit(requests.get_value(b"k")._replace(kind=requests.READ_HERE), timeout=60)
+    attempts = [attempt for attempt in script.sent(after=1.5) if attempt.kind == RequestKind.READ_HERE]
+    assert [attempt.endpoint for attempt in attempts] == [A, B, C], "once each, since the response may be large"
+    script.reply(attempts[-1], body=ok(None, 1))
+    assert (outcome.times, outcome.error) == (1, None)
+
+
 def test_a_leader_that_was_silent_because_of_a_large_value_gets_the_next_one(script):
     value = bytes(1_000_000)
     outcome = script.set(value)

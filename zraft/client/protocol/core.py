@@ -418,17 +418,22 @@ class ClientCore:
         """Fail over from a link that is down or silent.
 
         A silent link may just be transferring a large message, so its calls move only after another node has proved to
-        be the leader. The leader probe moves immediately.
+        be the leader. Calls that need no leader move immediately.
         """
         why = link.trouble or ("does not respond" if link.connected else "cannot be reached")
         self._trouble = f"{link.endpoint} {why}"
         link.begin_waiting(now)
         calls = [call for call in link.calls() if not call.pinned and call.request.repeatable]
         may_wait = is_silent and (self._route.is_searching or link is self._route.target)
-        movable = [call for call in calls if call is self._probe or not may_wait]
+        movable = [call for call in calls if not may_wait or self._moves_without_leader(call)]
         link.is_silent = len(movable) < len(calls)
         self._retry(link, movable, why)
         self._route.lost(link, now)
+
+    def _moves_without_leader(self, call: Call) -> bool:
+        # A stale read tries each node only once, because repeating a large response would congest a slow link.
+        may_move = call.request.kind == READ_HERE and len(call.earlier) + 1 < len(self.endpoints)
+        return may_move or call is self._probe
 
     def _retry(self, link: Link, calls: Sequence[Call], why: str) -> None:
         """Retry, in their original order, calls whose latest attempt on `link` appears to be lost."""
