@@ -22,7 +22,7 @@ from tests.unit.actors.frontend_scene import (
     Scene,
 )
 from zraft import txn
-from zraft.actors.frontend import pending
+from zraft.actors.frontend import group_commit, pending
 from zraft.actors.frontend.actor import OVERLOADED
 from zraft.actors.frontend.costs import SCAN_COST, estimate
 from zraft.actors.frontend.scheduler import LIGHT_COST, WriteScheduler
@@ -138,6 +138,7 @@ def test_a_restart_empties_the_window_and_the_queue(scene, actor):
 )
 def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, body):
     monkeypatch.setattr(pending, limit, value)
+    monkeypatch.setattr(group_commit, "MAX_DELAY_MS", 0)  # what is admitted is forwarded at once
     scene = Scene()
     flood(scene, [body] * 10, kind=kind)
     assert scene.answers() == [(8, BUSY, OVERLOADED), (9, BUSY, OVERLOADED)]
@@ -147,6 +148,7 @@ def test_one_connection_cannot_exhaust_a_limit(monkeypatch, limit, value, kind, 
 
 def test_a_full_node_admits_watches_administration_and_a_bounded_number_of_renewals(monkeypatch):
     monkeypatch.setattr(pending, "MAX_PENDING", 0)
+    monkeypatch.setattr(group_commit, "MAX_DELAY_MS", 0)
     scene = Scene()
     assert not scene.ask((1, COMMAND, SMALL))
     for kind in (WATCH, STATUS, MEMBERS, TRANSFER):
