@@ -6,8 +6,8 @@ adds-anybody: {seed: 388, seconds: 10, invariant: a removed store cannot rejoin}
 adopts-any-snapshot: {seed: 0, seconds: 10, invariant: a damaged snapshot can be replaced}
 answers-forgotten: {seed: 434, seconds: 10, invariant: applied once}
 any-partner: {seed: 1073, seconds: 60, invariant: a read sees what was committed}
-any-round-acks: {seed: 246, seconds: 10, invariant: a read sees what was committed}
-applies-own-command-early: {seed: 6, seconds: 5, invariant: replicas match a serial replay}
+any-round-acks: {seed: 2416, seconds: 10, invariant: a read sees what was committed}
+applies-own-command-early: {seed: 15, seconds: 5, invariant: replicas match a serial replay}
 apply-undurable: {seed: 60, seconds: 10, invariant: applied <= committed and durable}
 believes-any-condition: {seed: 3, seconds: 10, invariant: a read sees what was committed}
 candidacy-before-durable: {seed: 19, seconds: 10, invariant: durable before sent}
@@ -34,7 +34,7 @@ joiner-votes: {seed: 23, seconds: 10, invariant: a wiped node does not participa
 joint-by-new-voters: {seed: 1486, seconds: 10, invariant: elected by a majority}
 joint-by-old-voters: {seed: 1619, seconds: 10, invariant: committed is on a quorum}
 keeps-conflicting-log: {seed: 9, seconds: 10, invariant: the latest configuration in the log is active}
-last-answer-only: {seed: 10, seconds: 10, invariant: applied once}
+last-answer-only: {seed: 434, seconds: 10, invariant: applied once}
 leader-counts-unsynced: {seed: 10, seconds: 10, invariant: committed is on a quorum}
 leads-on-stalled-disk: {seed: 661, seconds: 10, invariant: a leader's disk works}
 learners-counted: {seed: 39, seconds: 10, invariant: liveness}
@@ -51,7 +51,7 @@ no-restore: {seed: 3, seconds: 10, invariant: no unexpected actor crash}
 no-stickiness: {seed: 5, seconds: 10, invariant: a healthy leader is not deposed}
 part-missing: {seed: 20, seconds: 10, invariant: no unexpected actor crash}
 promotes-at-once: {seed: 3, seconds: 10, invariant: a new voter is caught up}
-queries-without-the-head: {seed: 6, seconds: 5, invariant: no query is stale}
+queries-without-the-head: {seed: 15, seconds: 5, invariant: no query is stale}
 range-keeps-a-key: {seed: 0, seconds: 10, invariant: the sum of all accounts stays the same}
 read-before-noop: {seed: 20, seconds: 10, invariant: a read sees what was committed}
 read-without-round: {seed: 3, seconds: 10, invariant: a read sees what was committed}
@@ -66,10 +66,10 @@ silent-learner: {seed: 15, seconds: 10, invariant: liveness}
 skips-a-command: {seed: 0, seconds: 10, invariant: applied once}
 snapshot-without-members: {seed: 15, seconds: 10, invariant: the latest configuration in the log is active}
 splits-a-transaction: {seed: 61, seconds: 10, invariant: a watch delivers every change once}
-statement-from-before: {seed: 2116, seconds: 10, invariant: a read sees what was committed}
+statement-from-before: {seed: 212, seconds: 10, invariant: a read sees what was committed}
 stores-ignored: {seed: 140, seconds: 10, invariant: a wiped node does not participate}
 sync-retried: {seed: 128, seconds: 10, invariant: no unexpected node exit}
-trims-before-publishing: {seed: 6, seconds: 5, invariant: every replica can load and follow the log}
+trims-before-publishing: {seed: 0, seconds: 5, invariant: every replica can load and follow the log}
 truncate-always: {seed: 10, seconds: 10, invariant: applied <= committed and durable}
 trusts-snapshots: {seed: 514, seconds: 10, invariant: no unexpected node exit}
 two-changes-at-once: {seed: 15, seconds: 10, invariant: one change at a time}
