@@ -19,7 +19,7 @@ from zraft.client.contention import Turns
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
-from zraft.client.event_loop import EventLoopRunner, Response
+from zraft.client.event_loop import AsyncResponse, EventLoopRunner
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
 from zraft.client.protocol.core import ClientCore
@@ -360,7 +360,7 @@ class AsyncWatch:
         self._position = position
         self._running = running
         self._closed = False
-        self._response: asyncio.Future[Response] | None = self._request_changes()
+        self._response: AsyncResponse | None = self._request_changes()
 
     @property
     def revision(self) -> int:
@@ -415,16 +415,9 @@ class AsyncWatch:
     def request_progress(self) -> None:
         """Make `next_batch` return soon even without changes, also if it is waiting in another task."""
         response = self._response
-        if response is None or response.done():
-            return
-
-        def on_done(instead: asyncio.Future[Response]) -> None:
-            if not response.done() and not instead.cancelled() and instead.result()[1] is None:
-                response.set_result(instead.result())
-
-        loop = asyncio.get_running_loop()
-        request = self._position.next_request(at_once=True)
-        self._running(loop).begin(request, loop.time() + PROGRESS_SECONDS).add_done_callback(on_done)
+        if response is not None and response.result is None:
+            loop, request = asyncio.get_running_loop(), self._position.next_request(at_once=True)
+            self._running(loop).race(response, request, loop.time() + PROGRESS_SECONDS)
 
     async def _next(self, take: Callable[[], T | None], timeout: Duration | None) -> T | None:
         loop, position = asyncio.get_running_loop(), self._position
@@ -434,14 +427,13 @@ class AsyncWatch:
             if taken is not None:
                 return taken
             response = self._response
-            if response is None or response.get_loop() is not loop:  # after an error or a fork
+            if response is None or response.loop is not loop:  # after an error or a fork
                 response = self._response = self._request_changes()
-            # Unlike `wait_for`, this does not cancel the request, so the next call gets a late response.
-            await asyncio.wait([response], timeout=None if deadline is None else max(0.0, deadline - loop.time()))
-            if not response.done():
+            await response.wait(deadline)
+            if response.result is None:
                 return None
             self._response = None
-            batch, error = response.result()
+            batch, error = response.result
             if error is None:
                 position.take(batch)
             elif not position.recovers_from(error):
@@ -456,14 +448,14 @@ class AsyncWatch:
         """Stop the watch, ending any loop that iterates over it. The call is idempotent."""
         self._closed = True
         response = self._response
-        if response is not None and not response.done() and response.get_loop() is asyncio.get_running_loop():
-            response.set_result((None, Closed("this watch is closed")))
+        if response is not None and response.loop is asyncio.get_running_loop():
+            response.complete(None, Closed("this watch is closed"))
 
-    def _request_changes(self) -> asyncio.Future[Response]:
+    def _request_changes(self) -> AsyncResponse:
         request, loop = self._position.next_request(), asyncio.get_running_loop()
         try:
             return self._running(loop).begin(request)
         except ZraftError as error:
-            response: asyncio.Future[Response] = loop.create_future()
-            response.set_result((None, error))
+            response = AsyncResponse(loop)
+            response.complete(None, error)
             return response

@@ -13,6 +13,7 @@ import zmq
 
 from zraft.client.leases import KeptLease
 from zraft.client.protocol.core import ClientCore
+from zraft.client.protocol.link import Call
 from zraft.client.requests import Request
 from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.survey import StatusSurvey
@@ -43,6 +44,55 @@ class _Batch:
                 self.future.set_exception(error)
             elif len(self._values) == self._size:
                 self.future.set_result(self._values)
+
+
+class AsyncResponse:
+    """The response to a request that was sent without waiting. A timeout or a canceled wait does not lose it.
+
+    A plain future would need `asyncio.wait` for that, which nearly doubles a watch's CPU time per change.
+    """
+
+    __slots__ = ("_call", "_core", "_waiters", "loop", "result")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.result: Response | None = None
+        self._core: ClientCore
+        self._call: Call | None = None
+        self._waiters: list[asyncio.Future[None]] = []
+
+    def submit(self, core: ClientCore, request: Request) -> None:
+        self._core, call = core, core.submit(request, inf, self.complete)
+        self._call = None if call.done else call
+
+    def complete(self, value: Any, error: ZraftError | None) -> None:
+        """Set the result unless there is one, and cancel the request if it is still pending."""
+        if self.result is None:
+            self.result = value, error
+            if self._call is not None:
+                self._core.cancel(self._call)
+                self._call = None
+            for waiter in self._waiters:
+                _wake(waiter)
+
+    async def wait(self, deadline: float | None) -> None:
+        """Wait for the result or the loop time `deadline`. Other tasks always get a turn."""
+        if self.result is not None:
+            return await asyncio.sleep(0)
+        waiter = self.loop.create_future()
+        timer = None if deadline is None else self.loop.call_at(deadline, _wake, waiter)
+        self._waiters.append(waiter)
+        try:
+            await waiter
+        finally:
+            self._waiters.remove(waiter)
+            if timer is not None:
+                timer.cancel()
+
+
+def _wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
 
 
 class EventLoopRunner:
@@ -101,18 +151,22 @@ class EventLoopRunner:
             del batch.future  # as in `ask`
             raise
 
-    def begin(self, request: Request, deadline: float = inf) -> asyncio.Future[Response]:
-        """Send a request without waiting. The future holds any error as a value, so it is safe to ignore."""
-        future: asyncio.Future[Response] = self.loop.create_future()
+    def begin(self, request: Request) -> AsyncResponse:
+        """Send a request without waiting."""
+        response = AsyncResponse(self.loop)
+        response.submit(self._core, request)
+        self._pump_soon()
+        return response
+
+    def race(self, response: AsyncResponse, request: Request, deadline: float) -> None:
+        """Send an equivalent request, and complete `response` with its value if that arrives first."""
 
         def on_done(value: Any, error: ZraftError | None) -> None:
-            if not future.done():
-                future.set_result((value, error))
+            if error is None:
+                response.complete(value, None)
 
-        call = self._core.submit(request, deadline, on_done)
-        future.add_done_callback(lambda _: self._core.cancel(call))
+        self._core.submit(request, deadline, on_done)
         self._pump_soon()
-        return future
 
     def keep(self, lease: KeptLease) -> None:
         self._core.leases.add(lease)

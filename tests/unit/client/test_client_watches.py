@@ -122,3 +122,65 @@ async def test_an_async_watch_delivers_changes_and_progress(node):
         await client.set("b", "")
         watch.request_progress()
         assert await waiting == ChangeBatch([], 4)
+
+
+def hold_watches(node):
+    node.intercept = lambda item: FakeNode.DROP if item[1] == RequestKind.WATCH else None
+
+
+def watch_requests(node):
+    return sum(kind == RequestKind.WATCH for _, kind, _ in node.items)
+
+
+async def test_an_async_watch_keeps_its_request_through_timeouts_and_cancellations(node):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        hold_watches(node)
+        watch = await client.watch("a")
+        assert await watch.next(-1) is None
+        assert await watch.next(0.02) is None
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(watch.next(None), 0.02)
+        revision = await client.set("a", "1")
+        assert watch_requests(node) == 1
+        watch.request_progress()
+        assert await watch.next(None) == (b"a", b"1", revision, revision, 1)
+
+
+async def test_an_async_watch_keeps_a_change_that_arrives_as_its_reader_is_canceled(node):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        hold_watches(node)
+        watch = await client.watch("a")
+        reader = asyncio.ensure_future(watch.next(None))
+        await client.set("a", "1")
+        change = Change(b"a", b"1", 2, 2, 1)
+        reader.cancel()
+        watch._response.complete(ChangeBatch([change], 2), None)
+        with pytest.raises(asyncio.CancelledError):
+            await reader
+        assert await watch.next(0) == change
+
+
+async def test_closing_an_async_watch_ends_its_loop_and_withdraws_its_request(node):
+    async def follow(watch):
+        return [change async for change in watch]
+
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        hold_watches(node)
+        watch = await client.watch("a")
+        follower = asyncio.ensure_future(follow(watch))
+        await client.set("b", "")
+        await watch.close()
+        assert await follower == []
+        assert [call for call in client._runner._core._calls.live if call.request.kind == RequestKind.WATCH] == []
+
+
+async def test_an_async_watch_that_keeps_failing_lets_other_tasks_run(node):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        hold_watches(node)
+        watch = await client.watch("a")
+    for _ in range(3):
+        other = asyncio.ensure_future(asyncio.Event().wait())
+        other.cancel()
+        with pytest.raises(zraft.Closed):
+            await watch.next(None)
+        assert other.done()

@@ -7,6 +7,7 @@ import math
 import time
 
 from zraft import AsyncClient
+from zraft.client.event_loop import AsyncResponse
 from zraft.client.operations import At, Survey
 from zraft.client.requests import COMMAND, READ, READ_HERE, WATCH, WRITE, Request, refusal
 from zraft.errors import InvalidRequest, ZraftError
@@ -73,24 +74,26 @@ class MemoryClient(AsyncClient):
         """Stand in for the connection that watches use."""
         return self
 
-    def begin(self, question, deadline=math.inf):
+    def begin(self, question):
+        response = AsyncResponse(asyncio.get_running_loop())
+        self.race(response, question)
+        return response
+
+    def race(self, response, question, deadline=math.inf):
         """Answer a READ immediately, and a watch when it has changes."""
-        future = asyncio.get_running_loop().create_future()
 
         async def answer():
-            while not future.done():
+            while response.result is None:
                 try:
-                    batch, error = await self._answer(question), None
-                except ZraftError as raised:
-                    batch, error = None, raised
-                if not future.done() and (error or batch.changes or question.kind == READ):
-                    future.set_result((batch, error))
+                    batch = await self._answer(question)
+                except ZraftError as error:
+                    return response.complete(None, error) if question.kind == WATCH else None
+                if batch.changes or question.kind == READ:
+                    return response.complete(batch, None)
                 await asyncio.sleep(0.02)
                 self.machine.skip(self.machine.last_applied + 1, now_ms())  # lets leases expire
 
-        task = asyncio.ensure_future(answer())
-        future.add_done_callback(lambda _: task.cancel())
-        return future
+        asyncio.ensure_future(answer())
 
 
 def api_of(client):
