@@ -84,7 +84,8 @@ def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, m
 
 def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
-        connection = socket.create_connection(server.getsockname())
+        # A port that `connect` picks may be shared with other connections, which would keep it in use.
+        connection = socket.create_connection(server.getsockname(), source_address=("127.0.0.1", 0))
         address = f"tcp://127.0.0.1:{connection.getsockname()[1]}"
         monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 0.2)
         with pytest.raises(
