@@ -1,16 +1,13 @@
 """Every kind of request, through every node, to a healthy cluster."""
 
-import re
 import threading
 import time
-from pathlib import Path
 
 import pytest
 
 from tests.cluster.cluster import STATUS, eventually
 from tests.cluster.recorded_load import RecordedLoad
 from zraft import Client, Unavailable
-from zraft.linux.time_slices import SLICE_NS
 
 NOT_LEADER, REFUSED = 1, 5
 
@@ -34,22 +31,6 @@ def test_every_operation_through_every_node(cluster):
             assert client.delete(key) is False
             assert client.get(key) is None
     cluster.wait_converged()
-
-
-def test_frames_do_not_wait_for_the_nodes_other_threads(cluster):
-    """libzmq's thread asks the kernel for the shortest time slices."""
-    for node in cluster.nodes.values():
-        tasks = Path(f"/proc/{node.pid}/task").iterdir()
-        slices = {
-            (task / "comm").read_text().strip(): re.search(r"se\.slice\s*:\s*(\d+)", (task / "sched").read_text())
-            for task in tasks
-        }
-        if not any(slices.values()):
-            pytest.skip("this kernel does not report the time slices of threads")
-        given = {name: int(found[1]) for name, found in slices.items() if found}
-        assert given.pop("ZMQbg/IO/0") == SLICE_NS
-        given.pop("ZMQbg/Reaper")
-        assert min(given.values()) > SLICE_NS, given
 
 
 def test_status_of_each_node(make_cluster):

@@ -36,7 +36,6 @@ from zraft.linux.allocator import release_large_blocks
 from zraft.linux.memory import default_quota_bytes, memory_warning, usable_memory_bytes
 from zraft.linux.open_files import RESERVED_FILES, connection_limits, raise_limit
 from zraft.linux.service_manager import find_notifier
-from zraft.linux.time_slices import short_time_slices
 from zraft.messages import HostDied, StartActor, StopRequest
 from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
@@ -150,8 +149,6 @@ class NodeRuntime:
         self._notify = notify
         self.context: zmq.Context[Any] = zmq.Context()
         self.context.set(zmq.MAX_SOCKETS, 4096)
-        with short_time_slices():
-            self.context.socket(zmq.PUSH).close()  # the first socket starts libzmq's thread
         try:
             specs = self._specs()
         except ZraftError:
