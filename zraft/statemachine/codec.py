@@ -19,7 +19,6 @@ from collections.abc import Sequence
 from enum import IntEnum
 from functools import partial
 from operator import itemgetter
-from struct import Struct
 from typing import Any
 
 import msgpack
@@ -228,30 +227,10 @@ def encode_result(code: int, *values: object) -> bytes:
     return packed
 
 
-_SMALL_REVISION, _LARGE_REVISION = 1 << 16, 1 << 32
-_REVISION = Struct(">HBI")
-_REVISION_HEAD = (0x9200, 0xCE)  # [0, unsigned integer of 32 bits]
-_WIDE_REVISION = Struct(">HBQ")  # all revisions of a restored cluster need 64 bits
-_WIDE_REVISION_HEAD = (0x9200, 0xCF)
-
-
-def encode_revision(revision: int) -> bytes:
-    """Encode the result of a SET. Equivalent to `encode_result(OK, revision)`."""
-    if _SMALL_REVISION <= revision < _LARGE_REVISION:
-        return _REVISION.pack(*_REVISION_HEAD, revision)  # faster than a `Packer` for a single number
-    return encode_result(ResultCode.OK, revision)
-
-
 def encode_revisions(first: int, count: int) -> list[bytes]:
     """Encode the results of `count` SETs with consecutive revisions starting at `first`."""
-    if _SMALL_REVISION <= first < _LARGE_REVISION - count:
-        pack, (head, kind) = _REVISION.pack, _REVISION_HEAD
-    elif first >= _LARGE_REVISION:
-        pack, (head, kind) = _WIDE_REVISION.pack, _WIDE_REVISION_HEAD
-    else:
-        return [encode_result(ResultCode.OK, revision) for revision in range(first, first + count)]
-    # `struct` is faster than one msgpack call per result.
-    return [pack(head, kind, revision) for revision in range(first, first + count)]
+    pack, code = Packer().pack, int(ResultCode.OK)
+    return [pack((code, revision)) for revision in range(first, first + count)]
 
 
 def batch_results(result: tuple[Any, ...], count: int) -> Sequence[bytes]:

@@ -19,7 +19,6 @@ from zraft.statemachine.codec import (
     columns_of_sets,
     decode_command,
     encode_result,
-    encode_revision,
     encode_revisions,
 )
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
@@ -421,7 +420,7 @@ class StateMachine:
                 if not writes.has_room(KEY_BYTES + len(arguments[0]) + len(arguments[1])):
                     admit_set(writes, *arguments)
                 writes.set_all(arguments[:1], arguments[1:])
-                return encode_revision(writes.revision)
+                return encode_result(_OK, writes.revision)
             checked = check_arguments(op, arguments, self._store.level)
             if writes.permissions is not None:
                 authorize_command(writes.permissions, writes, op, checked)

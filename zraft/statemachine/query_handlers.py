@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from zraft.levels import LEVEL_3
 from zraft.statemachine.authorization import authorize_query, not_owner
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.codec import Rejected, ResultCode, decode_query, encode_result
 from zraft.statemachine.history import WatchResult, Withheld
 from zraft.statemachine.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
-from zraft.statemachine.permissions import MARKER, Permissions, split_header
+from zraft.statemachine.permissions import Permissions, split_header
 from zraft.statemachine.pinned_view import PinnedView
 from zraft.statemachine.query_schema import Query, WatchDetails
 from zraft.statemachine.store import Store
@@ -23,7 +22,6 @@ MAX_LEASES = 10_000
 
 _OK = int(ResultCode.OK)
 _GET = int(Query.GET)
-_SHORT_GET = bytes((0x92, _GET, 0xC4))  # msgpack for [GET, key], followed by the key's length in one byte
 
 
 def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Work[bytes]:
@@ -32,11 +30,7 @@ def start_query(store: Store, data: bytes, now_ms: int, step: int) -> bytes | Wo
     The work reads the state as of its first step. Invalid `data` produces an error result, never an exception.
     """
     try:
-        permissions, data = split_header(data) if data[:2] == MARKER else (None, data)
-        if len(data) > 3 and data[3] == len(data) - 4 and data.startswith(_SHORT_GET):  # fast path: needs no validation
-            key = data[4:]
-            if permissions is None or (store.level >= LEVEL_3 and key.startswith(permissions.read.prefixes)):
-                return encode_result(_OK, store.get(key), store.revision)
+        permissions, data = split_header(data)
         query, arguments = decode_query(data)
         if permissions is not None:
             if query == _GET and not arguments[0]:  # clients read the empty key to find the leader and the revision

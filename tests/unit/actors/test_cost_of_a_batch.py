@@ -174,9 +174,8 @@ READS_IN_TERM = {
 def test_a_write_batch_has_a_fixed_cost(scene: tuple[Client, Costs], count: int) -> None:
     client, costs = scene
     client.ask(puts(count))
-    # Every node stores the results. A batch is one command with one additional, combined result.
-    results = NODES * (count + (count > 1))
-    expected = {**WRITES, "encodings of commands": 1, "encodings of results": results}
+    # A batch is one command with one combined result, which every node encodes.
+    expected = {**WRITES, "encodings of commands": 1, "encodings of results": NODES}
     assert costs.spent() == expected
 
 

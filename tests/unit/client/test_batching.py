@@ -192,7 +192,6 @@ def test_a_late_response_to_a_retried_batch_is_accepted(script):
 
 @pytest.mark.parametrize("resent", [False, True])
 def test_each_set_in_a_batch_gets_its_own_revision(script, resent):
-    """Revisions this large are decoded by the fast path."""
     outcomes = [script.set() for _ in range(4)]
     item = script.item()
     assert outcomes[1].call is not None

@@ -66,9 +66,7 @@ def fail_at(call, patch, *places):
 
 
 def break_answer(machine, patch, call):
-    return fail_at(
-        call, patch, *[(machine_module, name) for name in ("encode_result", "encode_revision", "encode_revisions")]
-    )
+    return fail_at(call, patch, (machine_module, "encode_result"), (machine_module, "encode_revisions"))
 
 
 def break_decoding(machine, patch, call):
