@@ -432,6 +432,8 @@ class AsyncWatch:
             await response.wait(deadline)
             if response.result is None:
                 return None
+            if self._closed or self._response is not response:  # another task ran first
+                continue
             self._response = None
             batch, error = response.result
             if error is None:

@@ -184,3 +184,29 @@ async def test_an_async_watch_that_keeps_failing_lets_other_tasks_run(node):
         with pytest.raises(zraft.Closed):
             await watch.next(None)
         assert other.done()
+
+
+async def test_an_async_watch_that_is_closed_as_a_response_arrives_sends_no_further_request(node):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        hold_watches(node)
+        watch = await client.watch("a")
+        reader = asyncio.ensure_future(watch.next(None))
+        await client.set("b", "")
+        watch._response.complete(ChangeBatch([], 2), None)
+        await watch.close()
+        with pytest.raises(zraft.Closed):
+            await reader
+        await client.set("b", "")
+        await client.set("b", "")  # a watch request would have followed the first write
+        assert watch_requests(node) == 1
+
+
+async def test_two_readers_of_an_async_watch_do_not_get_the_same_change(node):
+    async with zraft.AsyncClient([node.endpoint]) as client:
+        hold_watches(node)
+        watch = await client.watch("a")
+        readers = asyncio.gather(watch.next(0.5), watch.next(0.5))
+        await asyncio.sleep(0)
+        change = Change(b"a", b"1", 2, 2, 1)
+        watch._response.complete(ChangeBatch([change], 2), None)
+        assert await readers == [change, None]
