@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.unit.actors.frontend_scene import OK, READ, WATCH, B, Scene
+from tests.unit.actors.frontend_scene import OK, READ, WATCH, WRITE, B, Scene
 from zraft.actors.frontend.group_commit import FULL_GROUP, MAX_DELAY_MS, MIN_IN_PROGRESS
 from zraft.messages import Replies
 
 
-def read(scene, count, kind=READ):
+def ask(scene, count, kind=READ):
     return forwarded(scene.ask(*[(number, kind, b"") for number in range(count)], client=B))
 
 
@@ -17,35 +17,53 @@ def forwarded(sent):
 
 def test_a_lightly_loaded_node_does_not_wait():
     scene = Scene()
-    read(scene, 100, WATCH)
+    ask(scene, 100, WATCH)
     for _ in range(MIN_IN_PROGRESS):
-        assert read(scene, 1)
+        assert ask(scene, 1)
     assert scene.actor.wakeup_ms is None
 
 
 @pytest.mark.parametrize(("in_progress", "group"), [(10, 10), (500, FULL_GROUP)])
 def test_requests_wait_until_their_group_is_large_enough(in_progress, group):
     scene = Scene()
-    read(scene, in_progress)
-    assert not read(scene, group - 1)
-    assert len(read(scene, 1)) == group
+    ask(scene, in_progress)
+    assert not ask(scene, group - 1)
+    assert len(ask(scene, 1)) == group
 
 
 def test_responses_release_the_waiting_requests():
     scene = Scene()
-    tokens = read(scene, 10)
-    assert not read(scene, 2)
+    tokens = ask(scene, 10)
+    assert not ask(scene, 2)
     assert len(forwarded(scene.say("applier", Replies(tuple((token, OK, b"") for token in tokens))))) == 2
 
 
 def test_later_requests_do_not_extend_the_delay():
     scene = Scene()
-    read(scene, 10)
+    ask(scene, 10)
     for _ in range(2):
         due_ms = scene.context.clock.now_ms + MAX_DELAY_MS
-        assert not read(scene, 1)
+        assert not ask(scene, 1)
         scene.context.clock.now_ms += 1
-        assert not read(scene, 1)
+        assert not ask(scene, 1)
         assert scene.actor.wakeup_ms == due_ms
         scene.wake(due_ms)
         assert len(forwarded(scene.context.taken())) == 2
+
+
+@pytest.mark.parametrize(("slow", "other"), [(WRITE, READ), (READ, WRITE)])
+def test_reads_and_writes_do_not_wait_for_each_other(slow, other):
+    scene = Scene()
+    ask(scene, 8, slow)
+    assert not ask(scene, 1, slow)
+    for _ in range(MIN_IN_PROGRESS):
+        assert len(ask(scene, 1, other)) == 1
+    assert not ask(scene, 1, other)
+    scene.wake(scene.actor.wakeup_ms)
+    assert len(forwarded(scene.context.taken())) == 2
+
+
+def test_watches_do_not_wait_for_a_group():
+    scene = Scene()
+    ask(scene, 10)
+    assert ask(scene, 1, WATCH)

@@ -62,6 +62,7 @@ OVERLOADED = b"too many requests or bytes in flight"
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE) = map(int, RequestKind)  # fmt: skip
+WRITES, READS = (WRITE, COMMAND), (READ, READ_IN_TERM, READ_HERE, TERM)
 _OK = int(ReplyStatus.OK)
 
 log = logging.getLogger(__name__)
@@ -101,7 +102,7 @@ class Frontend(Actor):
         self.epoch = context.rng.getrandbits(62)
         self.pending = PendingRequests(context.incarnation)
         self.writes = WriteScheduler(self.access.audit_compaction if self.access else None)
-        self.group = GroupCommit()
+        self.write_group, self.read_group = GroupCommit(), GroupCommit()
         self.sweep_at_ms = 0
         self.now_ms = 0  # the arrival time of the latest frames
         self.endpoints = b"[]"  # the response to ENDPOINTS requests
@@ -213,7 +214,7 @@ class Frontend(Actor):
     def gather(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         """Queue a request to be forwarded with others of its kind after this batch, or when it is its turn."""
         token = self.pending.add(connection, request_id, kind, len(body), self.now_ms, lane_bits(connection))
-        if kind not in (WRITE, COMMAND) or self.writes.add(connection, token, kind, body, self.now_ms):
+        if kind not in WRITES or self.writes.add(connection, token, kind, body, self.now_ms):
             self.gathered[kind].append((token, body))
 
     def on_ping(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
@@ -332,7 +333,7 @@ class Frontend(Actor):
             pending = self.pending.take(token)
             if pending is not None:
                 connection, request_id, kind, _, arrived_ms = pending
-                if kind in (WRITE, COMMAND):
+                if kind in WRITES:
                     self.writes.remove(token, now_ms if status == _OK else None)
                 if access is not None:
                     status, body = access.review(connection, kind, status, body, now_ms)
@@ -354,15 +355,17 @@ class Frontend(Actor):
 
     def forward(self) -> None:
         """Send the gathered requests, unless they should wait for a larger group."""
-        waiting = sum(map(len, self.gathered.values()))
-        in_progress = self.pending.load.count - len(self.writes.queued) - waiting
-        if self.group.should_wait(waiting, in_progress, self.context.now_ms()):
-            self.wakeup_ms = earliest(self.wakeup_ms, self.group.due_ms)
-            return
-        for kind, requests in self.gathered.items():
+        now_ms, writes = self.context.now_ms(), self.writes.released
+        reads = self.pending.load.count - len(self.writes.queued) - writes
+        held: list[int] = []
+        for group, kinds, pending in ((self.write_group, WRITES, writes), (self.read_group, READS, reads)):
+            waiting = sum(len(self.gathered.get(kind, ())) for kind in kinds)
+            if waiting and group.should_wait(waiting, pending - waiting, now_ms):
+                self.wakeup_ms = earliest(self.wakeup_ms, group.due_ms)
+                held += kinds
+        for kind in [kind for kind in self.gathered if kind not in held]:
             receiver, make_message = GATHERED[kind]
-            self.context.send(receiver, make_message(tuple(requests)))
-        self.gathered.clear()
+            self.context.send(receiver, make_message(tuple(self.gathered.pop(kind))))
 
     def on_neighbour_restarted(self, name: str) -> None:
         """Respond with UNKNOWN to requests that the restarted actor may have lost. Sessions make the retries safe."""

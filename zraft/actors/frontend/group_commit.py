@@ -2,6 +2,8 @@
 
 A round costs as much CPU time as dozens of requests. So while many requests are in progress, new ones wait until they
 are as many, which happens sooner as responses arrive. A lightly loaded node never waits.
+
+Reads and writes form separate groups, so that writes that wait for a slow disk do not delay reads.
 """
 
 from __future__ import annotations

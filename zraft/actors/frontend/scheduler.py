@@ -48,6 +48,11 @@ class WriteScheduler:
         self._virtual_time = 0
         self._last_sample: tuple[int, ...] = ()
 
+    @property
+    def released(self) -> int:
+        """The number of commands that have left the queue or bypassed it, and have no response yet."""
+        return len(self._sent)
+
     def add(self, connection: bytes, token: int, kind: int, body: bytes, now_ms: int) -> bool:
         """Return True if a command may be sent now. Otherwise queue it for `take_due`."""
         cost, is_renewal, compacts_to = estimate(body)
