@@ -26,8 +26,8 @@ def term_of(client: Client) -> int:
 
 
 @click.command(help=__doc__)
-@click.option("--keys", default=100_000, show_default=True)
-@click.option("--value-size", default=256, show_default=True)
+@click.option("--keys", type=click.IntRange(1), default=100_000, show_default=True)
+@click.option("--value-size", type=click.IntRange(0), default=256, show_default=True)
 @click.option("--revoke", is_flag=True, help="Revoke a lease instead of deleting a prefix.")
 def main(keys: int, value_size: int, revoke: bool) -> None:
     with Cluster(3) as cluster, ThreadPoolExecutor() as pool:

@@ -58,8 +58,9 @@ def main(
     rounds: int, seconds: float, connections: list[int], operations: list[str], stores: list[str], chart: Path | None
 ) -> None:
     if chart:
+        if chart.suffix != ".svg" or not chart.parent.is_dir():
+            raise click.BadParameter("expected an .svg file in an existing directory", param_hint="--chart")
         need_module("matplotlib")
-        chart.parent.mkdir(parents=True, exist_ok=True)
     results = Results(("operation", "connections", "store"), (RATE, *LATENCY, *CPU))
     for store in interleaved([STORES[name]() for name in stores], rounds):
         with running(store):

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import click
 
 from zraft import AsyncClient, recipes
+from zraft.cli.shared.program import Number
 from zraft.client.aio import AsyncTransaction
 from zraft.testing import Cluster
 
@@ -178,7 +179,7 @@ def measure(cluster: Cluster, run: Run, contenders: int) -> Cost:
 @click.option("--clients", type=click.Choice(["one", "separate"]), help="Measure only this mode.")
 @click.option("--contenders", nargs=2, type=click.IntRange(1), default=(10, 400), show_default=True)
 @click.option("--operations", type=click.IntRange(1), default=400, show_default=True, help="For each measurement.")
-@click.option("--seconds", type=click.FloatRange(1), default=10.0, show_default=True, help="Limit of a measurement.")
+@click.option("--seconds", type=Number(1), default=10.0, show_default=True, help="Limit of a measurement.")
 def main(
     names: tuple[str, ...], clients: str | None, contenders: tuple[int, int], operations: int, seconds: float
 ) -> None:

@@ -112,3 +112,10 @@ def _fdatasync() -> Histogram:
 def data_directory() -> Path:
     """Return the parent of all data directories: ZRAFT_BENCHMARKS_DIR or the system's temporary directory."""
     return Path(os.environ.get("ZRAFT_BENCHMARKS_DIR") or tempfile.gettempdir())
+
+
+def is_in_memory(directory: Path) -> bool:
+    """Return whether a directory is on a tmpfs or ramfs."""
+    mounts = [line.split()[1:3] for line in _lines("/proc/mounts")]
+    kinds = {Path(point): kind for point, kind in mounts if directory.resolve().is_relative_to(point)}
+    return bool(kinds) and kinds[max(kinds)] in ("tmpfs", "ramfs")

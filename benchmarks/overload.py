@@ -24,6 +24,7 @@ from heavy_loads import ITEMS, LARGE_VALUE, LOADS, TIMEOUT_SECONDS, Load, runnin
 from peers.etcd import Etcd
 
 from zraft import LockLost, ZraftError
+from zraft.cli.shared.program import Number
 from zraft.recipes import Lock
 from zraft.testing import Cluster
 
@@ -138,7 +139,7 @@ def print_row(title: str, results: Sequence[Result]) -> None:
 
 @click.command(help=__doc__)
 @click.argument("names", nargs=-1, type=click.Choice(list(LOADS)))
-@click.option("--seconds", type=click.FloatRange(1), default=8.0, show_default=True, help="Length of a measurement.")
+@click.option("--seconds", type=Number(1), default=8.0, show_default=True, help="Length of a measurement.")
 @click.option("--rounds", type=click.IntRange(1), default=1, show_default=True, help="Measurements per load.")
 @click.option("--etcd", "with_etcd", is_flag=True, help="Also measure etcd under the sorted and bulk loads.")
 def main(names: tuple[str, ...], seconds: float, rounds: int, with_etcd: bool) -> None:

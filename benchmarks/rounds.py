@@ -12,10 +12,11 @@ from statistics import median
 from typing import Any, NamedTuple, TypeVar
 
 import click
-from machine import QUIET_CORES
+from machine import QUIET_CORES, data_directory, is_in_memory
 from peers import NotInstalled, Peer
 
 from zraft import ZraftError
+from zraft.cli.shared.program import Number
 
 Subject = TypeVar("Subject")
 Row = tuple[str, ...]
@@ -24,7 +25,7 @@ rounds_option = click.option(
     "--rounds", type=click.IntRange(1), default=5, show_default=True, help="Measurements per median."
 )
 seconds_option = click.option(
-    "--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True, help="Duration of one measurement."
+    "--seconds", type=Number(0.1), default=2.0, show_default=True, help="Duration of one measurement."
 )
 
 
@@ -96,13 +97,15 @@ class Column(NamedTuple):
     field: str
     scale: float = 1
     decimals: int = 0
+    min_operations: int = 0
+    """The column stays empty for measurements with fewer operations."""
 
     def format(self, value: float) -> str:
         return f"{value * self.scale:,.{self.decimals}f}"
 
 
 RATE = Column("ops/s", "ops_per_s")
-LATENCY = (Column("p50, ms", "p50_us", 1e-3, 2), Column("p99, ms", "p99_us", 1e-3, 2))
+LATENCY = (Column("p50, ms", "p50_us", 1e-3, 2), Column("p99, ms", "p99_us", 1e-3, 2, min_operations=100))
 CPU = (
     Column("server CPU, µs/op", "nodes_cpu_s_per_1000", 1000),
     Column("client CPU, µs/op", "client_cpu_s_per_1000", 1000),
@@ -137,7 +140,16 @@ class Results:
         rule = ["---" if heading in self._labels else "---:" for heading in headings]
         loads = [row[:-1] for row in self._samples]
         rows = sorted(self._samples, key=lambda row: loads.index(row[:-1]))
-        return "\n".join(f"| {' | '.join(line)} |" for line in (headings, rule, *map(self._cells, rows)))
+        table = "\n".join(f"| {' | '.join(line)} |" for line in (headings, rule, *map(self._cells, rows)))
+        return "\n\n".join([table, *self._warnings()])
+
+    def _warnings(self) -> Iterator[str]:
+        """Yield the reasons to distrust the table. They are printed with it, so that a copy includes them."""
+        for row, samples in self._samples.items():
+            if disturbed := sum(sample.get("others_cores", 0.0) > QUIET_CORES for sample in samples):
+                yield f"Warning: {', '.join(row)}: other processes were busy in {disturbed} of {len(samples)} rounds."
+        if is_in_memory(data_directory()):
+            yield f"Warning: {data_directory()} is in memory, where fsync costs nothing; set ZRAFT_BENCHMARKS_DIR."
 
     def _cells(self, row: Row) -> list[str]:
         first = self._columns[0]
@@ -145,5 +157,9 @@ class Results:
         baselines = [self.values((*row[:-1], name), first) for name in self._baselines]
         spread = f"{first.format(min(values))} to {first.format(max(values))}"
         ratios = [f"{median(values) / median(baseline):.2f}" if baseline else "-" for baseline in baselines]
-        medians = [column.format(median(self.values(row, column))) for column in self._columns]
+        operations = min(sample.get("total", 0) for sample in self._samples[row])
+        medians = [
+            column.format(median(self.values(row, column))) if operations >= column.min_operations else "-"
+            for column in self._columns
+        ]
         return [*row, medians[0], spread, *ratios, *medians[1:]]

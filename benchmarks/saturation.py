@@ -14,6 +14,7 @@ import click
 from heavy_loads import Load, running, write_small_values
 from overload import probe, term_of
 
+from zraft.cli.shared.program import Number
 from zraft.linux.open_files import raise_limit
 from zraft.testing import Cluster
 
@@ -37,7 +38,7 @@ def throughput(cluster: Cluster, connections: int, seconds: float) -> float:
 
 
 @click.command(help=__doc__)
-@click.option("--seconds", type=click.FloatRange(1), default=60.0, show_default=True, help="Length of the overload.")
+@click.option("--seconds", type=Number(1), default=60.0, show_default=True, help="Length of the overload.")
 def main(seconds: float) -> None:
     raise_limit()
     with Cluster(chaos=False) as cluster:

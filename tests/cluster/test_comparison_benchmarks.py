@@ -31,3 +31,31 @@ def test_prints_a_table_and_removes_its_data(tmp_path, script, options, row):
     assert done.returncode == 0, done.stderr
     assert row in done.stdout
     assert list(tmp_path.iterdir()) == []
+
+
+TABLE = """
+from rounds import LATENCY, RATE, Results
+results = Results(("store",), (RATE, *LATENCY))
+for store, total, others_cores in (("zraft", 99, 0.0), ("etcd", 100, 0.0), ("etcd", 100, 1.0)):
+    sample = {"ops_per_s": 50, "p50_us": 1000, "p99_us": 2000, "total": total, "others_cores": others_cores}
+    results.add((store,), sample)
+print(results.table())
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
+def test_a_table_shows_what_makes_its_figures_unreliable():
+    environment = {**os.environ, "ZRAFT_BENCHMARKS_DIR": "/dev/shm"}
+    output = subprocess.check_output([sys.executable, "-c", TABLE], cwd=BENCHMARKS, env=environment, text=True)
+    assert [line for line in output.splitlines()[2:] if line] == [
+        "| zraft | 50 | 50 to 50 | 1.00 | 1.00 | - |",
+        "| etcd | 50 | 50 to 50 | 1.00 | 1.00 | 2.00 |",
+        "Warning: etcd: other processes were busy in 1 of 2 rounds.",
+        "Warning: /dev/shm is in memory, where fsync costs nothing; set ZRAFT_BENCHMARKS_DIR.",
+    ]
+
+
+@pytest.mark.parametrize("option", ["--seconds=nan", "--chart=chart.txt", "--chart=missing/chart.svg"])
+def test_an_invalid_option_is_rejected_before_any_measurement(option):
+    done = subprocess.run([sys.executable, BENCHMARKS / "connections.py", option], capture_output=True, text=True)
+    assert done.returncode == 2 and option.partition("=")[0] in done.stderr.splitlines()[-1]
