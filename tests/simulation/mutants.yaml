@@ -7,7 +7,7 @@ adopts-any-snapshot: {seed: 0, seconds: 10, invariant: a damaged snapshot can be
 answers-forgotten: {seed: 434, seconds: 10, invariant: applied once}
 any-partner: {seed: 1073, seconds: 60, invariant: a read sees what was committed}
 any-round-acks: {seed: 2416, seconds: 10, invariant: a read sees what was committed}
-applies-own-command-early: {seed: 15, seconds: 5, invariant: replicas match a serial replay}
+applies-own-command-early: {seed: 0, seconds: 5, invariant: replicas match a serial replay}
 apply-undurable: {seed: 60, seconds: 10, invariant: applied <= committed and durable}
 believes-any-condition: {seed: 3, seconds: 10, invariant: a read sees what was committed}
 candidacy-before-durable: {seed: 19, seconds: 10, invariant: durable before sent}
@@ -34,14 +34,14 @@ joiner-votes: {seed: 23, seconds: 10, invariant: a wiped node does not participa
 joint-by-new-voters: {seed: 1486, seconds: 10, invariant: elected by a majority}
 joint-by-old-voters: {seed: 1619, seconds: 10, invariant: committed is on a quorum}
 keeps-conflicting-log: {seed: 9, seconds: 10, invariant: the latest configuration in the log is active}
-last-answer-only: {seed: 434, seconds: 10, invariant: applied once}
+last-answer-only: {seed: 10, seconds: 10, invariant: applied once}
 leader-counts-unsynced: {seed: 10, seconds: 10, invariant: committed is on a quorum}
 leads-on-stalled-disk: {seed: 661, seconds: 10, invariant: a leader's disk works}
 learners-counted: {seed: 39, seconds: 10, invariant: liveness}
 lease-from-the-last-tick: {seed: 2819, seconds: 10, invariant: no lease expires early}
 lease-waits-for-a-write: {seed: 944, seconds: 10, invariant: liveness}
 loads-across-revisions: {seed: 3, seconds: 5, invariant: every replica can load and follow the log}
-members-outlive-truncation: {seed: 431, seconds: 10, invariant: the latest configuration in the log is active}
+members-outlive-truncation: {seed: 212, seconds: 10, invariant: the latest configuration in the log is active}
 members-when-committed: {seed: 15, seconds: 10, invariant: the latest configuration in the log is active}
 minority-commits: {seed: 0, seconds: 10, invariant: committed is on a quorum}
 no-check-quorum: {seed: 2472, seconds: 10, invariant: a leader reaches a quorum}
