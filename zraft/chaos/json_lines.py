@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import suppress
 from typing import Any
 
 from zraft.errors import OutcomeUnknown, Unavailable
@@ -48,6 +49,9 @@ class JsonLines:
                 raise ConnectionError("the connection was closed")
         except BaseException as error:
             self.close()
+            if isinstance(error, ConnectionError):
+                with suppress(OSError):
+                    await writer.wait_closed()  # retrieves the error, which asyncio may otherwise log
             if isinstance(error, OSError | asyncio.TimeoutError):
                 raise OutcomeUnknown(f"{host}:{port}: {error}") from error
             raise
