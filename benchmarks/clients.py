@@ -24,6 +24,7 @@ from rounds import (
     running,
     seconds_option,
     subset_option,
+    undisturbed,
 )
 from workload import Cell, Loaded, measure
 
@@ -60,7 +61,7 @@ def main(rounds: int, seconds: float, callers: list[str], operations: list[str],
                 for kind in callers:
                     cell = Cell(operation, CALLERS[kind], seconds / 5, seconds)
                     for name, load in clients_of(store, kind.endswith("tasks")).items():
-                        results.add((operation, kind.replace("-", " "), name), measure(store, cell, load))
+                        results.add((operation, kind.replace("-", " "), name), undisturbed(measure, store, cell, load))
     click.echo(results.table())
 
 

@@ -24,6 +24,7 @@ from rounds import (
     running,
     seconds_option,
     subset_option,
+    undisturbed,
 )
 from workload import VALUE_BYTES, Cell, Loaded, measure, run_generator
 
@@ -67,7 +68,7 @@ def main(
             store.fill()
             for operation in operations:
                 for count in connections:
-                    sample = measure(store, Cell(operation, count, seconds / 5, seconds))
+                    sample = undisturbed(measure, store, Cell(operation, count, seconds / 5, seconds))
                     results.add((operation, f"{count:,}", store.name), sample)
     click.echo(results.table())
     if chart:

@@ -27,6 +27,7 @@ from rounds import (
     running,
     seconds_option,
     subset_option,
+    undisturbed,
 )
 from workload import Cell, Loaded, measure
 
@@ -119,7 +120,8 @@ def main(rounds: int, seconds: float, watchers: int, operations: list[str], stor
         with running(store):
             for operation in operations:
                 label, count = loads[operation]
-                results.add((label, store.name), measure(store, Cell(operation, count, seconds / 5, seconds)))
+                cell = Cell(operation, count, seconds / 5, seconds)
+                results.add((label, store.name), undisturbed(measure, store, cell))
     click.echo(results.table())
 
 

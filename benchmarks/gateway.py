@@ -19,6 +19,7 @@ from rounds import (
     rounds_option,
     running,
     seconds_option,
+    undisturbed,
 )
 from workload import Cell, measure
 
@@ -50,7 +51,8 @@ def main(rounds: int, seconds: float, connections: int) -> None:
             store.client_options["connections"] = connections
         for store in interleaved(stores, rounds):
             for operation in store.operations:
-                results.add((operation, store.name), sample(store, Cell(operation, connections, seconds / 5, seconds)))
+                cell = Cell(operation, connections, seconds / 5, seconds)
+                results.add((operation, store.name), undisturbed(sample, store, cell))
     click.echo(results.table())
 
 

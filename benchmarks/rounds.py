@@ -20,6 +20,9 @@ from zraft.cli.shared.program import Number
 
 Subject = TypeVar("Subject")
 Row = tuple[str, ...]
+Sample = Mapping[str, Any]
+
+MAX_ATTEMPTS = 4
 
 rounds_option = click.option(
     "--rounds", type=click.IntRange(1), default=5, show_default=True, help="Measurements per median."
@@ -92,6 +95,21 @@ def interleaved(subjects: Sequence[Subject], rounds: int) -> Iterator[Subject]:
         yield from (*subjects[first:], *subjects[:first])
 
 
+def is_disturbed(sample: Sample) -> bool:
+    """Return whether other processes, or other guests of a virtual machine's host, took too much CPU time."""
+    return bool(sample.get("others_cores", 0.0) > QUIET_CORES)
+
+
+def undisturbed(measure: Callable[..., Sample], *arguments: object) -> Sample:
+    """Repeat a disturbed measurement, whatever its result. The last attempt counts even if it is disturbed too."""
+    for _ in range(MAX_ATTEMPTS - 1):
+        sample = measure(*arguments)
+        if sample["errors"] or not is_disturbed(sample):
+            return sample
+        log(f"other processes used {sample['others_cores']:.2f} cores; measuring again")
+    return measure(*arguments)
+
+
 class Column(NamedTuple):
     heading: str
     field: str
@@ -120,15 +138,14 @@ class Results:
 
     def __init__(self, labels: Row, columns: Sequence[Column], baselines: Row = ("etcd",)) -> None:
         self._labels, self._columns, self._baselines = labels, columns, baselines
-        self._samples: dict[Row, list[Mapping[str, Any]]] = {}
+        self._samples: dict[Row, list[Sample]] = {}
 
-    def add(self, row: Row, sample: Mapping[str, Any]) -> None:
+    def add(self, row: Row, sample: Sample) -> None:
         name, first = ", ".join(row), self._columns[0]
         if sample.get("errors") or not sample[first.field]:
             raise click.ClickException(f"{name}: requests failed or timed out; retry on an idle machine")
         self._samples.setdefault(row, []).append(sample)
-        others = sample.get("others_cores", 0.0)
-        warning = f" (other processes used {others:.2f} cores)" if others > QUIET_CORES else ""
+        warning = f" (other processes used {sample['others_cores']:.2f} cores)" if is_disturbed(sample) else ""
         log(f"{name}: {first.heading} = {first.format(sample[first.field])}{warning}")
 
     def values(self, row: Row, column: Column) -> list[float]:
@@ -146,7 +163,7 @@ class Results:
     def _warnings(self) -> Iterator[str]:
         """Yield the reasons to distrust the table. They are printed with it, so that a copy includes them."""
         for row, samples in self._samples.items():
-            if disturbed := sum(sample.get("others_cores", 0.0) > QUIET_CORES for sample in samples):
+            if disturbed := sum(map(is_disturbed, samples)):
                 yield f"Warning: {', '.join(row)}: other processes were busy in {disturbed} of {len(samples)} rounds."
         if is_in_memory(data_directory()):
             yield f"Warning: {data_directory()} is in memory, where fsync costs nothing; set ZRAFT_BENCHMARKS_DIR."

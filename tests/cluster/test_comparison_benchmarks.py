@@ -55,6 +55,20 @@ def test_a_table_shows_what_makes_its_figures_unreliable():
     ]
 
 
+REPEAT = """
+import sys
+from rounds import undisturbed
+samples = ({"errors": 0, "others_cores": float(cores)} for cores in sys.argv[1:])
+print(undisturbed(next, samples)["others_cores"])
+"""
+
+
+@pytest.mark.parametrize(("attempts", "kept"), [("0.1 0.0", "0.1"), ("0.9 0.2 0.0", "0.2"), ("1 2 3 0.5 0.0", "0.5")])
+def test_a_disturbed_measurement_is_repeated_a_few_times(attempts, kept):
+    output = subprocess.check_output([sys.executable, "-c", REPEAT, *attempts.split()], cwd=BENCHMARKS, text=True)
+    assert output.strip() == kept
+
+
 @pytest.mark.parametrize("option", ["--seconds=nan", "--chart=chart.txt", "--chart=missing/chart.svg"])
 def test_an_invalid_option_is_rejected_before_any_measurement(option):
     done = subprocess.run([sys.executable, BENCHMARKS / "connections.py", option], capture_output=True, text=True)
