@@ -2,107 +2,40 @@
 
 import asyncio
 import time
-from itertools import count
 
 import msgpack
 import pytest
 import zmq
 
+from tests.permitted_requests import (
+    COMMAND_KINDS,
+    COMMANDS,
+    FOREIGN,
+    KEYS,
+    LEASE_OWNERS,
+    NONE,
+    OTHER_KINDS,
+    OWN,
+    READ,
+    READ_KINDS,
+    SECRET,
+    SHARED,
+    SPARE,
+    STORED,
+    UNOWNED,
+    WRITE,
+    RawSession,
+)
 from zraft import AsyncClient, Client, PermissionDenied, txn
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
 from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result
+from zraft.statemachine.codec import Op
 from zraft.statemachine.permissions import Permissions
-from zraft.statemachine.txn_schema import Field, Operation, Operator
 from zraft.testing import Cluster
 from zraft.wire import ReplyStatus, pack_requests, unpack_replies
 from zraft.wire import RequestKind as Kind
-from zraft.wire.clients import split_condition
-
-NONE, READ, WRITE = range(3)
-"""The access of a client that may write app/ and read cfg/."""
-KEYS = {b"app/": WRITE, b"app/k": WRITE, b"app/\xff": WRITE, b"cfg/k": READ, b"app": NONE, b"app0": NONE, b"z/k": NONE}
-RANGES = {
-    (b"app/", b"app0"): WRITE, (b"app/a", b"app/b"): WRITE, (b"z/k", b"z/k"): WRITE, (b"zz", b""): WRITE,
-    (b"cfg/", b"cfg0"): READ,
-    (b"app", b"app0"): NONE, (b"app/", b"app0\0"): NONE, (b"app/", None): NONE, (b"app/", b"cfg0"): NONE,
-    (b"", None): NONE, (b"", b"\0"): NONE, (b"z/", b"z0"): NONE,
-}  # fmt: skip
-SECRET = b"top secret"
-OWN, SPARE, SHARED, FOREIGN, UNOWNED = range(1, 6)  # leases; SHARED is app's, but holds a key of z/
-
-
-def keys(needed, *after):
-    """Return rows of (arguments, whether they are permitted)."""
-    return [((key, *after), access >= needed) for key, access in KEYS.items()]
-
-
-def ranges(needed, before=(), after=()):
-    return [((*before, *bounds, *after), access >= needed) for bounds, access in RANGES.items()]
-
-
-def leases(permitted, arguments=lambda lease: (lease,)):
-    return [(arguments(lease), lease == permitted) for lease in (permitted, SHARED, FOREIGN, UNOWNED)]
-
-
-def flat(table):
-    return [((code, *arguments), permitted) for code, rows in table.items() for arguments, permitted in rows]
-
-
-def transactions(operations):
-    """Return rows with each operation in the branch that runs and in the other, and rows with comparisons."""
-    comparisons = ranges(READ, after=(Field.COUNT, Operator.GREATER, 0))
-    return [
-        *[(((), (each,), ()), permitted) for each, permitted in flat(operations)],
-        *[(((), (), (each,)), permitted) for each, permitted in flat(operations)],
-        *[(((each,), (), ()), permitted) for each, permitted in comparisons],
-    ]
-
-
-READS = {Operation.READ: ranges(READ)}
-OPERATIONS = READS | {
-    Operation.PUT: keys(WRITE, b"v", 0, True)
-    + [((b"app/k", b"v", each), each == OWN) for each in (OWN, FOREIGN, UNOWNED)],
-    Operation.DELETE: ranges(WRITE, after=(True,)),
-}
-OPERATIONS[Operation.TRANSACTION] = transactions(OPERATIONS)
-COMMANDS = {
-    Op.SET: [*keys(WRITE, b"v"), ((b"", b"v"), False)],
-    Op.DELETE: keys(WRITE),
-    Op.CAS: keys(WRITE, SECRET, b"v"),
-    Op.TRANSACTION: transactions(OPERATIONS),
-    Op.GRANT: [((0, 3_600_000), True)],
-    Op.RENEW: leases(OWN, lambda lease: ((lease,),)),
-    Op.REVOKE: leases(SPARE),
-    Op.FORGET: [((1,), False)],
-}
-WATCHES = {Query.WATCH: ranges(READ, (0,)), Query.CHANGES: ranges(READ, (0,), (True,))}
-QUERIES = WATCHES | {
-    Query.GET: [*keys(READ), ((b"",), True)],
-    Query.RANGE: ranges(READ, after=(100, 10_000)),
-    Query.READ: ranges(READ, (0, 10_000)) + ranges(READ, (1, 10_000)),
-    Query.LEASE: leases(OWN),
-    Query.LEASES: [((None, 100), True)],
-    Query.CONTENDERS: [((b"app", 9), True), ((b"cfg/l", 9), True), ((b"ap", 9), False), ((b"z", 9), False)],
-    Query.POSITION: keys(READ, None),
-    Query.LOCKS: ranges(READ, after=(100,)),
-    Query.TRANSACTION: transactions(READS | {Operation.TRANSACTION: transactions(READS)}),
-}
-COMMAND_KINDS = (Kind.WRITE, Kind.COMMAND)
-READ_KINDS = (Kind.READ, Kind.READ_IN_TERM, Kind.READ_HERE)
-OTHER_KINDS = dict.fromkeys((Kind.STATUS, Kind.PING, Kind.ENDPOINTS, Kind.TERM), ReplyStatus.OK) | dict.fromkeys(
-    (Kind.TRANSFER, Kind.CHAOS, Kind.COMPACT, Kind.SNAPSHOT, Kind.MEMBERS), ReplyStatus.FORBIDDEN
-)
-
-
-def test_everything_has_a_row():
-    # The ones named here have tests of their own. Every raw frame starts with CLUSTER.
-    assert {*COMMAND_KINDS, *READ_KINDS, *OTHER_KINDS, Kind.WATCH, Kind.CLUSTER} == set(Kind)
-    assert {*COMMANDS, Op.OPEN_SESSION, Op.CLOSE_SESSION, Op.BATCH} == set(Op)
-    assert set(QUERIES) == set(Query)
-    assert set(OPERATIONS) == set(Operation)
 
 
 def wait_for_reload(cluster):
@@ -124,11 +57,11 @@ def cluster(tmp_path_factory):
         directory.add(cluster.folder / "keys", "other", Role.WRITE, [b"app/", b"withdrawn/"])
         directory.add(cluster.folder / "keys", "reader", Role.READ, [b"app/"])
         wait_for_reload(cluster)
-        for lease, name in {OWN: "app", SHARED: "app", FOREIGN: "other", UNOWNED: "admin"}.items():
+        for lease, name in LEASE_OWNERS.items():
             with client_of(cluster, name) as client:
                 client.grant_lease(3600, lease)
         with cluster.client(15) as admin:
-            admin.set_many({b"": SECRET, b"app/a": b"v"} | {key: b"v" if may else SECRET for key, may in KEYS.items()})
+            admin.set_many(STORED)
             admin.set("z/leased", SECRET, lease=SHARED)
         yield cluster
         assert not cluster.complaints()
@@ -140,17 +73,14 @@ def app(cluster):
         yield client
 
 
-class Raw:
-    """A session on a plain socket, so that a check in the client cannot hide a missing one in the node."""
-
+class Connection:
     def __init__(self, context, cluster, name):
         self.dealer = context.socket(zmq.DEALER)
         self.dealer.rcvtimeo = 15_000
         read_credentials(cluster.folder / "keys" / f"{name}.key").apply(self.dealer)
         self.dealer.connect(cluster.endpoints[0])
-        self.first, self.numbers = [], count(1)
+        self.first = []
         self.first = [(0, Kind.CLUSTER, b"%016x" % msgpack.unpackb(self.send(Kind.TERM, b"")[1])[0])]
-        _, self.session = self.ask(Kind.WRITE, 0, 0, 0, Op.OPEN_SESSION)
 
     def send(self, kind, body):
         self.dealer.send(pack_requests([*self.first, (1, kind, body)]))
@@ -158,26 +88,14 @@ class Raw:
         assert SECRET not in body
         return status, body
 
-    def ask(self, kind, *fields):
-        """Return the result, or None for a denial."""
-        status, body = self.send(kind, msgpack.packb(fields))
-        if status == ReplyStatus.FORBIDDEN:
-            assert body.startswith(b"permission denied: app ")
-            return None
-        return decode_result(split_condition(body)[1] if status == ReplyStatus.IN_TERM else body)
-
-    def check(self, permitted, kind, *fields):
-        result = self.ask(kind, *fields)
-        assert (result and result[0]) == (ResultCode.OK if permitted else None), (fields, result)
-
 
 @pytest.fixture
 def connect(cluster):
     context, made = zmq.Context(), []
 
     def connect(name="app"):
-        made.append(Raw(context, cluster, name))
-        return made[-1]
+        made.append(Connection(context, cluster, name))
+        return RawSession(made[-1].send)
 
     yield connect
     context.destroy(linger=0)
@@ -185,36 +103,24 @@ def connect(cluster):
 
 @pytest.mark.parametrize("kind", COMMAND_KINDS)
 def test_commands(connect, app, kind):
-    raw = connect()
     app.grant_lease(3600, SPARE)
-    for command, permitted in flat(COMMANDS):
-        revision = raw.ask(Kind.READ, Query.GET, b"")
-        raw.check(permitted, kind, raw.session, next(raw.numbers), 0, *command)
-        assert permitted or raw.ask(Kind.READ, Query.GET, b"") == revision
+    connect().check_commands(kind)
 
 
 @pytest.mark.parametrize("op", COMMANDS)
 def test_each_command_of_a_batch_is_checked_alone(connect, app, op):
-    raw, rows = connect(), flat({op: COMMANDS[op]})[:200] + [((Op.SET, b"app/last", b""), True)]
     if op == Op.REVOKE:
         app.grant_lease(3600, SPARE)
-    _, results = raw.ask(Kind.COMMAND, raw.session, 1, 0, Op.BATCH, [command for command, _ in rows])
-    for (command, permitted), result in zip(rows, map(decode_result, results), strict=True):
-        assert result[0] == ResultCode.OK if permitted else result[1].startswith("permission denied"), command
+    connect().check_batch(op)
 
 
 @pytest.mark.parametrize("kind", READ_KINDS)
 def test_queries(connect, kind):
-    raw = connect()
-    for query, permitted in flat(QUERIES):
-        raw.check(permitted, kind, *query)
+    connect().check_queries(kind)
 
 
 def test_watches(connect):
-    raw = connect()
-    for query, permitted in flat(WATCHES):
-        if query[3] is None or query[2] < query[3]:  # an empty range would wait for its timeout
-            raw.check(permitted, Kind.WATCH, *query)
+    connect().check_watches()
 
 
 def test_other_request_kinds(connect):
@@ -225,13 +131,7 @@ def test_other_request_kinds(connect):
 
 @pytest.mark.parametrize("name", ["other", "admin"])
 def test_sessions_of_others_are_invisible(connect, name):
-    raw, owner = connect(), connect(name)
-    write = (Op.SET, b"app/k", b"v")
-    result = owner.ask(Kind.WRITE, owner.session, 1, 0, *write)
-    for fields in ((1, 0, *write), (9, 8, Op.BATCH, [write]), (2, 1, Op.CLOSE_SESSION)):
-        assert raw.ask(Kind.WRITE, owner.session, *fields) == (ResultCode.SESSION_UNKNOWN,)
-    assert owner.ask(Kind.WRITE, owner.session, 1, 0, *write) == result
-    raw.check(True, Kind.WRITE, raw.session, 1, 0, Op.CLOSE_SESSION)
+    connect().check_isolation_from(connect(name))
 
 
 @pytest.mark.parametrize("name", ["app", "admin"])

@@ -217,3 +217,12 @@ def test_the_window_keeps_the_pipeline_busy_and_short(body, work_ms, delays_ms, 
     utilization, latency_ms = saturate(body, work_ms, delays_ms)
     assert utilization > 0.95
     assert latency_ms <= max_latency_ms
+
+
+def test_a_new_connection_gets_no_credit_for_the_time_before_it_arrived(scene):
+    later = write(128 * 1024, 2)
+    in_flight = flood(scene, [LARGE] * 40)
+    for _ in range(20):
+        in_flight += proposed(scene.say("applier", Replies(((in_flight.pop(0)[0], NOT_LEADER, b""),))))
+    assert flood(scene, [later] * 20, client=B) == []
+    assert Counter(drain(scene, in_flight, NOT_LEADER)[2:12]) == {LARGE: 5, later: 5}

@@ -96,3 +96,19 @@ def test_refusals_are_logged_once_a_second(access, caplog):
     first, second = caplog.messages
     assert first == "refused my read at 10.1.2.3: this needs the role write; my read has the role read"
     assert second == f"{first} (2 more refused since the last message)"
+
+
+PREFIXES = {"unrestricted": (), "wide": ((b"a", b"b"), ()), "narrow": ((b"a",), ()), "read-only": ((b"a",), (b"b",))}
+
+
+@pytest.mark.parametrize("after", PREFIXES)
+@pytest.mark.parametrize("before", PREFIXES)
+def test_pending_requests_are_checked_again_if_their_prefixes_change(access, before, after):
+    for prefixes in (before, after):
+        access.set_clients({key(Role.WRITE): ("app", int(Role.WRITE), *PREFIXES[prefixes])})
+    kinds = (RequestKind.WATCH, RequestKind.READ, RequestKind.WRITE, RequestKind.STATUS)
+    responses = [access.withdraw(connection(Role.WRITE), kind) for kind in kinds]
+    if after in (before, "unrestricted"):
+        assert responses == [None] * 4
+    else:
+        assert responses == [(ReplyStatus.BUSY, b""), (ReplyStatus.BUSY, b""), (ReplyStatus.UNKNOWN, b""), None]

@@ -4,6 +4,7 @@ import pytest
 
 from tests.unit.fake_bus import Clock, FakeContext
 from zraft.bus.supervisor import DEATHS_WINDOW_MS, HAND_OVER_MS, MAX_DEATHS, STOP_HOSTS_MS, Supervisor
+from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS
 from zraft.messages import (
     ActorDied,
     ActorRestarted,
@@ -14,6 +15,7 @@ from zraft.messages import (
     HostStopped,
     KillActor,
     KillRequest,
+    Probe,
     ProbeReply,
     Replies,
     SetFaults,
@@ -351,3 +353,13 @@ def test_a_stall_is_announced_before_it_is_logged(scene, monkeypatch):
             scene.say(host, ProbeReply({}, {}))
         scene.wake()
     assert ("consensus", Stalled(("disk",))) in announced
+
+
+def test_a_thread_that_crashed_with_a_probe_is_probed_again(scene):
+    assert ("thread 2", Probe()) in scene.wake()
+    scene.say("thread 2", HostDied("thread 2", "a bug"))
+    for _ in range(2 * MIN_STALL_MS // PROBE_INTERVAL_MS):
+        for host, message in scene.wake():
+            if message == Probe():
+                scene.say(host, ProbeReply({}, {}))
+    assert not scene.supervisor.status()["actors"]["consensus"]["stalled"]

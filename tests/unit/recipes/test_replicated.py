@@ -23,7 +23,7 @@ from zraft.recipes import (
     VersionMismatch,
     command,
 )
-from zraft.recipes.replicated import checkpoints, loading
+from zraft.recipes.replicated import appender, checkpoints, loading
 
 
 def test_replicas_agree_across_checkpoints(client, other):
@@ -297,3 +297,41 @@ def test_a_full_store_is_trimmed_although_the_log_continues(monkeypatch):
             journal.checkpoint()
         with Replicated(client, "j", Journal) as late:
             assert late.call.read() == [*[bytes(2000)] * 140, "late"]
+
+
+def test_a_command_of_the_old_class_cannot_follow_an_upgrade(client, other, monkeypatch):
+    send = appender.Appender._send
+
+    async def after_an_upgrade(self, batch):
+        monkeypatch.undo()
+        upgrading.upgrade()
+        await send(self, batch)
+
+    with (
+        Replicated(client, "j", Journal),
+        Replicated(client, "j", Total, previous=Journal) as upgrading,
+        Replicated(other, "j", Total, previous=Journal) as calling,
+    ):
+        calling.call.add(10)
+        monkeypatch.setattr(appender.Appender, "_send", after_an_upgrade)
+        with pytest.raises(AttributeError, match="drop"):
+            calling.call.drop(1)
+        assert [calling.call.add(1), upgrading.call.add(1)] == [11, 12]
+
+
+def test_a_checkpoint_separates_shared_references_on_every_replica(client):
+    class Aliased(Journal):
+        @command
+        def add_twice(self, item):
+            self.items += [item, item]
+
+        @command
+        def extend_first(self, item):
+            self.items[0].append(item)
+
+    with Replicated(client, "j", Aliased) as running:
+        running.call.add_twice([])
+        running.checkpoint()
+        running.call.extend_first("a")
+        with Replicated(client, "j", Aliased) as loaded:
+            assert running.call.read() == loaded.call.read() == [["a"], []]

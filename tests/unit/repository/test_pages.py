@@ -1,6 +1,8 @@
 """The links, files, settings and error messages that the manual mentions must exist."""
 
+import ast
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -63,11 +65,34 @@ def messages():
     return [text for row in "".join(tables).splitlines() for text in re.findall(r"`(.*?)`", row.split(" | ")[0])]
 
 
+def templates_in(node):
+    """Yield the string literals below `node`, except docstrings. Each field of an f-string becomes `{}`."""
+    if isinstance(node, ast.JoinedStr):
+        yield "".join(part.value if isinstance(part, ast.Constant) else "{}" for part in node.values)
+    elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+        yield node.value
+    if not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)):
+        for child in ast.iter_child_nodes(node):
+            yield from templates_in(child)
+
+
+@cache
+def sources():
+    """Map the product's files to their text, with adjacent literals joined. The simulator is not part of it."""
+    paths = [path for path in (ROOT / "zraft").rglob("*.py") if not path.is_relative_to(ROOT / "zraft/sim")]
+    return {path: re.sub(r'"\s*f?"', "", path.read_text("utf-8")) for path in paths}
+
+
+def is_in_one_string(fragments):
+    pattern = re.compile(".*".join(map(re.escape, fragments)), re.DOTALL)
+    candidates = [path for path, text in sources().items() if all(each in text for each in fragments)]
+    return any(pattern.search(text) for path in candidates for text in templates_in(ast.parse(path.read_bytes())))
+
+
 @pytest.mark.parametrize("message", messages())
 def test_messages_to_operators_are_in_the_code(message):
-    """Names, numbers and addresses in a quoted message are placeholders."""
-    code = re.sub(r'"\s*f?"', "", "".join(path.read_text("utf-8") for path in (ROOT / "zraft").rglob("*.py")))
-    parts = re.split(r"\.\.\.|\b(?:ADDR|[A-Z]|n\d|web|write|read)\b", message)
-    words = [part.strip(" ,:;") for part in parts if len(part.strip(" ,:;")) > 3]
-    assert words
-    assert [part for part in words if part not in code] == []
+    """Only at `...` may a message continue in another string. Names, numbers and addresses are placeholders."""
+    clauses = [re.split(r"\b(?:ADDR|[A-Z]|n\d|web|write|read)\b", clause) for clause in message.split("...")]
+    fragments = [[part.strip(" ,:;") for part in parts if part.strip(" ,:;")] for parts in clauses]
+    assert any(fragments)
+    assert [each for each in fragments if each and not is_in_one_string(each)] == []

@@ -1,6 +1,8 @@
 """docs/SAFETY.md lists the tests and the mutants of each safety rule."""
 
+import ast
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -17,12 +19,21 @@ def listed(rule, label):
     return re.findall(r"`(.*?)`", item)
 
 
+@cache
+def functions_in(file):
+    module = ast.parse((ROOT / "tests/unit" / file).read_text("utf-8"))
+    return [node.name for node in module.body if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))]
+
+
 @pytest.mark.parametrize("rule", RULES)
-def test_the_listed_tests_name_their_rule(rule):
-    files = listed(rule, "Tests")
-    assert files
-    for name in files:
-        assert rule in (ROOT / "tests/unit" / name).read_text("utf-8").replace("_", "-"), name
+def test_the_listed_tests_exist(rule):
+    """An entry is `FILE::TEST`, or a file with tests that are named after the rule."""
+    entries = listed(rule, "Tests")
+    assert entries
+    for entry in entries:
+        file, _, name = entry.partition("::")
+        tests = [each for each in functions_in(file) if each.startswith("test_")]
+        assert name in tests if name else any(rule.replace("-", "_") in each for each in tests), entry
 
 
 def test_every_mutant_is_listed_under_its_rule():

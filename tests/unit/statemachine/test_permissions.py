@@ -1,6 +1,6 @@
 """Ownership, changing permissions and the safety rule permissions-follow-the-log.
 
-tests/cluster/test_permissions.py has the table of all requests.
+tests/permitted_requests.py has the table of all requests.
 """
 
 from itertools import product

@@ -1,0 +1,49 @@
+"""How the quotas that members announce get into the configuration."""
+
+import pytest
+
+from zraft.messages import QuotaNotice
+from zraft.raft import Address, Membership
+from zraft.raft.quotas import EXPIRY_MS, REPEAT_MS, Quotas
+
+VOTERS = {name: Address(f"client {name}", f"peer {name}") for name in ("n1", "n2", "n3")}
+RECORDED = Membership(7, VOTERS, level=3, quotas={"n1": 100, "n2": 200})
+
+
+@pytest.fixture
+def quotas():
+    return Quotas("n1", 100)
+
+
+def test_a_notice_counts_until_it_expires(quotas):
+    quotas.on_notice("n2", QuotaNotice(50), 1234)
+    assert quotas.recorded_in(RECORDED, 1234 + EXPIRY_MS - 1).quotas == {"n1": 100, "n2": 50}
+    for late_ms in (0, 1):
+        assert quotas.recorded_in(RECORDED, 1234 + EXPIRY_MS + late_ms) == RECORDED
+
+
+def test_only_members_that_have_a_quota_are_recorded(quotas):
+    for peer, quota in {"n2": 0, "n3": 300, "removed": 400}.items():
+        quotas.on_notice(peer, QuotaNotice(quota), 0)
+    assert quotas.recorded_in(RECORDED, 0).quotas == {"n1": 100, "n3": 300}
+
+
+@pytest.mark.parametrize(("level", "recorded"), [(1, {}), (2, {}), (3, {"n1": 100})])
+def test_quotas_require_feature_level_3(quotas, level, recorded):
+    assert quotas.recorded_in(Membership(7, VOTERS, level=level), 0).quotas == recorded
+
+
+@pytest.mark.parametrize("changed", [{"n2": 70}, {}], ids=["changed", "removed"])
+def test_a_new_configuration_supersedes_only_the_notices_of_members_whose_quota_it_changes(quotas, changed):
+    old = RECORDED._replace(quotas={"n1": 100, "n2": 200, "n3": 300})
+    new = old._replace(quotas={"n1": 100, "n3": 300, **changed})
+    quotas.on_notice("n2", QuotaNotice(50), 0)
+    quotas.on_notice("n3", QuotaNotice(60), 0)
+    quotas.on_config(old, new)
+    assert quotas.recorded_in(new, 0).quotas == {"n1": 100, "n3": 60, **changed}
+
+
+def test_notices_are_rate_limited_for_each_peer(quotas):
+    for peer in ("n2", "n3"):
+        due_ms = [now_ms for now_ms in range(3 * REPEAT_MS) if quotas.is_notice_due(peer, now_ms)]
+        assert due_ms == [0, REPEAT_MS, 2 * REPEAT_MS]
