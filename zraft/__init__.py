@@ -33,7 +33,7 @@ from zraft.errors import (
     ZraftError,
 )
 
-__version__ = "0.3.0.dev0"
+__version__ = "0.4.0.dev0"
 
 if TYPE_CHECKING:
     from zraft import recipes as recipes

@@ -4,6 +4,9 @@ Every node must apply an entry in the same way, so new behavior is enabled by a 
 level. The leader appends one only when all members support that level. The level never drops, and a version that does
 not support it can neither open the data nor take part. A new cluster starts at the highest level that all its initial
 members support.
+
+A released level is frozen: its commands, limits, messages and formats never change. Levels 1 to 3 are released, so
+the next change to any of those needs a new one.
 """
 
 LEVEL_1 = 1
@@ -13,8 +16,8 @@ LEVEL_2 = 2
 """zraft 0.2: transactions, leases and reads at earlier revisions. Enabled by the first command that requires it."""
 
 LEVEL_3 = 3
-"""zraft 0.3: see "Feature levels" in docs/OPERATIONS.md. Enabled only by `zraft-cli finalize-upgrade`, so that an
-upgrade can be rolled back until then."""
+"""zraft 0.3: the storage quota, prefix permissions, larger limits and leases that end with their last key. An upgraded
+cluster reaches it only by `zraft-cli finalize-upgrade`, so that the upgrade can be rolled back until then."""
 
 HIGHEST_LEVEL = LEVEL_3
 """The highest level that this version supports."""

@@ -1,8 +1,8 @@
 """A client that a test controls, so that one test can interleave the calls of two versions of zraft.
 
-Usage: evaluator.py ENDPOINTS. Evaluates each line of stdin as an expression, and prints the result as JSON; bytes
-become text. Expressions can use `client`, the recipes, `RecipeLoad`, a thread `pool`, and names assigned with `:=`.
-Only the API of 0.2.0 is used.
+Usage: evaluator.py ENDPOINTS CREDENTIALS. Evaluates each line of stdin as an expression, and prints the result as
+JSON; bytes become text. Expressions can use `client`, the recipes, `RecipeLoad`, a thread `pool`, names assigned with
+`:=`, and `import_module` for the modules in this directory. Only the API of 0.2.0 is used.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import json
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
 
 from zraft import Client, recipes
 from zraft.local.cluster import eventually
@@ -52,9 +53,10 @@ def as_text(value: object) -> str:
     return value.decode() if isinstance(value, bytes) else repr(value)
 
 
-def main(endpoints: str) -> None:
-    with Client(endpoints, timeout=15.0) as client:
-        names = {**vars(recipes), "client": client, "pool": pool, "RecipeLoad": RecipeLoad}
+def main(endpoints: str, credentials: str) -> None:
+    with Client(endpoints, 15.0, credentials) as client:
+        names = vars(recipes) | {"client": client, "pool": pool, "RecipeLoad": RecipeLoad}
+        names["import_module"] = import_module
         for line in sys.stdin:
             print(json.dumps(eval(line, names), default=as_text), flush=True)
 

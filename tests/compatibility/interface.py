@@ -38,8 +38,9 @@ PUBLIC = {
 MADE_BY_METHODS = (
     "Acquisition", "Leaders", "AsyncLeaders", "Watch", "AsyncWatch", "SavedSnapshot", "Lease", "AsyncLease",
     "Item", "AsyncItem", "Transaction", "AsyncTransaction", "Attribute", "Comparison", "Operation",
+    "EmbeddedNode", "Fence",
 )  # fmt: skip
-"""Classes that users get from a client's methods and never construct."""
+"""Classes that users get from methods and functions, and never construct."""
 
 PROGRAMS = {
     "zraft-node": "zraft.cli.node",
@@ -49,6 +50,7 @@ PROGRAMS = {
     "zraft-sim": "zraft.cli.sim",
     "zraft-bench": "zraft.cli.bench",
     "zraft-etcd": "zraft.cli.etcd",
+    "zraft-web": "zraft.cli.web",
 }
 
 
@@ -100,9 +102,14 @@ def parameters(function: Any) -> list[dict[str, Any]]:
     except ValueError:  # a class implemented in C
         return []
     return [
-        {"name": one.name, "kind": one.kind.name} | ({} if one.default is one.empty else {"default": repr(one.default)})
+        {"name": one.name, "kind": one.kind.name} | ({} if one.default is one.empty else {"default": show(one.default)})
         for one in signature.parameters.values()
     ]
+
+
+def show(default: Any) -> str:
+    """Return a default value as text that is the same in every process, unlike the address in a function's repr."""
+    return default.__name__ if inspect.isfunction(default) else repr(default)
 
 
 def command_interface() -> dict[str, Any]:

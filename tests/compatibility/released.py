@@ -17,8 +17,11 @@ import pytest
 
 from zraft import testing
 
-RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871"}
-"""The commit of each release. Its programs, data and nodes must work with every later version."""
+RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871", "0.3.0": "e646cbdc"}
+"""The commit of each release. Its programs, data and nodes must work with every later version.
+
+0.3.0 reports its version as 0.3.0.dev0.
+"""
 
 CURRENT_CODE = Path(__file__).parents[2]
 
@@ -61,10 +64,10 @@ def ask(program: subprocess.Popen[str], line: object) -> str:
 
 
 @contextmanager
-def interpreter(code: Path, cluster: testing.Cluster) -> Iterator[Callable[[str], Any]]:
+def interpreter(code: Path, cluster: testing.Cluster, credentials: Path | str = "") -> Iterator[Callable[[str], Any]]:
     """Yield a function that evaluates an expression in a client process with the zraft in `code`. See evaluator.py."""
     script = str(Path(__file__).with_name("evaluator.py"))
-    with start_python(code, script, ",".join(cluster.endpoints)) as program:
+    with start_python(code, script, ",".join(cluster.endpoints), str(credentials)) as program:
 
         def evaluate(expression: str) -> Any:
             response = ask(program, expression)

@@ -15,13 +15,15 @@ with zraft.Client(sys.argv[1], timeout=20) as client:
     print(len(client.get("large")), len(client.watch("large", since=since).next(20).value))
     print(client.watch("bulk/0007", since=since).next(20).value)
     try:
-        print(client.watch("bulk/", prefix=True, since=since).next(20))
+        print(client.watch("bulk/", prefix=True, since=since).next(20).key.decode())
     except zraft.ZraftError as error:
         print(error.since - since)
 """
 
 
-def test_clients_of_all_versions_follow_a_bulk_delete(cluster, released_code):
+@pytest.mark.parametrize(("version", "prefix_watch"), [("0.1.0", "1"), ("0.2.0", "1"), ("0.3.0", "bulk/0000")])
+def test_clients_of_all_versions_follow_a_bulk_delete(cluster, releases, version, prefix_watch):
+    """Clients before 0.3.0 cannot receive a revision in fragments, so their watch reports the revision it missed."""
     largest = bytes(MAX_LARGE_VALUE_BYTES)
     with cluster.client(timeout=20) as client:
         client.set_many({f"bulk/{number:04}": "" for number in range(9_000)})
@@ -33,10 +35,10 @@ def test_clients_of_all_versions_follow_a_bulk_delete(cluster, released_code):
             assert len({watch.next(20).key for _ in range(9_000)}) == 9_000
         client.set("large", largest)
         assert client.cas("large", largest, largest)
-        done = run_python(released_code, "-c", RELEASED_CLIENT, ",".join(cluster.endpoints), str(since))
+        done = run_python(releases[version], "-c", RELEASED_CLIENT, ",".join(cluster.endpoints), str(since))
         client.delete("large")
     assert list(map(len, calls)) == [9_000]
-    assert done.stdout.split() == ["1572864", "1572864", "None", "1"], done.stderr
+    assert done.stdout.split() == ["1572864", "1572864", "None", prefix_watch], done.stderr
 
 
 def test_compaction_is_reported_by_a_node_that_has_no_fragments(releases):

@@ -15,6 +15,9 @@ import pytest
 from tests.compatibility import old_data
 from tests.compatibility.released import CURRENT_CODE, Cluster, Node, ask, interpreter, start_python
 from zraft import InvalidRequest
+from zraft.auth import directory
+from zraft.auth.roles import Role
+from zraft.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.local.cluster import eventually
 
 BUSY_CLIENT = str(Path(__file__).with_name("busy_client.py"))
@@ -84,7 +87,7 @@ def test_upgrade_with_the_leader_first(released_code: Path) -> None:
 
 
 def test_upgrade_with_the_leader_last_and_roll_back(released_code: Path) -> None:
-    """Rollback is possible as long as no new feature has been used."""
+    """Rollback is possible as long as the feature level has not been raised."""
     with Cluster(released_code) as cluster:
         cluster.start()
         with busy_clients(cluster, released_code):
@@ -110,6 +113,50 @@ def test_locks_and_queues_work_through_an_upgrade_and_a_rollback(releases: dict[
             taken = old("load.stop()") + new("load.stop()")
             assert sorted(taken) == list(range(1, new("int(client.get('load/count'))") + 1))
         cluster.wait_converged()
+        assert cluster.complaints() == []
+
+
+def test_level_3_features_work_through_an_upgrade_and_a_rollback(releases: dict[str, Path]) -> None:
+    """Both versions share a replicated object and a queue, with restricted credentials and under a quota."""
+    released_code, quota_bytes = releases["0.3.0"], 1 << 20
+    with Cluster(released_code, auth=True, quota_bytes=quota_bytes) as cluster, cluster.client(15.0) as admin:
+        credentials = directory.add(cluster.folder / "keys", "shop", Role.WRITE, [b"shop/"])
+        cluster.start()
+        with (
+            interpreter(released_code, cluster, credentials) as old,
+            interpreter(CURRENT_CODE, cluster, credentials) as new,
+        ):
+            for program in (old, new):
+                program("(load := import_module('shop').Load(client)).wait_for_rounds(1)")
+            for code in (CURRENT_CODE, released_code, CURRENT_CODE):
+                assert admin.status()[0]["feature_level"] == LEVEL_3
+                replace_all(cluster, code, leader_first=True)
+                for program in (old, new):
+                    program("load.wait_for_rounds(5)")
+            assert admin.finalize_upgrade() == HIGHEST_LEVEL
+            for program in (old, new):
+                program("load.wait_for_rounds(5)")
+            taken = old("load.stop()") + new("load.stop()")
+            assert old("load.orders()") == new("load.orders()") == len(taken)
+        assert sorted(taken) == list(range(1, len(taken) + 1))
+        assert {status["quota_bytes"] for status in cluster.wait_converged().values()} == {quota_bytes}
+        assert cluster.complaints() == []
+
+
+def test_a_0_3_0_cluster_that_was_never_finalized_can_roll_back_until_it_is(releases: dict[str, Path]) -> None:
+    with Cluster(releases["0.2.0"]) as cluster, cluster.client(15.0) as client:
+        cluster.start()
+        with interpreter(releases["0.3.0"], cluster) as old:
+            old("(load := RecipeLoad(client)).wait_for_rounds(1)")
+            for code in (releases["0.3.0"], CURRENT_CODE, releases["0.3.0"], CURRENT_CODE):
+                replace_all(cluster, code, leader_first=False)
+                old("load.wait_for_rounds(3)")
+                assert {status["feature_level"] for status in cluster.statuses().values()} == {LEVEL_2}
+            assert client.finalize_upgrade() == HIGHEST_LEVEL
+            old("load.wait_for_rounds(3)")
+            taken = old("load.stop()")
+        assert taken == list(range(1, int(client.get("load/count") or 0) + 1))
+        assert {status["feature_level"] for status in cluster.wait_converged().values()} == {HIGHEST_LEVEL}
         assert cluster.complaints() == []
 
 

@@ -9,7 +9,10 @@ from random import Random
 
 import msgpack
 
+from tests.unit.statemachine.driver import chunks_of
+from tests.unit.statemachine.random_commands import LEASES as RANDOM_LEASES
 from tests.unit.statemachine.random_commands import Draw
+from zraft.statemachine.permissions import Permissions
 from zraft.statemachine.write_set import AtomicChanges
 
 SET, DELETE, CAS, BATCH = 3, 4, 5, 6
@@ -199,3 +202,26 @@ def test_state_and_snapshot_after_random_level_2_commands_are_pinned(driver):
     while chunk := frozen.next_chunk():
         hasher.update(chunk)
     assert (driver.machine.state_hash, hasher.hexdigest()) == ("26b84367c49372dc", "7b7a171122d9045d")
+
+
+def test_state_and_snapshot_after_random_level_3_commands_are_pinned(driver):
+    """Adds what level 3 introduced: restricted credentials, a quota, leases that end with their keys, larger values."""
+    driver.skip(level=3)
+    driver.machine.set_quota(2_000)
+    headers = [b"", Permissions("app", (b"a", b"b"), (b"c",)).header]
+    sessions = [driver.raw(header + msgpack.packb([0, 0, 0, 1]))[1] for header in headers]
+    too_large = (SET, b"a", bytes(1536 * 1024 + 1))
+    results = []
+    for number in range(1, 1001):
+        rng = Random(number)
+        auto_revoke = (GRANT, rng.choice(RANDOM_LEASES), 9_000, True)
+        drawn = Draw(rng, 0, driver.machine.revision).command()
+        command = too_large if number % 499 == 0 else auto_revoke if number % 11 == 0 else drawn
+        client = number % 2
+        results.append(driver.raw(headers[client] + msgpack.packb([sessions[client], number, number - 1, *command])))
+        driver.time_ms += 97
+    texts = repr(results)
+    assert all(text in texts for text in ("permission denied", "quota exceeded", "the limit is 1572864"))
+    parts = (texts.encode(), b"".join(chunks_of(driver.machine)))
+    digests = [blake2b(part, digest_size=8).hexdigest() for part in parts]
+    assert [driver.machine.state_hash, *digests] == ["cdbd52977a63347e", "e74e475bebf112f1", "6ae02e35afa2d16e"]
