@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import signal
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -37,3 +38,10 @@ def pytest_pyfunc_call(pyfuncitem):
     arguments = {name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}
     asyncio.run(pyfuncitem.obj(**arguments))
     return True
+
+
+def pytest_terminal_summary(terminalreporter):
+    """Print one line for each reason why tests were skipped."""
+    reasons = Counter(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
+    for reason, count in sorted(reasons.items()):
+        terminalreporter.write_line(f"{reason} ({count} {'test' if count == 1 else 'tests'})", yellow=True)

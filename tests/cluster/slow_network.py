@@ -1,7 +1,7 @@
 """Emulates WAN links with limited bandwidth, latency and a bounded queue between virtual hosts.
 
 Each host is a network namespace with one TUN device. A relay process forwards their packets on schedule, so tests
-exercise the kernel's real TCP stack. This requires root, `ip` and /dev/net/tun: see `skip_reason`.
+exercise the kernel's real TCP stack. Tests that use it must be decorated with `in_user_namespace`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import heapq
 import json
 import os
 import select
-import shutil
 import struct
 import subprocess
 import sys
@@ -21,21 +20,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 _CLONE_NEWNET = 0x40000000
+_NAMESPACE = "/proc/thread-self/ns/net"
 _TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
-_READY_SECONDS = 20.0
-
-
-def skip_reason() -> str:
-    """Return why this machine cannot emulate the network, or an empty string if it can."""
-    if not sys.platform.startswith("linux") or os.geteuid() != 0:
-        return "needs root on Linux"
-    if shutil.which("ip") is None or not os.path.exists("/dev/net/tun"):
-        return "needs iproute2 and /dev/net/tun"
-    name = f"zraft-{os.getpid()}-try"
-    if subprocess.run(["ip", "netns", "add", name], capture_output=True).returncode:
-        return "cannot create a network namespace"
-    subprocess.run(["ip", "netns", "del", name], check=True)
-    return ""
 
 
 class SlowNetwork:
@@ -58,9 +44,8 @@ class SlowNetwork:
         shared: bool = False,
         fast: Sequence[str] = (),
     ) -> None:
-        self._number = os.getpid() % 250 + 1
-        self._hosts = {host: f"zraft-{os.getpid()}-{host}" for host in hosts}
-        self._addresses = {host: f"10.{self._number}.7.{position}" for position, host in enumerate(hosts, 1)}
+        self._hosts: dict[str, int] = dict.fromkeys(hosts, -1)  # the descriptor of each host's namespace
+        self._addresses = {host: f"10.1.7.{position}" for position, host in enumerate(hosts, 1)}
         self._rules = [bytes_per_second, delay_ms / 1000, queue_bytes, shared, [hosts.index(host) + 1 for host in fast]]
 
     def address(self, host: str) -> str:
@@ -68,20 +53,26 @@ class SlowNetwork:
         return self._addresses[host]
 
     def __enter__(self) -> SlowNetwork:
-        for name in self._hosts.values():
-            subprocess.run(["ip", "netns", "add", name], check=True)
-            setting = "echo reno > /proc/sys/net/ipv4/tcp_congestion_control"
-            subprocess.run(["ip", "netns", "exec", name, "sh", "-c", setting], check=True)
-        command = [sys.executable, __file__, json.dumps([self._hosts, self._addresses, self._rules])]
-        self._relay = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        devices = []
+        for host in self._hosts:
+            with _returning():
+                _libc("unshare", _CLONE_NEWNET)
+                self._hosts[host] = os.open(_NAMESPACE, os.O_RDONLY)
+                devices.append(_open_device(self._addresses[host]))
+        command = [sys.executable, __file__, json.dumps([devices, self._rules])]
+        self._relay = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, pass_fds=devices
+        )
+        for device in devices:
+            os.close(device)
         assert self._relay.stdout is not None
         assert self._relay.stdout.readline() == "ready\n"
         return self
 
     def __exit__(self, *_error: object) -> None:
         self._relay.communicate()
-        for name in self._hosts.values():
-            subprocess.run(["ip", "netns", "del", name], check=True)
+        for namespace in self._hosts.values():
+            os.close(namespace)
 
     def slow_down(self) -> None:
         """Start enforcing the link limits."""
@@ -103,35 +94,41 @@ class SlowNetwork:
     @contextmanager
     def inside(self, host: str) -> Iterator[None]:
         """Run the block on `host`, including any sockets, threads and processes that it creates."""
-        with open("/proc/thread-self/ns/net") as here, open(f"/run/netns/{self._hosts[host]}") as there:
-            _enter(there.fileno())
-            try:
-                yield
-            finally:
-                _enter(here.fileno())
+        with _returning():
+            _libc("setns", self._hosts[host], _CLONE_NEWNET)
+            yield
 
 
-def _enter(namespace: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "setns")
+@contextmanager
+def _returning() -> Iterator[None]:
+    """Return this thread to its current network namespace after the block."""
+    with open(_NAMESPACE) as here:
+        try:
+            yield
+        finally:
+            _libc("setns", here.fileno(), _CLONE_NEWNET)
+
+
+def _libc(function: str, *arguments: int) -> None:
+    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
+        raise OSError(ctypes.get_errno(), function)
+
+
+def _open_device(address: str) -> int:
+    """Create the TUN device of the current namespace and return its file descriptor."""
+    device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+    fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", b"wan", _TUN_WITHOUT_HEADER))
+    for command in (
+        "link set lo up",
+        f"addr add {address}/24 dev wan",
+        "link set wan txqueuelen 5000 up",
+        "route replace 10.1.7.0/24 dev wan congctl reno",
+    ):
+        subprocess.run(["ip", *command.split()], check=True)
+    return device
 
 
 # --- the relay process
-
-
-def _open_device(namespace: str, address: str, number: int) -> int:
-    """Create a host's TUN device and return its file descriptor."""
-    name = f"zraft{os.getpid() % 100000}-{number}"
-    device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
-    fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _TUN_WITHOUT_HEADER))
-    for command in (
-        f"ip link set {name} netns {namespace}",
-        f"ip -n {namespace} link set lo up",
-        f"ip -n {namespace} addr add {address}/24 dev {name}",
-        f"ip -n {namespace} link set {name} txqueuelen 5000 up",
-    ):
-        subprocess.run(command.split(), check=True)
-    return device
 
 
 def _relay_packets(devices: dict[int, int], rules: Sequence[float | bool | list[int]]) -> None:
@@ -177,9 +174,6 @@ def _relay_packets(devices: dict[int, int], rules: Sequence[float | bool | list[
 
 
 if __name__ == "__main__":
-    _namespaces, _addresses, _rules = json.loads(sys.argv[1])
-    _devices = {
-        number: _open_device(_namespaces[host], _addresses[host], number) for number, host in enumerate(_namespaces, 1)
-    }
+    _devices, _rules = json.loads(sys.argv[1])
     print("ready", flush=True)
-    _relay_packets(_devices, _rules)
+    _relay_packets(dict(enumerate(_devices, 1)), _rules)

@@ -1,5 +1,6 @@
 """Large messages on slow links cause no disconnects, retransmissions or elections."""
 
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -7,10 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.slow_network import SlowNetwork, skip_reason
+from tests.cluster.slow_network import SlowNetwork
+from tests.cluster.user_namespace import in_user_namespace
 from zraft import Client
 from zraft.local.cluster import eventually
 from zraft.testing import Node
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")
 
 BYTES_PER_SECOND = 500_000
 DELAY_MS = 20
@@ -55,8 +59,6 @@ class SlowCluster:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[SlowCluster]:
-    if reason := skip_reason():
-        pytest.skip(reason)
     with SlowNetwork([*MEMBERS, "n4", AWAY, NEAR], BYTES_PER_SECOND, DELAY_MS, fast=[NEAR]) as network:
         cluster = SlowCluster(network, tmp_path)
         try:
@@ -70,6 +72,7 @@ def cluster(tmp_path: Path) -> Iterator[SlowCluster]:
                     node.kill()
 
 
+@in_user_namespace
 def test_large_values_are_sent_once_and_cause_no_election(cluster: SlowCluster) -> None:
     with cluster.client(NEAR) as near, cluster.client(AWAY) as away:
         cluster.network.slow_down()
@@ -95,6 +98,7 @@ def test_large_values_are_sent_once_and_cause_no_election(cluster: SlowCluster) 
         assert 2 * len(VALUE) <= sent[pair] <= 1.3 * 2 * len(VALUE), pair
 
 
+@in_user_namespace
 def test_a_new_member_is_sent_a_snapshot_once(cluster: SlowCluster) -> None:
     with cluster.client(NEAR) as near:
         for number in range(2):

@@ -9,11 +9,12 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.eventually import eventually
-from zraft.bus.accepted import _DROP_ALL, _SO_ATTACH_FILTER
 from zraft.linux import connections as module
 from zraft.linux.connections import Connections
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")
+
+IP_MINTTL = 21
 
 
 @pytest.fixture
@@ -29,6 +30,11 @@ def ends(monkeypatch):
             yield client, accepted, connections
 
 
+def drop_incoming_packets(connection):
+    """Require a higher TTL than any packet has. Unlike a socket filter, this needs no privilege."""
+    connection.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
+
+
 def stays(connections):
     for _ in range(25):
         time.sleep(0.1)
@@ -39,7 +45,7 @@ def test_a_black_hole_is_detected_after_two_seconds(ends):
     client, other, connections = ends
     client.sendall(b"arrives")
     assert not connections.are_black_holed()
-    other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+    drop_incoming_packets(other)
     client.sendall(b"vanishes")
     begun = time.monotonic()
     while not connections.are_black_holed():
@@ -64,7 +70,7 @@ def test_sockets_of_other_libraries_stay_blocking(ends):
 def test_a_large_unacknowledged_transfer_gets_more_time(ends):
     """The network may be dropping only large packets."""
     client, other, connections = ends
-    other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+    drop_incoming_packets(other)
     client.sendall(bytes(20_000))
     stays(connections)
 
@@ -96,7 +102,7 @@ def test_a_connection_made_right_after_a_scan_is_found_by_the_next(ends):
         connections = Connections("127.0.0.1", str(server.getsockname()[1]))
         connections.find()
         with server.accept()[0] as other:
-            other.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, _DROP_ALL)
+            drop_incoming_packets(other)
             client.sendall(b"vanishes")
             eventually(connections.are_black_holed)
     assert not ends[2].are_black_holed()

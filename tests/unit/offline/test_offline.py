@@ -114,9 +114,10 @@ def test_restore_reports_a_file_in_the_target_path(tmp_path, backup):
     assert "Not a directory" in error_message(backup, lambda: restore(backup, backup))
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may write anywhere")
 def test_restore_without_permission(tmp_path, backup):
     (tmp_path / "closed").mkdir(mode=0o500)
+    if os.access(tmp_path / "closed", os.W_OK):
+        pytest.skip("requires a user who is subject to file permissions")
     assert "Permission denied" in error_message(
         tmp_path / "closed", lambda: restore(backup, tmp_path / "closed" / "new")
     )
