@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,7 +15,9 @@ RECOMMENDED_BYTES = 512 * MIB
 RESERVED_ADDRESS_BYTES = 1024 * MIB
 """The address space that glibc reserves for the heaps of a node's threads, mostly without using it."""
 
-_LIMIT_FILES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
+_LIMIT_FILES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes", "memory.stat")}
+_LIMIT = re.compile(r"^(?:hierarchical_memory_limit )?(\d+)$", re.MULTILINE)
+"""A limit on a line of its own, or the line of `memory.stat` that covers the ancestors that a container cannot see."""
 
 
 def default_quota_bytes(memory_bytes: int, history_bytes: int) -> int:
@@ -63,7 +66,7 @@ def cgroup_limits(process: Path = Path("/proc/self")) -> Iterator[int]:
             root, mount_point = mount.split()[3:5]
             group = groups[kind].relative_to(root) if groups[kind].is_relative_to(root) else Path()
             files = [Path(mount_point, each, name) for each in (group, *group.parents) for name in _LIMIT_FILES[kind]]
-            yield from (int(text) for text in map(_read, files) if text.isdecimal())
+            yield from (int(limit) for file in files for limit in _LIMIT.findall(_read(file)))
 
 
 def _read(path: Path) -> str:

@@ -7,6 +7,9 @@ import pytest
 from zraft.linux import memory
 from zraft.linux.memory import MIB
 
+UNLIMITED = 9223372036854771712
+LIMITED_PARENT = "cache 1\nhierarchical_memory_limit 500\nhierarchical_memsw_limit 2\ntotal_rss 3"
+
 
 @pytest.mark.parametrize(
     ("group", "root", "kind", "files"),
@@ -15,6 +18,7 @@ from zraft.linux.memory import MIB
         ("0::/", "/", "cgroup2", {"memory.max": 900, "memory.high": 500}),
         ("4:memory:/a\n3:cpu:/c\n0::/", "/", "cgroup", {"a/memory.limit_in_bytes": 500, "c/memory.limit_in_bytes": 1}),
         ("4:memory:/docker/a", "/docker/a", "cgroup", {"memory.limit_in_bytes": 500}),
+        ("4:memory:/task/a", "/task/a", "cgroup", {"memory.limit_in_bytes": UNLIMITED, "memory.stat": LIMITED_PARENT}),
     ],
 )
 def test_cgroup_limits(tmp_path, group, root, kind, files):
