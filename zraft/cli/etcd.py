@@ -19,7 +19,9 @@ from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, versi
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
 from zraft.client.credentials import find_credentials
 from zraft.config import load_config
+from zraft.linux import journal
 from zraft.linux.open_files import raise_limit
+from zraft.node.logs import handler_for
 
 PROGRAM = "zraft-etcd"
 
@@ -157,9 +159,10 @@ def cli(
         raise Failure(f"the Python package {error.name} is missing; {what_to_do}", ExitStatus.USAGE) from None
 
     def on_ready() -> None:
-        echo(f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}", err=True)
+        line = f"{PROGRAM}: listening on {listen.geturl()}, for the zraft nodes at {', '.join(endpoints)}"
+        echo(journal.for_stream(sys.stderr, line, logging.INFO), err=True)
 
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler_for(sys.stderr)])
     logging.getLogger("zraft.etcd").setLevel(logging.INFO)
     raise_limit()  # each connection needs a file descriptor
     client = AsyncClient(endpoints)

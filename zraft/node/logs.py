@@ -10,7 +10,9 @@ import select
 import sys
 import time
 from datetime import datetime
-from typing import ClassVar, TextIO
+from typing import TextIO
+
+from zraft.linux.journal import is_journal, with_priority
 
 BURST_LINES = 5
 """The number of similar lines logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_S."""
@@ -129,26 +131,20 @@ class NonBlockingHandler(logging.StreamHandler):
 
 
 class JournalHandler(NonBlockingHandler):
-    """Prefixes each record with its syslog priority for the systemd journal. See sd-daemon(3)."""
-
-    PRIORITIES: ClassVar = {"DEBUG": 7, "INFO": 6, "WARNING": 4, "ERROR": 3, "CRITICAL": 2}
+    """Prefixes the lines of each record with its priority for the systemd journal."""
 
     def format(self, record: logging.LogRecord) -> str:
-        return f"<{self.PRIORITIES[record.levelname]}>{super().format(record)}"
+        return with_priority(super().format(record), record.levelno)
 
 
-def is_journal(stream: TextIO) -> bool:
-    """Return whether `stream` is connected to the systemd journal."""
-    try:
-        file = os.fstat(stream.fileno())
-    except OSError:
-        return False
-    return os.environ.get("JOURNAL_STREAM") == f"{file.st_dev}:{file.st_ino}"
+def handler_for(stream: TextIO) -> NonBlockingHandler:
+    """Return a handler that writes to `stream`, with priorities if that is the systemd journal."""
+    return (JournalHandler if is_journal(stream) else NonBlockingHandler)(stream)
 
 
 def configure_logging(node: str, level: str, as_json: bool = False) -> None:
     """Configure logging to stderr at `level` and above, as text or JSON."""
-    handler = (JournalHandler if is_journal(sys.stderr) else NonBlockingHandler)(sys.stderr)
+    handler = handler_for(sys.stderr)
     text = Formatter(f"%(asctime)s %(levelname)-7s {node} %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter(node) if as_json else text)
     if level != "debug":

@@ -60,13 +60,18 @@ def test_json_has_each_event_on_a_line_with_the_same_fields():
     assert fields == {"level": "warning", "node": "n1", "source": "zraft.x", "message": "n2 leads"}
 
 
-def test_journal_lines_have_a_priority_prefix(tmp_path, monkeypatch):
-    with open(tmp_path / "journal", "w+") as stream, open(tmp_path / "file", "w") as other:
-        file = os.fstat(stream.fileno())
+@pytest.mark.parametrize(("level", "priority"), [(10, 7), (20, 6), (25, 6), (30, 4), (40, 3), (50, 2)])
+def test_every_journal_line_of_a_record_has_its_priority(tmp_path, monkeypatch, level, priority):
+    event = record("first\nsecond", level)
+    event.exc_info = (ValueError, ValueError("x"), None)
+    with open(tmp_path / "journal", "w") as journal, open(tmp_path / "file", "w") as other:
+        file = os.fstat(journal.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{file.st_dev}:{file.st_ino}")
-        assert logs.is_journal(stream) and not logs.is_journal(other)
-        logs.JournalHandler(stream).emit(record("the disk is full", logging.WARNING))
-    assert (tmp_path / "journal").read_text() == "<4>the disk is full\n"
+        for stream in (journal, other):
+            logs.handler_for(stream).emit(event)
+    lines = ["first", "second", "ValueError: x"]
+    assert (tmp_path / "journal").read_text().splitlines() == [f"<{priority}>{line}" for line in lines]
+    assert (tmp_path / "file").read_text().splitlines() == lines
 
 
 def test_a_full_pipe_drops_whole_lines_instead_of_blocking():

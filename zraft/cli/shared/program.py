@@ -6,6 +6,7 @@ import copy
 import difflib
 import errno
 import io
+import logging
 import os
 import re
 import shlex
@@ -22,6 +23,7 @@ import click
 from zraft import __version__
 from zraft.cli.shared.output import escape_lines
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
+from zraft.linux import journal
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -72,7 +74,8 @@ class Failure(click.ClickException):
     def show(self, file: Any = None) -> None:
         # Errors quote their input, which may be the contents of a credentials file passed by mistake.
         message = escape_lines(_SECRET.sub("[redacted]", self.format_message()))
-        click.echo(f"{self._program}: {message}", err=True, file=file)
+        line = journal.for_stream(file or sys.stderr, f"{self._program}: {message}", logging.ERROR)
+        click.echo(line, err=True, file=file)
 
 
 @contextmanager
