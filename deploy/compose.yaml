@@ -1,20 +1,20 @@
 # Three nodes with authentication on one machine. Once, in this directory:
-#   zraft-cli auth init auth && install -D -m 644 auth/clients node-keys/clients
-#   (umask 077 && echo "ZRAFT_CLUSTER_KEY_DATA=$(base64 -w0 <auth/cluster.key)" >auth/node.env)
-# Then, with Compose 2.23.1 or later: docker compose --env-file auth/node.env up --build
+#   zraft-cli auth init auth && install -d -m 755 node-keys && install -m 644 auth/clients node-keys
+#   (umask 077 && echo "ZRAFT_CLUSTER_KEY_DATA=$(base64 <auth/cluster.key | tr -d '\n')" >auth/node.env)
+# Then, with Compose 2.23.1 or later: docker compose --env-file auth/node.env up --build --detach
 # From the host: zraft-cli --credentials auth/admin.key status
 # Programs in containers of this file reach the nodes as tcp://n1:7101, tcp://n2:7101 and tcp://n3:7101.
-# Give each its own credentials, and pass it `base64 -w0 <auth/shop.key` as ZRAFT_CREDENTIALS_DATA:
+# Give each its own credentials, and pass it `base64 <auth/shop.key | tr -d '\n'` as ZRAFT_CREDENTIALS_DATA:
 #   zraft-cli auth add auth shop --role write --prefix shop/ && cp auth/clients node-keys
 # For three machines, use one service file on each instead: docs/OPERATIONS.md.
 name: zraft
 x-node: &node
   image: zraft
-  build: {context: .., dockerfile: deploy/Containerfile}
+  pull_policy: never  # n1 builds it; an image of this name in a registry is not ours
   entrypoint: [sh, -c, "sed \"s/^node:.*/node: $$HOSTNAME/\" /etc/zraft/node.yaml >/tmp/node.yaml && exec zraft-node /tmp/node.yaml"]
   configs: [{source: node, target: /etc/zraft/node.yaml}]
   environment: [ZRAFT_CLUSTER_KEY_DATA]
-  restart: on-failure
+  restart: unless-stopped  # unlike on-failure, this also starts the nodes after a reboot
   stop_grace_period: 30s
   ulimits: {nofile: 65536}
   healthcheck:
@@ -24,6 +24,8 @@ x-node: &node
 services:
   n1:
     <<: *node
+    # Only one service builds the image, because parallel builds of one tag conflict.
+    build: {context: .., dockerfile: deploy/Containerfile}
     hostname: n1
     ports: ["127.0.0.1:7101:7101"]
     volumes: ["n1:/data", "./node-keys:/auth:ro"]

@@ -4,6 +4,7 @@
 #   kubectl create secret generic zraft-admin --from-file=auth/admin.key
 # Build deploy/Containerfile, push the image to your registry, and set `image` below.
 # Then: kubectl apply -f kubernetes.yaml
+# To monitor the nodes, see prometheus/kubernetes.yml.
 # Programs in the cluster use ZRAFT_ENDPOINTS=tcp://zraft-0.zraft:7101,tcp://zraft-1.zraft:7101,tcp://zraft-2.zraft:7101
 # Give each its own credentials. The nodes reload the access list when the kubelet has updated their volume:
 #   zraft-cli auth add auth shop --role write --prefix shop/
@@ -61,7 +62,6 @@ spec:
   template:
     metadata:
       labels: {app: zraft}
-      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7401"}
     spec:
       terminationGracePeriodSeconds: 30
       securityContext: {runAsNonRoot: true, runAsUser: 7101, fsGroup: 7101, seccompProfile: {type: RuntimeDefault}}
@@ -74,6 +74,11 @@ spec:
         - name: node
           image: zraft
           imagePullPolicy: IfNotPresent
+          # The memory limit determines the storage quota, so change it together with the size of the volume: see
+          # docs/OPERATIONS.md, "Containers". There is no CPU limit, because a throttled leader misses heartbeats.
+          resources:
+            requests: {cpu: 500m, memory: 2Gi}
+            limits: {memory: 2Gi}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [sh, -c, 'sed "s/^node:.*/node: $HOSTNAME/" /config/node.yaml >/tmp/node.yaml && exec zraft-node /tmp/node.yaml']
           ports:

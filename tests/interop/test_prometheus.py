@@ -17,6 +17,7 @@ import pytest
 import yaml
 import zmq
 
+from tests.dashboard import DASHBOARD, TARGETS, query_of
 from zraft.errors import ZraftError
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
@@ -25,6 +26,7 @@ from zraft.wire import RequestKind, pack_requests
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 RULES = DEPLOY / "prometheus" / "rules.yml"
+EVERY_SECOND = {"scrape_interval": "1s", "evaluation_interval": "1s"}
 
 pytestmark = [
     pytest.mark.long,
@@ -33,13 +35,11 @@ pytestmark = [
 
 
 class Prometheus:
-    def __init__(self, folder: Path, targets: list[str], rules: Path) -> None:
+    def __init__(self, folder: Path, targets: list[str], rules: Path, intervals: dict[str, str]) -> None:
         self.address = f"127.0.0.1:{PortReservation().take()}"
-        config = {
-            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [str(rules)],
-            "scrape_configs": [{"job_name": "zraft", "static_configs": [{"targets": targets}]}],
-        }
+        config = yaml.safe_load(RULES.with_name("prometheus.yml").read_text())
+        config |= {"global": intervals, "rule_files": [str(rules)]}
+        config["scrape_configs"][0]["static_configs"] = [{"targets": targets}]
         file = folder / "prometheus.yml"
         file.write_text(yaml.safe_dump(config))
         command = ["prometheus", f"--config.file={file}", f"--storage.tsdb.path={folder / 'data'}"]
@@ -66,9 +66,9 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def run_prometheus(folder: Path, cluster: Cluster, rules: Path) -> Iterator[Prometheus]:
+def run_prometheus(folder: Path, cluster: Cluster, rules: Path, intervals: dict[str, str]) -> Iterator[Prometheus]:
     targets = [node.config["http"].removeprefix("tcp://") for node in cluster.nodes.values()]
-    started = Prometheus(folder, targets, rules)
+    started = Prometheus(folder, targets, rules, intervals)
     try:
         yield started
     finally:
@@ -78,7 +78,13 @@ def run_prometheus(folder: Path, cluster: Cluster, rules: Path) -> Iterator[Prom
 
 @pytest.fixture
 def prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
-    yield from run_prometheus(tmp_path, cluster, RULES)
+    yield from run_prometheus(tmp_path, cluster, RULES, EVERY_SECOND)
+
+
+@pytest.fixture
+def default_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
+    """Prometheus with its default scrape interval of one minute."""
+    yield from run_prometheus(tmp_path, cluster, RULES, {})
 
 
 @pytest.fixture
@@ -86,7 +92,7 @@ def fast_prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
     """Prometheus with the shipped rules, in which every minute is shortened to two seconds."""
     rules = tmp_path / "rules.yml"
     rules.write_text(re.sub(r"\b(\d+)m\b", lambda minutes: f"{2 * int(minutes[1])}s", RULES.read_text()))
-    yield from run_prometheus(tmp_path, cluster, rules)
+    yield from run_prometheus(tmp_path, cluster, rules, EVERY_SECOND)
 
 
 @pytest.fixture
@@ -110,20 +116,37 @@ def load(cluster: Cluster) -> Iterator[None]:
 
 
 @pytest.mark.timeout(300)
-def test_the_dashboard_has_data_and_a_rolling_restart_fires_no_alert(
-    cluster: Cluster, prometheus: Prometheus, load: None
-) -> None:
-    panels = json.loads((DEPLOY / "grafana" / "dashboard.json").read_text())["panels"]
-    expressions = {target["expr"] for panel in panels for target in panel["targets"]}
-    expressions = {expression.removesuffix(" > 0") for expression in expressions}  # a healthy node has 0 restarts
+def test_the_dashboard_has_data_and_distinct_legends(default_prometheus: Prometheus, load: None) -> None:
+    def series(target: dict[str, str], job: str = "zraft") -> list[dict[str, str]]:
+        query = query_of(target, job).removesuffix(" > 0")  # a healthy node has 0 restarts
+        return [each["metric"] for each in default_prometheus.get("query", query=query).get("result", [])]
 
-    def unanswered() -> set[str]:
-        return {each for each in expressions if not prometheus.get("query", query=each).get("result")}
+    def legends(target: dict[str, str]) -> list[str]:
+        template = target["legendFormat"].replace("{{", "{").replace("}}", "}")
+        return [template.format(**labels) for labels in series(target)]
 
-    eventually("every query of the dashboard has data", lambda: not unanswered(), 60)
+    def has_data() -> bool:
+        time.sleep(1)  # the scrapes are a minute apart
+        return all(map(series, TARGETS))
+
+    eventually("every query of the dashboard has data", has_data, 240)
+    assert not any(series(target, "another cluster") for target in TARGETS)
+    for panel in DASHBOARD["panels"]:
+        names = [name for target in panel["targets"] for name in legends(target)]
+        assert len(set(names)) == len(names), panel["title"]
+
+
+def wait_for_scrapes(prometheus: Prometheus) -> None:
+    scraped = "count(zraft_keys > 0) == 3"
+    eventually("all nodes are scraped", lambda: prometheus.get("query", query=scraped).get("result"), 60)
+
+
+@pytest.mark.timeout(300)
+def test_a_rolling_restart_fires_no_alert(cluster: Cluster, prometheus: Prometheus, load: None) -> None:
+    wait_for_scrapes(prometheus)
     assert prometheus.firing() == set()
 
-    for name in list(cluster.nodes):  # a rolling restart
+    for name in list(cluster.nodes):
         cluster.nodes[name].stop()
         cluster.nodes[name].start()
         cluster.wait_for_leader()
@@ -197,8 +220,7 @@ def test_alerts_fire_and_resolve(
     cause: Callable[[Cluster], None],
     fix: Callable[[Cluster], None],
 ) -> None:
-    scraped = "count(zraft_keys > 0) == 3"
-    eventually("all nodes are scraped", lambda: fast_prometheus.get("query", query=scraped).get("result"), 60)
+    wait_for_scrapes(fast_prometheus)
     assert fast_prometheus.firing() == set()
     times = []
     for change, expected in ((cause, {alert}), (fix, set())):

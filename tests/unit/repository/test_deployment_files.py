@@ -1,21 +1,37 @@
-"""The alerts, the dashboard and the container files in deploy/ match the code."""
+"""The monitoring, systemd and container files in deploy/ match the code and each other."""
 
-import json
+import base64
+import configparser
+import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 import yaml
 
+from tests.dashboard import DASHBOARD, TARGETS, VARIABLES, query_of
 from zraft.actors.monitor.actor import CATCH_UP_MS
 from zraft.actors.monitor.metrics import METRICS, process_metrics
 from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
 from zraft.config import load_config
+from zraft.linux.memory import MIB, default_quota_bytes, memory_warning
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 RULES = DEPLOY / "prometheus" / "rules.yml"
+COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
+KUBERNETES = {each["kind"]: each for each in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
+POD = KUBERNETES["StatefulSet"]["spec"]["template"]["spec"]
+GIB = 1024 * MIB
+
+needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool, which comes with Prometheus")
+
+
+def run(*command, **options):
+    ran = subprocess.run(command, capture_output=True, text=True, **options)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 def names_in(expression):
@@ -32,38 +48,146 @@ def test_alerts_use_metrics_that_nodes_have():
 
 
 def test_the_dashboard_uses_metrics_that_nodes_have():
-    panels = json.loads((DEPLOY / "grafana" / "dashboard.json").read_text())["panels"]
-    expressions = [target["expr"] for panel in panels for target in panel["targets"]]
-    assert expressions and {name for expression in expressions for name in names_in(expression)} <= known_names()
+    expressions = [VARIABLES["job"]["query"], *(target["expr"] for target in TARGETS)]
+    assert TARGETS and {name for expression in expressions for name in names_in(expression)} <= known_names()
 
 
-@pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool, which comes with Prometheus")
+def test_the_dashboard_shows_only_the_selected_cluster():
+    for target in TARGETS:
+        assert not re.findall(r'\b(?:zraft|process)_\w+\b(?!\{job="blue")', query_of(target, "blue")), target["expr"]
+
+
+def test_every_range_in_the_dashboard_has_several_samples_at_one_scrape_a_minute():
+    ranges = [found for target in TARGETS for found in re.findall(r"\[(\d+)([sm])\]", query_of(target, "zraft"))]
+    assert min(int(number) * {"s": 1, "m": 60}[unit] for number, unit in ranges) >= 4 * 60
+
+
+@pytest.mark.parametrize("panel", DASHBOARD["panels"], ids=lambda panel: panel["title"])
+def test_the_queries_of_a_panel_have_distinct_legends(panel):
+    legends = [target["legendFormat"] for target in panel["targets"]]
+    assert len(set(legends)) == len(legends)
+
+
+@needs_promtool
 def test_each_alert_fires_for_its_fault_alone():
-    command = ["promtool", "test", "rules", RULES.with_name("rules_test.yml")]
-    ran = subprocess.run(command, capture_output=True, text=True)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    run("promtool", "test", "rules", RULES.with_name("rules_test.yml"))
 
 
-def configs_in(file):
-    """The configurations of a node in a container file."""
-    documents = list(yaml.safe_load_all((DEPLOY / file).read_text()))
-    if file == "compose.yaml":
-        return [each["content"] for each in documents[0]["configs"].values()]
-    return [document["data"]["node.yaml"] for document in documents if document["kind"] == "ConfigMap"]
+@needs_promtool
+@pytest.mark.parametrize("file", ["prometheus.yml", "kubernetes.yml"])
+def test_prometheus_accepts_the_scrape_configuration(file):
+    run("promtool", "check", "config", RULES.with_name(file))
+
+
+def targets_in(file):
+    """The addresses that a Prometheus configuration scrapes under the job name that the alerts select."""
+    config = yaml.safe_load(RULES.with_name(file).read_text())
+    assert config["rule_files"] == [RULES.name]
+    [name] = set(re.findall(r'job="(\w+)"', RULES.read_text()))
+    [job] = (job for job in config["scrape_configs"] if job["job_name"] == name)
+    return [target for group in job["static_configs"] for target in group["targets"]]
+
+
+def test_the_scrape_configuration_matches_the_three_machines_of_the_manual():
+    manual = (DEPLOY.parent / "docs" / "OPERATIONS.md").read_text()
+    node = yaml.safe_load(re.search(r"```yaml\n(.*?)```", manual, re.DOTALL)[1])
+    hosts = [re.search(r"//(.*):", member["client"])[1] for member in node["cluster"].values()]
+    assert targets_in("prometheus.yml") == [node["http"].replace("*", host) for host in hosts]
+
+
+def test_the_scrape_configuration_for_kubernetes_names_every_pod():
+    name, spec = KUBERNETES["StatefulSet"]["metadata"]["name"], KUBERNETES["StatefulSet"]["spec"]
+    [port] = (port["containerPort"] for port in POD["containers"][0]["ports"] if port["name"] == "http")
+    pods = [f"{name}-{number}.{spec['serviceName']}.default.svc:{port}" for number in range(spec["replicas"])]
+    assert targets_in("kubernetes.yml") == pods
+
+
+@pytest.mark.parametrize("unit", ["zraft.service", "zraft-etcd.service"])
+def test_the_journal_stores_a_crash_as_an_error(unit):
+    """Python and libzmq write tracebacks and failed assertions without a priority prefix."""
+    settings = configparser.RawConfigParser(strict=False)
+    settings.read(DEPLOY / unit)
+    assert settings["Service"]["SyslogLevel"] == "err"
+
+
+def node_config(file, folder):
+    """Load the configuration of a node in a container file."""
+    texts = {
+        "compose.yaml": COMPOSE["configs"]["node"]["content"],
+        "kubernetes.yaml": KUBERNETES["ConfigMap"]["data"]["node.yaml"],
+    }
+    (folder / "node.yaml").write_text(texts[file])
+    return load_config(folder / "node.yaml")
 
 
 @pytest.mark.parametrize("file", ["compose.yaml", "kubernetes.yaml"])
 def test_nodes_in_containers_have_a_valid_configuration(file, tmp_path):
-    [text] = configs_in(file)
-    path = tmp_path / "node.yaml"
-    path.write_text(text)
-    config = load_config(path)
+    config = node_config(file, tmp_path)
     assert (len(config.cluster), config.http, config.insecure) == (3, "tcp://*:7401", False)
 
 
+def test_the_image_has_the_dependencies_of_every_program():
+    setup = configparser.RawConfigParser()
+    setup.read(DEPLOY.parent / "setup.cfg")
+    [extras] = re.findall(r"pip install .*/src\[(.*?)\]", (DEPLOY / "Containerfile").read_text())
+    assert set(extras.split(",")) == set(setup["options.extras_require"]) - {"test"}
+
+
+def test_compose_builds_the_image_once_and_never_pulls_it():
+    services = COMPOSE["services"].values()
+    assert sum("build" in service for service in services) == 1
+    assert {(service["image"], service["pull_policy"]) for service in services} == {("zraft", "never")}
+
+
+def test_compose_restarts_the_nodes_after_a_reboot():
+    assert {service["restart"] for service in COMPOSE["services"].values()} == {"unless-stopped"}
+
+
+WITHOUT_GNU_OPTIONS = """
+portable() { case " $* " in *" -D "* | *" -w"*) echo "not on macOS: $*" >&2; exit 1 ;; esac; command "$@"; }
+install() { portable install "$@"; }
+base64() { portable base64 "$@"; }
+"""
+
+
+@pytest.mark.slow
+def test_the_commands_in_the_compose_file_prepare_its_credentials(tmp_path):
+    commands = re.findall(r"^#   (.*)", (DEPLOY / "compose.yaml").read_text(), re.MULTILINE)
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    script = "\n".join(["umask 077", WITHOUT_GNU_OPTIONS, *commands])
+    run("sh", "-ec", script, cwd=tmp_path, env={**os.environ, "PATH": path})
+
+    (line,) = (tmp_path / "auth" / "node.env").read_text().splitlines()
+    name, _, encoded = line.partition("=")
+    assert COMPOSE["services"]["n1"]["environment"] == [name]
+    assert base64.b64decode(encoded) == (tmp_path / "auth" / "cluster.key").read_bytes()
+    # The nodes run as another user.
+    clients = tmp_path / "node-keys" / "clients"
+    assert "shop" in clients.read_text()
+    assert (clients.parent.stat().st_mode & 0o777, clients.stat().st_mode & 0o777) == (0o755, 0o644)
+
+
 def test_kubernetes_waits_for_the_answer_of_a_slow_node():
-    documents = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
-    [stateful_set] = (document for document in documents if document["kind"] == "StatefulSet")
-    [container] = stateful_set["spec"]["template"]["spec"]["containers"]
+    [container] = POD["containers"]
     for probe in ("livenessProbe", "readinessProbe"):
         assert container[probe]["timeoutSeconds"] * 1000 > STATUS_TIMEOUT_MS + CATCH_UP_MS
+
+
+def bytes_in(quantity):
+    return int(quantity[:-2]) * {"Mi": MIB, "Gi": GIB}[quantity[-2:]]
+
+
+def test_kubernetes_reserves_the_memory_that_the_quota_relies_on():
+    resources = POD["containers"][0]["resources"]
+    assert resources["requests"]["memory"] == resources["limits"]["memory"]
+    assert "cpu" in resources["requests"] and "cpu" not in resources["limits"]
+
+
+def test_the_kubernetes_volume_holds_a_full_store_under_continuous_writes(tmp_path):
+    """See "Sizing" and "Storage quota" in docs/OPERATIONS.md."""
+    config = node_config("kubernetes.yaml", tmp_path)
+    memory = bytes_in(POD["containers"][0]["resources"]["limits"]["memory"])
+    assert memory_warning(memory, config.history_bytes, config.quota_bytes) == ""
+    quota = config.quota_bytes or default_quota_bytes(memory, config.history_bytes)
+    [claim] = KUBERNETES["StatefulSet"]["spec"]["volumeClaimTemplates"]
+    assert bytes_in(claim["spec"]["resources"]["requests"]["storage"]) >= 50 * MIB + 10 * (quota + quota // 8) + GIB
