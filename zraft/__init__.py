@@ -32,6 +32,7 @@ from zraft.errors import (
     Unsupported,
     ZraftError,
 )
+from zraft.net.descriptors import shortage_as_unavailable as _shortage_as_unavailable
 
 __version__ = "0.4.0.dev0"
 
@@ -125,7 +126,8 @@ if not TYPE_CHECKING:  # a type checker that sees `__getattr__` accepts any miss
             return import_module(f"zraft.{name}")
         if name not in _LAZY:
             raise AttributeError(f"module 'zraft' has no attribute {name!r}")
-        value = getattr(import_module(_LAZY[name]), name)
+        with _shortage_as_unavailable(f"load zraft.{name}"):
+            value = getattr(import_module(_LAZY[name]), name)
         globals()[name] = value
         return value
 

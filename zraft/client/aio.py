@@ -72,6 +72,7 @@ class AsyncClient:
 
     Raises:
         ConfigError: An endpoint or the credentials file is invalid.
+        Unavailable: The credentials cannot be read, because the process has too many open files.
     """
 
     def __init__(
@@ -283,7 +284,7 @@ class AsyncClient:
         if self._finalizer is not None:
             self._finalizer.detach()
         self._runner = EventLoopRunner(ClientCore(self._endpoints, random.Random()), loop, Sockets(self._credentials))
-        # If an unclosed client is garbage collected, the ZeroMQ context would otherwise wait forever for its sockets.
+        # If an unclosed client is garbage collected, its connections would otherwise stay open.
         self._finalizer = weakref.finalize(self, self._runner.abandon)
         return self._runner
 

@@ -12,6 +12,7 @@ from typing import Any
 import zmq
 
 from zraft.errors import ConfigError
+from zraft.net.descriptors import shortage_as_unavailable
 
 CREDENTIALS_VARIABLE = "ZRAFT_CREDENTIALS"
 _ALIAS_VARIABLE = "ZRAFT_KEY"  # the name in 0.2.0
@@ -60,13 +61,14 @@ class CredentialsVariable:
         self.security.apply(socket)
 
 
+@shortage_as_unavailable("read the credentials")
 def find_credentials(
     path: str | os.PathLike[str] | None, alias: str | os.PathLike[str] | None = None
 ) -> CredentialsFile | CredentialsVariable | None:
     """Load credentials from a file, or from a variable if `path` is `env:NAME`. Returns None for an empty path.
 
     If `path` is None, it is taken from `alias` (a client's `key` argument) or else from the environment. Raises
-    `ConfigError` if the file is unreadable or invalid.
+    `ConfigError` if the file is unreadable or invalid, and `Unavailable` if descriptors are short.
     """
     if path is not None and alias is not None:
         raise TypeError("pass either `credentials` or its alias `key`, not both")

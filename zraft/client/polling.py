@@ -42,7 +42,7 @@ class Polling:
                 sockets.drop(endpoint)
         for outgoing in core.frames_to_send(now):
             is_sent = sockets.send(core, outgoing, now)
-            handle = sockets.by_endpoint.get(outgoing.endpoint)  # None for an invalid endpoint
+            handle = sockets.by_endpoint.get(outgoing.endpoint)  # None if the socket could not be opened
             if handle is not None and not (is_sent and handle in self._poller):
                 self._poller.register(handle, POLLIN | POLLOUT)
         self._sent_at = now

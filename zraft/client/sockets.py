@@ -6,7 +6,9 @@ import zmq
 
 from zraft.client.protocol.core import ClientCore
 from zraft.client.protocol.outbox import Outgoing
+from zraft.net import shared_context
 from zraft.net.dealer import Dealer
+from zraft.net.descriptors import current_shortage, shortage_behind
 from zraft.net.options import Security
 
 POLLIN, POLLOUT = int(zmq.POLLIN), int(zmq.POLLOUT)  # an operation on a zmq.PollEvent costs a microsecond
@@ -20,7 +22,7 @@ class Sockets:
 
     def __init__(self, security: Security | None = None) -> None:
         self._security = security
-        self._context = zmq.Context()
+        self._shared: shared_context.SharedContext | None = None
         self._dealers: dict[str, Dealer] = {}
         self.by_endpoint: dict[str, zmq.Socket[bytes]] = {}
         self.endpoint_of: dict[zmq.Socket[bytes], str] = {}
@@ -30,20 +32,27 @@ class Sockets:
         endpoint = outgoing.endpoint
         trouble, is_cut = "", False
         try:
-            dealer = self._dealers.get(endpoint)
-            if dealer is None:
-                dealer = Dealer(self._context, endpoint, _SEND_QUEUE_FRAMES, security=self._security)
-                self._dealers[endpoint] = dealer
-                self.by_endpoint[endpoint] = dealer.socket
-                self.endpoint_of[dealer.socket] = endpoint
-            sent = dealer.send(outgoing.frame)
-            if not sent:
-                trouble, is_cut = dealer.trouble(), dealer.take_cut()
-        except zmq.ZMQError:  # the endpoint is invalid
-            sent = False
-        if not sent:
+            dealer = self._dealers.get(endpoint) or self._open(endpoint)
+            if dealer.send(outgoing.frame):
+                return True
+            trouble, is_cut = dealer.trouble(), dealer.take_cut()
+            shortage = current_shortage()  # libzmq retries silently if it has no descriptor for a connection
+        except zmq.ZMQError as error:  # descriptors are short, or the endpoint is invalid
+            shortage = shortage_behind(error)
+        if shortage:
+            core.on_shortage(outgoing, now, shortage, is_cut)
+        else:
             core.on_send_failed(outgoing, now, trouble, is_cut)
-        return sent
+        return False
+
+    def _open(self, endpoint: str) -> Dealer:
+        if self._shared is None:
+            self._shared = shared_context.acquire(self)
+        dealer = Dealer(self._shared.context, endpoint, _SEND_QUEUE_FRAMES, security=self._security)
+        self._dealers[endpoint] = dealer
+        self.by_endpoint[endpoint] = dealer.socket
+        self.endpoint_of[dealer.socket] = endpoint
+        return dealer
 
     def drop(self, endpoint: str) -> None:
         """Close the socket for `endpoint`. It must be open, and no longer registered with a poller."""
@@ -56,4 +65,6 @@ class Sockets:
         self._dealers.clear()
         self.by_endpoint.clear()
         self.endpoint_of.clear()
-        self._context.term()
+        shared, self._shared = self._shared, None
+        if shared is not None:
+            shared.release(self)

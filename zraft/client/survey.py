@@ -114,5 +114,6 @@ def members_of(reports: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the members in the most authoritative report. Raises `Unavailable` if no report has any."""
     best = most_authoritative(reports)
     if best is None:
-        raise Unavailable("members: no responding node knows the membership")
+        errors = [f" ({report['error']})" for report in reports if report.get("error")]
+        raise Unavailable(f"members: no responding node knows the membership{''.join(errors[-1:])}")
     return [dict(member) for member in best["members"]]

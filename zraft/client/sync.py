@@ -57,7 +57,7 @@ class Client:
 
     Besides the errors listed for each method, any request can raise:
 
-    - `Unavailable`: it timed out and was not applied. This includes failed authentication.
+    - `Unavailable`: it timed out and was not applied. This includes failed authentication and too many open files.
     - `OutcomeUnknown`: it timed out, and may have been applied or may still be applied.
     - `InvalidRequest`: it was rejected, for example because a value is too large.
     - `PermissionDenied`: the client's role does not allow it, or its credentials were revoked while it was connected.
@@ -74,6 +74,7 @@ class Client:
 
     Raises:
         ConfigError: An endpoint or the credentials file is invalid.
+        Unavailable: The credentials cannot be read, because the process has too many open files.
     """
 
     def __init__(

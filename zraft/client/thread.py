@@ -33,6 +33,7 @@ from zraft.client.protocol.link import Call
 from zraft.client.requests import Request, failure
 from zraft.client.survey import StatusSurvey
 from zraft.errors import Closed, Unavailable, ZraftError
+from zraft.net.descriptors import shortage_behind
 from zraft.net.native_threads import native
 from zraft.net.options import Security
 
@@ -222,7 +223,7 @@ class ClientThread:
         self._stopping = False
         self._pid = os.getpid()
         self._ident: int | None = None
-        self._wakeup: Wakeup
+        self._wakeup: Wakeup | None = None
         self._vacancy = [True]
         """Callers may start several threads at once. Only the thread that pops this item keeps running."""
         self._threads: list[threading.Thread | _UnpatchedThread] = []
@@ -252,6 +253,7 @@ class ClientThread:
         return self._pid != os.getpid() or self._state == _ENDED
 
     def ask(self, request: Request, deadline: float, endpoint: str | None = None) -> Any:
+        self._ensure_started()
         response = PendingResponse()
         try:
             self.act(partial(response.submit, request, deadline, endpoint))
@@ -262,6 +264,7 @@ class ClientThread:
 
     def ask_all(self, all_requests: Sequence[Request], deadline: float) -> list[Any]:
         """Send several requests together and return their responses. Raises the first error."""
+        self._ensure_started()
         responses = [(PendingResponse(), request) for request in all_requests]
 
         def submit(core: ClientCore) -> None:
@@ -304,16 +307,21 @@ class ClientThread:
 
     def act(self, action: Action) -> None:
         """Schedule `action(core)` on the thread. Raises `Unavailable` if the thread cannot be started."""
+        self._ensure_started()
         self._actions.append(action)
         # The thread sets `_woken` and `_state` before it checks the queue, so it either sees this action or is woken.
         woken = self._woken
         if not woken:
-            self._wakeup.send()
+            if (wakeup := self._wakeup) is not None:
+                wakeup.send()
             woken.append(True)
-        elif self._state == _NEW:
-            self._start()
         elif self._state == _ENDED:
             self._do_actions()  # the core is closed, so requests fail immediately
+
+    def _ensure_started(self) -> None:
+        # Called before anything is queued, so that a call that fails here is not carried out later.
+        if self._state == _NEW and not self._threads:
+            self._start()
 
     def _start(self) -> None:
         # Several callers may get here at once. All threads but one exit immediately.
@@ -321,7 +329,7 @@ class ClientThread:
             thread = new_thread(partial(self._run, Wakeup()), "zraft-client")
             thread.start()
         except (OSError, RuntimeError) as error:  # too many files or threads, or the interpreter is shutting down
-            raise Unavailable(f"the client's thread cannot be started: {error}") from None
+            raise Unavailable(f"the client's thread cannot be started: {shortage_behind(error) or error}") from None
         self._threads.append(thread)
 
     # ---- the thread ----------------------------------------------------------------------------------------------
@@ -342,6 +350,7 @@ class ClientThread:
         finally:
             self._woken = _AWAKE
             self._state = _ENDED
+            self._wakeup = None  # frees its descriptors, even if the closed client stays referenced
             self._do_actions()
 
     def _work(self, polling: Polling) -> None:

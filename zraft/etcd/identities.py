@@ -11,7 +11,7 @@ from pathlib import Path
 
 from zraft import AsyncClient
 from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_credentials
-from zraft.errors import ConfigError
+from zraft.errors import ConfigError, ZraftError
 from zraft.etcd.api import Api
 from zraft.etcd.errors import permission_denied
 from zraft.etcd.load import Connections
@@ -47,8 +47,8 @@ class CredentialsDirectory:
                 if (credentials := read_credentials(path)) != self._loaded.get(name):
                     self.clients[name] = AsyncClient(self._endpoints, credentials=path)
                     self._loaded[name] = credentials
-            except (ConfigError, OSError) as error:  # an exception would end all further reloads
-                problem = str(error) if isinstance(error, ConfigError) else f"{path}: {error.strerror}"
+            except (ZraftError, OSError) as error:  # an exception would end all further reloads
+                problem = str(error) if isinstance(error, ZraftError) else f"{path}: {error.strerror}"
                 if name in self.clients:
                     problem += "; the identity keeps its access until the file is replaced or removed"
                 problems.append(problem)

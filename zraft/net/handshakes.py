@@ -41,15 +41,15 @@ class Handshakes:
         self._aborted = 0
         self._socket = socket
         address = f"inproc://handshakes-{next(_NUMBERS)}"
-        # Created first, because libzmq's I/O thread blocks if monitor events have no reader.
+        # Created first, because libzmq's I/O thread, which serves all clients, blocks if monitor events have no reader.
         self._monitor: zmq.Socket[bytes] = context.socket(zmq.PAIR)
+        self._monitor.setsockopt(zmq.LINGER, 0)
+        self._monitor.setsockopt(zmq.RCVHWM, 0)  # a full queue would block it too
         try:
             socket.monitor(address, _REFUSED | _MECHANISM_MISMATCH | (_ABORTED if self.counts else 0))
         except zmq.ZMQError:
             self._monitor.close()
             raise
-        self._monitor.setsockopt(zmq.LINGER, 0)
-        self._monitor.setsockopt(zmq.RCVHWM, 0)  # libzmq's thread would wait for a reader
         self._monitor.connect(address)
 
     def update(self) -> None:

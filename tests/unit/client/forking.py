@@ -9,7 +9,7 @@ import pytest
 
 
 def in_forked_child(action):
-    """Run `action` in a forked child. Fail the test if it raises or times out."""
+    """Run `action` in a forked child. Fail the test if it raises, crashes or times out."""
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
@@ -21,7 +21,7 @@ def in_forked_child(action):
             os._exit(0)
     os.close(writer)
     deadline = time.monotonic() + 20.0
-    while os.waitpid(child, os.WNOHANG)[0] == 0:
+    while (ended := os.waitpid(child, os.WNOHANG))[0] == 0:
         if time.monotonic() > deadline:
             os.kill(child, signal.SIGKILL)
             os.waitpid(child, 0)
@@ -30,3 +30,4 @@ def in_forked_child(action):
     with open(reader, "rb") as pipe:
         failure = pipe.read().decode()
     assert not failure, failure
+    assert os.waitstatus_to_exitcode(ended[1]) == 0

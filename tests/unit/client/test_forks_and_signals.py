@@ -380,7 +380,7 @@ def test_running_out_of_descriptors_raises_a_single_clear_error(monkeypatch):
     noise = []
     monkeypatch.setattr(sys, "unraisablehook", noise.append)
     monkeypatch.setattr(_socket, "socketpair", no_pair)
-    with pytest.raises(zraft.Unavailable, match="the client.s thread cannot be started: .*Too many open files"):
+    with pytest.raises(zraft.Unavailable, match="the client.s thread cannot be started: .*too many open files"):
         zraft.Client("tcp://127.0.0.1:1").get("k", timeout=1)
     gc.collect()
     assert noise == []

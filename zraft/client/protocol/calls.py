@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from math import inf
 
-from zraft.client.protocol.link import Call
+from zraft.client.protocol.link import Call, Link
 from zraft.client.requests import COMMAND, failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
 from zraft.statemachine.permissions import NEEDS_LEVEL_3, PERMISSION_DENIED
@@ -20,6 +20,7 @@ UNKNOWN_TO_OLD_NODES = ("no request of kind ", "unknown query ")
 """The prefixes of the messages with which a node rejects a request from a newer version."""
 
 EXPIRY_SECONDS = 0.01  # the resolution of deadlines; one scan per deadline would take quadratic time
+SHORTAGE_SECONDS = 2.0  # how long a client may need to find the leader once descriptors are free again
 
 
 class Calls:
@@ -86,6 +87,12 @@ class Calls:
 
     def failure(self, call: Call, reason: str) -> ZraftError:
         return failure(call.request, reason, call.attempts_in_doubt > 0, self.closed == CLOSED)
+
+    def note_shortage(self, link: Link, trouble: str, now: float) -> None:
+        """Blame the timeouts that follow on a lack of descriptors for `link`, rather than on its effects."""
+        for call in self.live:
+            if call.deadline < now + SHORTAGE_SECONDS and (call.link is link or not call.pinned):
+                call.shortage = f"{link.endpoint} {trouble}"
 
     def take_late(self, now: float) -> list[Call]:
         """Return the calls whose deadline has passed. The caller must fail them."""

@@ -177,8 +177,8 @@ class ClientCore:
     def on_send_failed(self, outgoing: Outgoing, now: float, trouble: str = "", is_cut: bool = False) -> None:
         """Requeue the calls of a frame that ZeroMQ did not accept.
 
-        `trouble` describes a failed handshake. `is_cut` means that frames accepted earlier for this endpoint are lost
-        too.
+        `trouble` says why there is no connection, if known. `is_cut` means that frames accepted earlier for this
+        endpoint are lost too.
         """
         link = self._route.links[outgoing.endpoint]
         self._outbox.unsend(link, outgoing.calls)
@@ -192,6 +192,12 @@ class ClientCore:
         for call in outgoing.calls:
             if call.request is ASK_ENDPOINTS:
                 self._calls.give_up(call, f"{link.endpoint} cannot be reached")  # another link will do
+
+    def on_shortage(self, outgoing: Outgoing, now: float, shortage: str, is_cut: bool = False) -> None:
+        """Like `on_send_failed`, if the process has run out of file descriptors, as described by `shortage`."""
+        trouble = f"cannot be used: {shortage}"
+        self._calls.note_shortage(self._route.links[outgoing.endpoint], trouble, now)
+        self.on_send_failed(outgoing, now, trouble, is_cut)
 
     def refused_endpoints(self) -> list[str]:
         """Return the endpoints whose last send failed. The runner should report when they become writable."""

@@ -70,6 +70,7 @@ class Call:
         "sent_at",
         "sent_life",
         "session",
+        "shortage",
         "size_bytes",
     )
 
@@ -86,6 +87,8 @@ class Call:
         self.attempts_in_doubt = 0
         self.backoff_factor = 1
         """The multiplier of the retry delay, for exponential backoff."""
+        self.shortage = ""
+        """The lack of file descriptors that held the call up shortly before its deadline, or ""."""
         # These describe the latest attempt. For a pinned call, `link` is also set before it is sent.
         self.link: Link | None = None
         self.request_id = 0
@@ -164,7 +167,7 @@ class Link:
         self.refused_at: float | None = None
         """The time of the last failed send, or None once the socket is writable again."""
         self.trouble = ""
-        """The reason why authentication with the node fails, or "" if no failure is known."""
+        """The reason why connecting to the node fails, or "" if no failure is known."""
         self.dead_until = 0.0
         self.quiet_since = 0.0
         self.congested_until = -inf

@@ -337,6 +337,8 @@ def trouble(endpoint: str, status: int, text: str) -> str:
 
 def timeout_reason(call: Call, route: Route, trouble: str) -> str:
     """Describe why a call timed out. `trouble` is the most recent failure, if any."""
+    if call.shortage:
+        return f"timed out; {call.shortage}"
     if call.pinned and call.link is not None:
         reachable = call.link.connected and call.link.refused_at is None
         why = "does not respond" if reachable else call.link.trouble or "cannot be reached"
