@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -13,8 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
-
+from tests.prerequisites import missing
 from zraft import testing
 
 RELEASES = {"0.1.0": "a27ceb7", "0.2.0": "6640871", "0.3.0": "e646cbdc"}
@@ -27,15 +27,13 @@ CURRENT_CODE = Path(__file__).parents[2]
 
 
 def unpack_released_code(version: str, folder: Path) -> Path:
-    """Extract a release's `zraft` package into `folder` and return that. Skips the test outside a git clone."""
+    """Extract a release's `zraft` package into `folder` and return that. Skips the test without the history."""
     commit = RELEASES[version]
-    if not (CURRENT_CODE / ".git").exists():
-        pytest.skip(f"requires a git clone that contains commit {commit}")
-    command = ["git", "-C", str(CURRENT_CODE), "archive", commit, "zraft"]
-    archive = subprocess.run(command, capture_output=True, check=False)
-    if archive.returncode != 0:
-        why = archive.stderr.decode(errors="replace").strip()
-        pytest.fail(f"no commit {commit} here: fetch the whole history (git fetch --unshallow). git says: {why}")
+    git = ["git", "-C", str(CURRENT_CODE)]
+    has_git = (CURRENT_CODE / ".git").exists() and shutil.which("git")
+    if not has_git or subprocess.run([*git, "cat-file", "-e", commit], capture_output=True).returncode:
+        missing("requires a git clone with the full history (git fetch --unshallow)")
+    archive = subprocess.run([*git, "archive", commit, "zraft"], stdout=subprocess.PIPE, check=True)
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder)
     found = run_python(folder, "-c", "import zraft; print(zraft.__file__)").stdout.strip()

@@ -2,10 +2,13 @@
 
 import importlib.machinery
 import importlib.util
+import re
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.conftest import CLUSTER_DIRECTORIES
 
 BIN = Path(__file__).resolve().parents[3] / "bin"
 NO_TESTS = 5
@@ -30,18 +33,17 @@ class Runs:
     def __init__(self, program):
         self.program = program
         self.pytest = []
-        self.ruff = []
+        self.linters = []
         self.statuses = {}
 
-    def run(self, module, options):
-        if module == "pytest":
-            self.pytest.append(options)
-        elif module == "ruff":
-            self.ruff = options
-        return self.statuses[module].pop(0) if module in self.statuses else 0
+    def run(self, command, capture=False):
+        module = command[0]
+        (self.pytest if module == "pytest" else self.linters).append(command)
+        status = self.statuses[module].pop(0) if module in self.statuses else 0
+        return self.program.Step(command, status, f"output of {module}\n" if capture else "", 1.0)
 
     def __call__(self, *words, **statuses):
-        self.pytest, self.statuses = [], statuses
+        self.pytest, self.linters, self.statuses = [], [], statuses
         return self.program.main(list(words))
 
     def selected(self):
@@ -73,7 +75,7 @@ def run(monkeypatch):
     return runs
 
 
-def test_cluster_tests_run_last_and_serially(run):
+def test_the_full_set_of_cluster_tests_runs_last_and_serially(run):
     run("--all")
     assert run.selected() == [PARALLEL, SERIAL]
     assert ["-n" in options for options in run.pytest] == [True, False]
@@ -94,9 +96,36 @@ def test_each_tier_adds_tests_to_the_previous_one_and_runs_each_once(run):
     assert set(expected) == set(SAMPLES)
 
 
-def test_ruff_checks_every_directory_with_python_code(run):
+def test_the_essential_cluster_tests_run_in_parallel(run):
     run()
-    assert {path.parent.name for path in BIN.parent.glob("[a-z]*/*.py")} <= set(run.ruff)
+    assert run.selected()[-1] == {"essential"}
+    assert "-n" in run.pytest[-1]
+
+
+def test_each_directory_is_collected_in_the_phase_that_selects_its_tests(run):
+    run()
+    directories = {path.parent.name for path in BIN.parent.glob("tests/[a-z]*/__init__.py")}
+    other, cluster = ({name for name in directories if f"--ignore=tests/{name}" not in words} for words in run.pytest)
+    assert (other, cluster) == (directories - set(CLUSTER_DIRECTORIES), set(CLUSTER_DIRECTORIES))
+
+
+@pytest.mark.parametrize("tier", [["--quick"], [], ["--all", "-x"]])
+def test_each_tier_lints_and_checks_the_format_of_all_python_code(run, tier):
+    run(*tier)
+    check, formatting, mypy = run.linters
+    assert (check[:2], formatting[:3], mypy) == (["ruff", "check"], ["ruff", "format", "--check"], ["mypy"])
+    assert {path.parent.name for path in BIN.parent.glob("[a-z]*/*.py")} <= set(check) & set(formatting)
+
+
+def test_only_a_failing_linter_is_quoted(run, capsys):
+    run(mypy=[1])
+    printed = capsys.readouterr().out
+    assert "output of mypy" in printed and "output of ruff" not in printed
+
+
+def test_the_linters_are_pinned():
+    """Otherwise their next release could fail an unchanged checkout."""
+    assert len(re.findall(r"^ +(ruff|mypy)==[\d.]+$", (BIN.parent / "setup.cfg").read_text(), re.MULTILINE)) == 2
 
 
 @pytest.mark.parametrize(
@@ -110,9 +139,10 @@ def test_ruff_checks_every_directory_with_python_code(run):
         (["tests"], [PARALLEL, SERIAL]),
     ],
 )
-def test_an_explicit_selection_overrides_the_tier(run, words, selected):
+def test_an_explicit_selection_overrides_the_tier_and_skips_the_linters(run, words, selected):
     run(*words)
     assert run.selected() == selected
+    assert run.linters == []
     for options in run.pytest:
         assert {word for word in words if word not in ("--long", "-m", "slow")} <= set(options)
 
@@ -121,7 +151,8 @@ def test_an_explicit_selection_overrides_the_tier(run, words, selected):
     ("statuses", "status"),
     [
         ({}, 0),
-        ({"ruff": [0], "mypy": [3], "pytest": [1, 2]}, 3),
+        ({"ruff": [0, 1]}, 1),
+        ({"ruff": [0, 0], "mypy": [3], "pytest": [1, 2]}, 3),
         ({"pytest": [0, 2]}, 2),
         ({"pytest": [NO_TESTS, 0]}, 0),
         ({"pytest": [NO_TESTS, 1]}, 1),
