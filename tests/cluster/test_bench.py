@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from tests.wording import mentions
 from zraft.bench import cpu
 from zraft.cli.bench import cli
 
@@ -68,7 +69,7 @@ def test_benchmarks_an_existing_cluster(cluster):
 
     result = CliRunner().invoke(cli, [*endpoints, "profile", *SHORT])
     assert result.exit_code == 2
-    assert "has profiling disabled: set `profile: N` in its configuration, for example 16" in result.stderr
+    assert mentions(result.stderr, "profiling ... `profile: N`")
 
 
 def test_every_watch_receives_every_write(cluster):

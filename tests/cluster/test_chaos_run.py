@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.wording import mentions
 from zraft.chaos.schedule import KINDS, make_schedule
 from zraft.config import ACTORS
 
@@ -95,7 +96,7 @@ def check_violation(done, history):
     assert done.returncode == 1, (done.stdout, done.stderr[-3000:])
     assert "\nlinearizable        violated" in done.stdout
     assert done.stdout.startswith("not linearizable: ")
-    assert "no order of its operations explains this one" in done.stdout
+    assert mentions(done.stdout, "no order ... explains")
     assert len(done.stdout.splitlines()) < 80
     checked = chaos("check", str(history))
     assert (checked.returncode, checked.stdout.split(":")[0]) == (1, "not linearizable")

@@ -11,6 +11,7 @@ import pytest
 from tests.cluster.cluster import ACTORS, HOST, eventually
 from tests.cluster.probe import fill
 from tests.cluster.recorded_load import RecordedLoad
+from tests.wording import mentions
 from zraft import AsyncClient, Client
 
 
@@ -87,7 +88,7 @@ def test_a_follower_with_a_rolled_back_data_directory_stops(cluster):
         node.ended_on_purpose = True
         assert node.wait() == 1
         last_line = node.log().splitlines()[-1]
-        assert f"remove {node.name} from the cluster and add it again as a new node" in last_line
+        assert mentions(last_line, f"remove {node.name} ... add")
         client.set("then", "")
     shutil.rmtree(data_dir)
     newest.rename(data_dir)

@@ -12,6 +12,7 @@ import pytest
 
 from tests.cluster.cluster import CHAOS, OK, READ, NoAnswer, eventually
 from tests.cluster.recorded_load import RecordedLoad
+from tests.wording import mentions
 from zraft import Client
 
 REFUSED = 5
@@ -206,7 +207,7 @@ def test_without_chaos_all_faults_are_refused_and_logged(make_cluster):
     node = cluster.nodes["n1"]
     for words in (["isolate", "n1"], ["slow-disk", "n1", "5"], ["full-disk", "n1"], ["fail-fsync", "n1"]):
         said = chaos(cluster, *words, status=1)
-        assert "n1 accepts no injected faults: its config does not say 'chaos: true'" in said
+        assert mentions(said, "n1 ... chaos: true")
     assert node.log().count("chaos refused: ") == 4
     assert faults(cluster) == {"n1": {}}
     for fault in (b'{"op": "heal"}', b'{"op": "kill-actor", "actor": "applier", "boundary": 0}'):

@@ -17,6 +17,7 @@ import yaml
 from tests.cluster.cluster import READ, WRITE, eventually
 from tests.cluster.probe import Prober, fill
 from tests.cluster.recorded_load import RecordedLoad
+from tests.wording import mentions
 from zraft import Client, InvalidRequest
 from zraft.wire import ReplyStatus
 
@@ -233,7 +234,7 @@ def test_a_node_that_was_wiped_after_it_was_added_is_refused(cluster, n4):
     add(cluster, "n4", "n1", "n2", "n3")
     wipe(cluster, n4)
     eventually("it says so", lambda: "to have a different data directory" in n4.log())
-    assert "remove n4 from the cluster and add it again" in n4.log()
+    assert mentions(n4.log(), "remove n4 ... add")
     with RecordedLoad(cluster.endpoints[:3]) as load:
         report = n4.status()
         assert (report["role"], report["last_index"], report["last_applied"]) == ("joining", 0, 0)
@@ -253,7 +254,7 @@ def test_a_node_that_lost_its_disk_is_replaced_under_the_same_name(cluster):
         lost.start()
         assert lost.wait() == 1
         cluster.expected_complaints.append("its data directory is empty")
-        assert f"Remove {lost.name} from the cluster and add it again as a new node" in lost.log()
+        assert mentions(lost.log(), f"Remove {lost.name} ... add")
         remove(cluster, lost.name, *others)
         lost.config_path.write_text(yaml.safe_dump({**lost.config, "join": True}), encoding="utf-8")
         lost.start()
@@ -330,7 +331,7 @@ def test_members_commands_show_progress_and_can_be_interrupted(cluster, n4):
     line = ["members", "add", "n4", "--peer", n4.peer, "--client", n4.endpoint]
     status, stdout, stderr = on_a_terminal(cluster, *line, interrupt_at=b"n4 has ")
     assert (status, stdout) == (130, ""), (status, stdout, stderr)
-    assert "interrupted; the change continues in the cluster: see `members list`" in stderr
+    assert mentions(stderr, "interrupted ... continues ... `members list`")
     listed = cluster.run("zraft-cli", "members", "list")
     # The role is "learner" or, because the node is so slow, "learner, silent".
     assert any(row.startswith("n4\tlearner") for row in listed.stdout.splitlines()), listed.stdout

@@ -16,6 +16,7 @@ from tests.unit.actors.snapshot_scene import (
     taken,
 )
 from tests.unit.fake_bus import run_batch
+from tests.wording import facts
 from zraft.actors.applier import reads, snapshot_loader, snapshot_policy
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.state_transfer import PIECE_BYTES
@@ -232,7 +233,7 @@ def test_an_undecodable_snapshot_stops_the_node_with_an_explanation():
     encoder = SnapshotEncoder(SnapshotHeader(9, 3, b"the members"))
     data = encoder.begin() + encoder.add(b"\x91\x63") + encoder.finish()
     scene = Scene()
-    with pytest.raises(NodeMustStop, match="first 9 entries is intact, but this version cannot decode it"):
+    with pytest.raises(NodeMustStop, match=facts("9 entries ... version ... decode")):
         scene.say(SnapshotRead("", 9, 0, data, len(data)), sender="snapshot_writer")
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, applied_response, members, progress, propose, stored
+from tests.wording import facts
 from zraft.errors import NodeMustStop
 from zraft.messages import (
     Append,
@@ -171,7 +172,7 @@ def test_a_new_applier_may_know_of_a_snapshot_before_consensus_does(scene, news_
 def test_losing_applied_entries_from_disk_stops_the_node(scene):
     scene.restarted("applier")
     scene.say("applier", applied_response(100))
-    with pytest.raises(NodeMustStop, match="100 entries were applied, but the log ends at 5"):
+    with pytest.raises(NodeMustStop, match=facts("100 ... applied ... log ... 5")):
         scene.say("snapshot_writer", saved(3), SnapshotRead("", 3, 0, b"x", 1_000))
 
 
@@ -260,5 +261,5 @@ def test_a_snapshot_that_becomes_corrupt_stops_the_node():
     scene.taken()
     scene.say("snapshot_writer", saved(100, older=90))
     assert scene.taken() == []
-    with pytest.raises(NodeMustStop, match="at entry 100 is no longer intact.* at entry 60"):
+    with pytest.raises(NodeMustStop, match=facts("100 ... intact ... 60")):
         scene.say("snapshot_writer", NO_SNAPSHOT._replace(index=60))

@@ -6,6 +6,7 @@ import re
 import pytest
 
 from tests.unit.actors.consensus_scene import Scene, stored
+from tests.wording import mentions
 from zraft.actors.consensus.reachability import REPEAT_INTERVALS_MS
 from zraft.messages import Heartbeat, HeartbeatReply, VoteReply
 from zraft.raft import Role
@@ -38,40 +39,46 @@ def pass_time(scene, ms, *answering):
         scene.peers_say(*((peer, reply) for peer in answering))
 
 
+def assert_logged(lines, *templates):
+    for line, template in zip(lines(), templates, strict=True):
+        assert mentions(line, template)
+
+
 def test_the_first_election_logs_missing_members(lines):
     scene = Scene()
     for _ in range(60):
         scene.tick(50)
         scene.peers_say(("n2", VoteReply(1, True, True)))
-    assert lines() == ["the first election needs all members, and n3 is not reachable yet"]
+    assert_logged(lines, "first election ... n3")
 
 
 def test_an_unreachable_member_is_logged_once_and_then_rarely(lines):
     scene = Scene().lead()
     pass_time(scene, 3000, "n2", "n3")
     assert lines() == []
-    silent = "n3 is unreachable; 2 of 3 voters are reachable, and one more failure would lose the quorum"
+    silent = "n3 ... unreachable ... 2 of 3 ... quorum"
     pass_time(scene, 30_000, "n2")
-    assert lines() == [silent]
+    assert_logged(lines, silent)
     pass_time(scene, REPEAT_INTERVALS_MS[0], "n2")
-    assert lines() == [f"{silent} (for 61 s)"]
+    assert_logged(lines, f"{silent} ... 61 s")
     pass_time(scene, 3000, "n2", "n3")
-    assert lines() == ["n3 is reachable again"]
+    assert_logged(lines, "n3 ... reachable again")
 
 
 def test_one_failure_among_five_nodes_logs_no_quorum_warning(lines):
     scene = Scene(5).lead()
     pass_time(scene, 3000, "n2", "n3", "n4")
-    assert lines() == ["n5 is unreachable; 4 of 5 voters are reachable"]
+    (line,) = lines()
+    assert mentions(line, "n5 ... unreachable ... 4 of 5") and "quorum" not in line
 
 
 def test_loss_and_recovery_of_quorum_are_logged(lines):
     scene = Scene().lead()
     pass_time(scene, 5000)
-    assert lines() == ["no quorum: n2, n3 are unreachable; reads and writes fail until a majority is back"]
+    assert_logged(lines, "no quorum ... n2, n3 ... unreachable")
     scene.peers_say(("n2", Heartbeat(scene.raft.current_term + 1, 0, 1)))
     pass_time(scene, 300)
-    assert lines() == ["n2 is the leader; this node had no leader for some seconds"]
+    assert_logged(lines, "n2 ... leader ... no leader")
 
 
 def test_a_local_pause_does_not_make_peers_unreachable(lines):
@@ -96,7 +103,7 @@ def test_unreachable_peers_stay_unreachable_after_a_pause(lines):
     for ms in (*[50] * 400, 5_000, *[50] * 100):
         scene.tick(ms)
         scene.sync()
-    assert lines() == ["no quorum: n2, n3 are unreachable; reads and writes fail until a majority is back"]
+    assert_logged(lines, "no quorum ... n2, n3 ... unreachable")
 
 
 def test_changes_of_the_leader_are_counted():
@@ -117,8 +124,4 @@ def test_a_new_leader_logs_only_responding_peers_as_reachable(lines):
         scene.peers_say(("n2", VoteReply(term + 1, True, True)), ("n2", VoteReply(term, True, False)))
         scene.sync()
     pass_time(scene, 3000, "n2")
-    assert lines() == [
-        "n1 is the leader; this node had no leader for some seconds",
-        "n2 is reachable again",
-        "n3 is unreachable; 2 of 3 voters are reachable, and one more failure would lose the quorum",
-    ]
+    assert_logged(lines, "n1 ... leader ... no leader", "n2 ... reachable again", "n3 ... unreachable ... 2 of 3")

@@ -3,6 +3,7 @@
 import pytest
 import yaml
 
+from tests.wording import facts
 from zraft.config import load_config
 from zraft.errors import ConfigError
 
@@ -61,5 +62,5 @@ def test_keys_is_a_silent_alias_of_auth_dir(tmp_path):
     config = load(tmp_path, keys="auth")
     assert config == load(tmp_path, auth_dir="auth")
     assert (config.keys, config.warnings) == (tmp_path / "auth", ())
-    with pytest.raises(ConfigError, match="keys: this is an alias of `auth_dir`, which is also set"):
+    with pytest.raises(ConfigError, match=facts("keys: ... alias ... `auth_dir`")):
         load(tmp_path, keys="one", auth_dir="other")

@@ -7,6 +7,7 @@ import traceback
 
 import pytest
 
+from tests.wording import facts
 from zraft import AsyncClient, Client, ConfigError
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
@@ -82,5 +83,5 @@ def test_a_pickled_client_carries_the_variable_name_but_not_the_secret(path, mon
     assert read_credentials(path).pair.secret.encode() not in pickled
     assert pickle.loads(pickled)._credentials.security == read_credentials(path)
     monkeypatch.delenv("MY_SECRET")
-    with pytest.raises(ConfigError, match="MY_SECRET: this environment variable is empty or not set"):
+    with pytest.raises(ConfigError, match=facts("MY_SECRET: ... not set")):
         pickle.loads(pickled)

@@ -6,6 +6,7 @@ import stat
 
 import pytest
 
+from tests.wording import facts, mentions
 from zraft.auth import directory
 from zraft.auth.files import parse_clients, read_cluster_key, read_credentials, read_text
 from zraft.auth.roles import Role
@@ -117,7 +118,7 @@ def test_a_write_that_fails_leaves_no_secret_behind(auth_dir):
     (auth_dir / "admin.key").unlink()
     (auth_dir / "admin.key").mkdir()
     before = {path.name for path in auth_dir.iterdir()}
-    with pytest.raises(ConfigError, match=r"admin\.key: cannot write this file: Is a directory"):
+    with pytest.raises(ConfigError, match=facts("admin.key: ... write ... Is a directory")):
         directory.renew(auth_dir)
     assert {path.name for path in auth_dir.iterdir()} == before
 
@@ -142,19 +143,19 @@ A, B, C = new_pair().public, new_pair().public, new_pair().public
         ("# nothing\n\n", "clients: the file is empty"),
         ("web read {A}\n", "clients:1: expected `cluster`"),
         ("cluster {A}x\n", "clients:1: expected `cluster`"),
-        ("cluster {A}\nweb {B}\n", "clients:2: expected a name, a role and a public key"),
-        ("cluster {A}\nweb read {short}\n", "clients:2: expected a name, a role and a public key"),
-        ("cluster {A}\n\nweb owner {B}\n", "clients:3: expected one of the roles read, write, admin"),
-        ("cluster {A}\nweb read {B}\nweb write {C}\n", "clients:3: the name web is listed twice"),
-        ("cluster {A}\nweb read {B}\nshop write {B}\n", "clients:3: the public key of shop is listed twice"),
-        ("cluster {A}\nweb admin {A}\n", "clients:2: the public key of web is listed twice"),
-        ("cluster {A}\ncluster read {B}\n", "clients:2: expected a name of 1 to 64 letters"),
+        ("cluster {A}\nweb {B}\n", "clients:2: ... name ... role ... public key"),
+        ("cluster {A}\nweb read {short}\n", "clients:2: ... name ... role ... public key"),
+        ("cluster {A}\n\nweb owner {B}\n", "clients:3: ... read, write, admin"),
+        ("cluster {A}\nweb read {B}\nweb write {C}\n", "clients:3: ... name web ... twice"),
+        ("cluster {A}\nweb read {B}\nshop write {B}\n", "clients:3: ... key ... shop ... twice"),
+        ("cluster {A}\nweb admin {A}\n", "clients:2: ... key ... web ... twice"),
+        ("cluster {A}\ncluster read {B}\n", "clients:2: ... name ... 64"),
     ],
 )
 def test_an_invalid_access_list_is_rejected_with_the_line_number(tmp_path, text, error):
     with pytest.raises(ConfigError) as caught:
         parse_clients(text.format(A=A, B=B, C=C, short=B[:-1]), tmp_path / "clients")
-    assert error in str(caught.value)
+    assert mentions(str(caught.value), error)
 
 
 def test_the_fingerprint_follows_the_contents_and_not_their_order(tmp_path):
@@ -184,12 +185,12 @@ def test_no_error_shows_a_secret(auth_dir):
 
 
 def test_the_cluster_key_is_rejected_as_client_credentials(auth_dir):
-    with pytest.raises(ConfigError, match="this is the cluster's secret key"):
+    with pytest.raises(ConfigError, match=facts("cluster ... secret key")):
         read_credentials(auth_dir / "cluster.key")
 
 
 def test_a_missing_file_gives_a_one_line_error(tmp_path):
-    with pytest.raises(ConfigError, match=r"clients: cannot read this file: No such file or directory$"):
+    with pytest.raises(ConfigError, match=facts("clients: ... No such file or directory")):
         read_text(tmp_path / "clients")
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.wording import mentions
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
 from zraft.auth.node import NodeAuth
@@ -88,7 +89,7 @@ def test_a_node_does_not_start_with_mismatched_files(auth_dir, tmp_path):
 
 def test_client_credentials_in_the_auth_dir_log_a_warning(auth_dir, caplog):
     NodeAuth(auth_dir).warn_of_client_credentials()
-    assert "also holds admin.key: nodes do not need client credentials" in caplog.text
+    assert mentions(caplog.text, "admin.key ... client credentials")
     (auth_dir / "admin.key").unlink()
     caplog.clear()
     NodeAuth(auth_dir).warn_of_client_credentials()

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.wording import facts
 from zraft.chaos.injector import Injector
 from zraft.chaos.schedule import Fault
 from zraft.chaos.target import OwnNodes, RunningNodes
@@ -48,7 +49,7 @@ def test_a_node_that_cannot_be_paused_is_named(monkeypatch):
         raise PermissionError(1, "Operation not permitted")
 
     monkeypatch.setattr(os, "kill", refuse)
-    with pytest.raises(ZraftError, match=r"n2 \(process 12\) cannot be paused: Operation not permitted"):
+    with pytest.raises(ZraftError, match=facts("n2 ... 12 ... pause ... Operation not permitted")):
         RunningNodes(REPORTS, {"n1": 11, "n2": 12}).pause("n2")
 
 

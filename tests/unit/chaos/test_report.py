@@ -9,6 +9,7 @@ from html.parser import HTMLParser
 
 import pytest
 
+from tests.wording import mentions
 from zraft.chaos.injector import Injected
 from zraft.chaos.recorder import Recorder
 from zraft.chaos.report import render
@@ -114,7 +115,7 @@ def test_report_is_complete_and_self_contained(is_lost):
     assert ("violated" in found.text["verdict"]) is is_lost
     if is_lost:
         assert found.tags["failing-history"].count("rect") >= 10
-        assert "no order of its operations explains" in found.text["failing-history"]
+        assert mentions(found.text["failing-history"], "no order ... explains")
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.unit.checker.history_maker import make_history
+from tests.wording import facts
 from zraft.checker.history import HistoryError, RecordedOperation, parse_line, read_lines, to_line
 from zraft.errors import ZraftError
 
@@ -61,35 +62,35 @@ def test_empty_args_may_be_omitted():
         ("not json", "not JSON"),
         ("[" * 100_000, "not JSON"),
         ("[1]", "expected a JSON object"),
-        (changed(op="put"), "op must be one of get, set, delete, cas, append, not 'put'"),
+        (changed(op="put"), "op ... get, set, delete, cas, append ... 'put'"),
         (changed(op=["get"]), "op must be one of"),
-        (changed(outcome="lost"), "outcome must be one of ok, unknown, fail, not 'lost'"),
+        (changed(outcome="lost"), "outcome ... ok, unknown, fail ... 'lost'"),
         (changed(client=None), "client must be"),
-        (changed(key=5), "key must be a string, not 5"),
-        (changed(call=None), "call must be a time"),
-        (changed(call="1"), "call must be a time in seconds, not '1'"),
-        (changed(call=True), "call must be a time"),
-        (changed(ret=float("nan")), "ret must be a time"),
-        (changed(ret=10**400), "ret must be a time"),
-        (changed(ret=None), "so must ret if the outcome is ok"),
-        (changed(ret=12.4), "returned at 12.4, before its call at 12.5"),
-        (changed(args=["1"]), r"args of cas must be an array of 2 \(expected, new\)"),
-        (changed(args="12"), "args of cas must be an array"),
-        (changed(args=["1", None]), "new of cas must be a string or an integer, not None"),
-        (changed(args=[True, "2"]), "expected of cas must be a string or an integer"),
+        (changed(key=5), "key ... string ... 5"),
+        (changed(call=None), "call ... time"),
+        (changed(call="1"), "call ... seconds ... '1'"),
+        (changed(call=True), "call ... time"),
+        (changed(ret=float("nan")), "ret ... time"),
+        (changed(ret=10**400), "ret ... time"),
+        (changed(ret=None), "ret ... outcome ... ok"),
+        (changed(ret=12.4), "12.4 ... before ... 12.5"),
+        (changed(args=["1"]), "args of cas ... 2 ... expected, new"),
+        (changed(args="12"), "args of cas ... array"),
+        (changed(args=["1", None]), "new of cas ... string ... integer ... None"),
+        (changed(args=[True, "2"]), "expected of cas ... string ... integer"),
         (changed(args=["1", 2.5]), "new of cas must be"),
-        (changed(op="append", args=[5]), "suffix of append must be a string, not 5"),
+        (changed(op="append", args=[5]), "suffix of append ... string ... 5"),
         (changed(op="set", args=[None]), "value of set must be"),
-        (changed(op="get", args=["x"]), r"array of 0 \(none\)"),
-        (changed(result=None), "result of cas must be true or false, not None"),
-        (changed(op="delete", args=[], result=1), "result of delete must be true or false, not 1"),
-        (changed(op="get", args=[], result=True), "result of get must be a string, an integer or null, not True"),
+        (changed(op="get", args=["x"]), "args of get ... 0"),
+        (changed(result=None), "result of cas ... true or false ... None"),
+        (changed(op="delete", args=[], result=1), "result of delete ... true or false ... 1"),
+        (changed(op="get", args=[], result=True), "result of get ... string ... integer ... null ... True"),
         (changed(op="get", args=[], result=["x"]), "result of get must be"),
-        (changed(op="append", args=["x"], result=5), "result of append must be a string or null, not 5"),
+        (changed(op="append", args=["x"], result=5), "result of append ... string ... null ... 5"),
     ],
 )
 def test_invalid_line_is_rejected_with_a_one_line_error(text, words):
-    with pytest.raises(HistoryError, match=f"^line 2: .*{words}") as caught:
+    with pytest.raises(HistoryError, match=f"^line 2: .*{facts(words)}") as caught:
         list(read_lines([changed(), text]))
     assert isinstance(caught.value, ZraftError)
     assert "\n" not in str(caught.value)

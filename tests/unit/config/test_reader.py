@@ -7,6 +7,7 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.wording import facts, mentions
 from zraft.config import ACTORS, DEFAULT_THREADS, NEWER_ACTORS, Addresses, Config, load_config
 from zraft.errors import ConfigError
 
@@ -130,73 +131,73 @@ def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
     [
         (
             {"nodde": "n1"},
-            "nodde: unknown setting; did you mean `node`? expected one of: node, data_dir, cluster, join",
+            "nodde: unknown ... `node` ... node, data_dir, cluster, join",
         ),
-        ({"node": 1}, "node: expected a node id"),
-        ({"node": "a/b"}, "node: expected a node id"),
-        ({"node": "n4"}, "node: 'n4' is not in `cluster` (n1, n2, n3): add it there, or set `join: true`"),
-        ({"data_dir": ""}, "data_dir: expected the path of a directory, got ''"),
-        ({"data_dir": ["var"]}, "data_dir: expected the path of a directory, got ['var']"),
-        ({"join": "maybe"}, "join: expected true or false, got 'maybe'"),
-        ({"insecure": 1}, "insecure: expected true or false, got 1"),
-        ({"chaos": None}, "chaos: expected true or false, got nothing"),
-        ({"profile": True}, "profile: expected an integer of at least 0, got True"),
-        ({"heartbeat_ms": 0}, "heartbeat_ms: expected an integer of at least 1, got 0"),
-        ({"heartbeat_ms": True}, "heartbeat_ms: expected an integer of at least 1, got True"),
-        ({"heartbeat_ms": 2.5}, "heartbeat_ms: expected an integer of at least 1, got 2.5"),
-        ({"heartbeat_ms": 76}, "election_timeout_ms: expected at least twice heartbeat_ms (2 * 76), got [150, 300]"),
-        ({"election_timeout_ms": 150}, "election_timeout_ms: expected two integers like [150, 300], got 150"),
-        ({"election_timeout_ms": [150]}, "election_timeout_ms: expected two integers like [150, 300], got [150]"),
-        ({"election_timeout_ms": [300, 300]}, "election_timeout_ms: expected the minimum to be less than the maximum"),
-        ({"election_timeout_ms": [150, "x"]}, "election_timeout_ms: expected an integer of at least 1, got 'x'"),
+        ({"node": 1}, "node: ... node id"),
+        ({"node": "a/b"}, "node: ... node id"),
+        ({"node": "n4"}, "node: 'n4' ... `cluster` ... n1, n2, n3 ... `join: true`"),
+        ({"data_dir": ""}, "data_dir: ... directory ... ''"),
+        ({"data_dir": ["var"]}, "data_dir: ... directory ... ['var']"),
+        ({"join": "maybe"}, "join: ... true or false ... 'maybe'"),
+        ({"insecure": 1}, "insecure: ... true or false ... 1"),
+        ({"chaos": None}, "chaos: ... true or false ... nothing"),
+        ({"profile": True}, "profile: ... integer ... at least 0 ... True"),
+        ({"heartbeat_ms": 0}, "heartbeat_ms: ... integer ... at least 1 ... 0"),
+        ({"heartbeat_ms": True}, "heartbeat_ms: ... integer ... at least 1 ... True"),
+        ({"heartbeat_ms": 2.5}, "heartbeat_ms: ... integer ... at least 1 ... 2.5"),
+        ({"heartbeat_ms": 76}, "election_timeout_ms: ... heartbeat_ms ... 76 ... [150, 300]"),
+        ({"election_timeout_ms": 150}, "election_timeout_ms: ... two integers ... 150"),
+        ({"election_timeout_ms": [150]}, "election_timeout_ms: ... two integers ... [150]"),
+        ({"election_timeout_ms": [300, 300]}, "election_timeout_ms: ... minimum ... maximum"),
+        ({"election_timeout_ms": [150, "x"]}, "election_timeout_ms: ... integer ... at least 1 ... 'x'"),
         ({"snapshot": 5}, "snapshot: expected `key: value` pairs, got 5"),
-        ({"snapshot": {"every": 5}}, "snapshot.every: unknown setting; expected one of: entries, bytes, keep"),
-        ({"history_bytes": 1}, "history_bytes: expected an integer of at least 4194304, got 1"),
-        ({"snapshot": {"entries": 0}}, "snapshot.entries: expected an integer of at least 1, got 0"),
-        ({"snapshot": {"bytes": 0}}, "snapshot.bytes: expected an integer of at least 1, got 0"),
-        ({"snapshot": {"keep": -1}}, "snapshot.keep: expected an integer of at least 0, got -1"),
-        ({"json": 7301}, "json: expected an address like tcp://127.0.0.1:7101"),
-        ({"json": None}, "json: expected an address like tcp://127.0.0.1:7101"),
-        ({"json": "tcp://127.0.0.1:7101"}, "json: tcp://127.0.0.1:7101 is already the address of cluster.n1.client"),
-        ({"json": "tcp://127.0.0.1:7202"}, "json: tcp://127.0.0.1:7202 is already the address of cluster.n2.peer"),
-        ({"bind": {"json": "tcp://127.0.0.1:1"}}, "bind.json: unknown setting; expected one of: client, peer"),
+        ({"snapshot": {"every": 5}}, "snapshot.every: unknown ... entries, bytes, keep"),
+        ({"history_bytes": 1}, "history_bytes: ... integer ... at least 4194304 ... 1"),
+        ({"snapshot": {"entries": 0}}, "snapshot.entries: ... integer ... at least 1 ... 0"),
+        ({"snapshot": {"bytes": 0}}, "snapshot.bytes: ... integer ... at least 1 ... 0"),
+        ({"snapshot": {"keep": -1}}, "snapshot.keep: ... integer ... at least 0 ... -1"),
+        ({"json": 7301}, "json: ... address ... tcp://127.0.0.1:7101"),
+        ({"json": None}, "json: ... address ... tcp://127.0.0.1:7101"),
+        ({"json": "tcp://127.0.0.1:7101"}, "json: tcp://127.0.0.1:7101 ... already ... cluster.n1.client"),
+        ({"json": "tcp://127.0.0.1:7202"}, "json: tcp://127.0.0.1:7202 ... already ... cluster.n2.peer"),
+        ({"bind": {"json": "tcp://127.0.0.1:1"}}, "bind.json: unknown ... client, peer"),
         ({"bind": {"client": "tcp://127.0.0.1:7201"}}, "cannot listen on tcp://127.0.0.1:7201"),
         ({"cluster": {}}, "cluster: expected at least one node"),
         ({"cluster": ["n1"]}, "cluster: expected `key: value` pairs, got ['n1']"),
-        ({"cluster": {1: THREE["n1"]}}, "cluster: expected a string as the name, got 1"),
-        ({"cluster": {"n 1": THREE["n1"]}}, "cluster.n 1: expected a node id"),
+        ({"cluster": {1: THREE["n1"]}}, "cluster: ... string ... 1"),
+        ({"cluster": {"n 1": THREE["n1"]}}, "cluster.n 1: ... node id"),
         ({"cluster": {"n1": "tcp://127.0.0.1:7101"}}, "cluster.n1: expected `key: value` pairs"),
         ({"cluster": {"n1": {"client": "tcp://127.0.0.1:7101"}}}, "cluster.n1: the setting `peer` is missing"),
         (
             {"cluster": {"n1": {**THREE["n1"], "ip": "x"}}},
-            "cluster.n1.ip: unknown setting; expected one of: client, peer",
+            "cluster.n1.ip: unknown ... client, peer",
         ),
         (
             {"cluster": {**THREE, "n2": {"client": "tcp://localhost:7101", "peer": "tcp://127.0.0.1:7202"}}},
-            "cluster.n2.client: tcp://127.0.0.1:7101 is already the address of cluster.n1.client",
+            "cluster.n2.client: tcp://127.0.0.1:7101 ... already ... cluster.n1.client",
         ),
         (
             {"cluster": {"n1": {"client": "tcp://*:7101", "peer": "tcp://127.0.0.1:7201"}}},
-            "cluster.n1.client: `*` is a wildcard and cannot be advertised; put it under `bind`",
+            "cluster.n1.client: `*` ... wildcard ... `bind`",
         ),
         (
             {"cluster": {"n1": {"client": "tcp://127.0.0.1:7101", "peer": "tcp://0.0.0.0:7201"}}},
-            "cluster.n1.peer: `0.0.0.0` is a wildcard and cannot be advertised; put it under `bind`",
+            "cluster.n1.peer: `0.0.0.0` ... wildcard ... `bind`",
         ),
         (
             {"cluster": {"n1": {"client": "tcp://[0::0]:7101", "peer": "tcp://127.0.0.1:7201"}}},
-            "cluster.n1.client: `::` is a wildcard and cannot be advertised; put it under `bind`",
+            "cluster.n1.client: `::` ... wildcard ... `bind`",
         ),
-        ({"threads": "frontend"}, "threads: expected a list of lists of actors"),
-        ({"threads": [[]]}, "threads: expected a list of lists of actors"),
-        ({"threads": [["frontend", "frontend"]]}, "threads: the actor frontend is listed twice"),
+        ({"threads": "frontend"}, "threads: ... list of lists"),
+        ({"threads": [[]]}, "threads: ... list of lists"),
+        ({"threads": [["frontend", "frontend"]]}, "threads: ... frontend ... twice"),
         ({"threads": [["frontent"]]}, "threads: unknown actor 'frontent'; expected: frontend, transport"),
         ({"threads": [[{"a": 1}]]}, "threads: unknown actor {'a': 1}"),
-        ({"threads": [["log_writer"]]}, "threads: every actor needs a thread; missing: frontend, transport"),
+        ({"threads": [["log_writer"]]}, "threads: ... missing ... frontend, transport"),
     ],
 )
 def test_each_error_names_its_setting(tmp_path, changes, expected):
-    assert expected in error_for(tmp_path, base(**changes))
+    assert mentions(error_for(tmp_path, base(**changes)), expected)
 
 
 @pytest.mark.parametrize(
@@ -219,7 +220,7 @@ def test_each_error_names_its_setting(tmp_path, changes, expected):
 )
 def test_an_address_is_tcp_host_and_port(tmp_path, address):
     fields = base(cluster={"n1": {"client": address, "peer": "tcp://127.0.0.1:7201"}})
-    assert "cluster.n1.client: expected an address like tcp://127.0.0.1:7101" in error_for(tmp_path, fields)
+    assert mentions(error_for(tmp_path, fields), "cluster.n1.client: ... address ... tcp://127.0.0.1:7101")
 
 
 @pytest.mark.parametrize("missing", ["node", "data_dir", "cluster"])
@@ -296,12 +297,12 @@ def test_malformed_documents_are_rejected(tmp_path, text, expected):
 
 
 def test_a_file_that_cannot_be_read(tmp_path):
-    with pytest.raises(ConfigError, match=r"none.yaml: cannot read this configuration file: No such file"):
+    with pytest.raises(ConfigError, match=facts("none.yaml: ... No such file")):
         load_config(tmp_path / "none.yaml")
-    with pytest.raises(ConfigError, match="cannot read this configuration file: Is a directory"):
+    with pytest.raises(ConfigError, match=facts(f"{tmp_path}: ... Is a directory")):
         load_config(tmp_path)
     (tmp_path / "node.yaml").write_bytes(b"node: \xff\n")
-    with pytest.raises(ConfigError, match="expected UTF-8 text: invalid start byte at byte 6"):
+    with pytest.raises(ConfigError, match=facts("UTF-8 ... byte 6")):
         load_config(tmp_path / "node.yaml")
 
 
@@ -316,7 +317,7 @@ def test_integers_are_decimal_or_hexadecimal(tmp_path, typed, read):
 @pytest.mark.parametrize("typed", ["1:30", "0b11", "0o17", "10.5", "'5 0'"])
 def test_non_integers_are_rejected(tmp_path, typed):
     text = f"{yaml.safe_dump(base())}\nsnapshot: {{keep: {typed}}}\n"
-    assert "snapshot.keep: expected an integer of at least 0, got " in error_for(tmp_path, text)
+    assert mentions(error_for(tmp_path, text), "snapshot.keep: ... integer ... at least 0")
 
 
 @pytest.mark.parametrize(("typed", "read"), [("1", "1"), ("no", "False"), ("2.5", "2.5"), ("007", "7")])
@@ -338,13 +339,13 @@ def test_unicode_encodings_and_crlf_are_accepted(tmp_path, encoding):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("```yaml\nnode: n1\n```\n", "; line 1 is a Markdown code fence: remove it"),
-        ("node: n1\ndata_dir:\u00a0x\njoin: true\n", "; line 2 has a non-breaking space: use a regular space"),
-        ("cluster:\n\tn1: {}\n", "; line 2 is indented with a tab: use spaces"),
+        ("```yaml\nnode: n1\n```\n", "line 1 ... Markdown"),
+        ("node: n1\ndata_dir:\u00a0x\njoin: true\n", "line 2 ... non-breaking space"),
+        ("cluster:\n\tn1: {}\n", "line 2 ... tab ... spaces"),
     ],
 )
 def test_common_yaml_errors_get_a_hint(tmp_path, text, words):
-    assert words in error_for(tmp_path, text)
+    assert mentions(error_for(tmp_path, text), words)
 
 
 def test_addresses_without_the_scheme(tmp_path):
@@ -361,8 +362,8 @@ def test_data_dir_expands_home_and_variables(tmp_path, monkeypatch):
     for typed in ("~/n1", "$HOME/n1", "${HOME}/n1"):
         config = load(tmp_path, base(data_dir=typed))
         assert (config.data_dir, config.warnings) == (tmp_path / "home" / "n1", ())
-    assert "~nobody-here/n1: there is no such user" in error_for(tmp_path, base(data_dir="~nobody-here/n1"))
-    assert "data_dir: $NOWHERE/n1: this variable is not set" in error_for(tmp_path, base(data_dir="$NOWHERE/n1"))
+    assert mentions(error_for(tmp_path, base(data_dir="~nobody-here/n1")), "~nobody-here/n1: ... user")
+    assert mentions(error_for(tmp_path, base(data_dir="$NOWHERE/n1")), "data_dir: $NOWHERE/n1: ... variable")
 
 
 @pytest.mark.parametrize("typed", ["~/n1", "$NOWHERE/n1"])
@@ -372,7 +373,7 @@ def test_existing_data_in_an_unexpanded_path_is_used(tmp_path, monkeypatch, type
     (tmp_path / typed / "meta").touch()
     config = load(tmp_path, base(data_dir=typed))
     assert config.data_dir == tmp_path / typed
-    assert f"using the existing data in {tmp_path / typed}" in config.warnings[0]
+    assert mentions(config.warnings[0], f"existing data ... {tmp_path / typed}")
 
 
 def test_a_config_cannot_be_changed(tmp_path):

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.wording import facts
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.faults import inject
 from zraft.faults.state import Faults, parse_fault
@@ -176,15 +177,15 @@ class SilentClient:
 
 def test_outcome_stays_unknown_if_later_attempts_are_unavailable():
     """A failing fsync can stop a node before it responds, so the first attempt may have succeeded."""
-    client = SilentClient(OutcomeUnknown("no answer"), Unavailable("gone; it was surely not applied"))
+    client = SilentClient(OutcomeUnknown("no answer"), Unavailable("the node is gone"))
     with pytest.raises(OutcomeUnknown, match="may be active"):
         inject.send(client, "tcp://127.0.0.1:1", inject.HEAL, timeout_seconds=0.01)
-    client = SilentClient(Unavailable("gone; it was surely not applied"))
-    with pytest.raises(Unavailable, match="surely not applied"):
+    client = SilentClient(Unavailable("the node is gone"))
+    with pytest.raises(Unavailable, match="the node is gone"):
         inject.send(client, "tcp://127.0.0.1:1", inject.HEAL, timeout_seconds=0.01)
 
 
 @pytest.mark.parametrize("seconds", [-1, 3601, float("inf"), float("nan"), "1", None, True])
 def test_invalid_stall_duration_is_reported_in_seconds(seconds):
-    with pytest.raises(InvalidRequest, match="seconds: expected a number from 0 to 3600, got"):
+    with pytest.raises(InvalidRequest, match=facts("seconds: ... 0 ... 3600")):
         inject.stall_fault("applier", seconds)

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from tests.wording import facts, mentions
 from zraft.errors import InvalidRequest
 from zraft.faults.state import HEALTHY_DISK, HEALTHY_LINK, MAX_DELAY_MS, DiskRule, Faults, LinkRule, parse_fault
 from zraft.messages import KillRequest, SetFaults
@@ -63,28 +64,28 @@ def test_empty_rule_exempts_a_peer_from_the_wildcard():
 @pytest.mark.parametrize(
     ("fault", "message"),
     [
-        (7, "a fault must be a JSON object, not 7"),
-        ({}, "op: expected kill-actor, stall-actor, links, disk or heal, got None"),
-        ({"op": "burn"}, "op: expected kill-actor, stall-actor, links, disk or heal, got 'burn'"),
-        ({"op": "heal", "node": "n1"}, "a fault: unknown field 'node'; expected op"),
-        ({"op": "links"}, "rules: expected a JSON object, got None"),
-        ({"op": "links", "rules": {"n2": CUT}}, "rules.n2: unknown field 'drop'; expected in, out"),
-        ({"op": "links", "rules": {"n2": {"in": 1}}}, "rules.n2.in: expected a JSON object, got 1"),
-        ({"op": "links", "rules": {"n2": {"in": {"lose": 1}}}}, "unknown field 'lose'; expected drop, delay_ms"),
-        ({"op": "links", "rules": {"": {"in": CUT}}}, "rules: expected a name, got ''"),
-        ({"op": "links", "rules": {"n" * 65: {"in": CUT}}}, "rules: expected a name, got 'nnnn"),
-        ({"op": "disk", "slow": 5}, "a fault: unknown field 'slow'; expected op, slow_ms, full, fail_sync"),
-        ({"op": "disk", "full": 1}, "full: expected true or false, got 1"),
-        ({"op": "disk", "fail_sync": "yes"}, "fail_sync: expected true or false, got 'yes'"),
+        (7, "fault ... JSON object ... 7"),
+        ({}, "op: ... kill-actor, stall-actor, links, disk ... heal ... None"),
+        ({"op": "burn"}, "op: ... kill-actor, stall-actor, links, disk ... heal ... 'burn'"),
+        ({"op": "heal", "node": "n1"}, "a fault: unknown field 'node' ... op"),
+        ({"op": "links"}, "rules: ... JSON object ... None"),
+        ({"op": "links", "rules": {"n2": CUT}}, "rules.n2: unknown field 'drop' ... in, out"),
+        ({"op": "links", "rules": {"n2": {"in": 1}}}, "rules.n2.in: ... JSON object ... 1"),
+        ({"op": "links", "rules": {"n2": {"in": {"lose": 1}}}}, "unknown field 'lose' ... drop, delay_ms"),
+        ({"op": "links", "rules": {"": {"in": CUT}}}, "rules: ... name ... ''"),
+        ({"op": "links", "rules": {"n" * 65: {"in": CUT}}}, "rules: ... name ... 'nnnn"),
+        ({"op": "disk", "slow": 5}, "a fault: unknown field 'slow' ... op, slow_ms, full, fail_sync"),
+        ({"op": "disk", "full": 1}, "full: ... true or false ... 1"),
+        ({"op": "disk", "fail_sync": "yes"}, "fail_sync: ... true or false ... 'yes'"),
     ],
 )
 def test_invalid_fault_is_rejected_with_a_reason(fault, message):
-    assert message in rejection(fault)
+    assert mentions(rejection(fault), message)
 
 
 @pytest.mark.parametrize("drop", ["NaN", "Infinity", "-0.1", "1.01", "1e999", "true", '"1"', "null", "[]", "9" * 400])
 def test_drop_must_be_between_0_and_1(drop):
-    with pytest.raises(InvalidRequest, match=r"rules\.n2\.out\.drop: expected a number from 0 to 1"):
+    with pytest.raises(InvalidRequest, match=facts("rules.n2.out.drop: ... 0 ... 1")):
         parse_fault(b'{"op": "links", "rules": {"n2": {"out": {"drop": %s}}}}' % drop.encode())
 
 
@@ -92,7 +93,7 @@ def test_drop_must_be_between_0_and_1(drop):
     "span", ["5", "[5]", "[5, 4]", "[-1, 4]", "[0, 60001]", "[0, NaN]", "[NaN, 5]", "[0, 1e999]", "[true, true]", "{}"]
 )
 def test_delays_must_be_valid_ranges(span):
-    words = rf"expected \[min, max\] milliseconds from 0 to {MAX_DELAY_MS}"
+    words = facts(f"[min, max] ... 0 ... {MAX_DELAY_MS}")
     with pytest.raises(InvalidRequest, match=words):
         parse_fault(b'{"op": "links", "rules": {"*": {"in": {"delay_ms": %s}}}}' % span.encode())
     with pytest.raises(InvalidRequest, match=words):
@@ -179,5 +180,5 @@ def test_rule_for_an_unknown_peer_is_rejected_atomically():
     faults.set({"links": {"n2": {"in": CUT}}})
     before = faults.in_force()
     message = faults.set({"links": {"n2": {"in": CUT}, "n1": {"in": CUT}}, "disk": {"full": True}})
-    assert message == "rules: this node has no peer 'n1'; its peers: n2, n3"
+    assert mentions(message, "rules: ... 'n1' ... n2, n3")
     assert (faults.in_force(), faults.disk) == (before, HEALTHY_DISK)

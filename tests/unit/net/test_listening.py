@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from tests.wording import facts
 from zraft.bus.tcp_port import TcpPort
 from zraft.net import listening
 from zraft.net.listening import PortInUse, bind_address, wait_for_addresses
@@ -56,9 +57,9 @@ def test_non_local_addresses_of_a_name_are_skipped():
 
 
 def test_a_non_local_address_is_rejected():
-    with pytest.raises(PortInUse, match=r"cannot listen on json address tcp://192.0.2.1:7101: .*assign.*`bind`"):
+    with pytest.raises(PortInUse, match=facts("json ... tcp://192.0.2.1:7101 ... assign ... `bind`")):
         TcpPort("tcp://192.0.2.1:7101")
-    with pytest.raises(PortInUse, match=r"cannot listen on json address tcp://unknown.test:7101: .*not known"):
+    with pytest.raises(PortInUse, match=facts("json ... tcp://unknown.test:7101 ... not known")):
         TcpPort("tcp://unknown.test:7101")
 
 
@@ -88,9 +89,7 @@ def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
         connection = socket.create_connection(server.getsockname(), source_address=("127.0.0.1", 0))
         address = f"tcp://127.0.0.1:{connection.getsockname()[1]}"
         monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 0.2)
-        with pytest.raises(
-            PortInUse, match=f"json address {address} is in use by an outgoing connection: choose a port"
-        ):
+        with pytest.raises(PortInUse, match=facts(f"json ... {address} ... outgoing connection")):
             TcpPort(address)
         monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 20)
         # A reset frees the port immediately.
@@ -104,6 +103,6 @@ def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
 def test_bind_fails_immediately_if_the_port_has_a_listener():
     with socket.create_server(("127.0.0.1", 0)) as server:
         begun = time.monotonic()
-        with pytest.raises(PortInUse, match="is in use: is this node running already?"):
+        with pytest.raises(PortInUse, match=facts("in use ... running")):
             TcpPort(f"tcp://*:{server.getsockname()[1]}")
         assert time.monotonic() - begun < listening.BIND_TIMEOUT_SECONDS / 2

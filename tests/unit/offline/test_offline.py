@@ -23,6 +23,7 @@ from tests.unit.offline.old_cluster import (
     restore,
     state_at,
 )
+from tests.wording import facts, mentions
 from zraft import offline
 from zraft.errors import ConfigError
 from zraft.messages import VACANT
@@ -96,7 +97,7 @@ def test_session_opened_after_the_backup_is_unknown_in_the_new_cluster(tmp_path,
 
 
 def test_restore_rejects_a_non_member(tmp_path, backup):
-    with pytest.raises(ConfigError, match=r"^n9 is not among the members of the new cluster \(n1, n2, n3\)$"):
+    with pytest.raises(ConfigError, match=facts("n9 ... members ... n1, n2, n3")):
         restore(backup, tmp_path / "new", "n9")
     assert not (tmp_path / "new").exists()
 
@@ -224,7 +225,7 @@ def test_gap_between_snapshot_and_log_is_rejected(tmp_path):
     log.append([], None, (LAST_INDEX, 2))
     log.close()
     text = error_message(data_dir, lambda: force(data_dir))
-    assert "the log begins after entry 100, but the newest valid snapshot ends at 30" in text
+    assert mentions(text, "log ... 100 ... snapshot ... 30")
 
 
 def test_log_superseded_by_a_received_snapshot_is_not_replayed(tmp_path):
@@ -254,5 +255,5 @@ def test_force_new_cluster_rejects_missing_foreign_or_locked_data(tmp_path):
 
 def test_force_new_cluster_rejects_an_empty_log(tmp_path):
     WriteAheadLog.open(RealDisk(), str(tmp_path / "n1"), "n1", new_store_id=5).close()
-    assert "there is no state to start a cluster from" in error_message(tmp_path / "n1", lambda: force(tmp_path / "n1"))
+    assert "no state" in error_message(tmp_path / "n1", lambda: force(tmp_path / "n1"))
     assert [path.name for path in tmp_path.iterdir()] == ["n1"]

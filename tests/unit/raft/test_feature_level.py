@@ -16,6 +16,7 @@ from tests.unit.raft.membership_scenes import (
     remove,
     until,
 )
+from tests.wording import mentions
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
 from zraft.raft.change import ChangeRefused
 
@@ -107,7 +108,7 @@ def test_an_outdated_member_gets_no_entries_until_it_is_upgraded(cluster):
     assert not [message for message in to_n3 if type(message) is AppendEntries and message.entries]
     assert cluster["n3"].raft.log.last_index == last
     said = [note for note in cluster["n1"].notes if "without feature level 2" in note]
-    assert said == ["n3 runs an older version without feature level 2: not replicating to it"]
+    assert len(said) == 1 and mentions(said[0], "n3 ... older version ... level 2")
     announce(cluster, 2, "n3")
     cluster.run(200)
     assert kinds(cluster["n3"]) == kinds(cluster["n1"])

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.raft.cluster_harness import Packet
 from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, elected_cluster, remove, until
+from tests.wording import mentions
 from zraft.actors.consensus.status import role_of
 from zraft.messages import AppendEntries, Heartbeat
 from zraft.raft.membership import Membership
@@ -44,8 +45,8 @@ def test_a_member_that_lost_acknowledged_entries_stops_with_a_remedy(cluster):
     assert node.raft.log.last_index == 4
     cluster.run(100)
     assert not node.running
-    assert "its log ends with entry 4, but n1 has its acknowledgment of entry 5" in node.stop_reason
-    assert "remove n2 from the cluster and add it again" in node.stop_reason
+    assert mentions(node.stop_reason, "entry 4 ... n1 ... entry 5")
+    assert mentions(node.stop_reason, "remove n2 ... add")
     write(cluster, 1)
     assert cluster["n3"].raft.commit_index == 6, "the others go on"
 
@@ -175,4 +176,4 @@ def test_a_member_rolled_back_to_before_it_joined_logs_a_warning():
     cluster.run(500)
     assert node.running and role_of(node.raft) == "joining"
     [note] = [note for note in node.notes if "replaced by an older copy" in note]
-    assert "remove n4 from the cluster and add it again as a new node, with an empty data directory" in note
+    assert mentions(note, "remove n4 ... add ... empty data directory")

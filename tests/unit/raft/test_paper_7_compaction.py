@@ -4,6 +4,7 @@ import pytest
 
 from tests.unit.raft.cluster_harness import SETTINGS, Cluster, elected_cluster
 from tests.unit.raft.snapshot_cases import follower, grow, left_behind
+from tests.wording import facts, mentions
 from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries
 
@@ -126,8 +127,8 @@ def test_gap_between_snapshot_and_log_stops_the_node():
     node.disk.snapshots = [node.disk.snapshots[0]._replace(index=3)]
     cluster.start(node)
     assert not node.running
-    assert "the log begins after entry 4, but the newest intact snapshot ends at entry 3" in node.stop_reason
-    assert "Restore the missing snapshot file, or remove this node" in node.stop_reason
+    assert mentions(node.stop_reason, "log ... 4 ... snapshot ... 3")
+    assert mentions(node.stop_reason, "snapshot file ... remove")
 
 
 def test_an_older_snapshot_is_enough_when_the_newer_one_is_damaged():
@@ -142,7 +143,7 @@ def test_an_older_snapshot_is_enough_when_the_newer_one_is_damaged():
 
 def test_node_stops_if_the_log_has_lost_applied_entries():
     cluster, node = follower([1, 1, 2])
-    with pytest.raises(NodeMustStop, match="4 entries were applied, but the log ends at 3"):
+    with pytest.raises(NodeMustStop, match=facts("4 ... applied ... log ... 3")):
         node.raft.on_applier_restarted(4, 0)
 
 

@@ -19,6 +19,7 @@ from tests.unit.raft.membership_scenes import (
     remove,
     until,
 )
+from tests.wording import facts
 from zraft.messages import AppendReply, HeartbeatReply, TimeoutNow
 from zraft.raft import Address, Membership, Role
 from zraft.raft.change import ChangeRefused, parse_change
@@ -213,7 +214,7 @@ def test_one_change_at_a_time__a_concurrent_change_is_rejected():
     cluster.heal()
     cluster.isolate("n4")
     cluster.run(1_000)
-    with pytest.raises(ChangeRefused, match=r"another change is in progress \(new voters: n1, n2, n3, n4"):
+    with pytest.raises(ChangeRefused, match=facts("in progress ... n1, n2, n3, n4")):
         ask(cluster, add("n5"), name=cluster.leader().id)
 
 

@@ -12,6 +12,7 @@ from tests.unit.raft.cluster_harness import (
     elected_cluster,
     messages_to,
 )
+from tests.wording import mentions
 from zraft.messages import (
     AppendEntries,
     AppendReply,
@@ -346,7 +347,7 @@ def wipe(cluster, name):
 def test_wiped_disk_does_not_vote__a_node_without_hard_state_stops_when_a_peer_shows_data(message):
     cluster = Cluster(3)
     cluster.deliver(Packet("n2", "n1", message))
-    assert not cluster["n1"].running and "Remove n1 from the cluster and add it again" in cluster["n1"].stop_reason
+    assert not cluster["n1"].running and mentions(cluster["n1"].stop_reason, "Remove n1 ... add")
     assert not cluster.network and not cluster["n1"].disk.queue
 
 

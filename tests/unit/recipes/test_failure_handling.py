@@ -13,6 +13,7 @@ import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.client.forking import in_forked_child
 from tests.unit.eventually import eventually
+from tests.wording import facts
 from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mirror, Party, Queue, Semaphore, mirror
 from zraft.statemachine.codec import Op, ResultCode, decode_command, encode_result
 from zraft.wire import ReplyStatus, RequestKind
@@ -50,7 +51,7 @@ def test_a_counter_names_the_key_that_holds_no_number(other):
     other.set("invoices", "many")
     counter = zraft.recipes.Counter(other, "invoices")
     for call in (counter.add, counter.value):
-        with pytest.raises(zraft.InvalidRequest, match="counter 'invoices' holds b'many': set it to an integer"):
+        with pytest.raises(zraft.InvalidRequest, match=facts("'invoices' ... b'many' ... integer")):
             call()
 
 

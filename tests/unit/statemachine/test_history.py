@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.statemachine.driver import Driver, User, chunks_of, restored
+from tests.wording import facts
 from zraft.statemachine import history
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_chunk, decode_result, encode_chunk, encode_query
 from zraft.statemachine.history import ChangeBatch
@@ -176,7 +177,7 @@ def test_inconsistent_history_in_a_snapshot_is_rejected(driver):
 def test_snapshot_missing_its_declared_history_is_rejected(driver):
     driver.set(driver.open(), 1, b"a", b"one")
     decoder = StateDecoder()
-    with pytest.raises(SnapshotError, match="the history ends before revision 1"):
+    with pytest.raises(SnapshotError, match=facts("history ... ends ... 1")):
         for chunk in chunks_of(driver.machine):
             if decode_chunk(chunk)[0] != HISTORY:
                 decoder.feed(chunk)

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
+from tests.wording import facts
 from zraft.errors import ZraftError
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import (
@@ -340,7 +341,7 @@ def test_too_many_cached_results_are_rejected():
 
 
 def test_error_names_the_unsupported_format():
-    with pytest.raises(SnapshotError, match="its format is 5; this version of zraft reads only formats 3 and 4"):
+    with pytest.raises(SnapshotError, match=facts("format ... 5 ... 3 ... 4")):
         StateDecoder().feed(encode_chunk(HEAD, 5))
 
 

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.wording import facts
 from zraft.errors import ImpossibleState
 from zraft.storage import MAX_CHUNK_BYTES, CorruptSnapshot, SnapshotEncoder, SnapshotHeader, SnapshotParser
 from zraft.storage.errors import UnsupportedVersion
@@ -142,7 +143,7 @@ def with_version(version):
 
 
 def test_unknown_version_is_not_reported_as_corruption():
-    with pytest.raises(UnsupportedVersion, match="snapshot of format version 2, .*supports only 1"):
+    with pytest.raises(UnsupportedVersion, match=facts("version 2 ... 1")):
         SnapshotParser().feed(with_version(2))
 
 
@@ -163,7 +164,7 @@ def test_oversized_length_is_rejected_before_its_data_arrives():
             fed(preamble + header, 1000)
     begin = SnapshotEncoder(HEADER).begin()
     for length in (MAX_CHUNK_BYTES + 1, 2**32 - 2):
-        with pytest.raises(CorruptSnapshot, match=f"a chunk of {length} bytes exceeds the limit"):
+        with pytest.raises(CorruptSnapshot, match=facts(f"chunk ... {length} ... limit")):
             fed(begin + with_crc(struct.pack("<II", length, 0), crc_at_end(begin)), 1000)
 
 

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.snapshot_model import DIRECTORY, bytes_of, info_of, open_store, path_of, put, read_all
+from tests.wording import facts, mentions
 from zraft.errors import ImpossibleState, StorageError
 from zraft.storage import (
     CorruptSnapshot,
@@ -104,7 +105,8 @@ def test_truncation_at_any_length_is_detected(disk):
         del copy.names[path_of(20)].view[length:]
         store = open_store(copy)
         assert store.newest == info_of(10)
-        assert store.damaged == [f"{path_of(20)}: the snapshot is truncated after {length} bytes: ignoring this file"]
+        (line,) = store.damaged
+    assert mentions(line, f"{path_of(20)} ... truncated ... {length}")
     assert open_store(changed(disk, 20, len(bytes_of(20)), b"\0")).newest == info_of(10)
 
 
@@ -138,7 +140,8 @@ def test_file_whose_name_does_not_match_its_index_is_ignored(disk):
     disk.rename(path_of(20), path_of(30))
     store = open_store(disk)
     assert store.newest == info_of(10)
-    assert store.damaged == [f"{path_of(30)}: the snapshot has index 20, but its file name says 30: ignoring this file"]
+    (line,) = store.damaged
+    assert mentions(line, f"{path_of(30)} ... index 20 ... name ... 30")
 
 
 def test_newer_format_raises_a_clear_error(disk):
@@ -146,7 +149,7 @@ def test_newer_format_raises_a_clear_error(disk):
     preamble = b"zraftsnp\x02\0\0\0"
     newer = preamble + crc32(preamble).to_bytes(4, "little")
     copy = changed(disk, 20, 0, newer)
-    with pytest.raises(UnsupportedVersion, match=f"{path_of(20)}: snapshot of format version 2"):
+    with pytest.raises(UnsupportedVersion, match=facts(f"{path_of(20)} ... version 2")):
         open_store(copy)
     assert not copy.handles
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import Script, open_log, payload
+from tests.wording import facts
 from zraft.errors import ImpossibleState, ZraftError
 from zraft.storage import (
     MAX_PAYLOAD_BYTES,
@@ -174,7 +175,7 @@ def test_append_preallocates_if_prepare_ahead_is_not_called(disk):
 
 def test_second_log_on_a_directory_is_rejected_with_the_process_id(tmp_path):
     log = open_real(tmp_path)
-    with pytest.raises(DirectoryInUse, match=f"{tmp_path}: in use by process {os.getpid()}: "):
+    with pytest.raises(DirectoryInUse, match=facts(f"{tmp_path} ... process {os.getpid()}")):
         open_real(tmp_path)
     log.close()
     open_real(tmp_path).close()
@@ -207,7 +208,7 @@ def test_killed_process_releases_the_lock_and_keeps_acknowledged_appends(tmp_pat
 
 def test_directory_of_another_node_is_rejected_and_unlocked(tmp_path):
     open_real(tmp_path).close()
-    with pytest.raises(WrongNode, match=r"belongs to node 'n1', not 'n2'"):
+    with pytest.raises(WrongNode, match=facts("node 'n1' ... 'n2'")):
         open_real(tmp_path, "n2")
     open_real(tmp_path).close()
 

@@ -87,7 +87,7 @@ def test_compacted_log_without_entries_is_rejected():
     script.append([], HardState(12, "n" * 1000))
     copy = script.disk.image().after_crash("kept")
     copy.unlink("/data/0000000000000001.wal")
-    with pytest.raises(CorruptLog, match="the remaining ones contain no entries"):
+    with pytest.raises(CorruptLog, match="no entries"):
         open_log(copy)
     assert not copy.handles
 

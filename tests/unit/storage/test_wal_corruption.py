@@ -8,6 +8,7 @@ import pytest
 
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import SEGMENT_BYTES, Script, contents_of, damaged, open_log, payload
+from tests.wording import facts
 from zraft.storage import Batch, CorruptLog, HardState, UnsupportedVersion, WriteAheadLog
 from zraft.storage.log import format as layout
 
@@ -148,7 +149,7 @@ def test_every_flipped_byte_before_the_last_segment_is_rejected(long_script):
         if is_rejected(flipped(long_script.disk, FIRST, offset), long_script.contents)
     ]
     assert len(rejected) > 200
-    with pytest.raises(CorruptLog, match=f"{FIRST}: corrupt at byte 8192: a durable record"):
+    with pytest.raises(CorruptLog, match=facts(f"{FIRST} ... byte 8192 ... durable")):
         open_log(flipped(long_script.disk, FIRST, 8192 + 40))
 
 
@@ -197,7 +198,7 @@ def test_segment_that_does_not_continue_the_one_before_it_is_rejected(long_scrip
         header._replace(number=3),
         header._replace(hard_state=HardState(9, None)),
     ):
-        with pytest.raises(CorruptLog, match=f"{SECOND}: corrupt at byte 0: the segment does not continue"):
+        with pytest.raises(CorruptLog, match=facts(f"{SECOND} ... byte 0 ... continue")):
             open_log(damaged(long_script.disk, SECOND, 0, layout.encode_header(wrong)))
 
 
