@@ -1,0 +1,116 @@
+"""Runs default-tier tests against a seeded random sample of mutants, in a temporary copy of the checkout."""
+
+import json
+import os
+import re
+import resource
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from importlib.util import cache_from_source
+from pathlib import Path
+from random import Random
+
+import click
+
+from tests.mutation.mutants import Mutant, mutants_of
+from tests.mutation.scope import SCOPE
+
+ROOT = Path(__file__).resolve().parents[2]
+MAX_MEMORY_BYTES = 1536 * 1024 * 1024  # a mutated size can be huge
+TEST_SECONDS = 20
+RUN_SECONDS = 120  # for a mutant that hangs outside a test
+PYTEST = ["-m", "pytest", "-x", "-q", "--tb=no", "-p", "pytest_timeout", "-p", "no:cacheprovider"]
+PYTEST += ["-m", "not thorough and not long"]
+# Unlike pytest-timeout, faulthandler also ends a huge power or shift, which holds the GIL.
+PYTEST += ["-o", f"faulthandler_timeout={TEST_SECONDS}", "-o", "faulthandler_exit_on_timeout=true"]
+
+
+def read_results(path: Path) -> dict[str, dict[str, str]]:
+    lines = path.read_text("utf-8").splitlines() if path.exists() else []
+    return {result["name"]: result for result in map(json.loads, lines)}
+
+
+def run_tests(copy: Path, tests: tuple[str, ...]) -> tuple[str, str]:
+    """Return "survived", "timeout" or "killed", and the test that failed."""
+    try:
+        run = subprocess.run(
+            [sys.executable, *PYTEST, *(f"tests/unit/{name}" for name in tests)],
+            cwd=copy,
+            env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONDONTWRITEBYTECODE": ""},
+            capture_output=True,
+            text=True,
+            timeout=RUN_SECONDS,
+            preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)),
+        )
+    except subprocess.TimeoutExpired:
+        return "timeout", ""
+    if run.returncode == 0:
+        return "survived", ""
+    if "Timeout (" in run.stderr:
+        return "timeout", "".join(re.findall(r" in (test_\w+)", run.stderr)[:1])
+    failed = re.search(r"^(?:FAILED|ERROR) (.*)", run.stdout, re.MULTILINE)
+    return "killed", failed[1] if failed else run.stderr.strip()[-200:]
+
+
+def replace(path: Path, source: str) -> None:
+    path.write_text(source, "utf-8")
+    # Python would reuse the bytecode of a file that has the same size and was written in the same second.
+    Path(cache_from_source(str(path))).unlink(missing_ok=True)
+
+
+def try_mutant(copy: Path, mutant: Mutant, tests: tuple[str, ...]) -> dict[str, str]:
+    path = copy / mutant.path
+    source = path.read_text("utf-8")
+    mutated = mutant.apply(source)
+    replace(path, mutated)
+    outcome, test = run_tests(copy, tests)
+    replace(path, source)
+    changed = next(new for old, new in zip(source.splitlines(), mutated.splitlines(), strict=False) if old != new)
+    place = f"{mutant.path}:{mutant.line}"
+    return {"name": mutant.name, "place": place, "mutated": changed.strip(), "outcome": outcome, "test": test}
+
+
+@click.command(help=__doc__)
+@click.argument("results", type=Path)
+@click.option("--seed", default=1, show_default=True)
+@click.option("--count", default=50, show_default=True, help="The size of the sample.")
+@click.option("--exclude", type=Path, multiple=True, help="Do not draw the mutants in this results file.")
+@click.option("--survivors", type=Path, help="Instead of a sample, try the survivors in this results file again.")
+def main(results: Path, seed: int, count: int, exclude: tuple[Path, ...], survivors: Path | None) -> None:
+    with tempfile.TemporaryDirectory(prefix="zraft-mutation-") as directory:
+        copy = Path(directory)
+        shutil.copy(ROOT / "setup.cfg", copy)
+        for name in ("zraft", "tests"):
+            shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
+        tests_of = {
+            path.relative_to(copy).as_posix(): tuple(tests.split())
+            for patterns, tests in SCOPE.items()
+            for pattern in patterns.split()
+            for path in sorted((copy / "zraft").glob(pattern))
+        }
+        mutants = {each.name: each for path in tests_of for each in mutants_of(path, (copy / path).read_text("utf-8"))}
+        if survivors:
+            earlier = read_results(survivors)
+            sample = [name for name in earlier if earlier[name]["outcome"] == "survived" and name in mutants]
+        else:
+            excluded = {name for path in exclude for name in read_results(path)}
+            sample = Random(seed).sample(sorted(mutants.keys() - excluded), count)
+        click.echo(f"{len(sample)} of {len(mutants)} mutants")
+        done, passing = read_results(results), set()
+        for mutant in (mutants[name] for name in sorted(sample) if name not in done):
+            tests = tests_of[mutant.path]
+            if tests not in passing and (failure := run_tests(copy, tests))[0] != "survived":
+                raise click.ClickException(f"the tests of {mutant.path} fail without a mutant: {' '.join(failure)}")
+            passing.add(tests)
+            done[mutant.name] = result = try_mutant(copy, mutant, tests)
+            with results.open("a", encoding="utf-8") as file:
+                file.write(json.dumps(result) + "\n")
+            click.echo("{outcome:8} {place}: {mutated}".format(**result))
+        click.echo(", ".join(f"{n} {word}" for word, n in Counter(done[name]["outcome"] for name in sample).items()))
+
+
+if __name__ == "__main__":
+    main()

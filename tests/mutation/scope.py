@@ -1,0 +1,34 @@
+"""The mutated files under zraft/, each with the tests under tests/unit/ that run against its mutants.
+
+The first failure ends a run, so fast and specific tests come first. Omitting a test can only lower the score.
+"""
+
+SCOPE = {
+    # permissions
+    "auth/access.py auth/roles.py": """
+        auth/test_access.py actors/test_frontend_authorization.py auth/test_permitted_requests.py""",
+    "statemachine/authorization.py statemachine/permissions.py": """
+        auth/test_permitted_requests.py statemachine/test_permissions.py""",
+    # quota
+    "statemachine/quota.py": "statemachine/test_quota_boundaries.py statemachine/test_quota.py",
+    "raft/quotas.py": "raft/test_quotas.py actors/test_consensus_members.py",
+    # sessions
+    "statemachine/sessions.py": """
+        statemachine/test_session_table.py statemachine/test_sessions.py statemachine/test_set_groups.py
+        statemachine/test_snapshot_encoder.py""",
+    # scheduling
+    "actors/frontend/scheduler.py actors/frontend/window.py actors/frontend/costs.py": """
+        actors/test_write_scheduler.py actors/test_frontend_authorization.py actors/test_frontend_overload.py""",
+    "actors/frontend/group_commit.py": "actors/test_group_commit.py",
+    # watchdog
+    "bus/watchdog.py bus/supervisor.py": "bus/test_watchdog.py bus/test_supervisor.py",
+    # storage recovery
+    "storage/log/recovery.py storage/log/opening.py": """
+        storage/test_wal_recovery.py storage/test_wal.py storage/test_wal_corruption.py storage/test_wal_compaction.py
+        storage/test_wal_faults.py""",
+    "storage/snapshots/store.py": "storage/test_snapshot_store.py storage/test_snapshot_crash.py",
+    # replicated objects
+    "recipes/replicated/*.py": """
+        recipes/test_replicated_replica.py recipes/test_replicated_in_virtual_time.py recipes/test_replicated.py
+        recipes/test_replicated_checkpoints.py""",
+}
