@@ -1,12 +1,15 @@
 """Authorization: every request kind requires a role, and clients are limited to their role."""
 
 import logging
+import re
 
 import pytest
 
 from zraft.auth.access import Access
 from zraft.auth.connection import address_of, connection_of, identity_of, key_of, user_id
 from zraft.auth.roles import REQUIRED_ROLE, Role
+from zraft.statemachine.codec import ResultCode, encode_result
+from zraft.statemachine.permissions import MARKER
 from zraft.wire import ReplyStatus, RequestKind
 
 IDENTITY = b"\0abcd"
@@ -112,3 +115,61 @@ def test_pending_requests_are_checked_again_if_their_prefixes_change(access, bef
         assert responses == [None] * 4
     else:
         assert responses == [(ReplyStatus.BUSY, b""), (ReplyStatus.BUSY, b""), (ReplyStatus.UNKNOWN, b""), None]
+
+
+def test_refusals_are_counted_from_the_last_message(access, caplog):
+    for now_ms in (0, 1, 2, 3, 1007, 2006, 2007, 5000):
+        access.sort(connection(Role.READ), [(1, RequestKind.WRITE, b""), (2, RequestKind.MEMBERS, b"")], now_ms)
+    assert all("role write" in message for message in caplog.messages)
+    assert [re.findall(r"(-?\d+) more", message) for message in caplog.messages] == [[], ["3"], ["1"], []]
+
+
+@pytest.mark.parametrize("kind", RequestKind)
+def test_unknown_clients_and_forged_headers_are_rejected_for_every_kind_that_has_a_response(access, caplog, kind):
+    def statuses(access, body):
+        return [status for _, status, _ in access.sort(connection(Role.ADMIN), [(1, kind, body)], 0)[1]]
+
+    count = int(kind != RequestKind.CLUSTER)
+    assert statuses(Access(LOG), b"") == [ReplyStatus.BUSY] * count
+    assert statuses(access, MARKER + b"rest") == [ReplyStatus.INVALID] * count
+    assert statuses(access, b"\xff\xff") == []
+    access.set_clients({})
+    assert statuses(access, b"") == [ReplyStatus.FORBIDDEN] * count
+    assert len(caplog.messages) == 2 * count
+
+
+def test_the_role_of_a_connection_is_known_only_from_the_access_list(access):
+    assert [access.role_of(connection(role)) for role in Role] == ["read", "write", "admin"]
+    access.set_clients({})
+    assert access.role_of(connection(Role.READ)) is Access(LOG).role_of(connection(Role.READ)) is None
+
+
+@pytest.mark.parametrize("kind", RequestKind)
+def test_only_administrative_requests_are_audited(access, caplog, kind):
+    with caplog.at_level(logging.INFO, "zraft.auth.audit"):
+        access.sort(connection(Role.ADMIN), [(1, kind, b"")], 0)
+    assert ["my admin at 10.1.2.3" in each for each in caplog.messages] == [True] * (REQUIRED_ROLE[kind] == Role.ADMIN)
+
+
+@pytest.mark.parametrize("role", Role)
+@pytest.mark.parametrize("kind", RequestKind)
+def test_a_changed_role_cancels_only_the_pending_requests_that_it_no_longer_permits(access, role, kind):
+    access.set_clients({key(Role.ADMIN): ("demoted", int(role))})
+    assert (access.withdraw(connection(Role.ADMIN), kind) is None) == (role >= REQUIRED_ROLE[kind])
+
+
+def test_denials_of_the_state_machine_are_logged_and_other_responses_pass(access, caplog):
+    access.set_clients({key(Role.WRITE): ("app", Role.WRITE, (b"a",), ()), key(Role.ADMIN): ("admin", Role.ADMIN)})
+    text = "permission denied: app needs more"
+    denial = encode_result(ResultCode.BAD_COMMAND, text)
+    for role, kind, body in [
+        (Role.ADMIN, RequestKind.READ, denial),
+        (Role.WRITE, RequestKind.STATUS, text.encode()),
+        (Role.WRITE, RequestKind.READ, encode_result(ResultCode.OK, (denial,))),
+    ]:
+        assert access.review(connection(role), kind, ReplyStatus.OK, body, 0) == (ReplyStatus.OK, body)
+    assert caplog.messages == []
+    batch, who = encode_result(ResultCode.OK, (encode_result(ResultCode.OK, 1), denial)), connection(Role.WRITE)
+    assert access.review(who, RequestKind.WRITE, ReplyStatus.OK, batch, 0) == (ReplyStatus.OK, batch)
+    assert access.review(who, RequestKind.READ, ReplyStatus.OK, denial, 1000) == (ReplyStatus.FORBIDDEN, text.encode())
+    assert [text in message for message in caplog.messages] == [True, True]

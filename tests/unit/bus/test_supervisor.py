@@ -15,11 +15,14 @@ from zraft.messages import (
     HostStopped,
     KillActor,
     KillRequest,
+    LinkedPeers,
     Probe,
     ProbeReply,
     Replies,
     SetFaults,
     Stalled,
+    StallHost,
+    StallRequest,
     StartActor,
     StatusReply,
     StatusRequest,
@@ -363,3 +366,95 @@ def test_a_thread_that_crashed_with_a_probe_is_probed_again(scene):
             if message == Probe():
                 scene.say(host, ProbeReply({}, {}))
     assert not scene.supervisor.status()["actors"]["consensus"]["stalled"]
+
+
+def run_checks(scene, count, silent=()):
+    """Run the watchdog, with responses from all hosts but the silent ones. Return the other messages of each check."""
+    rounds = []
+    for _ in range(count):
+        sent = scene.wake()
+        for host, message in sent:
+            if type(message) is Probe and host not in silent:
+                scene.say(host, ProbeReply({}, {}))
+        rounds.append([(to, message) for to, message in sent if type(message) is not Probe])
+    return rounds
+
+
+def test_a_stall_is_announced_to_the_working_listeners_until_it_ends(scene):
+    started_ms, checks = scene.clock.now_ms, MIN_STALL_MS // PROBE_INTERVAL_MS
+    notices = [(name, Stalled(("disk",))) for name in ("consensus", "frontend")]
+    assert run_checks(scene, checks + 2, ["thread 1"]) == [[]] * checks + [notices] * 2
+    assert scene.clock.now_ms == started_ms + (checks + 2) * PROBE_INTERVAL_MS
+    scene.say("thread 1", ProbeReply({}, {}))
+    assert run_checks(scene, 2) == [[("consensus", Stalled(())), ("frontend", Stalled(()))], []]
+    assert not any(run_checks(scene, checks + 2, ["thread 2"])), "their mailboxes would fill up"
+    assert scene.supervisor.watchdog.stalled == ("consensus", "frontend")
+
+
+@pytest.mark.parametrize(("late_ms", "stops"), [(-1, True), (0, True), (1, False)])
+def test_a_crash_counts_for_exactly_the_window(scene, late_ms, stops):
+    scene.dies("disk")
+    scene.clock.now_ms += DEATHS_WINDOW_MS + late_ms
+    for _ in range(MAX_DEATHS):
+        scene.dies("disk")
+    assert (f"within {DEATHS_WINDOW_MS // 1000} s" in scene.supervisor.exit_reason) == stops
+
+
+def test_each_restart_has_the_next_incarnation_and_is_announced_to_all_others(scene):
+    for incarnation in (2, 3, 4):
+        name = "consensus"
+        assert scene.dies(name, killed=True) == [
+            ("thread 2", StartActor(name, incarnation, {"disk": 1, "frontend": 1, "supervisor": 1})),
+            ("disk", ActorRestarted(name, incarnation)),
+            ("frontend", ActorRestarted(name, incarnation)),
+        ]
+
+
+def test_the_first_failure_remains_the_exit_reason(scene):
+    scene.dies("disk", fatal=True)
+    assert scene.dies("frontend", fatal=True) == []
+    assert scene.supervisor.exit_reason == "disk: a reason"
+
+
+def test_a_thread_that_crashes_too_often_is_a_failure(scene):
+    for _ in range(MAX_DEATHS + 1):
+        scene.say("thread 2", HostDied("thread 2", "a bug"))
+    scene.wake()
+    assert scene.supervisor.exit_status == 1
+
+
+def test_a_hand_over_that_nobody_requested_is_ignored(scene):
+    assert scene.say("consensus", HandedOver()) == []
+
+
+def test_injected_stalls_are_reported_until_they_end_or_are_healed(caplog):
+    scene, ok = Scene(InjectedFaults()).bring_up(), ("frontend", Replies(((7, ReplyStatus.OK, b""),)))
+    now_ms = scene.clock.now_ms
+    assert scene.say("frontend", StallRequest(7, "disk", 1500)) == [ok, ("thread 1", StallHost(now_ms + 1500))]
+    assert "stall disk for 1.5 s" in caplog.text
+    scene.say("frontend", StallRequest(7, "frontend", 3 * now_ms))
+    for passed_ms, disk in ((1499, {"disk": 1}), (1500, {}), (1501, {})):
+        scene.clock.now_ms = now_ms + passed_ms
+        assert scene.supervisor.status()["faults"] == {"stalls": disk | {"frontend": 3 * now_ms - passed_ms}}
+    assert scene.say("frontend", SetFaults(7, {})) == [ok]
+    sent = scene.say("frontend", SetFaults(7, {}, end_stalls=True))
+    assert dict(sent) == dict([ok], **{"thread 1": StallHost(0), "thread 2": StallHost(0)})
+    assert scene.supervisor.status()["faults"] == {}
+    [(_, replies)] = scene.say("frontend", StallRequest(7, "nobody", 1))
+    assert replies.replies[0][1] == ReplyStatus.REFUSED
+
+
+@pytest.mark.parametrize(("links_ms", "check"), [(0, None), (999, 1), (1000, 1), (1001, 2)])
+def test_link_faults_heal_once_at_the_first_check_after_their_time(links_ms, check):
+    scene = Scene(InjectedFaults()).bring_up()
+    scene.say("frontend", SetFaults(7, {"links": {"n2": "cut"}}, links_ms=links_ms))
+    scene.say("frontend", SetFaults(7, {"disk": {}}))
+    healed = [("transport/links", SetFaults(0, {"links": {}}))]
+    assert run_checks(scene, 4) == [healed if number == check else [] for number in range(4)]
+
+
+def test_link_faults_may_name_the_current_peers(scene):
+    assert scene.say("transport", LinkedPeers(("n2",))) == []
+    faults = InjectedFaults()
+    Scene(faults).say("transport", LinkedPeers(("n2",)))
+    assert faults.peers == ("n2",)

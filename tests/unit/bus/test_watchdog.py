@@ -51,3 +51,30 @@ def test_a_pause_of_the_process_is_not_a_stall(watchdog, bus):
     bus.clock.now_ms += 100 * MIN_STALL_MS
     watchdog.check()
     assert watchdog.stalled == ()
+
+
+def test_progress_restarts_the_full_stall_time(watchdog, caplog):
+    check(watchdog, 3)
+    watchdog.on_busy("silent", HostBusy())
+    assert check(watchdog, CHECKS - 1) == ()
+    assert check(watchdog) == ("applier",)
+    assert f"{MIN_STALL_MS / 1000:g} s" in caplog.text
+
+
+def test_a_stall_time_between_two_checks_is_rounded_up(bus, caplog):
+    watchdog = Watchdog(bus, {"applier": "silent"}, 2 * PROBE_INTERVAL_MS + 1)
+    assert check(watchdog, 3) == ()
+    assert check(watchdog) == ("applier",)
+    assert f"{(2 * PROBE_INTERVAL_MS + 1) / 1000} s" in caplog.text
+
+
+def test_traffic_is_sampled_when_the_last_host_responds(watchdog, bus):
+    before_ms = watchdog.sampled_ms
+    bus.clock.now_ms += 10
+    watchdog.on_probe_reply("healthy", ProbeReply({"applier": 7}, {}))
+    assert (watchdog.sampled_ms, watchdog.status_of("applier")["queue"]) == (before_ms, 0)
+    watchdog.on_probe_reply("silent", ProbeReply({"applier": 4}, {"applier": 2}))
+    assert (watchdog.sampled_ms, watchdog.status_of("applier")["queue"]) == (before_ms + 10, 9)
+    bus.clock.now_ms += 10
+    watchdog.check()
+    assert watchdog.sampled_ms == before_ms + 10

@@ -3,9 +3,10 @@
 tests/permitted_requests.py has the table of all requests.
 """
 
-from itertools import product
+from itertools import combinations_with_replacement, product
 from random import Random
 
+import msgpack
 import pytest
 
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
@@ -154,3 +155,86 @@ def test_a_foreign_key_protects_a_lease_only_while_it_is_attached():
     assert app.do(Op.REVOKE, 1)[0] == ResultCode.BAD_COMMAND
     admin.do(*put(b"c/k", 0))
     assert app.do(Op.REVOKE, 1)[0] == ResultCode.OK
+
+
+def header_of(*fields):
+    array = msgpack.packb(fields)
+    return b"\xc1P" + len(array).to_bytes(4, "big") + array
+
+
+def test_the_header_format_does_not_change():
+    assert Permissions("app", (b"a/",), (b"b/",)).header == header_of("app", [b"a/"], [b"b/"])
+    for name in ("a", "a" * 256):
+        assert Driver(3).raw(header_of(name, [], []) + OPEN)[0] == ResultCode.OK
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        ("", [], []),
+        ("a" * 257, [], []),
+        (b"a", [], []),
+        ("a", ["a"], []),
+        ("a", [b"a"], ["a"]),
+        ("a", b"", b""),
+        ("a", []),
+    ],
+)
+def test_a_header_with_invalid_fields_is_rejected(fields):
+    assert Driver(3).raw(header_of(*fields) + OPEN) == (ResultCode.BAD_COMMAND, "malformed permissions header")
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "what"),
+    [
+        (b"k", b"k\0", "the key 'k'"),
+        (b"k", b"l", "the prefix 'k'"),
+        (b"", None, "all keys"),
+        (b"k", None, "the keys from 'k' on"),
+        (b"k", b"kz", "the keys from 'k' to 'kz'"),
+        (b"k", b"z", "the keys from 'k' to 'z'"),
+        (b"k" * 100, None, f"the keys from '{'k' * 100}' on"),
+        (b"k" * 101, None, f"the keys from '{'k' * 100}'... on"),
+    ],
+)
+def test_the_replicated_text_of_a_denial_does_not_change(start, end, what):
+    denied = Tenant(Driver(3), APP).do(Op.TRANSACTION, (), ((2, start, end, False),), ())
+    assert denied == (ResultCode.BAD_COMMAND, f"permission denied: app needs write permission for {what}")
+
+
+def test_overlapping_adjacent_and_repeated_prefixes_permit_exactly_their_keys():
+    keys = [bytes(key) for size in range(4) for key in product(b"\0\1\2\3\xfe\xff", repeat=size)]
+    bounds = [b"", b"\0", b"\1", b"\1\0", b"\1\1", b"\1\2", b"\2", b"\3", b"\xff", b"\xff\1"]
+    for prefixes in combinations_with_replacement([b"\xff\1", b"\xff", b"\2", b"\1\1", b"\1", b"\0"], 3):
+        space = KeySpace("app", "read", prefixes)
+        denied = [key for key in keys if not key.startswith(prefixes)]
+        for start, end in product(bounds, [*bounds, None]):
+            try:
+                space.check_range(start, end)
+                is_permitted = True
+            except Denied:
+                is_permitted = False
+            assert is_permitted != any(start <= key and (end is None or key < end) for key in denied)
+
+
+def test_a_renewal_is_denied_only_if_all_its_leases_are():
+    app = Tenant(Driver(3), APP)
+    other = Tenant(app.driver, OTHER)
+    app.do(Op.GRANT, 1, 1000)
+    for lease in (2, 3):
+        other.do(Op.GRANT, lease, 1000)
+    assert [app.do(Op.RENEW, leases)[1] for leases in ((2, 1), (1, 2), (2, 9), (9,))] == [
+        (0, 1000),
+        (1000, 0),
+        (0, 0),
+        (0,),
+    ]
+    assert app.do(Op.RENEW, (2, 3))[1] == "permission denied: app does not own lease 2"
+    assert other.do(Op.REVOKE, 1)[1] == "permission denied: other does not own lease 1"
+
+
+def test_the_position_in_a_lock_requires_permission_for_the_whole_lock():
+    machine = Driver(3).machine
+    for prefix, code in ((b"a/b/", ResultCode.OK), (b"a/b/1", ResultCode.BAD_COMMAND)):
+        header = Permissions("app", (), (prefix,)).header
+        assert decode_result(machine.query(header + encode_query(Query.POSITION, b"a/b/1", None)))[0] == code

@@ -1,0 +1,114 @@
+"""A node and a client in virtual time, so that tests of timeouts are exact and do not wait."""
+
+import inspect
+from functools import wraps
+from types import SimpleNamespace
+
+from tests.unit.client.batches import singles
+from tests.unit.client.fake_node import Store
+from zraft.sim.event_loop import recipes_in_virtual_time
+from zraft.sim.programs import Program
+from zraft.sim.scheduler import Scheduler
+from zraft.statemachine.codec import decode_query
+from zraft.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
+
+ENDPOINT = "tcp://127.0.0.1:1"  # never connected to
+LATENCY_US = 1_000
+IDLE_WATCH_US = 1_000_000
+MAX_SECONDS = 200
+MAX_FRAMES = 5_000
+
+
+class VirtualNode:
+    """Serves `store` to `client`, whose timeout is 2 s.
+
+    It drops all frames while `is_down`, and holds all watches while `holds_watches`. It also holds the watches from
+    revisions below `holds_watches_below`.
+    """
+
+    def __init__(self, store):
+        self.store = store
+        self.is_down = self.holds_watches = False
+        self.frames = self.holds_watches_below = 0
+        self._scheduler = Scheduler()
+        self._watches = []
+
+    @property
+    def now(self):
+        return self._scheduler.now_us / 1e6
+
+    def block(self, seconds):
+        """Let time pass within a callback."""
+        self._scheduler.now_us += int(seconds * 1e6)
+
+    def run(self, main):
+        shared = SimpleNamespace(
+            seed=1, scheduler=self._scheduler, names=["n1"], endpoint_of={"n1": ENDPOINT}, node_at={ENDPOINT: "n1"}
+        )
+
+        async def start(program):
+            self.client = program.client
+            try:
+                await main()
+            except BaseException as error:  # `Program` would wrap it
+                return error
+
+        with recipes_in_virtual_time():
+            self._program = program = Program(shared, self, "p1", start)
+            try:
+                while not program.task.done():
+                    assert self.now < MAX_SECONDS and self.frames < MAX_FRAMES, "the test hangs"
+                    self._scheduler.run_until(self._scheduler.now_us + 50_000)
+                    self._serve_watches()
+            finally:
+                program.kill()
+        if error := program.task.result():
+            raise error
+
+    def send_client(self, name, node, frame, answer):
+        if not self.is_down:
+            self._scheduler.at(self._scheduler.now_us + LATENCY_US, self._serve, frame)
+        return True
+
+    def _serve(self, frame):
+        self.frames += 1
+        for request_id, kind, body in singles(unpack_requests(frame)):
+            if kind == RequestKind.WATCH:
+                since = decode_query(body)[1][0]
+                self._watches.append((request_id, body, since, self._scheduler.now_us + IDLE_WATCH_US))
+            elif kind != RequestKind.CLUSTER:
+                self._respond(request_id, self._result(kind, body))
+        self._serve_watches()
+
+    def _result(self, kind, body):
+        if kind in (RequestKind.WRITE, RequestKind.COMMAND):
+            return self.store.write(body)
+        if kind in (RequestKind.READ, RequestKind.READ_HERE):
+            return self.store.read(body)
+        if kind == RequestKind.TERM:
+            return pack_statement(Statement(self.store.cluster_id, 1, 1))
+        return b"[]" if kind == RequestKind.ENDPOINTS else b""
+
+    def _serve_watches(self):
+        for watch in [] if self.is_down or self.holds_watches else self._watches.copy():
+            request_id, body, since, due_us = watch
+            is_due = since != self.store.machine.revision or due_us <= self._scheduler.now_us
+            if is_due and since >= self.holds_watches_below:
+                self._watches.remove(watch)
+                self._respond(request_id, self.store.read(body))
+
+    def _respond(self, request_id, body):
+        self._program.take("n1", pack_replies(1, [(request_id, ReplyStatus.OK, body)]))
+
+
+def in_virtual_time(test):
+    """Run an async test, which gets a new `VirtualNode` as its first argument."""
+
+    def run(**arguments):
+        node = VirtualNode(Store(level=3))
+        node.run(lambda: test(node, **arguments))
+
+    signature = inspect.signature(test)
+    run = wraps(test)(run)
+    run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
+    return run
