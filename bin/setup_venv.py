@@ -85,6 +85,8 @@ def _fingerprint():
 
 
 def _set_up(extra):
+    if not hasattr(os, "fork"):
+        raise SetUpFailed("the scripts in bin/ need Linux or macOS; on Windows, `pip install .` installs zraft-cli")
     _check_python()
     with open(LOCK, "ab") as lock:
         _take_lock(lock)
@@ -155,7 +157,8 @@ def _make_venv(lock):
 def _install(extra, lock):
     suffix = "" if extra == "plain" else f"[{extra}]"
     _report(f"installing zraft{suffix} and its dependencies")
-    options = ["--disable-pip-version-check", "--no-input", "--retries", "2", "--editable"]
+    # An older wheel beats a build from source: the latest cryptography has no wheel for Intel Macs.
+    options = ["--disable-pip-version-check", "--no-input", "--retries", "2", "--prefer-binary", "--editable"]
     status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + options + [ROOT + suffix], lock, LOG)
     if status == 0:
         return

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -30,6 +29,10 @@ from zraft.auth.redaction import redact
 from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 from zraft.net.curve import new_pair
+from zraft.platforms import IS_UNIX, require_unix
+
+if IS_UNIX:
+    import fcntl
 
 ADMIN = "admin"
 
@@ -49,6 +52,7 @@ def read_clients(directory: Path) -> AccessList:
 
 def create(directory: Path) -> None:
     """Create the cluster's key pair and the admin credentials. Raises ConfigError if they already exist."""
+    require_unix("creating credentials")
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     except OSError as error:
@@ -131,6 +135,7 @@ def _write_clients(directory: Path, text: str) -> None:
 @contextmanager
 def _locked(directory: Path) -> Iterator[None]:
     """Lock the directory against concurrent changes. Raises ConfigError if it cannot be opened."""
+    require_unix("changing credentials")
     try:
         handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:

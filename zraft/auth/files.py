@@ -24,6 +24,7 @@ from zraft.auth.redaction import contains_secret, redact
 from zraft.auth.roles import ROLES, Role
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
+from zraft.platforms import IS_UNIX
 
 CLUSTER_FILE = "cluster.key"
 CLIENTS_FILE = "clients"
@@ -279,6 +280,6 @@ def write_credentials(path: Path, name: str, pair: KeyPair, cluster: str) -> Non
 
 
 def warn_if_world_readable(path: Path) -> None:
-    """Log a warning if the file is world-readable."""
-    if path.stat().st_mode & 0o004:
+    """Log a warning if the file is world-readable. On Windows, the mode always says so."""
+    if IS_UNIX and path.stat().st_mode & 0o004:
         log.warning("%s can be read by every user on this host: run chmod o= %s", path, path)

@@ -24,6 +24,7 @@ from zraft.cli.shared.session import (
     session_options,
     use_credentials,
 )
+from zraft.platforms import require_unix
 from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
 
 if TYPE_CHECKING:
@@ -58,6 +59,7 @@ def cli() -> None:
 
     Exit status: 0 success; 1 operations failed; 2 usage error; 3 timeout.
     """
+    require_unix("this program")
 
 
 cli.command_class = BenchCommand

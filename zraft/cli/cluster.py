@@ -32,6 +32,7 @@ from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.console import ConsoleProcess
 from zraft.local.gateway_ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import GatewayProcess, NodeProcess, Signals, stop_all
+from zraft.platforms import require_unix
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -98,6 +99,7 @@ def cli(
     A node that crashes is reported but not restarted; restart it with `zraft-node CONFIG`. Each node logs to NODE.log,
     next to its data directory.
     """
+    require_unix("this program")
     if init is not None:
         paths = write_configs(init, port or FIRST_PORT, auth or keys)
         gateways = f" --etcd-port {etcd_port}" if etcd_port else " --etcd" * etcd

@@ -20,8 +20,11 @@ from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, sess
 from zraft.client.credentials import find_credentials
 from zraft.config import load_config
 from zraft.linux import journal
-from zraft.linux.open_files import raise_limit
 from zraft.node.logs import handler_for
+from zraft.platforms import IS_UNIX, require_unix
+
+if IS_UNIX:
+    from zraft.linux.open_files import raise_limit
 
 PROGRAM = "zraft-etcd"
 
@@ -137,6 +140,7 @@ def cli(
 
     The gateway is stateless; run one next to each node. Stop it with SIGTERM or Ctrl-C.
     """
+    require_unix("this program")
     tls = _TlsOptions(**options)
     if problem := tls.problem(listen, metrics):
         raise Failure(problem, ExitStatus.USAGE)

@@ -12,6 +12,7 @@ import click
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, version_option
 from zraft.config import Config, load_config
+from zraft.platforms import require_unix
 
 if TYPE_CHECKING:
     from zraft.offline import Survivor
@@ -40,6 +41,7 @@ def cli(config: Path, log_level: str, force_new_cluster: bool, yes: bool) -> Non
 
     On SIGTERM or Ctrl-C the node transfers leadership, then exits with status 0.
     """
+    require_unix("this program")
     if yes and not force_new_cluster:
         raise click.UsageError("--yes requires --force-new-cluster")
     settings = load_config(config)

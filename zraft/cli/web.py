@@ -17,6 +17,7 @@ import click
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
+from zraft.platforms import require_unix
 
 PROGRAM = "zraft-web"
 DEFAULT_PORT = 7400
@@ -74,6 +75,7 @@ def cli(session: CliSession, /, listen: SplitResult, read_only: bool, allow_host
 
     The printed address contains a random token. Anyone who has it can act with the console's credentials.
     """
+    require_unix("this program")
     require_extra()
     import asyncio  # slow to import, and zraft-cluster uses this module without it
 

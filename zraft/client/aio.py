@@ -281,6 +281,11 @@ class AsyncClient:
                 return runner
             which = "a closed" if runner.loop.is_closed() else "another"
             raise InvalidRequest(f"this AsyncClient belongs to {which} event loop: create one client per loop")
+        if type(loop).add_reader is asyncio.AbstractEventLoop.add_reader:
+            raise InvalidRequest(
+                f"AsyncClient cannot use a {type(loop).__name__}, which lacks add_reader: "
+                "run it in an asyncio.SelectorEventLoop, or use Client"
+            )
         if self._finalizer is not None:
             self._finalizer.detach()
         self._runner = EventLoopRunner(ClientCore(self._endpoints, random.Random()), loop, Sockets(self._credentials))

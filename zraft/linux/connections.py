@@ -21,6 +21,8 @@ SMALL_BYTES = 1_000
 MIN_PAUSE_SECONDS = 0.5
 MAX_PAUSE_SECONDS = 10.0
 
+_IS_SUPPORTED = hasattr(_socket, "TCP_INFO") and hasattr(_socket, "SOCK_NONBLOCK")
+
 Address = tuple[str, int]
 
 _INFO = struct.Struct("=2xB53xI60xQ72xQQ")
@@ -35,7 +37,7 @@ class Connections:
 
     def find(self) -> None:
         """Request a scan of the descriptors, because there is a new connection."""
-        _table.is_outdated = True
+        _table.is_outdated = _IS_SUPPORTED
 
     def are_black_holed(self) -> bool:
         """Return whether the network silently drops all packets on one of the connections.
@@ -106,7 +108,7 @@ class _Table:
     def _scan(self) -> None:
         self.is_outdated = False  # first, so that a connection made during the scan causes another
         found: dict[Address, list[int]] = {}
-        with suppress(OSError):  # not on Linux
+        with suppress(OSError):  # there is no /proc, or no free descriptor
             for descriptor in map(int, os.listdir("/proc/self/fd")):
                 with suppress(OSError), _borrow(descriptor) as connection:
                     found.setdefault(connection.getpeername()[:2], []).append(descriptor)

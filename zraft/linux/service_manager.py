@@ -16,7 +16,7 @@ def find_notifier() -> Callable[[str], None] | None:
     address = "\0" + address[1:] if address.startswith("@") else address
 
     def notify(text: str) -> None:
-        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.setblocking(False)
             sender.sendto(text.encode(), address)
 

@@ -19,6 +19,7 @@ from zraft.faults import topology as links
 from zraft.faults.topology import Edges
 from zraft.local.node import Node
 from zraft.local.ports import HOST, PortReservation
+from zraft.platforms import require_unix
 
 START_SECONDS = 15.0
 """Generous, because the machine may be busy."""
@@ -78,6 +79,7 @@ class Cluster:
 
     Raises:
         ConfigError: A setting is invalid.
+        ZraftError: This is Windows, where nodes cannot run.
     """
 
     def __init__(
@@ -89,6 +91,7 @@ class Cluster:
         with_keys: bool = False,
         **settings: Any,
     ) -> None:
+        require_unix("a local cluster")
         self._temporary = folder is None
         self.folder = Path(tempfile.mkdtemp(prefix="zraft-")) if folder is None else folder
         self.folder.mkdir(parents=True, exist_ok=True)

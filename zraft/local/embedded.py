@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import selectors
@@ -15,6 +14,10 @@ from typing import IO, Any
 from zraft.config import Config, load_config, parse_config
 from zraft.errors import ConfigError, ZraftError
 from zraft.local.interpreter import python_command, python_environment
+from zraft.platforms import IS_UNIX, require_unix
+
+if IS_UNIX:
+    import fcntl
 
 STOP_SECONDS = 10.0
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -84,8 +87,10 @@ def start_node(config: str | PathLike[str] | Mapping[str, object], *, log_level:
 
     Raises:
         ConfigError: The configuration is invalid.
-        ZraftError: The node failed to start, for example because a port or its data directory is in use.
+        ZraftError: The node failed to start, for example because a port or its data directory is in use, or
+            because this is Windows.
     """
+    require_unix("start_node")
     if log_level not in LOG_LEVELS:
         raise ConfigError(f"log_level: expected one of {', '.join(LOG_LEVELS)}, got {log_level!r}")
     source = _plain(config)

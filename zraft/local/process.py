@@ -155,8 +155,6 @@ def stop_all(nodes: Iterable[ChildProcess], signals: Signals) -> list[str]:
 class Signals:
     """A context manager that counts stop signals. A stop signal or the exit of a child interrupts `wait`."""
 
-    _STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-
     def __init__(self) -> None:
         self.stops = 0
         """The number of stop signals received."""
@@ -166,7 +164,7 @@ class Signals:
         self._receiver.setblocking(False)
         self._sender.setblocking(False)
         self._old_fd = signal.set_wakeup_fd(self._sender.fileno(), warn_on_full_buffer=False)
-        numbers = [*self._STOPPING, signal.SIGCHLD]
+        numbers = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGCHLD]
         if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:  # under nohup, the program must outlive its terminal
             numbers.remove(signal.SIGHUP)
         self._old = {number: signal.signal(number, self._count) for number in numbers}
@@ -180,7 +178,7 @@ class Signals:
         self._sender.close()
 
     def _count(self, number: int, _frame: FrameType | None) -> None:
-        if number in self._STOPPING:
+        if number != signal.SIGCHLD:
             self.stops += 1
 
     def wait(self, seconds: float) -> None:

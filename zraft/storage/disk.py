@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import logging
 import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Protocol, TypeVar
+
+from zraft.platforms import IS_UNIX, require_unix
+from zraft.storage.sync import sync_all, sync_data
+
+if IS_UNIX:
+    import fcntl
 
 MAX_FREE_BYTES = (1 << 63) - 1  # some file systems report more than fits into a message
 
@@ -76,18 +81,6 @@ class Disk(Protocol):
         """Remove the name from its directory."""
 
 
-def _choose_sync() -> Callable[[int], None]:
-    """Return the platform's durable sync function. macOS needs F_FULLFSYNC to flush the drive's cache."""
-    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
-    if full_sync is not None:
-
-        def sync_to_medium(handle: int) -> None:
-            fcntl.fcntl(handle, full_sync)
-
-        return sync_to_medium
-    return getattr(os, "fdatasync", os.fsync)
-
-
 def _open(path: str, flags: int) -> int:
     return _with_descriptor(path, lambda: os.open(path, flags, 0o600))  # owner only: the files contain user data
 
@@ -109,7 +102,7 @@ def _with_descriptor(path: str, call: Callable[[], Result]) -> Result:
 
 class RealDisk:
     def __init__(self) -> None:
-        self._sync = _choose_sync()
+        require_unix("a data directory")
         # Maps each lock handle to the path and handle of its directory, which stays open for `sync_directory`.
         self._locked: dict[int, tuple[str, int]] = {}
 
@@ -132,11 +125,11 @@ class RealDisk:
     def sync_directory(self, path: str) -> None:
         for directory, handle in tuple(self._locked.values()):
             if directory == path:
-                os.fsync(handle)
+                sync_all(handle)
                 return
         handle = _open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(handle)
+            sync_all(handle)
         finally:
             os.close(handle)
 
@@ -161,7 +154,7 @@ class RealDisk:
         return _open(path, os.O_RDWR)
 
     def sync(self, handle: int) -> None:
-        self._sync(handle)
+        sync_data(handle)
 
     def close(self, handle: int) -> None:
         if handle in self._locked:

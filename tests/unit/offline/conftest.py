@@ -12,7 +12,7 @@ from zraft.storage import WriteAheadLog
 @pytest.fixture(autouse=True)
 def _fast_disk(monkeypatch):
     """Use small segments and skip fsync. The page cache survives the process crashes that these tests inject."""
-    monkeypatch.setattr("zraft.storage.disk._choose_sync", lambda: lambda handle: None)
+    monkeypatch.setattr("zraft.storage.disk.sync_data", lambda handle: None)
     monkeypatch.setattr(os, "fsync", lambda handle: None)
     monkeypatch.setattr(WriteAheadLog, "open", partial(WriteAheadLog.open, segment_bytes=64 * 1024))
 

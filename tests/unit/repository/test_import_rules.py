@@ -95,7 +95,7 @@ RULES = {
 
 
 LAYERS = (
-    "errors enums levels status linux",
+    "errors enums levels platforms status linux",
     "messages statemachine storage checker",
     "wire raft",
     "net",

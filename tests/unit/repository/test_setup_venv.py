@@ -57,6 +57,11 @@ def test_each_program_installs_its_extra_once(set_up, commands):
     assert installed(set_up, commands) == ["", "[etcd]", "[test]"]
 
 
+def test_wheels_are_preferred_to_newer_sources(set_up, commands):
+    set_up.ensure_venv("etcd")
+    assert ["--prefer-binary" in command for command in commands if "pip" in command] == [True]
+
+
 def test_a_missing_ensurepip_names_the_package_to_install(set_up, commands, monkeypatch):
     monkeypatch.setitem(sys.modules, "ensurepip", None)
     with pytest.raises(SystemExit, match=f"apt install {NAME}-venv"):

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 from zraft.bus.latencies import BOUNDS_MS
+from zraft.platforms import IS_UNIX
 from zraft.status import ActorStatus, LatencyHistogram, MemberStatus, NodeStatus, drop_counters
+
+if IS_UNIX:  # the simulator imports this module on Windows too
+    import resource
 
 Labels = Mapping[str, str]
 Samples = Iterable[tuple[Labels, float | LatencyHistogram]]

@@ -11,6 +11,7 @@ from zraft.cli.shared.program import ExitStatus, Failure, Group, require_respons
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, ClusterCommand, session_options
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
 from zraft.faults import inject
+from zraft.platforms import require_unix
 
 PROGRAM = "zraft-chaos"
 
@@ -27,6 +28,7 @@ def cli() -> None:
 
     Exit status: 0 success; 1 rejected; 2 usage error; 3 timeout.
     """
+    require_unix("this program")
 
 
 cli.command_class = ClusterCommand

@@ -10,13 +10,16 @@ from typing import TYPE_CHECKING
 
 import click
 
-from zraft.cli.client_commands.child.locked import run_locked
-from zraft.cli.client_commands.child.process import POLL_SECONDS
-from zraft.cli.client_commands.child.signals import cleanup_on_signals
 from zraft.cli.shared import output
+from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.program import TTL, ExitStatus, Failure, Number, WholeNumber
 from zraft.cli.shared.session import CliSession, RunningCommand, SessionCommand
 from zraft.errors import Unavailable
+from zraft.platforms import IS_UNIX, require_unix
+
+if IS_UNIX:
+    from zraft.cli.client_commands.child.locked import run_locked
+    from zraft.cli.client_commands.child.process import POLL_SECONDS
 
 if TYPE_CHECKING:
     from zraft.recipes.line import Line
@@ -54,6 +57,7 @@ def lock_command(session: CliSession, ttl: float, wait: float | None, name: str,
 
     Example: zraft-cli lock nightly-report -- ./report.sh
     """
+    require_unix("running a command")
     from zraft.recipes import Lock
 
     with cleanup_on_signals(), session.connect() as client:
@@ -76,6 +80,7 @@ def elect_command(
 
     Example: zraft-cli elect scheduler --value 10.0.0.7:80 -- ./scheduler
     """
+    require_unix("running a command")
     from zraft.recipes import Election
 
     with cleanup_on_signals(), session.connect() as client:

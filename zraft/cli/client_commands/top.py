@@ -5,9 +5,7 @@ from __future__ import annotations
 import os
 import select
 import sys
-import termios
 import time
-import tty
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -15,11 +13,16 @@ from typing import Any
 import click
 
 from zraft.bus.latencies import BOUNDS_MS
-from zraft.cli.client_commands.child.signals import cleanup_on_signals
 from zraft.cli.client_commands.health import cluster_problems
+from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.output import align, escape_lines
 from zraft.cli.shared.program import SECONDS, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand
+from zraft.platforms import IS_UNIX, require_unix
+
+if IS_UNIX:
+    import termios
+    import tty
 
 Status = Mapping[str, Any]
 
@@ -39,6 +42,7 @@ def top_command(session: CliSession, every: float, times: int | None) -> None:
     p99 and SYNC are the 99th-percentile latencies of writes and of log fsyncs. WAITING counts pending requests, BEHIND
     counts committed entries that the node has not applied, and RESTARTS counts actor restarts since the node started.
     """
+    require_unix("top")
     if session.as_json:
         raise click.UsageError("top has no JSON output; use status -o json")
     before: dict[str, Status] = {}

@@ -4,23 +4,18 @@ from __future__ import annotations
 
 import itertools
 import os
-import signal
 import sys
-from collections.abc import Iterable
-from contextlib import ExitStack
-from typing import TYPE_CHECKING
 
 import click
 
-from zraft.cli.client_commands.child.process import running
-from zraft.cli.client_commands.child.signals import TERMINATING, cleanup_on_signals
-from zraft.cli.client_commands.child.watchdog import GRACE_SECONDS, CommandWatchdog, now
 from zraft.cli.shared import output
+from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.program import WholeNumber
 from zraft.cli.shared.session import CliSession, RunningCommand, given
+from zraft.platforms import IS_UNIX, require_unix
 
-if TYPE_CHECKING:
-    from zraft.client.requests import Change
+if IS_UNIX:
+    from zraft.cli.client_commands.child.watched import run_for_each
 
 
 @click.command("watch", cls=RunningCommand, short_help="Print changes as they happen.")
@@ -53,6 +48,8 @@ def watch_command(
     Example: zraft-cli watch --prefix config/
              zraft-cli watch site.conf -- sh -c 'cat >site.conf && nginx -s reload'
     """
+    if command:
+        require_unix("running a command")
     with cleanup_on_signals(), session.connect() as client:
         current = client.revision()
         since = current if since is None else since
@@ -60,46 +57,10 @@ def watch_command(
         if sys.stderr.isatty():
             output.echo(f"watching after revision {since}; press Ctrl-C to stop", err=True)
         if command:
-            _run_for_each(command, itertools.islice(changes, count))
+            run_for_each(command, itertools.islice(changes, count))
             return
         for change in itertools.islice(changes, count):
             if session.as_json:
                 output.print_json(output.json_change(change, previous))
             else:
                 output.print_change(change, previous)
-
-
-def _run_for_each(command: tuple[str, ...], changes: Iterable[Change]) -> None:
-    with ExitStack() as stack:
-        # One watchdog serves all runs, because it takes longer to start than most commands do.
-        watchdog = stack.enter_context(CommandWatchdog())
-        for change in changes:
-            if watchdog.poll() is not None:
-                stack.close()
-                watchdog = stack.enter_context(CommandWatchdog())
-            _run(watchdog, command, change)
-
-
-def _run(watchdog: CommandWatchdog, command: tuple[str, ...], change: Change) -> None:
-    """Run the command for one change. A failure is reported, and the watch continues. Raises OSError if the command
-    cannot be started."""
-    variables = {
-        "ZRAFT_WATCH_KEY": os.fsdecode(change.key.replace(b"\0", b"\\0")),  # environment values cannot contain NUL
-        "ZRAFT_WATCH_REVISION": str(change.revision),
-        "ZRAFT_WATCH_EVENT": "deleted" if change.value is None else "set",
-    }
-    with running(watchdog, command, variables, stdin=change.value or b"", shares_terminal=True) as child:
-        while child.status is None and child.forwarded.isdisjoint(TERMINATING):
-            child.poll()
-        if child.forwarded.isdisjoint(TERMINATING):
-            child.detach()  # it may have started a server, and there is no lock to protect
-        else:
-            until = now() + GRACE_SECONDS
-            while not child.finished and now() < until:
-                child.poll()
-    for number in child.forwarded.intersection(TERMINATING):
-        signal.raise_signal(number)  # it is meant for the watch too, however the command handled it
-    status = child.status
-    if status:
-        what = f"status {status}" if status > 0 else f"signal {-status}"
-        output.echo(f"{command[0]} ended with {what} for revision {change.revision}", err=True)

@@ -7,7 +7,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import IO
 
@@ -16,6 +16,7 @@ import click
 from zraft.cli.shared.output import escape_lines
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import StorageError
+from zraft.platforms import IS_UNIX
 
 Show = Callable[[int, int], None]
 
@@ -69,17 +70,14 @@ def seekable_input(file: Path) -> Iterator[Path]:
     if str(file) != "-" and not file.is_fifo():
         yield file
         return
-    with tempfile.NamedTemporaryFile(prefix="zraft-") as copy:
-        if str(file) == "-":
-            shutil.copyfileobj(stdin(), copy)
-        else:
-            with file.open("rb") as pipe:
-                shutil.copyfileobj(pipe, copy)
-        copy.flush()
+    with tempfile.TemporaryDirectory(prefix="zraft-") as directory:  # Windows cannot reopen a NamedTemporaryFile
+        copy = Path(directory, "input")
+        with copy.open("wb") as target, nullcontext(stdin()) if str(file) == "-" else file.open("rb") as source:
+            shutil.copyfileobj(source, target)
         try:
-            yield Path(copy.name)
+            yield copy
         except StorageError as error:
-            raise type(error)(str(error).replace(copy.name, name_of(file))) from error
+            raise type(error)(str(error).replace(str(copy), name_of(file))) from error
 
 
 def check_writable(file: Path) -> None:
@@ -110,6 +108,8 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
 
     Raises Failure if the file exists or cannot be written.
     """
+    from zraft.storage.sync import sync_all  # storage is slow to import, and `set` and `get` need none of it
+
     if os.path.lexists(file):
         raise Failure(f"{file} already exists; choose another name, or remove it first", ExitStatus.FAILED)
     part: Path | None = None
@@ -119,8 +119,14 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
         with open(handle, "wb") as target:
             yield target
             target.flush()
-            os.fsync(target.fileno())
+            sync_all(target.fileno())
         _publish(part, file)
+        if IS_UNIX:  # Windows cannot open a directory
+            directory = os.open(file.parent, os.O_RDONLY)
+            try:
+                sync_all(directory)
+            finally:
+                os.close(directory)
     except FileExistsError:
         raise Failure(f"{file} already exists; choose another name, or remove it first", ExitStatus.FAILED) from None
     except OSError as error:
@@ -140,8 +146,3 @@ def _publish(part: Path, file: Path) -> None:
         if file.exists():
             raise FileExistsError from None
         os.rename(part, file)
-    directory = os.open(file.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

@@ -17,7 +17,7 @@ from zraft.local.cluster import eventually
 WRAPPER = """
 import os, signal, subprocess, sys, time
 from zraft.cli.client_commands.child.locked import run_locked
-from zraft.cli.client_commands.child.signals import cleanup_on_signals
+from zraft.cli.shared.cleanup import cleanup_on_signals
 
 class Lock:
     key, token, lost, lost_reason, ttl = b"a/1", 1, False, None, 60

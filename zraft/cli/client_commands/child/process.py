@@ -11,8 +11,9 @@ from contextlib import closing, contextmanager, suppress
 from math import inf
 
 from zraft.cli.client_commands.child.job_control import JOB_SIGNALS, JobControl
-from zraft.cli.client_commands.child.signals import FOR_THE_GROUP, FORWARDED, Signalled, signal_pipe
+from zraft.cli.client_commands.child.signals import FOR_THE_GROUP, FORWARDED, signal_pipe
 from zraft.cli.client_commands.child.watchdog import EXPIRED, CommandWatchdog, now, signal_group
+from zraft.cli.shared.cleanup import Signalled
 
 POLL_SECONDS = 0.05
 LINGER_SECONDS = 1.0

@@ -1,0 +1,46 @@
+"""Makes files and directories durable. On macOS, `fsync` leaves the data in the drive's volatile cache."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+from collections.abc import Callable
+from functools import cache
+
+from zraft.platforms import IS_UNIX
+
+if IS_UNIX:
+    import fcntl
+
+_NOT_SUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
+
+log = logging.getLogger(__name__)
+
+
+def sync_all(handle: int) -> None:
+    """Make a file or directory durable, with all its metadata."""
+    _sync(handle, os.fsync)
+
+
+def sync_data(handle: int) -> None:
+    """Make a file's contents durable, along with the metadata needed to read them."""
+    _sync(handle, getattr(os, "fdatasync", os.fsync))
+
+
+def _sync(handle: int, ordinary_sync: Callable[[int], None]) -> None:
+    if IS_UNIX and hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # After a real I/O error, a second sync could report success although the data is lost.
+            if error.errno not in _NOT_SUPPORTED:
+                raise
+        _warn_once()
+    ordinary_sync(handle)
+
+
+@cache
+def _warn_once() -> None:
+    log.warning("this file system does not support F_FULLFSYNC, so a power loss can lose writes: use a local disk")
