@@ -158,6 +158,7 @@ def test_an_unreachable_node_is_not_blamed_on_an_earlier_shortage(with_kind, mon
         client = kind("tcp://127.0.0.1:1")
         with only_free(0), pytest.raises(zraft.Unavailable, match=NAMES_THE_LIMIT):
             client.get("k", timeout=0.3)
+        time.sleep(0.05)  # longer than a shortage is remembered
         with pytest.raises(zraft.Unavailable, match="no node can be reached"):
             client.get("k", timeout=0.3)
 
@@ -197,6 +198,7 @@ def test_a_context_is_never_terminated_under_a_user():
         user = object()
         while time.monotonic() < end:
             shared = shared_context.acquire(user)
+            time.sleep(0.0001)
             seen.append((shared.context, shared.context.closed))
             shared.release(user)
 
