@@ -15,7 +15,7 @@ class Clock:
 
 
 class FakePort:
-    """A fake for any port in `zraft.bus.ports`, with incoming frames in `inbox` and outgoing frames in `sent`.
+    """A fake for any port in `zraft.ports`, with incoming frames in `inbox` and outgoing frames in `sent`.
 
     Sends succeed while `accepts` is True, and each successful send calls `on_send`.
     """
@@ -31,6 +31,13 @@ class FakePort:
         self.dropped = []
         self.on_send = on_send
         self.gone = set()  # the connections that have ended
+        self.unsent = None  # set it to a Counter, and sent frames add to it until the test clears it
+
+    def total_unsent_bytes(self):
+        return self.unsent.total() if self.unsent else 0
+
+    def unsent_bytes(self, connection):
+        return self.unsent[connection] if self.unsent else 0
 
     def is_connected(self, connection):
         return connection not in self.gone
@@ -42,6 +49,8 @@ class FakePort:
         if self.accepts:
             self.sent.append((to, frame))
             self.bulky.append(bulky)
+            if self.unsent is not None:
+                self.unsent[to] += len(frame)
             self.on_send(to, frame)
         return self.accepts
 

@@ -17,7 +17,7 @@ from zraft.status import AuthenticatorStatus
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.auth.node import NodeAuth
-    from zraft.bus.zap_port import ZapPort, ZapRequest
+    from zraft.ports.zap import ZapPort, ZapRequest
 
 RELOAD_INTERVAL_MS = 500
 """The polling interval for the access list file. A change takes effect after two polls."""

@@ -9,16 +9,17 @@ from __future__ import annotations
 import json
 import re
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from zraft.bus.actor import Actor, Context, earliest
-from zraft.bus.ports import ClusterPort
-from zraft.bus.tcp_port import TcpPort
 from zraft.client import requests, txn
 from zraft.client.pages import read_pages
 from zraft.client.protocol.core import ClientCore
 from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, ZraftError
+from zraft.ports.cluster import ClusterPort
+from zraft.ports.tcp import TcpPort
 from zraft.status import JsonGatewayStatus
 
 TIMEOUT_SECONDS = 5.0
@@ -26,6 +27,7 @@ MAX_LINE_BYTES = 5 * 1024 * 1024  # a cas with two of the largest values, and ro
 MAX_WAITING_LINES = 10_000  # a connection is closed if it queues more lines than this
 MAX_WAITING_BYTES = 8 * 1024 * 1024  # or more bytes than this
 MAX_BUFFERED_BYTES = 128 * 1024 * 1024  # the input of all connections together; beyond it the largest is closed
+MAX_RUNNING_READS = 32  # bounds the memory for responses, which libzmq receives without limit
 SEND_BYTES = 64 * 1024  # the approximate amount of response data per send
 RETRY_MS = 50  # the delay before retrying a send to a slow reader, or an accept on a full port
 FIELDS = {
@@ -79,6 +81,8 @@ class JsonGateway(Actor):
         self.cluster: ClusterPort = context.ports["cluster"]
         self.core = ClientCore(endpoints, context.rng)
         self.connections: dict[int, Connection] = {}
+        self.waiting_reads: deque[Callable[[], object]] = deque()
+        self.running_reads = 0
         self.dropped = 0
         self.tcp.is_busy = lambda number: number in self.connections and self.connections[number].busy
 
@@ -173,6 +177,7 @@ class JsonGateway(Actor):
         request = request_of(op, fields)
 
         def on_done(value: Any, error: ZraftError | None) -> None:
+            self.running_reads -= op in READS
             if connection.closing:
                 return
             if isinstance(error, OutcomeUnknown):
@@ -185,7 +190,11 @@ class JsonGateway(Actor):
                 connection.respond(response_of(op, value))
 
         connection.busy = True
-        self.core.submit(request, self.now() + TIMEOUT_SECONDS, on_done)
+        start = partial(self.core.submit, request, self.now() + TIMEOUT_SECONDS, on_done)
+        if op in READS:
+            self.waiting_reads.append(start)
+        else:
+            start()
 
     # --- responses
 
@@ -199,6 +208,9 @@ class JsonGateway(Actor):
         for endpoint in self.core.dropped_endpoints():
             self.cluster.drop(endpoint)
         blocked = [not self.serve(*item) for item in list(self.connections.items())]
+        while self.waiting_reads and self.running_reads < MAX_RUNNING_READS:
+            self.running_reads += 1
+            self.waiting_reads.popleft()()
         for outgoing in self.core.frames_to_send(now):
             self.context.kill_point()
             if not self.cluster.send(outgoing.endpoint, outgoing.frame):

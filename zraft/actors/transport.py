@@ -24,7 +24,7 @@ from zraft.wire.peers import (
 )
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
-    from zraft.bus.ports import PeerPort
+    from zraft.ports.peers import PeerPort
 
 MAX_BODIES_BYTES = 1_000_000  # in one frame, unless a single message is larger
 MAX_TEMPORARY_LINKS = MAX_MEMBERS

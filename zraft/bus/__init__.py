@@ -2,5 +2,5 @@
 
 Start with `actor`, the interface of an actor, and `thread`, the event loop. `mailbox` has the inproc sockets, `slot`
 the lifecycle of an actor, and `delivery` the rule for messages across restarts. `supervisor` restarts actors that die,
-and its `watchdog` detects those that stall. `ports` has the sockets that lead out of the node.
+and its `watchdog` detects those that stall. `port` is the interface of the sockets that lead out of the node.
 """

@@ -4,6 +4,9 @@ The sockets have no high-water mark, so a send never blocks, which could deadloc
 bound the mailboxes instead. Each message uses some of the sender's credit, and the receiver returns it after reading.
 An actor whose traffic has no other bound checks `Context.has_credit` before it takes on more work.
 
+Every socket needs a descriptor, so a node connects all of its outboxes at startup. It then survives a moment without a
+free descriptor.
+
 Sockets and credits outlive actor restarts: inproc peers do not reconnect after the bound side has closed, and messages
 on a new PUSH socket could overtake those on an old one.
 """
@@ -59,7 +62,7 @@ class Outbox:
         self._used_credit[mailbox] -= credit.amount
 
     def connect(self, to: str) -> zmq.Socket[bytes]:
-        """Return the socket for a destination, which is opened on first use."""
+        """Return the socket for a destination, opening it if necessary. The mailbox need not exist yet."""
         socket = self._sockets.get(to)
         if socket is None:
             socket = self._sockets[to] = self.context.socket(zmq.PUSH)

@@ -16,7 +16,7 @@ from zraft.bus.actor import Actor, ActorKilled, ActorSpec
 from zraft.bus.delivery import FATAL_ERRORS, MAX_BATCH, Incarnation
 from zraft.bus.mailbox import Mailbox, Outbox
 from zraft.bus.poller import Poller, is_readable
-from zraft.bus.ports import Port
+from zraft.bus.port import Port
 from zraft.messages import ActorDied, ActorStarted, StartActor
 
 MAX_BATCH_SECONDS = 0.01
@@ -82,9 +82,9 @@ class Slot:
             port.watch(partial(self._listen, name, port))
         self._host.tell_supervisor(ActorStarted(self.spec.name, message.incarnation))
 
-    def _listen(self, name: str, port: Port, source: Any, read: Callable[[], None] | None = None) -> None:
-        """See `ports.Listen`."""
-        reader = partial(self._run_batch, read or partial(self._deliver_frames, name, port))
+    def _listen(self, name: str, port: Port, source: Any) -> None:
+        """See `port.Listen`."""
+        reader = partial(self._run_batch, partial(self._deliver_frames, name, port))
         descriptor = self._host.poller.register(source, reader)
         self._descriptors.append(descriptor)
         if type(source) is not int:

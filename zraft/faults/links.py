@@ -17,7 +17,7 @@ from zraft.wire import WireError
 from zraft.wire.peers import unpack_peer_frame
 
 if TYPE_CHECKING:
-    from zraft.bus.ports import PeerPort
+    from zraft.ports.peers import PeerPort
 
 MAX_HELD_FRAMES = 20_000
 MAX_HELD_BYTES = 64 * 1024 * 1024

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import resource
 from contextlib import suppress
 from typing import NamedTuple
 
-RESERVED_FILES = 144
-"""Descriptors reserved for the log, snapshots, actor mailboxes and outgoing peer connections."""
+MIN_FILES = 144
+"""A node with the default settings cannot work with fewer descriptors."""
+RESERVED_FILES = 48
+"""Descriptors for what a node opens after its start: the log, snapshots and outgoing connections."""
 MIN_PEER_CONNECTIONS = 18
 """The minimum peer connection limit: two for each other member of a nine-node cluster and for one joining node."""
+
+_UNLIMITED = 1 << 20
+_FALLBACK_LIMITS = (_UNLIMITED, 65_536, 24_576, 10_240)  # macOS may reject its own hard limit, but accepts the last
 
 
 class ConnectionLimits(NamedTuple):
@@ -22,18 +28,29 @@ class ConnectionLimits(NamedTuple):
 
 
 def raise_limit() -> int:
-    """Raise the soft limit on open files to the hard limit if possible, and return the resulting limit."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):  # macOS rejects its own hard limit
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        soft = hard
-    return (1 << 20) if soft == resource.RLIM_INFINITY else soft
+    """Raise the soft limit on open files as far as possible, and return the resulting limit."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft, hard = (_UNLIMITED if limit == resource.RLIM_INFINITY else limit for limit in limits)
+    for wanted in (hard, *_FALLBACK_LIMITS):
+        if soft < wanted <= hard:
+            with suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, limits[1]))
+                return wanted
+    return soft
 
 
-def connection_limits(limit: int) -> ConnectionLimits:
-    """Divide the open file limit so that no port can starve the node or another port."""
-    free = limit - RESERVED_FILES
+def count_open_files() -> int:
+    """Return about how many descriptors are in use, which is the lowest free one in a process that has just started."""
+    descriptor = os.open(os.devnull, os.O_RDONLY)
+    os.close(descriptor)
+    return descriptor
+
+
+def connection_limits(free: int) -> ConnectionLimits:
+    """Divide the descriptors that are free at startup, so that no port can starve the node or another port."""
+    free -= RESERVED_FILES
     peers = max(MIN_PEER_CONNECTIONS, free // 16)
     tcp = min(256, max(1, free // 24))
-    clients = min(free * 3 // 4, (free - peers - 2 * tcp) * 6 // 7)  # leaves room for rejected connections
+    # The fractions leave room for each port's rejected connections.
+    clients = min(free * 3 // 4, (free - peers * 7 // 6 - 2 * tcp) * 6 // 7)
     return ConnectionLimits(max(1, clients), peers, tcp)

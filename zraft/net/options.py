@@ -8,6 +8,8 @@ import zmq
 
 from zraft.wire import MAX_FRAME_BYTES
 
+HANDSHAKE_SECONDS = 5
+
 _OPTIONS = {
     zmq.LINGER: 0,
     # TCP keepalive detects dead connections. ZMTP heartbeats see only whole messages, so they would close a healthy
@@ -19,11 +21,11 @@ _OPTIONS = {
     zmq.TCP_MAXRT: 4_000,
     # By default the kernel retries one connection attempt for minutes, with exponential backoff.
     zmq.CONNECT_TIMEOUT: 2_000,
-    zmq.HANDSHAKE_IVL: 5_000,
+    zmq.HANDSHAKE_IVL: HANDSHAKE_SECONDS * 1000,
     zmq.RECONNECT_IVL: 20,
     zmq.RECONNECT_IVL_MAX: 500,
     # libzmq aborts the process if a connection breaks while its input is paused at the high-water mark with a PING
-    # pending. Without a limit, input never pauses. Nodes and clients bound their in-flight frames themselves.
+    # pending. Without a limit, input never pauses. Nodes bound their input themselves (`ports.input_limit`).
     zmq.RCVHWM: 0,
     zmq.MAXMSGSIZE: 2 * MAX_FRAME_BYTES,  # slightly oversized frames are counted; larger ones disconnect
 }

@@ -10,11 +10,11 @@ import zmq
 
 from zraft.actors.transport import Transport
 from zraft.bus.mailbox import Mailbox, Outbox
-from zraft.bus.ports import PeerPort
 from zraft.bus.slot import monotonic_ms
 from zraft.bus.supervisor import FAULT_MAILBOXES
 from zraft.config import Config
 from zraft.messages import FaultRequest
+from zraft.ports.peers import PeerPort
 from zraft.storage import Disk, RealDisk
 
 if TYPE_CHECKING:
@@ -40,9 +40,12 @@ class Devices:
         from zraft.faults.links import FaultyPeerPort, FaultyTransport
         from zraft.faults.state import Faults, parse_fault
 
-        links, log_disk, snapshot_disk = (
-            Faults(Mailbox(name, Outbox(context, node)).receive) for name in FAULT_MAILBOXES
-        )
+        def receiver(name: str) -> Faults:
+            outbox = Outbox(context, node)
+            outbox.connect("supervisor")
+            return Faults(Mailbox(name, outbox).receive)
+
+        links, log_disk, snapshot_disk = map(receiver, FAULT_MAILBOXES)
         self.faults = Faults()
         self.parse_fault = parse_fault
         self.peer_port = FaultyPeerPort(self.peer_port, links, Random(), monotonic_ms)

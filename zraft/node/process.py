@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import logging
 import os
@@ -12,6 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from pathlib import Path
 from random import SystemRandom
 from typing import Any, Generic, TypeVar
@@ -21,26 +23,25 @@ import zmq
 from zraft import __version__
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.assembly import ActorClasses, NodeParts, actor_specs
-from zraft.auth.node import NodeAuth, SocketSecurity
+from zraft.actors.links import are_linked
+from zraft.auth.node import NodeAuth
 from zraft.bus.actor import ActorSpec
 from zraft.bus.mailbox import Outbox
-from zraft.bus.ports import CLIENT_BACKLOG, CLIENT_HWM, ClusterPort, PeerPort, RouterPort
-from zraft.bus.supervisor import Supervisor
-from zraft.bus.tcp_port import TcpPort
+from zraft.bus.supervisor import FAULT_MAILBOXES, Supervisor
 from zraft.bus.thread import Host
 from zraft.bus.watchdog import MIN_STALL_MS
-from zraft.bus.zap_port import ZapPort
 from zraft.config import Config
 from zraft.errors import ZraftError
 from zraft.linux.allocator import release_large_blocks
 from zraft.linux.memory import default_quota_bytes, memory_warning, usable_memory_bytes
-from zraft.linux.open_files import RESERVED_FILES, connection_limits, raise_limit
+from zraft.linux.open_files import MIN_FILES, raise_limit
 from zraft.linux.service_manager import find_notifier
 from zraft.messages import HostDied, StartActor, StopRequest
 from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
 from zraft.node.devices import Devices
 from zraft.node.logs import configure_logging
+from zraft.node.ports import Ports
 from zraft.offline import settle
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import Disk, SnapshotStore, WriteAheadLog
@@ -138,59 +139,70 @@ def _reachable(address: str) -> str:
     return "" if split_endpoint(address)[0] in WILDCARD_HOSTS else address
 
 
+def _too_few_files(limit: int, needed: str) -> ZraftError:
+    why = f"the open file limit is {limit}, but a node needs {needed}"
+    return ZraftError(f"{why}: raise the limit (ulimit -n, or LimitNOFILE in systemd)")
+
+
 class NodeRuntime:
     """One node. `run` blocks until it ends; `stop` may be called from a signal handler.
 
-    The constructor raises PortInUse.
+    The constructor raises ZraftError if a port is in use or the open file limit is too low.
     """
 
     def __init__(self, config: Config, notify: Callable[[str], None] | None = None) -> None:
         self.config = config
         self._notify = notify
+        self.threads: dict[str, threading.Thread] = {}
+        self.supervisor: Supervisor | None = None
+        self.stop_reason = ""
+        files = raise_limit()
+        if files < MIN_FILES:
+            raise _too_few_files(files, str(MIN_FILES))
+        keys = _load_auth(config)
         self.context: zmq.Context[Any] = zmq.Context()
         self.context.set(zmq.MAX_SOCKETS, 4096)
         try:
-            specs = self._specs()
-        except ZraftError:
+            self._ports = Ports(self.context, config, keys)
+            self._open_bus(self._specs(keys))
+            self.listens_on = self._ports.listen(files)
+        except (ZraftError, zmq.ZMQError, OSError) as error:
             self.context.destroy(linger=0)
+            if getattr(error, "errno", None) == errno.EMFILE:
+                raise _too_few_files(files, "more with these settings") from None
             raise
-        groups = [[name for name in group if name in specs] for group in config.threads]
-        self.hosts = [
-            Host(self.context, config.node, "thread of " + ", ".join(group), [specs[name] for name in group])
-            for group in groups
-            if group
-        ]
-        self.threads: dict[str, threading.Thread] = {}
-        self.actors = list(specs)
-        spec = ActorSpec("supervisor", self._make_supervisor)
-        self.main = Host(self.context, config.node, "main", [spec])
-        # A signal handler may interrupt the main host in the middle of a send, so it has its own socket.
-        self._signal_outbox = Outbox(self.context, config.node)
-        self._signal_outbox.connect("supervisor")
-        self.supervisor: Supervisor | None = None
-        self.stop_reason = ""
 
     # --- creating the actors
 
-    def _specs(self) -> dict[str, ActorSpec]:
-        """Bind the ports and return the spec of each actor."""
-        config, context = self.config, self.context
+    def _open_bus(self, specs: dict[str, ActorSpec]) -> None:
+        """Create the hosts, and all inproc sockets."""
+        node = self.config.node
+        groups = [[name for name in group if name in specs] for group in self.config.threads]
+        self.hosts = [
+            Host(self.context, node, "thread of " + ", ".join(group), [specs[name] for name in group])
+            for group in groups
+            if group
+        ]
+        self.actors = list(specs)
+        self.main = Host(self.context, node, "main", [ActorSpec("supervisor", self._make_supervisor)])
+        for host in (*self.hosts, self.main):
+            host.outbox.connect("supervisor")
+            self.main.outbox.connect(host.name)
+            for one, other in product(host.slots, self.actors):
+                if are_linked(one, other):
+                    host.outbox.connect(other)
+        for mailbox in FAULT_MAILBOXES if self.faults else ():
+            self.main.outbox.connect(mailbox)
+        # A signal handler may interrupt the main host in the middle of a send, so it has its own socket.
+        self._signal_outbox = Outbox(self.context, node)
+        self._signal_outbox.connect("supervisor")
+
+    def _specs(self, keys: NodeAuth | None) -> dict[str, ActorSpec]:
+        """Return the spec of each actor."""
+        config, ports = self.config, self._ports
         members = {node: Address(at.client, at.peer) for node, at in config.cluster.items()}
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
-        files = raise_limit()
-        if files < RESERVED_FILES:
-            why = f"the open file limit is {files}, but a node needs {RESERVED_FILES}"
-            raise ZraftError(f"{why}: raise the limit (ulimit -n, or LimitNOFILE in systemd)")
-        limits = connection_limits(files)
-        keys = _load_auth(config)
-        zap = None if keys is None else ZapPort(context)
-        security = SocketSecurity() if keys is None else keys.for_sockets()
-        clients = RouterPort(
-            context, config.bind_client, "client", CLIENT_HWM, CLIENT_BACKLOG, limits.clients, security.clients
-        )
-        peers = PeerPort(context, config.bind_peer, security.peers, security.connecting, limits.peers)
-        self.listens_on = {"clients": clients.endpoints, "peers": peers.endpoints}
-        devices = Devices(context, config, peers)
+        devices = Devices(self.context, config, ports.peers)
         self.faults = devices.faults
         quota = config.quota_bytes or default_quota_bytes(usable_memory_bytes(), config.history_bytes)
         parts = NodeParts(
@@ -204,28 +216,24 @@ class NodeRuntime:
             open_log=Opener(partial(open_log, config), devices.log_disk),
             open_snapshots=Opener(partial(open_snapshots, config), devices.snapshot_disk),
             peers=devices.peer_port,
-            clients=clients,
+            clients=ports.clients,
             unix_us=lambda: time.time_ns() // 1000,
             notify=self._notify or find_notifier(),
             keys=keys,
-            zap=zap,
+            zap=ports.zap,
             parse_fault=devices.parse_fault,
             facts={"version": __version__, "pid": os.getpid(), "threads": config.threads, "chaos": config.chaos},
             classes=classes_of(config)._replace(transport=devices.transport),
         )
-        if config.json:
-            json = TcpPort(config.json, "json", connections=limits.tcp)
-            self.listens_on["JSON lines"] = json.endpoints
+        if ports.json is not None:
             others = [at.client for node, at in members.items() if node != config.node]
             parts = parts._replace(
-                json={"json": json, "cluster": ClusterPort(context, security.connecting)},
+                json={"json": ports.json, "cluster": ports.cluster},
                 json_endpoints=[endpoint for endpoint in (own.client, *others) if endpoint],
                 json_may_write=config.json_may_write,
             )
-        if config.http:
-            http = TcpPort(config.http, "http", newest_first=True, connections=limits.tcp)
-            self.listens_on["HTTP"] = http.endpoints
-            parts = parts._replace(http={"http": http})
+        if ports.http is not None:
+            parts = parts._replace(http={"http": ports.http})
         return {spec.name: spec for spec in actor_specs(parts)}
 
     def _make_supervisor(self, context: Any) -> Supervisor:
@@ -262,6 +270,7 @@ class NodeRuntime:
         for thread in threads:
             thread.join(JOIN_SECONDS)
         if not any(thread.is_alive() for thread in threads):
+            self._ports.gatekeeper.close()
             for host in (*self.hosts, self.main):
                 host.close()
             self.context.destroy(linger=0)

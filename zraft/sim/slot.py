@@ -23,10 +23,16 @@ class SimPort:
         self.surplus_connections: set[bytes] = set()
         self.limit = limit
         self.peers: dict[str, str] = {}
-        self.send = carry  # the method of bus.ports.PeerPort and RouterPort
+        self.send = carry  # the method of PeerPort and RouterPort
 
     def is_connected(self, identity: bytes) -> bool:
         return True
+
+    def total_unsent_bytes(self) -> int:
+        return 0
+
+    def unsent_bytes(self, identity: bytes) -> int:
+        return 0
 
     def drain(self, limit: int) -> list[Any]:
         inbox = self.inbox

@@ -8,8 +8,8 @@ from zraft.auth import directory as keys
 from zraft.auth.files import read_credentials
 from zraft.auth.node import NodeAuth
 from zraft.auth.roles import Role
-from zraft.bus.zap_port import ZapRequest
 from zraft.messages import AccessListUpdate
+from zraft.ports.zap import ZapRequest
 
 
 class FakeZapPort(FakePort):

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.actors.json_scene import HERE, NEW, THERE, Scene
 from zraft.actors import json_gateway as module
-from zraft.actors.json_gateway import RETRY_MS, TIMEOUT_SECONDS, JsonGateway
+from zraft.actors.json_gateway import MAX_RUNNING_READS, RETRY_MS, TIMEOUT_SECONDS, JsonGateway
 from zraft.client.protocol.discovery import ASK_EVERY_SECONDS
 from zraft.statemachine.codec import encode_result
 from zraft.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
@@ -311,3 +311,25 @@ def test_a_full_port_is_retried_despite_steady_traffic(scene):
         scene.bytes_in((1, b" "))
         scene.pass_time(0.002)
     assert not scene.tcp.is_paused
+
+
+def test_only_a_few_reads_run_at_once_and_writes_do_not_wait_for_them():
+    scene, count = Scene(), 3 * MAX_RUNNING_READS
+    scene.line(1, op="set", key="k", value="v")
+    scene.serve()
+    scene.responses()
+    for number in range(count):
+        scene.line(number, op="get", key="k")
+    scene.line(count, op="set", key="other", value="v")
+    kinds = [kind for _, frame in scene.cluster.sent for _, kind, _ in unpack_requests(frame)]
+    assert kinds.count(RequestKind.READ) == MAX_RUNNING_READS and RequestKind.WRITE in kinds
+    scene.serve()
+    assert [scene.responses(number)[0]["value"] for number in range(count)] == ["v"] * count
+
+
+def test_the_timeout_of_a_read_includes_its_wait():
+    scene, count = Scene(), 3 * MAX_RUNNING_READS
+    for number in range(count):
+        scene.line(number, op="get", key="k")
+    scene.pass_time(TIMEOUT_SECONDS + 0.5)
+    assert [scene.responses(number)[0]["ok"] for number in range(count)] == [False] * count

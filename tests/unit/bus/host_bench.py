@@ -58,9 +58,3 @@ class HostBench:
             thread.join(WAIT_MS / 1000)
             assert not thread.is_alive()
         self.host.close()
-
-
-def take_frames(port, limit=100):
-    """Process the port's connection events, and return up to `limit` frames."""
-    port.watch(lambda socket, look=lambda: None: look())
-    return port.drain(limit)

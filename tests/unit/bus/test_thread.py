@@ -10,10 +10,10 @@ import pytest
 import zmq
 
 from tests.unit.bus.host_bench import WAIT_MS, HostBench
+from tests.unit.ports.port_bench import client_port
 from zraft.bus.actor import Actor, ActorSpec
 from zraft.bus.delivery import MAX_BATCH
 from zraft.bus.mailbox import mailbox_address
-from zraft.bus.ports import RouterPort
 from zraft.bus.slot import monotonic_ms
 from zraft.bus.thread import Host
 from zraft.errors import NodeMustStop
@@ -213,16 +213,16 @@ def test_frames_of_a_port_are_batches_too(bench):
     assert bench.answer() == [MAX_BATCH]
 
 
-def test_a_frame_that_arrives_during_a_send_is_not_missed(bench):
+def test_a_frame_that_arrives_during_a_send_is_not_missed(bench, exit_stack):
     """The send consumes the edge, so the descriptor does not become readable again."""
-    port = RouterPort(bench.zmq, "inproc://clients", "client", 100)
+    port = exit_stack.enter_context(client_port(bench.zmq))
     host = Host(bench.zmq, "node", "thread", [ActorSpec("answering", Answering, {"clients": port})])
     thread = threading.Thread(target=host.run)
     thread.start()
     control, client = bench.zmq.socket(zmq.PUSH), bench.zmq.socket(zmq.DEALER)
     control.connect(mailbox_address("node", "thread"))
     control.send(pack_bus("supervisor", 1, 1, StartActor("answering", 1, {"supervisor": 1})))
-    client.connect("inproc://clients")
+    client.connect(port.endpoints[0])
     for number in range(5):
         client.send(b"first")
         time.sleep(0.002)
@@ -232,6 +232,7 @@ def test_a_frame_that_arrives_during_a_send_is_not_missed(bench):
             assert client.recv() == frame
     control.send(pack_bus("supervisor", 1, 1, StopHost()))
     thread.join(WAIT_MS / 1000)
+    exit_stack.close()
     host.close()
 
 

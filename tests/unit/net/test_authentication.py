@@ -1,17 +1,18 @@
 """CURVE authentication on real sockets: accepted clients, failure messages and retries."""
 
 import time
+from contextlib import ExitStack
 
 import pytest
 import zmq
 
 from tests.unit.eventually import eventually
-from zraft.bus import ports
-from zraft.bus.ports import PeerPort, RouterPort
-from zraft.bus.zap_port import ZapPort
+from tests.unit.ports.port_bench import client_port, peer_port
 from zraft.net import dealer as module
 from zraft.net.curve import ClientSecurity, ServerSecurity, new_pair
 from zraft.net.dealer import Dealer
+from zraft.ports import peers
+from zraft.ports.zap import ZapPort
 
 NODES, CLIENT = new_pair(), new_pair()
 LISTENING = ServerSecurity(NODES, "clients")
@@ -27,7 +28,8 @@ class Server:
         self.known = {CLIENT.public}
         self.answers = True
         address = f"tcp://127.0.0.1:{port or '*'}"
-        self.router = RouterPort(self.context, address, "client", 10, security=security)
+        self.exit_stack = ExitStack()
+        self.router = self.exit_stack.enter_context(client_port(self.context, security, address=address))
         self.endpoint = self.router.endpoints[0]
         self.questions = []
 
@@ -39,7 +41,7 @@ class Server:
         return self.router.drain(10)
 
     def close(self):
-        self.router.close()
+        self.exit_stack.close()
         self.zap.close()
         self.context.destroy(linger=0)
 
@@ -108,10 +110,10 @@ def test_other_clients_are_rejected_with_a_reason(make, listening, key, trouble)
     eventually(lambda: exchange(server, dealer).startswith(trouble))
 
 
-def test_a_rejected_node_logs_the_reason_without_incoming_traffic(make, monkeypatch, caplog):
-    monkeypatch.setattr(ports, "CHECK_SECONDS", 0.1)
+def test_a_rejected_node_logs_the_reason_without_incoming_traffic(make, context, exit_stack, monkeypatch, caplog):
+    monkeypatch.setattr(peers, "CHECK_SECONDS", 0.1)
     server = make(Server, LISTENING)
-    port = make(PeerPort, "tcp://127.0.0.1:*")
+    port = exit_stack.enter_context(peer_port(context))
     port.set_peers({"n2": server.endpoint})
     eventually(lambda: port.send("n2", b"vote") or "no connection to n2" in caplog.text)
     assert f"no connection to n2: {server.endpoint} requires authentication" in caplog.text

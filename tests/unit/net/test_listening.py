@@ -7,8 +7,8 @@ import time
 
 import pytest
 
+from tests.unit.ports.tcp_bench import tcp_port
 from tests.wording import facts
-from zraft.bus.tcp_port import TcpPort
 from zraft.net import listening
 from zraft.net.listening import PortInUse, bind_address, wait_for_addresses
 
@@ -51,16 +51,16 @@ def test_where_a_node_listens(host, hosts):
 
 
 def test_non_local_addresses_of_a_name_are_skipped():
-    port = TcpPort("tcp://away.test:0")
+    port = tcp_port("tcp://away.test:0")
     assert [endpoint.rpartition(":")[0] for endpoint in port.endpoints] == ["tcp://127.0.0.1"]
     port.close()
 
 
 def test_a_non_local_address_is_rejected():
     with pytest.raises(PortInUse, match=facts("json ... tcp://192.0.2.1:7101 ... assign ... `bind`")):
-        TcpPort("tcp://192.0.2.1:7101")
+        tcp_port("tcp://192.0.2.1:7101")
     with pytest.raises(PortInUse, match=facts("json ... tcp://unknown.test:7101 ... not known")):
-        TcpPort("tcp://unknown.test:7101")
+        tcp_port("tcp://unknown.test:7101")
 
 
 def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, monkeypatch, caplog):
@@ -90,12 +90,12 @@ def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
         address = f"tcp://127.0.0.1:{connection.getsockname()[1]}"
         monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 0.2)
         with pytest.raises(PortInUse, match=facts(f"json ... {address} ... outgoing connection")):
-            TcpPort(address)
+            tcp_port(address)
         monkeypatch.setattr(listening, "BIND_TIMEOUT_SECONDS", 20)
         # A reset frees the port immediately.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         threading.Timer(0.3, connection.close).start()
-        port = TcpPort(address)
+        port = tcp_port(address)
         assert port.endpoints == [address]
         port.close()
 
@@ -104,5 +104,5 @@ def test_bind_fails_immediately_if_the_port_has_a_listener():
     with socket.create_server(("127.0.0.1", 0)) as server:
         begun = time.monotonic()
         with pytest.raises(PortInUse, match=facts("in use ... running")):
-            TcpPort(f"tcp://*:{server.getsockname()[1]}")
+            tcp_port(f"tcp://*:{server.getsockname()[1]}")
         assert time.monotonic() - begun < listening.BIND_TIMEOUT_SECONDS / 2

@@ -72,13 +72,16 @@ RULES = {
     "storage handles only bytes": Forbidden(
         ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.wire", "zraft.bus")
     ),
-    "ZeroMQ stays at the edges": Reserved(("zmq",), ("zraft/net/", "zraft/bus/", "zraft/client/", "zraft/node/")),
+    "ZeroMQ stays at the edges": Reserved(
+        ("zmq",), ("zraft/net/", "zraft/bus/", "zraft/ports/", "zraft/client/", "zraft/node/")
+    ),
     "only codecs use msgpack": Reserved(("msgpack",), ("zraft/wire/", "zraft/statemachine/codec.py")),
     "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),
     "threading is restricted": Reserved(
         ("threading", "_thread", "concurrent.futures", "multiprocessing"),
         (
-            "zraft/bus/",
+            "zraft/ports/gatekeeper.py",
+            "zraft/ports/guard.py",
             "zraft/node/process.py",
             "zraft/node/child.py",
             "zraft/client/thread.py",
@@ -101,7 +104,7 @@ LAYERS = (
     "net",
     "auth",
     "config bus client offline",
-    "recipes",
+    "ports recipes",
     "actors",
     "faults sim profiling",
     "node",

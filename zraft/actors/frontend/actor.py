@@ -15,11 +15,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from zraft.actors.frontend.deferred import MIN_DEFERRED_BYTES, RETRY_MS, DeferredReads
 from zraft.actors.frontend.group_commit import GroupCommit
 from zraft.actors.frontend.pending import PendingRequests
 from zraft.actors.frontend.responses import ResponseBuffer
 from zraft.actors.frontend.scheduler import WriteScheduler
-from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS, find_unwanted
+from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS, find_expired, find_unwanted
 from zraft.auth.access import FORGED_HEADER, Access
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
@@ -51,7 +52,7 @@ from zraft.wire import ReplyStatus, RequestKind, WireError, cluster_text, pack_c
 from zraft.wire.tokens import lane_bits
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
-    from zraft.bus.ports import RouterPort
+    from zraft.ports.router import RouterPort
 
 MAX_COMMAND_BYTES = 3_200_000  # a cas with the longest key and the two largest values, and their envelope
 
@@ -109,7 +110,8 @@ class Frontend(Actor):
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
         # The (token, body) pairs of the current group, by request kind. Each kind is forwarded as one message.
         self.gathered: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
-        self.responses = ResponseBuffer(self.port, self.epoch)
+        self.responses = ResponseBuffer(self.port, self.epoch, context.kill_point)
+        self.deferred = DeferredReads(self.port, self.responses, self.run_again)
         self.counts: FrontendStatus = {
             "client_frames_in": 0,
             "client_dropped_in": 0,
@@ -153,6 +155,8 @@ class Frontend(Actor):
     def drop_unwanted(self) -> None:
         """Cancel work that has not begun and that nobody waits for."""
         self.sweep_at_ms = self.now_ms + SWEEP_INTERVAL_MS
+        for token in find_expired(self.deferred, self.pending, self.port.is_connected, self.now_ms):
+            self.answer(token, ReplyStatus.BUSY, b"")
         reads, others = find_unwanted(self.pending, self.port.is_connected, self.now_ms)
         if reads and self.context.has_credit("applier"):
             self.context.send("applier", CancelReads(tuple(reads)))
@@ -209,13 +213,19 @@ class Frontend(Actor):
         pending = self.pending.take(token)
         if pending is not None:
             self.writes.remove(token)
+            self.deferred.discard(pending[0], token)
             self.responses.add(pending[0], pending[1], status, body)
 
     def gather(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         """Queue a request to be forwarded with others of its kind after this batch, or when it is its turn."""
-        token = self.pending.add(connection, request_id, kind, len(body), self.now_ms, lane_bits(connection))
+        query = b"" if kind in WRITES else body
+        token = self.pending.add(connection, request_id, kind, len(body), self.now_ms, lane_bits(connection), query)
         if kind not in WRITES or self.writes.add(connection, token, kind, body, self.now_ms):
             self.gathered[kind].append((token, body))
+
+    def run_again(self, token: int) -> None:
+        _, _, kind, _, _, query = self.pending.by_token[token]
+        self.gathered[kind].append((token, query))
 
     def on_ping(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         self.responses.add(connection, request_id, ReplyStatus.OK, b"")
@@ -313,7 +323,7 @@ class Frontend(Actor):
         """Update the access list, and reject pending requests whose client is no longer authorized."""
         assert self.access is not None
         self.access.set_clients(message.clients)
-        for token, (connection, _, kind, _, _) in list(self.pending.by_token.items()):
+        for token, (connection, _, kind, *_) in list(self.pending.by_token.items()):
             refusal = self.access.withdraw(connection, kind)
             if refusal is not None:
                 self.answer(token, *refusal)
@@ -329,10 +339,13 @@ class Frontend(Actor):
         answered: dict[tuple[int, int, int], int] = {}
         now_ms = self.context.now_ms()
         access = self.access if self.access is not None and self.access.restricted else None
+        resumed = self.deferred.resumed
         for token, status, body in message.replies:
+            if (len(body) > MIN_DEFERRED_BYTES or token in resumed) and self.defer(token, len(body)):
+                continue
             pending = self.pending.take(token)
             if pending is not None:
-                connection, request_id, kind, _, arrived_ms = pending
+                connection, request_id, kind, _, arrived_ms, _ = pending
                 if kind in WRITES:
                     self.writes.remove(token, now_ms if status == _OK else None)
                 if access is not None:
@@ -342,16 +355,27 @@ class Frontend(Actor):
                 answered[group] = answered.get(group, 0) + 1
         self.pending.count_times(answered, now_ms)
 
+    def defer(self, token: int, size: int) -> bool:
+        """Return whether the response to a read or watch must be discarded for lack of room."""
+        if token not in self.pending.by_token:
+            return False
+        connection, *_, query = self.pending.by_token[token]
+        return bool(query) and self.deferred.defer(connection, token, size)
+
     def end_batch(self) -> None:
         """Send one message for each kind of request, and one frame to each client, or more if they are large."""
         self.wakeup_ms = self.statuses.next_wakeup() if self.statuses.queries else None
         if self.writes.queued:
             for token, kind, body in self.writes.take_due(self.context.now_ms()):
                 self.gathered[kind].append((token, body))
+        if self.deferred.waiting:
+            self.responses.flush()
+            self.deferred.resume()
+            self.wakeup_ms = earliest(self.wakeup_ms, self.context.now_ms() + RETRY_MS)
         if self.gathered:
             self.forward()
         if self.responses.queued:
-            self.responses.flush(self.context.kill_point)
+            self.responses.flush()
 
     def forward(self) -> None:
         """Send the gathered requests, unless they should wait for a larger group."""
@@ -381,7 +405,7 @@ class Frontend(Actor):
 
     def abandon_requests(self, name: str) -> None:
         """Respond with UNKNOWN to all requests that depend on the named actor."""
-        for token, (_, _, kind, _, _) in list(self.pending.by_token.items()):
+        for token, (_, _, kind, *_) in list(self.pending.by_token.items()):
             if name in KINDS[kind].answered_by:
                 self.answer(token, ReplyStatus.UNKNOWN, b"")
 

@@ -28,8 +28,11 @@ _CONTROL = (RequestKind.STATUS, RequestKind.MEMBERS, RequestKind.TRANSFER, Reque
 _WATCH = int(RequestKind.WATCH)
 _NO_REFUSALS = (ReplyStatus.OK, ReplyStatus.IN_TERM, ReplyStatus.UNKNOWN)
 
-Pending = tuple[bytes, int, int, int, int]
-"""A pending request: (connection, request ID, kind, size in bytes, arrival time)."""
+Pending = tuple[bytes, int, int, int, int, bytes]
+"""A pending request: (connection, request ID, kind, size in bytes, arrival time, query).
+
+The query is kept only for reads and watches, which may have to run again (`deferred.py`).
+"""
 
 
 class PendingLimit:
@@ -73,10 +76,12 @@ class PendingRequests:
         self.times: defaultdict[tuple[int, int], Latencies] = defaultdict(Latencies)  # by kind and status
         self.refused: Counter[str] = Counter()  # requests rejected on arrival, by reason
 
-    def add(self, connection: bytes, request_id: int, kind: int, size: int, now_ms: int, lane: int = 0) -> int:
+    def add(
+        self, connection: bytes, request_id: int, kind: int, size: int, now_ms: int, lane: int = 0, query: bytes = b""
+    ) -> int:
         """Add a request and return the token that identifies its response."""
         self.last_token = token = (self.last_token + 1) & SERIAL_MASK | lane
-        self.by_token[token] = (connection, request_id, kind, size, now_ms)
+        self.by_token[token] = (connection, request_id, kind, size, now_ms, query)
         self.loads[kind].change(connection, 1, size)
         return token
 

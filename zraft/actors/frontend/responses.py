@@ -1,24 +1,42 @@
-"""Collects the responses of one batch, so that each client gets them in as few frames as possible."""
+"""Sends the responses of each batch in as few frames as possible, and bounds the memory that they take in libzmq."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from zraft.wire import MAX_REQUESTS_PER_FRAME, pack_replies
+from zraft.wire import MAX_REQUESTS_PER_FRAME, ReplyStatus, pack_replies
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
-    from zraft.bus.ports import RouterPort
+    from zraft.ports.router import RouterPort
 
 REPLY_FRAME_BYTES = 1024 * 1024
+
+MAX_UNSENT_BYTES = 64 * 1024 * 1024
+"""The limit for all connections together. Reads are deferred long before it is reached (`deferred.py`)."""
+SMALL_BYTES = 16 * 1024
+"""A connection with an empty queue may always send this much, so that small responses never wait for large ones."""
+
+_UNKNOWN = int(ReplyStatus.UNKNOWN)
+
+Reply = tuple[int, int, bytes]
+"""(request ID, status, body)"""
+
+
+def has_room(size: int, own_bytes: int, total_bytes: int, limit: int) -> bool:
+    """Return whether a connection that holds `own_bytes` of `total_bytes` may add a response.
+
+    It may hold as much as is still free, so a few slow readers always leave room for the others.
+    """
+    return own_bytes + size <= SMALL_BYTES or own_bytes < limit - total_bytes
 
 
 class ResponseBuffer:
     """The responses that have not been sent yet, by connection."""
 
-    def __init__(self, port: RouterPort, epoch: int) -> None:
-        self._port, self._epoch = port, epoch
-        self.queued: dict[bytes, list[tuple[int, int, bytes]]] = {}
+    def __init__(self, port: RouterPort, epoch: int, kill_point: Callable[[], None]) -> None:
+        self._port, self._epoch, self._kill_point = port, epoch, kill_point
+        self.queued: dict[bytes, list[Reply]] = {}
 
     def add(self, connection: bytes, request_id: int, status: int, body: bytes) -> None:
         replies = self.queued.get(connection)
@@ -27,16 +45,25 @@ class ResponseBuffer:
         else:
             replies.append((request_id, status, body))
 
-    def flush(self, kill_point: Callable[[], None]) -> None:
+    def flush(self) -> None:
         """Send frames of about REPLY_FRAME_BYTES, each with at most MAX_REQUESTS_PER_FRAME responses."""
         queued, self.queued = self.queued, {}
         for connection, replies in queued.items():
-            kill_point()
+            self._kill_point()
             size, start = 0, 0
             for position, reply in enumerate(replies, 1):
                 size += len(reply[2])
                 if size > REPLY_FRAME_BYTES or position - start == MAX_REQUESTS_PER_FRAME:
-                    self._port.send(connection, pack_replies(self._epoch, replies[start:position]))
+                    self._send(connection, replies[start:position], size)
                     size, start = 0, position
             if start < len(replies):
-                self._port.send(connection, pack_replies(self._epoch, replies[start:]))
+                self._send(connection, replies[start:], size)
+
+    def _send(self, connection: bytes, replies: list[Reply], size: int) -> None:
+        """Send one frame. Without room, tell the client to retry instead, which is safe for every request."""
+        total = self._port.total_unsent_bytes()
+        if total and not has_room(size, self._port.unsent_bytes(connection), total, MAX_UNSENT_BYTES):
+            if self._port.unsent_bytes(connection) > SMALL_BYTES:
+                return  # it is not reading
+            replies = [(request_id, _UNKNOWN, b"") for request_id, _, _ in replies]
+        self._port.send(connection, pack_replies(self._epoch, replies))

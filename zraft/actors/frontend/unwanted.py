@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from zraft.actors.frontend.deferred import DeferredReads
 from zraft.actors.frontend.pending import PendingRequests
 from zraft.wire import RequestKind
 
@@ -22,7 +23,7 @@ def find_unwanted(
     closed = {connection for connection in connections if not is_connected(connection)}
     reads: list[int] = []
     others: list[int] = []
-    for token, (connection, _, kind, _, arrived_ms) in pending.by_token.items():
+    for token, (connection, _, kind, _, arrived_ms, _) in pending.by_token.items():
         is_overdue = now_ms - arrived_ms >= OVERDUE_MS
         if connection in closed:
             (reads if kind in _READS or kind == _WATCH else others).append(token)
@@ -31,3 +32,15 @@ def find_unwanted(
         elif not is_overdue and not closed:
             break  # the rest arrived later
     return reads, others
+
+
+def find_expired(
+    deferred: DeferredReads, pending: PendingRequests, is_connected: Callable[[bytes], bool], now_ms: int
+) -> list[int]:
+    """Return the tokens of the deferred reads and watches that are overdue, or whose connection is closed."""
+    return [
+        token
+        for connection, tokens in deferred.waiting.items()
+        for token in tokens
+        if not is_connected(connection) or now_ms - pending.by_token[token][4] >= OVERDUE_MS
+    ]

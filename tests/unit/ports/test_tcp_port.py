@@ -6,10 +6,10 @@ import struct
 
 import pytest
 
-from tests.unit.bus.tcp_bench import WAIT_SECONDS, Bench
-from zraft.bus import tcp_port
-from zraft.bus.tcp_port import TcpPort
+from tests.unit.ports.tcp_bench import WAIT_SECONDS, Bench
 from zraft.net.listening import PortInUse
+from zraft.ports import tcp
+from zraft.ports.tcp import TcpPort
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def test_a_spurious_wakeup_is_not_eof(bench, monkeypatch):
 
 def test_more_connections_than_the_limit_wait_their_turn(bench, monkeypatch):
     monkeypatch.setattr(bench.port, "_max_connections", 2)
-    monkeypatch.setattr(tcp_port, "FIRST_REQUEST_SECONDS", 600.0)
+    monkeypatch.setattr(tcp, "FIRST_REQUEST_SECONDS", 600.0)
     for number in range(3):
         bench.connect().sendall(b"%d" % number)
     frames = bench.drain_until(lambda frames: len(frames) == 2)
@@ -156,8 +156,8 @@ def test_a_response_arrives_while_the_client_is_still_sending(bench):
 
 
 def test_lingering_connections_are_limited_in_number_and_input(bench, monkeypatch):
-    monkeypatch.setattr(tcp_port, "MAX_LINGERING", 2)
-    monkeypatch.setattr(tcp_port, "MAX_IGNORED_BYTES", 1000)
+    monkeypatch.setattr(tcp, "MAX_LINGERING", 2)
+    monkeypatch.setattr(tcp, "MAX_IGNORED_BYTES", 1000)
     for number in (1, 2, 3):
         bench.connect().sendall(b"question")
         bench.bytes_of(8, number)
@@ -180,12 +180,12 @@ def test_an_actor_restart_closes_its_connections(bench):
 
 def test_an_address_in_use_raises_a_clear_error(bench):
     with pytest.raises(PortInUse, match="json address tcp://127.0.0.1:[0-9]+ is in use: "):
-        TcpPort(f"tcp://127.0.0.1:{bench.address[1]}")
+        TcpPort().bind(f"tcp://127.0.0.1:{bench.address[1]}")
 
 
 def test_the_longest_stalled_reader_is_closed_when_too_much_is_unsent(bench, monkeypatch):
     response = bytes(32 * 1024 * 1024)  # far more than the kernel buffers
-    monkeypatch.setattr(tcp_port, "MAX_UNSENT_BYTES", 2 * len(response))
+    monkeypatch.setattr(tcp, "MAX_UNSENT_BYTES", 2 * len(response))
     for number in (1, 2, 3, 4):
         bench.connect().sendall(b"x")
         bench.bytes_of(1, number)

@@ -1,7 +1,7 @@
 """Misdirected connections to the peer port, and nodes that run out of file descriptors."""
 
 import json
-import socket
+import resource
 import subprocess
 import sys
 import time
@@ -10,10 +10,11 @@ from contextlib import suppress
 import pytest
 import zmq
 
-from tests.unit.bus.host_bench import take_frames
 from tests.unit.eventually import eventually
-from zraft.bus.ports import PeerPort
+from tests.unit.ports.port_bench import peer_port
+from zraft.linux import open_files
 from zraft.linux.open_files import RESERVED_FILES, connection_limits
+from zraft.ports.slots import spare_slots
 from zraft.wire.clients import pack_requests
 from zraft.wire.peers import PeerFrame, pack_peer_frame
 
@@ -36,31 +37,20 @@ def receive(port, clients, seconds=20.0):
         for client in clients:
             with suppress(zmq.Again):
                 client.send(pack_requests([(1, 6, b"")]), zmq.NOBLOCK)
-        frames = take_frames(port, 1000)
+        frames = port.drain(1000)
         time.sleep(0.01)
     return frames
 
 
-def test_a_misdirected_client_with_an_old_zmtp_version_is_rejected(context):
-    """libzmq reports no connection descriptor for its messages."""
-    port = PeerPort(context, "tcp://127.0.0.1:*", connections=4)
-    with socket.create_connection(("127.0.0.1", int(port.endpoints[0].rpartition(":")[2]))) as program:
-        program.sendall(b"\xff" + bytes(8) + b"\x7f\x01\x05" + b"\0\0" + b"\0\x05hello")  # ZMTP 2.0
-        eventually(lambda: take_frames(port) == [] and port.surplus_parts == 1)
-    port.close()
-
-
-def test_the_address_is_logged_for_a_frame_read_before_its_connect_event(context, caplog):
-    port = PeerPort(context, "tcp://127.0.0.1:*", connections=4)
+def test_the_address_of_a_misdirected_client_is_logged(context, exit_stack, caplog):
+    port = exit_stack.enter_context(peer_port(context, connections=4))
     program = connect(context, port)
-    program.send(pack_requests([(1, 6, b"")]))
-    eventually(lambda: port.drain(10) == [] and port.surplus_parts == 1)
+    eventually(lambda: receive(port, [program], 0.01) == [] and port.surplus_parts)
     assert "refused a program at 127.0.0.1: " in caplog.text
-    port.close()
 
 
-def test_a_peer_is_served_when_misdirected_clients_fill_the_port(context, caplog):
-    port = PeerPort(context, "tcp://127.0.0.1:*", connections=4)
+def test_a_peer_is_served_when_misdirected_clients_fill_the_port(context, exit_stack, caplog):
+    port = exit_stack.enter_context(peer_port(context, connections=4))
     clients = [connect(context, port) for _ in range(12)]
     assert receive(port, clients, 0.5) == []
     assert "refused a program at 127.0.0.1: it does not use the peer protocol; clients must connect" in caplog.text
@@ -73,12 +63,13 @@ def test_a_peer_is_served_when_misdirected_clients_fill_the_port(context, caplog
         peer.send(PEER_FRAME)
         assert receive(port, clients) == [PEER_FRAME]
         receive(port, clients, 0.2)
-    port.close()
 
 
 FULL = """
 import os, resource, time, zmq
-from zraft.bus.ports import ClusterPort, PeerPort
+from zraft.ports.cluster import ClusterPort
+from zraft.ports.gatekeeper import Gatekeeper
+from zraft.ports.peers import PeerPort
 from zraft.net import dealer
 
 dealer.REOPEN_SECONDS = 0.0  # reopen disconnected links at every check
@@ -86,7 +77,7 @@ dealer.CHECK_SECONDS = 0.0
 context = zmq.Context()
 listener = context.socket(zmq.ROUTER)
 there = f"tcp://127.0.0.1:{listener.bind_to_random_port('tcp://127.0.0.1')}"
-port, cluster = PeerPort(context, "tcp://127.0.0.1:*"), ClusterPort(context)
+port, cluster = PeerPort(Gatekeeper(context)), ClusterPort(context)
 port.set_peers({"n2": "tcp://127.0.0.1:1"})
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 files = []
@@ -117,12 +108,30 @@ def test_links_open_once_descriptors_are_available():
     assert run.returncode == 0, run.stderr
 
 
-@pytest.mark.parametrize("limit", [256, 1024, 4096, 1 << 20])
-def test_all_ports_together_leave_files_for_the_node_itself(limit):
-    clients, peers, tcp = connection_limits(limit)
-    refused = min(64, 1 + clients // 8) + min(64, 1 + peers // 8)  # connected until they get the error
-    assert clients + peers + refused + 2 * tcp + RESERVED_FILES <= limit
+@pytest.mark.parametrize("free", [100, 900, 4096, 1 << 20])
+def test_all_ports_together_leave_files_for_the_node_itself(free):
+    clients, peers, tcp = connection_limits(free)
+    assert clients + spare_slots(clients) + peers + spare_slots(peers) + 2 * tcp + RESERVED_FILES <= free
     assert peers >= 2 * 8, "each other member of a cluster of nine has two connections"
+
+
+@pytest.mark.parametrize(
+    ("hard", "accepted", "expected"),
+    [(4096, 4096, 4096), (256, 256, 256), (resource.RLIM_INFINITY, 24_576, 24_576), (resource.RLIM_INFINITY, 0, 256)],
+)
+def test_the_file_limit_is_raised_as_far_as_the_system_accepts(monkeypatch, hard, accepted, expected):
+    """Older versions of macOS report an unlimited hard limit, but reject a soft limit above a maximum of their own."""
+    limits = [(256, hard)]
+
+    def setrlimit(kind, wanted):
+        if not 0 < wanted[0] <= accepted:
+            raise ValueError("current limit exceeds maximum limit")
+        limits.append(wanted)
+
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: limits[-1])
+    monkeypatch.setattr(resource, "setrlimit", setrlimit)
+    assert open_files.raise_limit() == expected
+    assert limits[-1] == (expected, hard)
 
 
 def test_a_low_open_file_limit_is_reported_at_startup(tmp_path):

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from zraft.bus.ports import Listen
+from zraft.bus.port import Listen
 from zraft.net.addresses import WILDCARD_HOSTS, join_endpoint, split_endpoint
 from zraft.net.listening import PortInUse, bind_address
 
@@ -26,7 +26,7 @@ MAX_LINGERING = 16
 """The maximum number of connections that linger after the response, waiting for the client to close them."""
 MAX_IGNORED_BYTES = 16 * 1024 * 1024
 """The maximum input to discard from a lingering connection before closing it."""
-MAX_UNSENT_BYTES = 128 * 1024 * 1024
+MAX_UNSENT_BYTES = 64 * 1024 * 1024
 """The output of all connections together. Beyond it, those that have not read for the longest time are closed."""
 
 
@@ -48,25 +48,28 @@ class TcpPort:
 
     may_have_frames = False
 
-    def __init__(
-        self, address: str, what: str = "json", newest_first: bool = False, connections: int = MAX_CONNECTIONS
-    ) -> None:
-        """Listen on `address` (``tcp://host:port``), or raise PortInUse naming the setting `what`.
+    def __init__(self, what: str = "json", newest_first: bool = False) -> None:
+        """`what` is the name of the port in the configuration.
 
-        At the limit of `connections`, a new connection evicts an idle one. If there is none, it waits in the kernel's
-        accept queue until `resume`, unless `newest_first` is true: then it always evicts one.
+        On a full port, a new connection evicts an idle one. If there is none, it waits in the kernel's accept queue
+        until `resume`, unless `newest_first` is true: then it always evicts one.
         """
         self.is_busy: Callable[[int], bool] = lambda number: False  # whether the actor owes a connection a response
+        self._what = what
         self._newest_first = newest_first
-        self._max_connections = connections
+        self._max_connections = MAX_CONNECTIONS
         self._selector = selectors.DefaultSelector()
         self._connections: dict[int, _Connection] = {}
         self._lingering: dict[int, _Connection] = {}  # responded to, but not yet closed by the client
         self._last_number = 0
         self._listeners: list[socket.socket] = []
         self._accepts = False
+
+    def bind(self, address: str, connections: int = MAX_CONNECTIONS) -> None:
+        """Listen on `address` (``tcp://host:port``), and serve this many connections at most. Raises `PortInUse`."""
+        self._max_connections = connections
         try:
-            bind_address(self._bind, address, what)
+            bind_address(self._bind, address, self._what)
         except PortInUse:
             self.close()
             raise

@@ -4,16 +4,22 @@ import selectors
 import socket
 import time
 
-from zraft.bus.tcp_port import TcpPort
+from zraft.ports.tcp import MAX_CONNECTIONS, TcpPort
 
 WAIT_SECONDS = 5.0
+
+
+def tcp_port(address, connections=MAX_CONNECTIONS, **options):
+    port = TcpPort(**options)
+    port.bind(address, connections)
+    return port
 
 
 class Bench:
     """A port and its clients."""
 
     def __init__(self, **options):
-        self.port = TcpPort("tcp://127.0.0.1:0", **options)
+        self.port = tcp_port("tcp://127.0.0.1:0", **options)
         self.address = self.port._listeners[0].getsockname()
         self.clients = []
         watched = []

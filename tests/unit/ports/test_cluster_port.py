@@ -3,7 +3,7 @@
 import zmq
 
 from tests.unit.eventually import eventually
-from zraft.bus.ports import ClusterPort
+from zraft.ports.cluster import ClusterPort
 
 
 def test_a_dropped_link_reconnects_on_the_next_send(context):

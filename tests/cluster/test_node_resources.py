@@ -1,0 +1,158 @@
+"""A node survives without free descriptors, with little memory, and with clients that misbehave."""
+
+import asyncio
+import json
+import os
+import resource
+import socket
+import subprocess
+import sys
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+import zmq
+
+from tests.cluster.cluster import Cluster
+from zraft import AsyncClient, Client
+from zraft.auth import directory
+from zraft.linux.open_files import raise_limit
+from zraft.recipes import AsyncMirror
+from zraft.statemachine.codec import Query, encode_query
+from zraft.wire import RequestKind, pack_requests
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux's resource limits and byte counters")
+
+MIB = 1024 * 1024
+
+
+@contextmanager
+def limited_node(folder, limit, has_auth=False, **settings):
+    """Yield the process of a single node under this `ulimit`, a client of it, and its configuration."""
+    with Cluster(folder, 2) as unused:  # for its free ports
+        own, other = unused.nodes["n1"].config["cluster"].values()
+    config = {"node": "n1", "data_dir": "data", "cluster": {"n1": own}, "json": other["client"], "http": other["peer"]}
+    if has_auth:
+        directory.create(folder / "auth")
+        config |= {"auth_dir": "auth", "json_role": "read"}
+    (folder / "node.yaml").write_text(json.dumps(config | settings))
+    command = ["sh", "-c", f'ulimit {limit}; exec "$@"', "sh", sys.executable, "-m", "zraft.cli.node", "node.yaml"]
+    options = {"endpoints": own["client"], "credentials": folder / "auth" / "admin.key" if has_auth else None}
+    with subprocess.Popen(command, cwd=folder) as node, ExitStack() as stack:
+        stack.callback(node.kill)
+        node.options, node.config = {**options, "timeout": 60}, config
+        node.client = stack.enter_context(Client(**node.options))
+        node.client.set("key", "first")
+        yield node
+        node.client.set("key", "last")
+        node.terminate()
+        assert node.wait(30) == 0
+
+
+def address_of(endpoint):
+    host, _, port = endpoint.removeprefix("tcp://").rpartition(":")
+    return host, int(port)
+
+
+def peak_memory(node):
+    (line,) = (line for line in Path(f"/proc/{node.pid}/status").read_text().splitlines() if line.startswith("VmHWM"))
+    return int(line.split()[1]) * 1024
+
+
+@pytest.mark.essential
+def test_a_node_works_without_a_free_descriptor(tmp_path):
+    with limited_node(tmp_path, "-n 256", has_auth=True, chaos=True) as node:
+        limits = resource.prlimit(node.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (100, limits[1]))  # poll() fails with a lower limit
+        for _ in range(300):  # enough messages for every actor to return credit
+            assert node.client.status()[0]["role"] == "leader"
+        node.client.set("key", "meanwhile")
+        resource.prlimit(node.pid, resource.RLIMIT_NOFILE, limits)
+
+
+@pytest.mark.essential
+def test_a_running_node_opens_no_inproc_socket(tmp_path):
+    def count_mailbox_descriptors():
+        links = (os.path.realpath(path) for path in Path(f"/proc/{node.pid}/fd").iterdir())
+        return sum("eventfd" in link for link in links)
+
+    with limited_node(tmp_path, "-n 256", has_auth=True) as node:
+        before = count_mailbox_descriptors()
+        node.client.status()
+        with urlopen(node.config["http"].replace("tcp", "http") + "/metrics") as response:
+            assert b"zraft_" in response.read()
+        assert count_mailbox_descriptors() == before
+
+
+def test_a_client_with_heartbeats_cannot_abort_a_node(tmp_path):
+    """libzmq aborts if a connection breaks while its input is paused at a high-water mark."""
+    request = pack_requests([(1, RequestKind.READ, encode_query(Query.GET, b"key"))])
+    with limited_node(tmp_path, "-c 0") as node:
+        for _ in range(5):
+            with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
+                dealer.heartbeat_ivl, dealer.heartbeat_timeout, dealer.linger, dealer.sndtimeo = 1, 60_000, 0, 60_000
+                dealer.connect(node.options["endpoints"])
+                for _ in range(50_000):
+                    dealer.send(request)
+            assert node.client.get("key") == b"first"
+
+
+async def watch(client, revision):
+    async for change in await client.watch("large/", prefix=True, since=revision):
+        return change.value
+
+
+async def get(client, revision):
+    return await client.get("large/value")
+
+
+async def mirror(client, revision):
+    async with AsyncMirror(client, "large/") as copy:
+        return copy["large/value"]
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("read", [watch, get, mirror])
+@pytest.mark.parametrize(
+    "count", [pytest.param(300, marks=pytest.mark.thorough), pytest.param(1000, marks=pytest.mark.long)]
+)
+async def test_a_node_with_512_mib_sends_the_largest_value_to_many_clients(tmp_path, count, read):
+    raise_limit()
+    value = os.urandom(MIB * 3 // 2)
+
+    async def check(client):
+        assert await read(client, revision) == value
+
+    with limited_node(tmp_path, f"-d {512 * 1024}", has_auth=True) as node:
+        for number in range(65):
+            node.client.set(f"data/{number}", bytes(1_000_000))
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(AsyncClient(**node.options)) for _ in range(count)]
+            for client in clients:
+                revision = await client.revision()
+            if read is not watch:
+                node.client.set("large/value", value)
+            readers = asyncio.gather(*map(check, clients))
+            if read is watch:
+                while (await clients[0].status())[0]["client_watches"] < count:
+                    await asyncio.sleep(0.1)
+                await clients[0].set("large/value", value)
+            await readers
+        assert peak_memory(node) < 400 * MIB
+
+
+@pytest.mark.thorough
+def test_a_node_with_512_mib_sends_the_largest_value_to_a_full_json_port(tmp_path):
+    with limited_node(tmp_path, f"-d {512 * 1024}") as node, ExitStack() as stack:
+        node.client.set("large", "x" * (MIB * 3 // 2))
+        connections = [
+            stack.enter_context(socket.create_connection(address_of(node.config["json"]))) for _ in range(250)
+        ]
+        for connection in connections:
+            connection.sendall(b'{"op": "get", "key": "large"}\n')
+        for connection in connections:
+            with connection.makefile("rb") as lines:
+                line = lines.readline()
+            assert not line.endswith(b"\n") or b'"ok"' in line[:10], "a response, or disconnected as a slow reader"
+        assert peak_memory(node) < 300 * MIB

@@ -1,0 +1,31 @@
+"""Simulated clusters whose client ports often have no room, so that reads and watches wait and run again."""
+
+import time
+from random import Random
+
+import pytest
+
+from zraft.actors.frontend import actor, deferred
+from zraft.actors.frontend.actor import Frontend
+from zraft.sim.runner import SimPlan, run
+from zraft.wire import RequestKind
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 30), marks=pytest.mark.thorough)])
+def test_reads_that_run_again_violate_no_invariant(monkeypatch, seeds):
+    rng, kinds, run_again = Random(1), set(), Frontend.run_again
+
+    def record(frontend, token):
+        kinds.add(frontend.pending.by_token[token][2])
+        run_again(frontend, token)
+
+    monkeypatch.setattr(Frontend, "run_again", record)
+    monkeypatch.setattr(actor, "MIN_DEFERRED_BYTES", 0)
+    monkeypatch.setattr(deferred, "MIN_DEFERRED_BYTES", 0)
+    monkeypatch.setattr(deferred, "has_room", lambda *_: rng.random() < 0.3)
+    for seed in seeds:
+        result = run(SimPlan(seed, faults_ms=5_000), time.monotonic)
+        assert not result.invariant, result.what
+    assert kinds >= {RequestKind.READ, RequestKind.WATCH}

@@ -1,0 +1,12 @@
+import pytest
+import zmq
+
+from tests.unit.ports.port_bench import Scene
+from zraft.net import options
+
+
+@pytest.fixture(params=[False, True], ids=["plain", "curve"])
+def scene(request, context, monkeypatch):
+    monkeypatch.setitem(options._OPTIONS, zmq.HANDSHAKE_IVL, 0)  # so that only the guard closes connections
+    with Scene(context, request.param) as scene:
+        yield scene

@@ -1,0 +1,162 @@
+"""A port bounds its unread input and measures its unsent output, from the kernel's byte counters."""
+
+from contextlib import suppress
+
+import pytest
+import zmq
+
+from tests.unit.eventually import eventually
+from tests.unit.ports.port_bench import MIB, is_disconnected, needs_counters
+from zraft.ports import guard, input_limit
+from zraft.ports.connection import BorrowedSocket, Counters
+from zraft.ports.input_limit import MAX_UNREAD_BYTES, InputLimit
+
+
+def send_until_disconnected(client, frame, count):
+    with suppress(zmq.Again):
+        for _ in range(count):
+            client.send(frame, zmq.NOBLOCK)
+    eventually(lambda: is_disconnected(client))
+
+
+@needs_counters
+def test_the_largest_sender_to_a_stalled_actor_is_disconnected(scene, monkeypatch):
+    monkeypatch.setattr(input_limit, "MAX_UNREAD_BYTES", 3 * MIB)
+    light, heavy = scene.client(), scene.client()
+    for _ in range(2):  # the second time, the first one's input has been read and no longer counts
+        for _ in range(4):  # frames that were read do not count
+            heavy.send(bytes(MIB))
+            eventually(lambda: scene.serve() or heavy.poll(1))  # noqa: B023
+            heavy.recv()
+        light.send(bytes(MIB // 2))
+        send_until_disconnected(heavy, bytes(MIB), 5)
+        frames = []
+        eventually(lambda: frames.extend(scene.port.drain(10)) or frames)  # noqa: B023
+        heavy = scene.client()
+        assert [len(frame) for _, frame in frames] == [MIB // 2], "the flood is discarded"
+        assert scene.is_served(light)
+
+
+@needs_counters
+@pytest.mark.parametrize("size", [0, 222, 223, 255, 256, 5000])
+def test_the_bytes_read_equal_the_kernel_count(scene, size):
+    client = scene.client()
+    scene.sender_of(client)
+    (connection,) = scene.port._guard.by_identity.values()
+    handshake_bytes = connection.counters().received - connection.bytes_read
+    client.send(bytes(size))
+    client.send_multipart([bytes(size)] * 3)
+    eventually(lambda: scene.serve() or scene.port.surplus_parts)
+    assert connection.counters().received - connection.bytes_read == handshake_bytes
+
+
+@needs_counters
+def test_responses_count_as_unsent_until_the_client_reads_them_or_disconnects(scene):
+    slow, gone, fast = (scene.client(rcvhwm=1, rcvbuf=65536) for _ in range(3))
+    senders = slow_sender, gone_sender, fast_sender = list(map(scene.sender_of, (slow, gone, fast)))
+    for sender in senders:
+        for _ in range(10):
+            scene.port.send(sender, bytes(MIB))
+    for _ in range(10):
+        fast.recv()
+    eventually(lambda: scene.port.total_unsent_bytes() and not scene.port.unsent_bytes(fast_sender))
+    assert all(5 * MIB < scene.port.unsent_bytes(sender) <= 10 * MIB for sender in (slow_sender, gone_sender))
+    gone.close()
+    eventually(lambda: scene.port.total_unsent_bytes() == scene.port.unsent_bytes(slow_sender))
+    for _ in range(10):
+        slow.recv()
+    eventually(lambda: scene.port.total_unsent_bytes() == 0)
+
+
+@needs_counters
+def test_a_dropped_frame_does_not_count_as_unsent(scene):
+    slow = scene.client(rcvhwm=1, rcvbuf=65536)
+    sender = scene.sender_of(slow)
+    for _ in range(1000):
+        scene.port.send(sender, bytes(50_000))
+    received = []
+    while 0 not in received:
+        if slow.poll(20):
+            received.append(len(slow.recv()))
+        else:
+            scene.port.send(sender, b"")  # arrives once the queue has room again
+    assert len(received) < 1000
+    eventually(lambda: scene.port.total_unsent_bytes() == 0)
+
+
+@needs_counters
+def test_the_framing_of_earlier_responses_does_not_hide_unsent_ones(scene):
+    client = scene.client(rcvhwm=1, rcvbuf=65536)
+    sender = scene.sender_of(client)
+    (connection,) = scene.port._guard.by_identity.values()
+    connection.bytes_queued = connection.bytes_sent = -100 * MIB  # as after millions of small frames
+    scene.port.send(sender, bytes(50_000))
+    client.recv()
+    eventually(lambda: scene.port.total_unsent_bytes() == 0)
+    for _ in range(10):
+        scene.port.send(sender, bytes(MIB))
+    client.recv()
+    assert scene.port.total_unsent_bytes() > 5 * MIB
+
+
+def without_the_option(*_):
+    raise OSError("Protocol not available")
+
+
+@pytest.mark.parametrize(
+    "getsockopt",
+    [lambda *arguments: bytes(arguments[-1]), lambda *_: bytes(104), without_the_option],
+    ids=["gVisor", "old Linux", "macOS"],
+)
+def test_without_counters_the_port_works_and_says_so_once(scene, monkeypatch, caplog, getsockopt):
+    guard._warn_of_missing_counters.cache_clear()
+    monkeypatch.setattr(BorrowedSocket, "getsockopt", getsockopt)
+    for client in scene.client(), scene.client():
+        sender = scene.sender_of(client)
+        assert scene.port.is_connected(sender)
+        scene.port.send(sender, bytes(MIB))
+        assert len(client.recv()) == MIB
+        eventually(lambda: scene.port.total_unsent_bytes() == 0)
+    assert caplog.text.count("byte counters") == 1
+
+
+class Sender:
+    """A connection whose traffic the test makes up."""
+
+    def __init__(self):
+        self.received = self.frames_read = self.bytes_read = 0
+
+    def counters(self):
+        return Counters(self.received, 0)
+
+    def deliver(self, frames, size, read=0):
+        self.received += frames * size
+        self.frames_read += read
+        self.bytes_read += read * size
+        return self
+
+
+def test_the_limit_is_for_all_connections_together():
+    senders = [Sender().deliver(1, MIB + number) for number in range(100)]
+    assert InputLimit().find_excess(senders, 0.05) == senders[MAX_UNREAD_BYTES // MIB :]
+
+
+def test_what_closed_connections_left_behind_counts():
+    limit, first, second = InputLimit(), Sender().deliver(40, MIB), Sender()
+    assert limit.find_excess([first, second], 0.05) == []
+    limit.remove(first)
+    assert limit.find_excess([second.deliver(20, MIB)], 0.05) == []
+    assert limit.find_excess([second.deliver(20, MIB)], 0.05) == [second]
+
+
+def test_tiny_frames_count_with_the_memory_that_they_take():
+    limit, tiny, large = InputLimit(), Sender(), Sender()
+    senders = [tiny.deliver(500_000, 10, read=1000), large.deliver(5_000, 1000, read=1000)]
+    assert limit.find_excess(senders, 0.05) == []
+    assert limit.find_excess([tiny.deliver(500_000, 10), large.deliver(5_000, 1000)], 0.05) == [tiny]
+
+
+def test_heartbeats_never_add_up_to_a_backlog():
+    limit, sender = InputLimit(), Sender()
+    for _ in range(100):
+        assert limit.find_excess([sender.deliver(36_000, 40)], 3600) == []

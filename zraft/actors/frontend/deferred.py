@@ -1,0 +1,99 @@
+"""Makes reads and watches wait while there is no room for their responses.
+
+One large value for a thousand clients does not fit in memory a thousand times. So a response without room is discarded,
+and its request stays pending. When its turn comes, room for the known size is reserved and the request runs again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from zraft.actors.frontend.responses import MAX_UNSENT_BYTES, REPLY_FRAME_BYTES, ResponseBuffer, has_room
+
+if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
+    from zraft.ports.router import RouterPort
+
+MAX_READ_BYTES = MAX_UNSENT_BYTES * 3 // 8
+"""Reads wait beyond this. The rest is for the last frame, and for the results of writes, which cannot run again."""
+MIN_DEFERRED_BYTES = 1024  # a smaller response takes hardly more memory than its pending request
+RETRY_MS = 2  # libzmq does not report when it has sent a frame
+
+
+class Reservation(NamedTuple):
+    connection: bytes
+    size: int
+
+
+class DeferredReads:
+    """The requests that wait for room. Connections take turns, and each is served in order.
+
+    Args:
+        run_again: Called with the token of each request whose turn has come.
+
+    Attributes:
+        waiting: The response sizes, by connection and token.
+        resumed: The requests that are running again, by token.
+    """
+
+    def __init__(self, port: RouterPort, responses: ResponseBuffer, run_again: Callable[[int], None]) -> None:
+        self.waiting: OrderedDict[bytes, OrderedDict[int, int]] = OrderedDict()
+        self.resumed: dict[int, Reservation] = {}
+        self._port, self._responses, self._run_again = port, responses, run_again
+        self._reserved: Counter[bytes] = Counter()
+        self._reserved_total = 0
+        self._unflushed_bytes = 0  # at most; the port counts only what it was given
+
+    def defer(self, connection: bytes, token: int, size: int) -> bool:
+        """Decide about a response. Return True if it must be discarded, in which case its request now waits."""
+        if self._unflushed_bytes > REPLY_FRAME_BYTES:
+            self._unflushed_bytes = 0
+            self._responses.flush()
+        if size > max(MIN_DEFERRED_BYTES, 2 * self._release(token)):  # a result may grow a little while it waits
+            self.resume()  # those that have been waiting come first
+            if not self._has_room(connection, size):
+                self.waiting.setdefault(connection, OrderedDict())[token] = size
+                return True
+        self._unflushed_bytes += size
+        return False
+
+    def resume(self) -> None:
+        """Reserve the free room for waiting requests, and run them again."""
+        while self.waiting and self._total_bytes() < MAX_READ_BYTES:
+            connection = next((each for each in self.waiting if self._has_room(each, MAX_READ_BYTES)), None)
+            if connection is None:
+                return
+            self.waiting.move_to_end(connection)
+            token, size = next(iter(self.waiting[connection].items()))
+            self.discard(connection, token)
+            self.resumed[token] = Reservation(connection, size)
+            self._reserved[connection] += size
+            self._reserved_total += size
+            self._run_again(token)
+
+    def discard(self, connection: bytes, token: int) -> None:
+        """Forget a request, if it is waiting or running again."""
+        self._release(token)
+        if token in self.waiting.get(connection, ()):
+            del self.waiting[connection][token]
+            if not self.waiting[connection]:
+                del self.waiting[connection]
+
+    def _total_bytes(self) -> int:
+        return self._port.total_unsent_bytes() + self._reserved_total
+
+    def _has_room(self, connection: bytes, size: int) -> bool:
+        total = self._total_bytes()
+        return has_room(size, self._port.unsent_bytes(connection) + self._reserved[connection], total, MAX_READ_BYTES)
+
+    def _release(self, token: int) -> int:
+        """Cancel a request's reservation, and return its size or 0."""
+        if token not in self.resumed:
+            return 0
+        connection, size = self.resumed.pop(token)
+        self._reserved_total -= size
+        self._reserved[connection] -= size
+        if not self._reserved[connection]:
+            del self._reserved[connection]
+        return size

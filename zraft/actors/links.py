@@ -1,0 +1,26 @@
+"""Which actors exchange messages. A node opens the sockets for these links at startup."""
+
+from __future__ import annotations
+
+HUBS = frozenset(("supervisor", "frontend", "monitor"))
+"""These are linked with every actor, for restarts and status requests."""
+
+LINKS = frozenset(
+    map(
+        frozenset,
+        (
+            ("consensus", "applier"),
+            ("consensus", "election_timer"),
+            ("consensus", "log_writer"),
+            ("consensus", "snapshot_writer"),
+            ("consensus", "transport"),
+            ("applier", "snapshot_writer"),
+            ("log_writer", "transport"),
+        ),
+    )
+)
+"""Every link goes both ways, because the receiver returns credit."""
+
+
+def are_linked(one: str, other: str) -> bool:
+    return one != other and (one in HUBS or other in HUBS or frozenset((one, other)) in LINKS)

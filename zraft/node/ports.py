@@ -1,0 +1,57 @@
+"""The network ports of a node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import zmq
+
+from zraft.auth.node import NodeAuth, SocketSecurity
+from zraft.config import Config
+from zraft.linux.open_files import ConnectionLimits, connection_limits, count_open_files
+from zraft.net.listening import PortInUse
+from zraft.ports.cluster import ClusterPort
+from zraft.ports.gatekeeper import Gatekeeper
+from zraft.ports.peers import PeerPort
+from zraft.ports.router import RouterPort
+from zraft.ports.tcp import TcpPort
+from zraft.ports.zap import ZapPort
+
+
+class Ports:
+    """Creates the ports that the configuration asks for. They accept no connection before `listen`."""
+
+    def __init__(self, context: zmq.Context[Any], config: Config, keys: NodeAuth | None) -> None:
+        self._config = config
+        security = SocketSecurity() if keys is None else keys.for_sockets()
+        self.zap = None if keys is None else ZapPort(context)
+        self.gatekeeper = Gatekeeper(context, keys is not None)
+        self.clients = RouterPort(self.gatekeeper, "client", security.clients)
+        self.peers = PeerPort(self.gatekeeper, security.peers, security.connecting)
+        self.json = TcpPort("json") if config.json else None
+        self.http = TcpPort("http", newest_first=True) if config.http else None
+        self.cluster = ClusterPort(context, security.connecting)
+
+    def listen(self, file_limit: int) -> dict[str, list[str]]:
+        """Bind the ports, and return their endpoints by purpose. Raises PortInUse.
+
+        Call this after opening all other sockets. Connections get only what is left of the file limit.
+        """
+        try:
+            endpoints = self._bind(connection_limits(file_limit - count_open_files()))
+        except PortInUse:
+            self.gatekeeper.close()
+            raise
+        self.gatekeeper.start()
+        return endpoints
+
+    def _bind(self, limits: ConnectionLimits) -> dict[str, list[str]]:
+        config = self._config
+        self.clients.bind(config.bind_client, limits.clients)
+        self.peers.bind(config.bind_peer, limits.peers)
+        endpoints = {"clients": self.clients.endpoints, "peers": self.peers.endpoints}
+        for what, port, address in (("JSON lines", self.json, config.json), ("HTTP", self.http, config.http)):
+            if port is not None and address:
+                port.bind(address, limits.tcp)
+                endpoints[what] = port.endpoints
+        return endpoints

@@ -1,0 +1,70 @@
+"""The JSON lines gateway's connections to the cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import zmq
+
+from zraft.bus.port import Listen
+from zraft.net.dealer import Dealer
+from zraft.net.options import Security
+
+SEND_QUEUE_FRAMES = 200
+
+
+class ClusterPort:
+    """Connects this node as a client of the cluster: a DEALER to each client endpoint, opened by the first send.
+    `drain` returns (endpoint, frame)."""
+
+    may_have_frames = True  # sends on these sockets can consume the read edge
+
+    def __init__(self, context: zmq.Context[Any], security: Security | None = None) -> None:
+        self._context = context
+        self._security = security
+        self._dealers: dict[str, Dealer] = {}
+        self._listen: Listen | None = None
+
+    def watch(self, listen: Listen) -> None:
+        self._listen = listen
+        for dealer in self._dealers.values():
+            listen(dealer.socket)
+
+    def send(self, endpoint: str, frame: bytes) -> bool:
+        """Queue a frame. Return False if the endpoint is not connected yet or its queue is full."""
+        dealer = self._dealers.get(endpoint)
+        if dealer is None:
+            try:
+                dealer = Dealer(self._context, endpoint, SEND_QUEUE_FRAMES, security=self._security)
+            except zmq.ZMQError:  # too many open files
+                return False
+            self._dealers[endpoint] = dealer
+            if self._listen is not None:
+                self._listen(dealer.socket)
+        return dealer.send(frame)
+
+    def drop(self, endpoint: str) -> None:
+        """Disconnect from an endpoint until the next send. The socket stays open, because the host polls it."""
+        dealer = self._dealers.get(endpoint)
+        if dealer is not None:
+            dealer.disconnect()
+
+    def drop_all(self) -> None:
+        """Close every connection, so that a restarted actor gets no responses to earlier requests."""
+        for dealer in self._dealers.values():
+            dealer.close()
+        self._dealers.clear()
+
+    def is_writable(self, endpoint: str) -> bool:
+        dealer = self._dealers.get(endpoint)
+        return dealer is not None and bool(dealer.socket.poll(0, zmq.POLLOUT))
+
+    def drain(self, limit: int) -> list[tuple[str, bytes]]:
+        frames: list[tuple[str, bytes]] = []
+        for endpoint, dealer in self._dealers.items():
+            while len(frames) < limit and dealer.socket.poll(0):
+                frames.append((endpoint, dealer.socket.recv(zmq.NOBLOCK)))
+        return frames
+
+    def close(self) -> None:
+        self.drop_all()

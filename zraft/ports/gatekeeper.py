@@ -1,0 +1,149 @@
+"""The thread that admits connections to a node's ROUTER sockets, and runs their guards.
+
+Like libzmq's I/O thread, it is part of the ports and keeps running while an actor is stalled. It touches no actor, no
+message and no ROUTER.
+
+A new connection can send nothing until it is admitted. That takes the authenticator's consent, if there is one, and a
+sign from the port's actor that it has read what closed connections left behind. So a client cannot get around the
+input limit by reconnecting, and a stalled actor gets no new clients.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+import threading
+import time
+from collections import deque
+from itertools import islice
+from typing import Any
+
+import zmq
+
+from zraft.ports.guard import Guard
+from zraft.ports.slots import MAX_HANDSHAKES
+from zraft.ports.zap import AuthenticatorLink, ZapHandler, ZapRequest
+
+SWEEP_SECONDS = 0.05
+SWEEP_CPU_SHARE = 0.02  # with thousands of connections, sweeps become less frequent
+REQUESTS_PER_TURN = 64
+
+log = logging.getLogger(__name__)
+
+
+class Entrance:
+    """The connections that wait for admission to one port, and the exchange with its actor.
+
+    Attributes:
+        is_asked: Whether the actor should call `confirm`. Until it does, `actor_end` is readable.
+    """
+
+    def __init__(self, guard: Guard) -> None:
+        self.guard = guard
+        self.waiting: deque[ZapRequest] = deque(maxlen=2 * MAX_HANDSHAKES)  # the oldest have ended by then
+        self.is_asked = False
+        self.gatekeeper_end, self.actor_end = socket.socketpair()
+        self.gatekeeper_end.setblocking(False)
+        self._abandoned_bytes: int | None = None  # when the actor was asked; None if no question is open
+
+    def ask(self) -> None:
+        """Wake the actor, if anything depends on its confirmation."""
+        if self._abandoned_bytes is None and (self.waiting or self.guard.abandoned_bytes):
+            self._abandoned_bytes, self.is_asked = self.guard.abandoned_bytes, True
+            self.gatekeeper_end.send(b"?")
+
+    def confirm(self) -> None:
+        """Confirm, in the actor's thread, that it is reading and has found no input of closed connections."""
+        self.is_asked = False
+        self.actor_end.send(self.actor_end.recv(1))
+
+    def take_admitted(self) -> list[ZapRequest]:
+        """Return the waiting requests if the actor has confirmed."""
+        if self._abandoned_bytes is None:
+            return []
+        try:
+            self.gatekeeper_end.recv(1)
+        except BlockingIOError:
+            return []
+        self.guard.on_abandoned_input_read(self._abandoned_bytes)
+        self._abandoned_bytes = None
+        return [self.waiting.popleft() for _ in range(len(self.waiting))]
+
+    def close(self) -> None:
+        self.gatekeeper_end.close()
+        self.actor_end.close()
+
+
+class Gatekeeper:
+    """libzmq allows one per context. Bind the ports, then `start` it, and `close` it before the ports."""
+
+    def __init__(self, context: zmq.Context[Any], requires_auth: bool = False) -> None:
+        self.context = context
+        self._zap = ZapHandler(context)
+        self._authenticator = AuthenticatorLink(context) if requires_auth else None
+        self._entrances: dict[str, Entrance] = {}  # by ZAP domain
+        self._poller = zmq.Poller()
+        self._poller.register(self._zap.socket, zmq.POLLIN)
+        if self._authenticator is not None:
+            self._poller.register(self._authenticator.socket, zmq.POLLIN)
+        self._thread = threading.Thread(target=self._run, name="gatekeeper", daemon=True)
+        self._is_closing = False
+        self._sweep_at = 0.0
+
+    def add(self, domain: str, guard: Guard) -> Entrance:
+        entrance = self._entrances[domain] = Entrance(guard)
+        self._poller.register(guard.monitor, zmq.POLLIN)
+        self._poller.register(entrance.gatekeeper_end, zmq.POLLIN)
+        return entrance
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def close(self) -> None:
+        self._is_closing = True
+        if self._thread.is_alive():
+            self._thread.join()
+        for entrance in self._entrances.values():
+            entrance.guard.close()
+            entrance.close()
+        self._zap.socket.close()
+        if self._authenticator is not None:
+            self._authenticator.socket.close()
+
+    def _run(self) -> None:
+        while not self._is_closing:
+            try:
+                self._poller.poll(round(SWEEP_SECONDS * 1000))
+                self._read_requests()
+                self._admit()
+                self._sweep()
+            except Exception:  # without this thread, the node would look healthy but accept no connection
+                log.exception("error in the gatekeeper")
+                time.sleep(SWEEP_SECONDS)
+
+    def _read_requests(self) -> None:
+        for request in islice(iter(self._zap.receive, None), REQUESTS_PER_TURN):
+            if self._authenticator is None:
+                self._entrances[request.domain].waiting.append(request)
+            else:
+                self._authenticator.ask(request)
+        if self._authenticator is not None:
+            for request, is_known in iter(self._authenticator.receive, None):
+                if is_known:
+                    self._entrances[request.domain].waiting.append(request)
+                else:
+                    self._zap.refuse(request)
+
+    def _admit(self) -> None:
+        for entrance in self._entrances.values():
+            if entrance.guard.read_events():  # now it knows the connection of each waiting request
+                for request in entrance.take_admitted():
+                    self._zap.admit(request, entrance.guard.serial)
+                entrance.ask()
+
+    def _sweep(self) -> None:
+        if time.monotonic() >= self._sweep_at:
+            started = time.thread_time()
+            for entrance in self._entrances.values():
+                entrance.guard.sweep()
+            self._sweep_at = time.monotonic() + max(SWEEP_SECONDS, (time.thread_time() - started) / SWEEP_CPU_SHARE)

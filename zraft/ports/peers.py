@@ -1,0 +1,107 @@
+"""The transport's port: the connections to and from the other nodes."""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import suppress
+from itertools import product
+
+import zmq
+
+from zraft.bus.port import Listen
+from zraft.net.dealer import CHECK_SECONDS, Dealer
+from zraft.net.options import Security
+from zraft.ports.gatekeeper import Gatekeeper
+from zraft.ports.router import RouterPort
+from zraft.wire.peers import is_from_node
+
+SEND_QUEUE_FRAMES = 100
+
+log = logging.getLogger(__name__)
+
+
+class PeerPort:
+    """The links to the other nodes: one bound ROUTER to receive, and two DEALERs for each peer to send.
+
+    One DEALER is for frames that may be large (`bulky`), so that heartbeats and votes on the other never wait for them.
+    """
+
+    def __init__(
+        self,
+        gatekeeper: Gatekeeper,
+        listening: Security | None = None,
+        connecting: Security | None = None,
+    ) -> None:
+        self._context = gatekeeper.context
+        self._connecting = connecting
+        self._router = RouterPort(gatekeeper, "peer", listening, is_from_node)
+        self.bind = self._router.bind
+        self.endpoints = self._router.endpoints
+        self.may_have_frames = True
+        self._addresses: dict[str, str] = {}  # peer -> where to connect
+        self._dealers: dict[tuple[str, bool], Dealer] = {}  # (peer, whether bulky) -> the socket
+        self._check_at = 0.0
+        self._link_errors: dict[str, str] = {}  # peer -> last logged connection error
+
+    @property
+    def surplus_parts(self) -> int:
+        return self._router.surplus_parts
+
+    def watch(self, listen: Listen) -> None:
+        self._router.watch(listen)
+
+    def drain(self, limit: int) -> list[bytes]:
+        frames = self._router.drain(limit)
+        self.may_have_frames = self._router.may_have_frames
+        self._maintain_links()  # includes links that stay idle until an election
+        return [frame for _, frame in frames]
+
+    def _maintain_links(self) -> None:
+        if time.monotonic() >= self._check_at:
+            self._check_at = time.monotonic() + CHECK_SECONDS
+            self._open_links()
+            for (peer, is_bulky), dealer in self._dealers.items():
+                dealer.maintain()
+                if not is_bulky:
+                    self._log_link_error(peer, dealer)
+
+    def _log_link_error(self, peer: str, dealer: Dealer) -> None:
+        trouble = dealer.trouble()
+        if trouble != self._link_errors.get(peer, ""):
+            self._link_errors[peer] = trouble
+            if trouble:
+                log.warning("no connection to %s: %s %s", peer, dealer.endpoint, trouble)
+
+    def set_peers(self, addresses: dict[str, str]) -> None:
+        """Connect to exactly these peers (ID -> address).
+
+        Non-TCP addresses are ignored: they come from other nodes, and an inproc address could reach an actor's mailbox.
+        """
+        for link, dealer in list(self._dealers.items()):
+            if addresses.get(link[0]) != dealer.endpoint:
+                dealer.close()
+                del self._dealers[link]
+        self._addresses = {peer: address for peer, address in addresses.items() if address.startswith("tcp://")}
+        self._open_links()
+
+    def _open_links(self) -> None:
+        """Open any missing links. An earlier attempt may have hit the open file limit."""
+        for link in product(self._addresses, (False, True)):
+            if link not in self._dealers:
+                address = self._addresses[link[0]]
+                with suppress(zmq.ZMQError):
+                    self._dealers[link] = Dealer(self._context, address, SEND_QUEUE_FRAMES, False, self._connecting)
+
+    def send(self, peer: str, frame: bytes, bulky: bool = False) -> bool:
+        """Queue a frame. Return False if there is no link or its queue is full. Raft retransmits lost messages."""
+        dealer = self._dealers.get((peer, bulky))
+        if dealer is not None and dealer.send(frame):
+            return True
+        self._maintain_links()  # `drain` never runs on a node that its peers cannot reach
+        return False
+
+    def close(self) -> None:
+        self._router.close()
+        for dealer in self._dealers.values():
+            dealer.close()

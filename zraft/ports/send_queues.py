@@ -1,0 +1,49 @@
+"""Measures the output that was handed to libzmq and has not reached the network yet."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from zraft.ports.connection import Connection
+
+SMALL_BYTES = 16 * 1024
+"""A queue of this size counts as empty. It is as much as libzmq's own buffers for a connection."""
+MIN_PAUSE_SECONDS = 0.001
+PAUSE_SECONDS_PER_QUEUE = 0.00002  # about ten times the cost of measuring one
+
+
+class SendQueues:
+    """The send queues of one port. The sizes are upper bounds, or 0 if the kernel has no counters."""
+
+    def __init__(self) -> None:
+        self._total = 0
+        self._sizes: dict[Connection, int] = {}  # of the queues above SMALL_BYTES
+        self._measure_at = 0.0
+
+    def add(self, connection: Connection, size: int) -> None:
+        connection.bytes_queued += size
+        unsent = connection.bytes_queued - connection.bytes_sent
+        if unsent > SMALL_BYTES:
+            self._total += unsent - self._sizes.get(connection, 0)
+            self._sizes[connection] = unsent
+
+    def size_of(self, connection: Connection) -> int:
+        """Return the size of one queue, as of the last call of `total`."""
+        return self._sizes.get(connection, 0)
+
+    def total(self) -> int:
+        if self._sizes and time.monotonic() >= self._measure_at:
+            self._sizes = {each: size for each in self._sizes if (size := _measure(each)) > SMALL_BYTES}
+            self._total = sum(self._sizes.values())
+            self._measure_at = time.monotonic() + MIN_PAUSE_SECONDS + PAUSE_SECONDS_PER_QUEUE * len(self._sizes)
+        return self._total
+
+
+def _measure(connection: Connection) -> int:
+    counters = None if connection.is_closed else connection.counters()
+    connection.bytes_sent = connection.bytes_queued if counters is None else counters.sent
+    # The kernel also counts the handshake, framing and heartbeats, and that difference must not accumulate.
+    connection.bytes_queued = max(connection.bytes_queued, connection.bytes_sent)
+    return connection.bytes_queued - connection.bytes_sent
