@@ -1,51 +1,56 @@
-"""Each seed in `mutants.yaml` detects its mutant, and passes without it."""
+"""The simulator detects each mutant with its profile, in a run that is clean without the mutant."""
 
 import time
-import warnings
+from functools import cache
 
 import pytest
 
-from tests.simulation.find_mutants import recorded_seeds, search, try_seed
-from tests.simulation.seeds import SHORT_MS, SHORT_SEEDS
+from tests.simulation.detection import EXPECTED, plan_for, violated_invariant
 from zraft.sim.mutants import MUTANTS, mutated
 from zraft.sim.runner import SimPlan, run
 
-pytestmark = pytest.mark.slow
-RECORDED = recorded_seeds()
-SEEDS = {(one.seed, one.seconds) for one in RECORDED.values()}
-SEARCHED = 60
-"""How many other seeds to try before failing, since any change in timing can invalidate a recorded seed."""
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+SEEDS = range(60)
+"""A change to the code reshuffles the runs. If a fifth of all seeds detect a mutant, these miss it once in 650,000."""
+USUAL = (
+    "ack-before-durable", "compacts-unsaved", "former-life-acks", "item-goes-with-its-worker", "minority-commits",
+    "no-check-quorum", "read-without-round", "renewal-without-effect", "splits-a-transaction", "without-joint",
+)  # fmt: skip
+"""Mutants of different checkers that are detected in a fraction of a second."""
 
 
-def test_each_mutant_has_a_seed() -> None:
-    assert set(RECORDED) == set(MUTANTS), "run python -m tests.simulation.find_mutants"
+@cache
+def run_once(plan):
+    return run(plan, time.monotonic)
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", sorted(RECORDED))
-def test_mutant_is_found(name: str) -> None:
-    one = RECORDED[name]
-    violated = try_seed(name, one)
-    if violated != one.invariant:
-        found = search(name, one, SEARCHED)
-        assert found, (
-            f"seed {one.seed} violates '{violated}', not '{one.invariant}', and {SEARCHED} other seeds miss it"
-        )
-        warnings.warn(
-            f"{name}: seed {one.seed} is stale, but {found.seed} works; run python -m tests.simulation.find_mutants",
-            stacklevel=1,
-        )
+def detecting_plan(name):
+    """Return the first plan that violates the mutant's invariant, or None."""
+    plans = (plan_for(name, seed) for seed in SEEDS)
+    return next((plan for plan in plans if violated_invariant(plan) == EXPECTED[name]["invariant"]), None)
+
+
+def test_each_mutant_has_a_profile():
+    assert set(EXPECTED) == set(MUTANTS), "update mutants.yaml"
+
+
+@pytest.mark.parametrize("name", USUAL)
+def test_mutant_is_found(name):
+    assert detecting_plan(name)
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(("seed", "seconds"), sorted(SEEDS - {(seed, SHORT_MS // 1000) for seed in SHORT_SEEDS}))
-def test_without_the_mutant_the_seed_is_clean(seed: int, seconds: int) -> None:
-    """The seeds that are excluded here run in `test_simulated_seeds`."""
-    result = run(SimPlan(seed, faults_ms=seconds * 1000), time.monotonic)
-    assert not result.invariant, result.what
+@pytest.mark.parametrize("name", EXPECTED)
+def test_mutant_is_found_in_a_run_that_is_clean_without_it(name):
+    plan, scenario = detecting_plan(name), MUTANTS[name].scenario
+    assert plan, f"no seed violates '{EXPECTED[name]['invariant']}'; try: {plan_for(name, 0).command()}"
+    plan = plan._replace(mutant="", histories=scenario == "histories", replicated=scenario == "replicated")
+    result = run_once(plan)
+    assert not result.invariant, f"{result.what}\nreplay: {plan.command()}"
 
 
-def test_mutants_leave_nothing_behind() -> None:
+def test_mutants_leave_nothing_behind():
     plan = SimPlan(3, faults_ms=300)
     before = run(plan, time.monotonic).sha256
     for name in MUTANTS:

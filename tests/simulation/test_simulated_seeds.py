@@ -1,15 +1,17 @@
-"""Clusters in virtual time: a hundred short runs with different seeds; with `--long` also long runs."""
+"""Clusters in virtual time: each profile briefly, a hundred short runs with `--all`, and long runs with `--long`."""
 
 import time
 
 import pytest
 
-from tests.simulation.seeds import SHORT_MS, SHORT_SEEDS
 from zraft.sim.options import FAULTS, draw_options, nodes_of
+from zraft.sim.profiles import PROFILES
 from zraft.sim.runner import SimPlan, SimResult, run
 
 pytestmark = pytest.mark.slow
 
+SHORT_SEEDS = range(100)
+SHORT_MS = 10_000
 BATCH = 5
 
 
@@ -20,13 +22,13 @@ def run_or_fail(plan: SimPlan) -> SimResult:
     return result
 
 
-@pytest.mark.parametrize(
-    "first",
-    [
-        *SHORT_SEEDS[: len(SHORT_SEEDS) // 2 : BATCH],
-        *(pytest.param(first, marks=pytest.mark.thorough) for first in SHORT_SEEDS[len(SHORT_SEEDS) // 2 :: BATCH]),
-    ],
-)
+@pytest.mark.parametrize("profile", PROFILES)
+def test_no_invariant_is_violated_with_a_profile(profile: str) -> None:
+    assert run_or_fail(SimPlan(0, faults_ms=2_000, profile=profile)).acknowledged > 0
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("first", SHORT_SEEDS[::BATCH])
 def test_no_invariant_is_violated(first: int) -> None:
     results = [run_or_fail(SimPlan(seed, faults_ms=SHORT_MS)) for seed in range(first, first + BATCH)]
     assert sum(result.acknowledged for result in results) > 0

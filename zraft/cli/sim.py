@@ -15,6 +15,7 @@ from zraft.cli.shared.program import SETTINGS, Command, ExitStatus, Failure, Num
 from zraft.sim.mutants import MUTANTS
 from zraft.sim.naive import run_naive
 from zraft.sim.options import FAULTS
+from zraft.sim.profiles import PROFILES
 from zraft.sim.runner import SimPlan, SimResult, run, transcript_tail
 from zraft.sim.transcript import Trace
 
@@ -51,6 +52,12 @@ EFFECTS = (
     help="Stop injecting faults after this many events; 0 for no limit.",
 )
 @click.option(
+    "--profile",
+    type=click.Choice(sorted(PROFILES)),
+    metavar="NAME",
+    help="Use fixed faults and clients that stress one area, such as snapshots. Default: chosen by the seed.",
+)
+@click.option(
     "--mutant",
     type=click.Choice(sorted(MUTANTS)),
     metavar="NAME",
@@ -77,6 +84,7 @@ def cli(
     nodes: int | None,
     seconds: float,
     steps: int,
+    profile: str | None,
     mutant: str | None,
     scenario: str | None,
     lines: int,
@@ -92,7 +100,7 @@ def cli(
     if (seed is None) == (seeds is None):
         raise click.UsageError("give either --seed N or --seeds A:B")
     plan = SimPlan(seed or 0, nodes or 0, int(seconds * 1000), steps, mutant or "", scenario == "histories")
-    plan = plan._replace(replicated=scenario == "replicated")
+    plan = plan._replace(replicated=scenario == "replicated", profile=profile or "")
     if seed is not None:
         _run_one(plan, lines, transcript)
     else:

@@ -175,7 +175,7 @@ class SimClient:
             return "set", (balances,), accounts.set_all(balances)
         balances = draw_balances(self._rng, self._options.accounts, known)
         request = accounts.move(known, balances)
-        if dice < 0.25:
+        if dice < 0.2 + self._options.plain_transfers:
             request = request._replace(kind=WRITE)  # must be rejected unless the feature level is already raised
         return "cas", (known, balances), request
 

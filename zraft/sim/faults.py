@@ -21,6 +21,7 @@ from zraft.wire import RequestKind, pack_requests
 
 DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
 MAX_KILL_POINTS = 12
+MINORITY_US = 1_000_000
 SEEK_US = 1_000
 SEEK_FOR_US = 400_000
 COUNTED_LATER = (  # counted when they take effect, not when they are injected
@@ -39,7 +40,7 @@ class SimFaults(MemberFaults):
         super().__init__(*arguments)
         self._kinds = self._shared.options.faults
         self._actions: dict[str, Callable[[SimMachine], str]] = {
-            kind: getattr(self, "_" + kind.replace("-", "_")) for kind in FAULTS
+            kind: getattr(self, "_" + kind.replace("-", "_")) for kind in (*FAULTS, *self._kinds)
         }
         self._wiped_initial_members: set[str] = set()
 
@@ -50,13 +51,14 @@ class SimFaults(MemberFaults):
         self._active = True
         for machine in self._network.machines.values():
             self._scheduler.at(self._rng.randrange(300_000), self._start, machine)
-        self._schedule_next()
+        self._schedule_next(self._shared.options.first_fault_ms * 1000)
         if self._shared.options.finalizes_upgrade:
             self._scheduler.at(self._shared.options.faults_ms * 1000 // 3, self._finalize_upgrade, None)
 
-    def _schedule_next(self) -> None:
+    def _schedule_next(self, delay_us: int = 0) -> None:
         mean_us = self._shared.options.fault_interval_ms * 1000
-        self._scheduler.at(self._scheduler.now_us + int(self._rng.expovariate(1 / mean_us)), self._inject_next, None)
+        delay_us += int(self._rng.expovariate(1 / mean_us))
+        self._scheduler.at(self._scheduler.now_us + delay_us, self._inject_next, None)
 
     def _inject_next(self, _argument: None) -> None:
         if not self._active:
@@ -270,6 +272,31 @@ class SimFaults(MemberFaults):
         ppm = self._rng.randint(800_000, 1_250_000)
         machine.set_clock_speed(ppm)
         return f"{machine.name} at {ppm / 1_000_000}"
+
+    # --- faults that only profiles use
+
+    def _leader_in_minority(self, machine: SimMachine) -> str:
+        """Cut a minority that includes the leader off from the other nodes, but not from clients.
+
+        The leader's election timer is suspended, so that it keeps receiving reads (read-joins-a-later-round).
+        """
+        leader = self._leader()
+        if leader is None:
+            return ""
+        others = self._others(leader)
+        minority = [leader.name, *self._rng.sample(others, max(0, len(others) // 2 - 1))]
+        majority = [name for name in others if name not in minority]
+        self._pause_slot(leader, "election_timer", MINORITY_US)
+        self._cut([pair for name in minority for pair in both_ways(name, majority)], True, MINORITY_US)
+        return " ".join(minority)
+
+    def _change_after_transfer(self, machine: SimMachine) -> str:
+        """Transfer the leadership, and ask the successor for a membership change at once (own-commit-first)."""
+        leader = self._leader()
+        if leader is None:
+            return ""
+        self._seek_new_leader((leader, self._scheduler.now_us + SEEK_FOR_US))
+        return self._transfer(leader)
 
     # --- disks
 

@@ -117,6 +117,7 @@ class Options(NamedTuple):
     clients: int = 4
     watchers: int = 0  # how many of the clients also watch all keys
     accounts: int = 0  # number of accounts in the bank workload; 0 disables it
+    plain_transfers: float = 0.05  # share of writes to accounts that do not ask for the feature level they need
     lease_holders: int = 0  # how many of the clients also hold leases
     programs: int = 0  # how many programs share a lock and a queue
     replicas: int = 0  # how many programs share a replicated object
@@ -148,6 +149,7 @@ class Options(NamedTuple):
     chunk_bytes: int = 128 * 1024  # snapshot chunk size
     faults: tuple[str, ...] = ()
     fault_interval_ms: int = 1_000  # mean
+    first_fault_ms: int = 0  # no fault is injected before this much time has passed
 
 
 def nodes_of(seed: int) -> int:

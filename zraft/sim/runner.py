@@ -20,8 +20,9 @@ from zraft.raft import progress
 from zraft.sim.cluster import SimCluster
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.histories import Histories
-from zraft.sim.mutants import MUTANTS, OPTIONAL, mutated
-from zraft.sim.options import draw_options, nodes_of, with_replicas
+from zraft.sim.mutants import MUTANTS, mutated
+from zraft.sim.options import Options, draw_options, nodes_of, with_replicas
+from zraft.sim.profiles import PROFILES
 from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
 from zraft.sim.violation import Violation
@@ -37,7 +38,8 @@ FORMER = -1
 class SimPlan(NamedTuple):
     """The parameters of a simulation.
 
-    If `nodes` is 0, the seed determines the cluster size. A nonzero `steps` ends the faults after that many events.
+    If `nodes` is 0, the profile or the seed determines the cluster size. A nonzero `steps` ends the faults after that
+    many events.
     """
 
     seed: int
@@ -47,6 +49,16 @@ class SimPlan(NamedTuple):
     mutant: str = ""
     histories: bool = False  # run the scenario of `zraft.sim.histories`
     replicated: bool = False  # run the workload of `zraft.sim.replication`
+    profile: str = ""  # use these options from `PROFILES` instead of drawing them
+
+    def options(self) -> Options:
+        """Return the options of this run."""
+        if self.profile:
+            options = PROFILES[self.profile]
+            options = options._replace(nodes=self.nodes or options.nodes, faults_ms=self.faults_ms)
+        else:
+            options = draw_options(self.seed, self.nodes or nodes_of(self.seed), self.faults_ms)
+        return options._replace(max_events=self.steps)
 
     def command(self) -> str:
         """Return the command that repeats this run."""
@@ -55,6 +67,8 @@ class SimPlan(NamedTuple):
             words += ["--nodes", str(self.nodes)]
         if self.steps:
             words += ["--steps", str(self.steps)]
+        if self.profile:
+            words += ["--profile", self.profile]
         if self.mutant:
             words += ["--mutant", self.mutant]
         if self.histories:
@@ -94,14 +108,11 @@ class SimResult(NamedTuple):
 def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -> SimResult:
     """Run one seed. `clock` returns seconds, and is used only to time out the linearizability check."""
     trace = trace or Trace()
-    nodes = plan.nodes or nodes_of(plan.seed)
-    if plan.histories or plan.mutant and "histories" in MUTANTS[plan.mutant].needs:
-        return _run_histories(plan, nodes, trace)
-    options = draw_options(plan.seed, nodes, plan.faults_ms)._replace(max_events=plan.steps)
-    if plan.mutant:
-        left_out: dict[str, Any] = dict.fromkeys(set(OPTIONAL) - set(MUTANTS[plan.mutant].needs), 0)
-        options = options._replace(**left_out)
-    if plan.replicated or plan.mutant and "replicated" in MUTANTS[plan.mutant].needs:
+    options = plan.options()
+    scenario = MUTANTS[plan.mutant].scenario if plan.mutant else ""
+    if plan.histories or scenario == "histories":
+        return _run_histories(plan, options.nodes, trace)
+    if plan.replicated or scenario == "replicated":
         options = with_replicas(options, plan.seed)
     invariant = what = ""
     with (
@@ -131,7 +142,7 @@ def run(plan: SimPlan, clock: Callable[[], float], trace: Trace | None = None) -
         trace.event(cluster.scheduler.now_us, f"VIOLATION: {what.splitlines()[0]}")
     return SimResult(
         plan,
-        nodes,
+        options.nodes,
         invariant,
         what,
         trace.digest(),

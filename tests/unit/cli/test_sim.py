@@ -31,6 +31,12 @@ def test_a_violation_prints_the_transcript_and_replay_command() -> None:
     assert invoke(*arguments, "--lines", "20").stdout == result.stdout
 
 
+def test_a_profile_sets_the_cluster_and_is_part_of_the_replay_command() -> None:
+    result = invoke("--seed", "1", "--seconds", "2", "--profile", "recipes", "--mutant", "item-goes-with-its-worker")
+    assert "; 1 nodes," in result.stdout.splitlines()[-1]
+    assert "replay: bin/zraft-sim --seed 1 --seconds 2 --profile recipes --mutant" in result.stderr
+
+
 def test_a_seed_range_prints_fault_counts() -> None:
     result = invoke("--seeds", "5:6", "--seconds", "1")
     assert result.exit_code == 0

@@ -4,9 +4,9 @@ They are monkeypatched in for the duration of a `with` block, so production code
 """
 
 from zraft.sim.mutants import consensus, histories, membership, recipes, replicated, snapshots, transactions, watches
-from zraft.sim.mutants.mutant import MUTANTS, OPTIONAL, mutated
+from zraft.sim.mutants.mutant import MUTANTS, mutated
 
 __all__ = [
-    "MUTANTS", "OPTIONAL", "consensus", "histories",
+    "MUTANTS", "consensus", "histories",
     "membership", "mutated", "recipes", "replicated", "snapshots", "transactions", "watches",
 ]  # fmt: skip

@@ -367,7 +367,7 @@ def _session_of_a_former_cluster(original: Any, self: RequestOutbox, cluster_id:
 # --- messages and restarts of actors
 
 
-@mutant("part-missing", "whole-or-lost", needs=("large_bytes",))
+@mutant("part-missing", "whole-or-lost")
 @instead_of(Receiving, "add")
 def _part_missing(original: Any, self: Receiving, sender: str, part: Part) -> bytes | None:
     """Delivers a fragmented message when its last fragment arrives, even if others are missing."""

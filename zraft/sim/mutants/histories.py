@@ -9,11 +9,11 @@ from zraft.raft import founding
 from zraft.sim.mutants.mutant import mutant
 
 
-@mutant("epoch-from-the-backup", "new-history-new-numbers", needs=("histories",))
+@mutant("epoch-from-the-backup", "new-history-new-numbers", scenario="histories")
 def _epoch_from_the_backup(patch: Any) -> None:
     patch(founding, "choose_epoch", lambda unix_us, used, cluster_id, warn: used + founding.FALLBACK_GAP)
 
 
-@mutant("restore-repeats-store-ids", "restores-do-not-mix", needs=("histories",))
+@mutant("restore-repeats-store-ids", "restores-do-not-mix", scenario="histories")
 def _restore_repeats_store_ids(patch: Any) -> None:
     patch(backups, "new_store_id", lambda rng: 1)

@@ -17,26 +17,22 @@ class Mutant(NamedTuple):
     Attributes:
         rule: The safety rule that it breaks.
         plant: The function that patches it in.
-        needs: The `OPTIONAL` features that are required to detect it, or the scenario "histories" or "replicated".
+        scenario: "histories" or "replicated" if only that scenario runs the patched code.
     """
 
     rule: str
     plant: Plant
-    needs: tuple[str, ...]
-
-
-OPTIONAL = ("watchers", "accounts", "lease_holders", "programs", "large_bytes")
-"""Simulator features that are enabled only for mutants that need them, so adding one keeps other seeds valid."""
+    scenario: str
 
 
 MUTANTS: dict[str, Mutant] = {}
 
 
-def mutant(name: str, rule: str, needs: tuple[str, ...] = ()) -> Callable[[Plant], Plant]:
+def mutant(name: str, rule: str, scenario: str = "") -> Callable[[Plant], Plant]:
     """Register a mutant."""
 
     def register(plant: Plant) -> Plant:
-        MUTANTS[name] = Mutant(rule, plant, needs)
+        MUTANTS[name] = Mutant(rule, plant, scenario)
         return plant
 
     return register

@@ -14,19 +14,19 @@ from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.txn_schema import Field
 
 
-@mutant("fence-of-anybody", "fence-in-the-write", needs=("programs",))
+@mutant("fence-of-anybody", "fence-in-the-write")
 def _fence_of_anybody(patch: Any) -> None:
     """Allows a fenced write while any client holds the lock."""
     patch(Line, "held", property(lambda self: txn.prefix(self._name + b"/").count > 0))
 
 
-@mutant("claims-what-is-taken", "one-worker-an-item", needs=("programs",))
+@mutant("claims-what-is-taken", "one-worker-an-item")
 def _claims_what_is_taken(patch: Any) -> None:
     """Claims an item without checking whether another worker holds it."""
     _without_comparison(patch, Field.VERSION)
 
 
-@mutant("confirms-what-is-lost", "one-worker-an-item", needs=("programs",))
+@mutant("confirms-what-is-lost", "one-worker-an-item")
 def _confirms_what_is_lost(patch: Any) -> None:
     """Acknowledges an item without checking that the worker still holds it."""
     _without_comparison(patch, Field.CREATE_REVISION, Field.LEASE)
@@ -43,7 +43,7 @@ def _without_comparison(patch: Any, *fields: Field) -> None:
     patch(AsyncClient, "txn", transact)
 
 
-@mutant("item-goes-with-its-worker", "one-worker-an-item", needs=("programs",))
+@mutant("item-goes-with-its-worker", "one-worker-an-item")
 @instead_of(queue, "_count_delivery")
 def _item_goes_with_its_worker(original: Any, key: bytes) -> txn.Operation:
     """Deletes an item when it is taken instead of when it is acknowledged."""

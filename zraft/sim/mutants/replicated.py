@@ -11,7 +11,7 @@ from zraft.recipes.replicated.follower import Follower
 from zraft.sim.mutants.mutant import instead_of, mutant
 
 
-@mutant("trims-before-publishing", "checkpoint-before-trim", needs=("replicated",))
+@mutant("trims-before-publishing", "checkpoint-before-trim", scenario="replicated")
 @instead_of(Checkpointer, "_write")
 async def _trims_before_publishing(original: Any, self: Any, checkpoint: Any) -> Any:
     """Deletes the commands that a checkpoint covers before the checkpoint is stored."""
@@ -19,21 +19,21 @@ async def _trims_before_publishing(original: Any, self: Any, checkpoint: Any) ->
     return await original(self, checkpoint)
 
 
-@mutant("loads-across-revisions", "checkpoint-before-trim", needs=("replicated",))
+@mutant("loads-across-revisions", "checkpoint-before-trim", scenario="replicated")
 def _loads_across_revisions(patch: Any) -> None:
     """Accepts chunks and commands that were overwritten or trimmed while the replica was reading them."""
     patch(loading, "is_complete", lambda *_arguments: True)
     patch(loading, "is_intact", lambda *_arguments: True)
 
 
-@mutant("queries-without-the-head", "replicas-follow-the-log", needs=("replicated",))
+@mutant("queries-without-the-head", "replicas-follow-the-log", scenario="replicated")
 @instead_of(Follower, "read_head")
 async def _queries_without_the_head(original: Any, self: Any) -> int:
     """Runs a query on whatever the replica has applied so far."""
     return 0
 
 
-@mutant("applies-own-command-early", "replicas-follow-the-log", needs=("replicated",))
+@mutant("applies-own-command-early", "replicas-follow-the-log", scenario="replicated")
 @instead_of(Appender, "_committed")
 def _applies_own_command_early(original: Any, self: Any, key: bytes, entry: Any, revision: int) -> None:
     """Applies a command when it is acknowledged, ahead of earlier commands that the watch has yet to deliver."""

@@ -14,7 +14,7 @@ from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.write_set import WriteSet
 
 
-@mutant("comparison-sees-own-writes", "all-or-nothing", needs=("accounts",))
+@mutant("comparison-sees-own-writes", "all-or-nothing")
 @instead_of(txn_executor._Execution, "run")
 def _comparison_sees_own_writes(original: Any, self: Any, nested: Any) -> Any:
     """Lets nested comparisons see the transaction's own writes."""
@@ -22,14 +22,14 @@ def _comparison_sees_own_writes(original: Any, self: Any, nested: Any) -> Any:
     return holds, [self._run_one(operation) for operation in (nested.then if holds else nested.otherwise)]
 
 
-@mutant("range-keeps-a-key", "all-or-nothing", needs=("accounts",))
+@mutant("range-keeps-a-key", "all-or-nothing")
 @instead_of(txn_executor._Execution, "_delete")
 def _range_keeps_a_key(original: Any, self: Any, start: bytes, end: bytes | None, previous: bool) -> Any:
     """Deletes all keys of a range but the last."""
     return original(self, start, max(self._writes.keys(start, end), default=end), previous)
 
 
-@mutant("splits-a-transaction", "every-change-once", needs=("watchers", "accounts"))
+@mutant("splits-a-transaction", "every-change-once")
 @instead_of(History, "since")
 def _splits_a_transaction(original: Any, self: History, *arguments: Any) -> ChangeBatch:
     """Ends a watch response in the middle of a transaction."""
@@ -38,14 +38,14 @@ def _splits_a_transaction(original: Any, self: History, *arguments: Any) -> Chan
     return ChangeBatch(batch.changes[:-1], batch.revision) if len(set(revisions)) < len(revisions) else batch
 
 
-@mutant("ignores-the-level", "level-before-command", needs=("accounts",))
+@mutant("ignores-the-level", "level-before-command")
 @instead_of(machine, "check_arguments")
 def _ignores_the_level(original: Any, op: Any, arguments: Any, level: int) -> Any:
     """Executes a command that requires a higher feature level than the cluster's."""
     return original(op, arguments)
 
 
-@mutant("renewal-without-effect", "leases-last", needs=("lease_holders",))
+@mutant("renewal-without-effect", "leases-last")
 def _renewal_without_effect(patch: Any) -> None:
     """Acknowledges a renewal without extending the lease."""
 
@@ -56,13 +56,13 @@ def _renewal_without_effect(patch: Any) -> None:
     patch(machine, "COMMAND_HANDLERS", {**COMMAND_HANDLERS, Op.RENEW: renew})
 
 
-@mutant("lease-waits-for-a-write", "leases-last", needs=("lease_holders",))
+@mutant("lease-waits-for-a-write", "leases-last")
 def _lease_waits_for_a_write(patch: Any) -> None:
     """Expires a lease only when the next write arrives."""
     patch(StateMachine, "next_lease_expiry_ms", None)
 
 
-@mutant("lease-from-the-last-tick", "leases-last", needs=("lease_holders",))
+@mutant("lease-from-the-last-tick", "leases-last")
 @instead_of(Leader, "append")
 def _lease_from_the_last_tick(original: Any, self: Leader, kind: Any, datas: Any, since_tick_ms: int = 0) -> Any:
     """Measures a lease's TTL from the leader's last tick instead of from the command's arrival."""

@@ -1,0 +1,87 @@
+"""Profiles: fixed options that each stress one part of the system, so that most seeds expose a bug there.
+
+An ordinary run draws its options from the seed, and only a few seeds in a thousand combine what a rare bug needs. With
+a profile, the seed determines only the schedule.
+"""
+
+from __future__ import annotations
+
+from zraft.levels import LEVEL_1
+from zraft.sim.options import MOSTLY_READS, Options
+
+# The first election needs every node, so an earlier fault could keep the cluster from ever starting.
+_LIGHT = Options(
+    clients=2, client_window=1, think_ms=120, client_timeout_ms=(300, 1_000), first_fault_ms=800, fault_interval_ms=300
+)
+_BUSY = _LIGHT._replace(clients=3, client_window=3, think_ms=30)
+_READERS = _LIGHT._replace(
+    faults=("leader-in-minority",), fault_interval_ms=1_000, clients=5, read_ratios=(1.0, 1.0, 0.5), think_ms=40
+)
+_SNAPSHOTS = _LIGHT._replace(think_ms=30, snapshot_entries=2, sync_us=3_000)
+_SLOW_LINKS = (1_000, 20_000)
+_PATIENT = (5_000, 10_000)  # client timeouts that outlast a failover, so that requests are retried
+
+PROFILES = {
+    # elections and replication
+    "lossy": _BUSY._replace(
+        faults=("transfer",), loss=0.1, duplication=0.5, long_delay=0.1, sync_us=3_000, large_bytes=50,
+        snapshot_entries=20,
+    ),
+    "elections": _LIGHT._replace(
+        nodes=5, faults=("transfer", "transfer", "crash-process"), fault_interval_ms=150, duplication=0.5, loss=0.05,
+        delay_us=(100, 5_000), sync_us=3_000,
+    ),
+    "transfers": _BUSY._replace(
+        faults=("transfer", "slow-disk"), fault_interval_ms=150, delay_us=(50, 300), sync_us=3_000
+    ),
+    "slow-links": _BUSY._replace(faults=("transfer",), fault_interval_ms=150, delay_us=_SLOW_LINKS, loss=0.05),
+    "retries": _BUSY._replace(
+        faults=("crash-process",), fault_interval_ms=1_200, client_timeout_ms=_PATIENT, delay_us=(100, 5_000),
+        sync_us=3_000,
+    ),
+    "one-link": _LIGHT._replace(faults=("one-link",), fault_interval_ms=1_000, read_ratios=MOSTLY_READS),
+    "two-nodes": _LIGHT._replace(nodes=2, faults=("one-link",), fault_interval_ms=1_000),
+    "conflicting-tail": _LIGHT._replace(
+        faults=("cut-with-tail",), fault_interval_ms=1_500, clients=6, client_window=8, think_ms=500,
+        read_ratios=(0.0,), client_timeout_ms=_PATIENT, snapshot_entries=2,
+    ),
+    # reads
+    "stale-leader": _READERS,
+    "stale-minority": _READERS._replace(nodes=5),
+    "late-acks": _BUSY._replace(
+        faults=("lag", "transfer"), read_ratios=(0.9,), think_ms=60, duplication=0.5, long_delay=0.1
+    ),
+    # actors and disks
+    "actor-kills": _BUSY._replace(faults=("kill-actor",), fault_interval_ms=100, sync_us=3_000),
+    "kills-in-writes": _BUSY._replace(nodes=1, faults=("kill-in-write",), sync_us=3_000),
+    "stalled-disks": _LIGHT._replace(faults=("stalled-disk",), fault_interval_ms=500, delay_us=_SLOW_LINKS),
+    "overwritten-writes": _LIGHT._replace(faults=("stall-and-cut", "slow-disk"), sync_us=3_000, client_window=3),
+    "failing-syncs": _LIGHT._replace(faults=("failing-sync", "crash-power")),
+    "corrupt-logs": _LIGHT._replace(faults=("bit-flip",), fault_interval_ms=1_000),
+    "wiped-disks": _LIGHT._replace(faults=("wiped-disk", "transfer", "crash-process"), fault_interval_ms=500),
+    # snapshots
+    "snapshots": _SNAPSHOTS._replace(faults=("crash-in-snapshot", "crash-power"), fault_interval_ms=500, watchers=1),
+    "installs": _SNAPSHOTS._replace(faults=("kill-actor", "slow-disk"), fault_interval_ms=200),
+    "corrupt-snapshots": _LIGHT._replace(faults=("snapshot-flip",), think_ms=30, snapshot_entries=5),
+    # membership
+    "members": _LIGHT._replace(faults=("members",), snapshot_entries=5),
+    "racing-changes": _LIGHT._replace(faults=("members-at-once",), fault_interval_ms=500, delay_us=(100, 5_000)),
+    "interrupted-changes": _LIGHT._replace(faults=("crash-in-change",), delay_us=(100, 5_000)),
+    "early-changes": _LIGHT._replace(nodes=2, faults=("change-after-transfer",), sync_us=3_000),
+    "unfit-joiners": _LIGHT._replace(faults=("members", "unfit-joiner"), fault_interval_ms=150),
+    "rejoins": _LIGHT._replace(faults=("rejoin",), think_ms=30),
+    # features
+    "sessions": _SNAPSHOTS._replace(faults=("transfer",), clients=4),
+    "transactions": _BUSY._replace(faults=("pause-node",), fault_interval_ms=1_000, accounts=4),
+    "watches": _BUSY._replace(
+        faults=("pause-node",), fault_interval_ms=1_000, watchers=1, accounts=4, burst=5, think_ms=250
+    ),
+    "old-level": _LIGHT._replace(
+        faults=("transfer",), bootstrap_level=LEVEL_1, accounts=4, plain_transfers=0.8, read_ratios=(0.0,)
+    ),
+    "leases": _LIGHT._replace(nodes=1, faults=("loss-burst",), fault_interval_ms=4_000, lease_holders=2, think_ms=500),
+    "recipes": _LIGHT._replace(nodes=1, faults=("transfer",), clients=1, programs=5),
+    "replaced-cluster": _LIGHT._replace(
+        nodes=1, faults=("transfer",), bootstrap_level=LEVEL_1, clients=4, former_ms=500
+    ),
+}  # fmt: skip
