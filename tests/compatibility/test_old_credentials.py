@@ -12,7 +12,6 @@ from zraft.auth import directory
 from zraft.auth.roles import Role
 
 
-@pytest.mark.essential
 def test_credential_files(releases: dict[str, Path], tmp_path: Path) -> None:
     old, keys = releases["0.2.0"], tmp_path / "keys"
 

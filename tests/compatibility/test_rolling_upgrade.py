@@ -13,7 +13,7 @@ import msgpack
 import pytest
 
 from tests.compatibility import old_data
-from tests.compatibility.released import CURRENT_CODE, Cluster, Node, ask, interpreter, start_python
+from tests.compatibility.released import CURRENT_CODE, RELEASES, Cluster, Node, ask, interpreter, start_python
 from zraft import InvalidRequest
 from zraft.auth import directory
 from zraft.auth.roles import Role
@@ -22,6 +22,8 @@ from zraft.local.cluster import eventually
 
 BUSY_CLIENT = str(Path(__file__).with_name("busy_client.py"))
 LONGEST_CALL_SECONDS = 2.0
+
+*OLDER_RELEASES, LATEST_RELEASE = RELEASES
 
 
 @contextmanager
@@ -77,8 +79,9 @@ def replace_all(cluster: Cluster, code: Path, leader_first: bool) -> None:
         replace(cluster, waiting.pop(chosen), code)
 
 
-@pytest.mark.essential
-def test_upgrade_with_the_leader_first(released_code: Path) -> None:
+@pytest.mark.parametrize("version", [*OLDER_RELEASES, pytest.param(LATEST_RELEASE, marks=pytest.mark.essential)])
+def test_upgrade_with_the_leader_first(releases: dict[str, Path], version: str) -> None:
+    released_code = releases[version]
     with Cluster(released_code) as cluster:
         cluster.start()
         with busy_clients(cluster, released_code):
@@ -96,7 +99,6 @@ def test_upgrade_with_the_leader_last_and_roll_back(released_code: Path) -> None
         assert cluster.complaints() == []
 
 
-@pytest.mark.essential
 def test_locks_and_queues_work_through_an_upgrade_and_a_rollback(releases: dict[str, Path]) -> None:
     with Cluster(releases["0.2.0"]) as cluster:
         cluster.start()
@@ -211,7 +213,6 @@ def lead(cluster: Cluster, name: str) -> None:
             client.transfer_leadership(name)
 
 
-@pytest.mark.essential
 def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases: dict[str, Path]) -> None:
     released_code = releases["0.1.0"]
     with Cluster(released_code) as cluster:

@@ -7,8 +7,6 @@ import pytest
 from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
 from zraft.local.cluster import eventually
 
-pytestmark = pytest.mark.essential
-
 LOCKS = {
     "lock": "Lock(client, name)",
     "reader": "ReadWriteLock(client, name).reader()",
@@ -16,7 +14,7 @@ LOCKS = {
 }
 
 
-@pytest.fixture(scope="module", params=["old nodes", "new nodes"])
+@pytest.fixture(scope="module", params=["old nodes", pytest.param("new nodes", marks=pytest.mark.essential)])
 def programs(releases, request):
     with Cluster(releases["0.2.0"] if request.param == "old nodes" else CURRENT_CODE, nodes=1) as cluster:
         cluster.start()

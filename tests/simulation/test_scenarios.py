@@ -109,6 +109,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
 def test_scenario(file: Path) -> None:
     expected = file.read_text()
@@ -129,6 +130,7 @@ def transcript_matches(name: str) -> bool:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mutant", "scenario"), MUTANTS.items())
 def test_a_mutant_changes_the_scenario(mutant: str, scenario: str) -> None:
     assert transcript_matches(scenario)
@@ -136,6 +138,7 @@ def test_a_mutant_changes_the_scenario(mutant: str, scenario: str) -> None:
         assert not transcript_matches(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", PATCHES)
 def test_a_patch_changes_the_scenario(scenario: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert transcript_matches(scenario)

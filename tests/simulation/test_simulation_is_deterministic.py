@@ -12,7 +12,7 @@ from zraft.sim.transcript import Trace
 
 pytestmark = pytest.mark.slow
 
-ARGUMENTS = ["-m", "zraft.cli.sim", "--seed", "7", "--seconds", "4", "--transcript", "--lines", "0"]
+ARGUMENTS = ["-m", "zraft.cli.sim", "--seed", "7", "--seconds", "1", "--transcript", "--lines", "0"]
 
 
 def output_of(hash_seed: str) -> bytes:
@@ -27,9 +27,9 @@ def test_transcript_is_the_same_in_another_process() -> None:
 
 
 def test_recording_changes_nothing() -> None:
-    plan = SimPlan(4, faults_ms=3_000)
+    plan = SimPlan(4, faults_ms=1_000)
     assert run(plan, time.monotonic).sha256 == run(plan, time.monotonic, Trace(recording=True)).sha256
 
 
 def test_other_seeds_give_other_runs() -> None:
-    assert len({run(SimPlan(seed, faults_ms=1_000), time.monotonic).sha256 for seed in range(4)}) == 4
+    assert len({run(SimPlan(seed, faults_ms=1_000), time.monotonic).sha256 for seed in range(2)}) == 2

@@ -38,6 +38,8 @@ from zraft.statemachine.codec import Op, Query, decode_result, encode_command, e
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 from zraft.wire.peers import pack_entries
 
+pytestmark = pytest.mark.slow
+
 # ---- loading -------------------------------------------------------------------------------------------------------
 
 

@@ -16,6 +16,8 @@ from zraft.messages import Apply, Entry, EntryKind, SnapshotFailed, SnapshotSave
 from zraft.statemachine.codec import Op, pack_batch
 from zraft.wire.peers import pack_entries
 
+pytestmark = pytest.mark.slow
+
 # --- scheduling
 
 

@@ -170,6 +170,7 @@ READS_IN_TERM = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 64, 256])
 def test_a_write_batch_has_a_fixed_cost(scene: tuple[Client, Costs], count: int) -> None:
     client, costs = scene
@@ -187,6 +188,7 @@ def test_a_write_batch_is_one_log_entry(scene: tuple[Client, Costs]) -> None:
     assert leader.commit_index == before + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 64, 256])
 def test_a_read_batch_has_a_fixed_cost(scene: tuple[Client, Costs], count: int) -> None:
     client, costs = scene
@@ -194,6 +196,7 @@ def test_a_read_batch_has_a_fixed_cost(scene: tuple[Client, Costs], count: int) 
     assert costs.spent() == {**READS, "encodings of results": count}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, term_check.MAX_CHECKED_READS])
 def test_serial_reads_use_term_reads(scene: tuple[Client, Costs], count: int) -> None:
     """A term read takes two round trips, like ReadIndex, but they run in parallel."""

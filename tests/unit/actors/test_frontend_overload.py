@@ -201,6 +201,7 @@ def saturate(body, work_ms, delays_ms):
     return len(latencies) * work_ms / 10_000, max(latencies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "work_ms", "delays_ms", "max_latency_ms"),
     [

@@ -60,6 +60,7 @@ BAD_BODIES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [COMPACT, SNAPSHOT])
 @pytest.mark.parametrize("body", BAD_BODIES, ids=lambda body: repr(body[:40]))
 def test_malformed_snapshot_requests_are_rejected(scene, body, kind):

@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.actors.simulated import (
     ACTORS,
     NEVER_MS,
@@ -72,8 +73,8 @@ def kill_under_load(role, name, kill_points):
 @pytest.mark.parametrize(
     "places",
     [
-        (0, 1, 3, 6, 13),
-        pytest.param((2, 4, 5, 7, 8, 29, 47), marks=THOROUGH),
+        (3,),
+        pytest.param((0, 1, 2, 4, 5, 6, 7, 8, 13, 29, 47), marks=THOROUGH),
         pytest.param(range(10, 250), marks=LONG),
     ],
 )
@@ -84,20 +85,22 @@ def test_kill_at_kill_points_under_load(name, role, places):
         kill_under_load(role, name, kill_points)
 
 
+@pytest.mark.parametrize("places", [(3,), pytest.param((0, *range(6, 30, 3)), marks=THOROUGH)])
 @pytest.mark.parametrize("role", ROLES)
-def test_kill_between_the_parts_of_a_message(role, monkeypatch):
+def test_kill_between_the_parts_of_a_message(role, places, monkeypatch):
     monkeypatch.setattr(SimNetwork, "_draw_usual_us", lambda network: 200)  # parts come in order, over one connection
     monkeypatch.setattr(transport, "LARGE_BYTES", 0)
     monkeypatch.setattr(parts, "LARGE_BYTES", 0)
     monkeypatch.setattr(parts, "MIN_WINDOW_BYTES", 80)
-    for kill_points in range(0, 30, 3):
+    for kill_points in places:
         kill_under_load(role, "transport", kill_points)
 
 
+@pytest.mark.parametrize("places", [(2,), pytest.param((0, 1, *range(3, 12)), marks=THOROUGH)])
 @pytest.mark.parametrize("name", ACTORS)
-def test_kill_at_each_kill_point_of_the_first_incarnation(name):
+def test_kill_at_each_kill_point_of_the_first_incarnation(name, places):
     """The kill happens during startup, before there is a leader, a cluster ID or a full set of actors."""
-    for kill_points in range(12):
+    for kill_points in places:
         scene = Scene(f"{name} {kill_points}")
         machine = scene.machines["n1"]
         machine.kill_at_start[name] = kill_points
@@ -107,9 +110,9 @@ def test_kill_at_each_kill_point_of_the_first_incarnation(name):
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(4), pytest.param(range(4, 8), marks=THOROUGH), pytest.param(range(8, 200), marks=LONG)]
+    "seeds", [range(1), pytest.param(range(1, 8), marks=THOROUGH), pytest.param(range(8, 200), marks=LONG)]
 )
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("role", sampled(ROLES, ["leader"]))
 @pytest.mark.parametrize("name", ("consensus", "log_writer", "snapshot_writer", "applier", "transport", "frontend"))
 def test_kill_while_another_recovers(name, role, seeds):
     """Two actors crash together or in succession, so each recovery involves another restarted actor."""
@@ -125,7 +128,9 @@ def test_kill_while_another_recovers(name, role, seeds):
         serve_and_check(scene, writes=30)
 
 
-@pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 200), marks=LONG)])
+@pytest.mark.parametrize(
+    "seeds", [range(1), pytest.param(range(1, 10), marks=THOROUGH), pytest.param(range(10, 200), marks=LONG)]
+)
 def test_kills_during_elections(seeds):
     """Even if candidates and voters lose their memory, each term has at most one leader and one vote per node."""
     for seed in seeds:
@@ -185,7 +190,9 @@ def test_kill_while_a_snapshot_is_installed(name, end, places):
         serve_and_check(scene)
 
 
-@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 300), marks=LONG)])
+@pytest.mark.parametrize(
+    "seeds", [range(2), pytest.param(range(2, 12), marks=THOROUGH), pytest.param(range(12, 300), marks=LONG)]
+)
 def test_kills_of_many_while_a_snapshot_is_installed(seeds):
     for seed in seeds:
         rng = Random(f"install {seed}")
@@ -196,7 +203,7 @@ def test_kills_of_many_while_a_snapshot_is_installed(seeds):
         serve_and_check(scene)
 
 
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("role", sampled(ROLES, ["follower"]))
 @pytest.mark.parametrize("name", ACTORS)
 def test_a_failed_thread_is_restarted_with_its_actor(name, role):
     scene = Scene(f"thread {name}").begin()

@@ -53,6 +53,7 @@ def test_small_messages_go_whole_unless_they_would_overtake_a_large_one():
     assert not sending.add([b"small"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bytes_a_ms", "delay_ms"), [(1_000, 50), (1_000, 25), (350, 20), (10_000, 50)])
 def test_a_slow_link_is_well_utilized_without_a_long_queue(bytes_a_ms, delay_ms):
     sending = Sending(Random(1))
@@ -71,6 +72,7 @@ def test_a_fast_link_is_well_utilized_even_if_the_peer_is_busy(most_late_ms):
     assert carry(sending, Receiving(), 100_000, 0, seconds=2, late_ms=late_ms)[0] == [LARGE] * 10
 
 
+@pytest.mark.slow
 def test_a_message_with_a_lost_part_is_lost_and_the_next_ones_arrive():
     random = Random(2)
     for _ in range(20):

@@ -212,6 +212,7 @@ def test_the_tail_ends_with_the_last_entry_however_long_the_log_is(scene):
     assert [batch[0] for batch in answer.configs] == [1]
 
 
+@pytest.mark.slow
 def test_the_tail_of_large_entries_is_bounded(scene):
     for index in range(1, 30):
         scene.actor.receive("consensus", Append(index, (), ((index, 1, 1, bytes(1_000_000), False),), (), ()))

@@ -179,6 +179,7 @@ def test_the_highest_compaction_index_wins(scene):
     assert base(scene) > 10 and scene.actor.wakeup_ms is None
 
 
+@pytest.mark.slow
 def test_a_kill_during_compaction_leaves_no_gap():
     bases = set()
     for scene in killed_at_each_point(grown, lambda scene: compact(scene, 15)):

@@ -13,6 +13,8 @@ from zraft.wire import ReplyStatus
 from zraft.wire.peers import pack_entries
 from zraft.wire.tokens import lane_bits
 
+pytestmark = pytest.mark.slow
+
 OK, BUSY = ReplyStatus.OK, ReplyStatus.BUSY
 HEAVY, LIGHT = lane_bits(b"heavy"), lane_bits(b"light")
 NEWEST = encode_query(Query.READ, 0, 1 << 20, *Read(b"", None, 3, Field.MOD_REVISION, True))

@@ -52,6 +52,7 @@ def test_the_first_election_logs_missing_members(lines):
     assert_logged(lines, "first election ... n3")
 
 
+@pytest.mark.slow
 def test_an_unreachable_member_is_logged_once_and_then_rarely(lines):
     scene = Scene().lead()
     pass_time(scene, 3000, "n2", "n3")

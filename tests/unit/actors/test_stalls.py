@@ -1,7 +1,10 @@
 """How a cluster handles stalled actors, tested in virtual time."""
 
+from itertools import product
+
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.actors.simulated import ACTORS, OPTIONS, Scene, process_of
 from zraft.sim.availability import raft_of
 
@@ -27,8 +30,10 @@ def test_a_short_stall_of_the_applier_causes_no_election():
     assert (scene.leader(), raft_of(leader).current_term) == (leader, term)
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
-@pytest.mark.parametrize("name", ACTORS)
+@pytest.mark.parametrize(
+    ("name", "role"),
+    sampled(product(ACTORS, ["leader", "follower"]), [("applier", "leader"), ("election_timer", "leader")]),
+)
 def test_a_long_stall_neither_stops_writes_nor_fills_a_mailbox(monkeypatch, name, role):
     monkeypatch.setattr("zraft.sim.slot.MAX_BACKLOG", BACKLOG)
     scene = Scene(name, CALM).begin()

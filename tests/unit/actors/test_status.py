@@ -21,6 +21,7 @@ def status():
     return status
 
 
+@pytest.mark.slow
 def test_the_actors_report_exactly_the_declared_fields(status):
     not_simulated = {"profile", "disk_busy"}.union(
         *(part.__optional_keys__ for part in (ProcessStatus, JsonGatewayStatus, AuthenticatorStatus))

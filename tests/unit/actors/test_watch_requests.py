@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tests.sampling import sampled
 from zraft.actors.applier import watches as module
 from zraft.actors.applier.watches import Watches
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query
@@ -78,7 +79,8 @@ class Watcher:
         return wanted
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", sampled(range(25), range(6)))
 def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
     rng = Random(seed)
     monkeypatch.setattr(module, "MAX_REQUESTS", rng.choice([1, 3, 256]))

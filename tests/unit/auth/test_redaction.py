@@ -40,6 +40,7 @@ def assert_fails_without_secret(function, *arguments):
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [read_credentials, read_cluster_key, NodeAuth, directory.renew, load_config])
 def test_contents_in_place_of_a_path(contents, read):
     assert_fails_without_secret(read, Path(contents))
@@ -58,6 +59,7 @@ def test_credentials_in_place_of_a_configuration(contents, tmp_path, prefix):
     assert_fails_without_secret(load_config, tmp_path / "n1.yaml")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["auth_dir", "node", "cluster", "json", "json_role", "join"])
 def test_contents_as_the_value_of_a_setting(contents, tmp_path, setting):
     (tmp_path / "n1.yaml").write_text(yaml.safe_dump({**CONFIG, setting: contents}))

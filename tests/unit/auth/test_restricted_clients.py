@@ -25,6 +25,7 @@ def by_name(clients):
     return {client.name: client for client in clients.by_key.values()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", [b"two words ", "größe/\u2028".encode(), bytes(range(256)), b"%41", b"#", b"a+b"])
 def test_any_prefix_survives_rotation_and_can_be_removed(path, prefix):
     entry = AccessEntry("odd", Role.READ, (prefix,))
@@ -43,6 +44,7 @@ def test_the_fingerprint_covers_prefixes_but_not_their_order(path):
     assert len({fingerprint(each) for each in ("prefix=a", "prefix=b", "read-prefix=a")}) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

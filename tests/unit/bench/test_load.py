@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from zraft.bench.load import TIMEOUT_SECONDS, Load, Outcome, Plan, key_of
 from zraft.cli.bench import MAX_KEYS
 from zraft.errors import OutcomeUnknown
@@ -102,6 +104,7 @@ def test_failed_operations_count_toward_latency():
     assert list(outcome.errors) == ["OutcomeUnknown: set: no answer"]
 
 
+@pytest.mark.slow
 def test_a_mixed_load_draws_from_all_keys():
     store = FakeStore(ten_ms)
     load = store.run(PLAN._replace(put_share=0.25, in_flight=64))

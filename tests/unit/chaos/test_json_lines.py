@@ -5,10 +5,13 @@ import gc
 import socket
 import struct
 
+import pytest
+
 from zraft.chaos.json_lines import JsonLines
 from zraft.errors import OutcomeUnknown
 
 
+@pytest.mark.slow
 async def test_a_reset_connection_is_reported_once(monkeypatch):
     async def reset(reader, writer):
         await reader.readline()

@@ -118,7 +118,7 @@ def test_report_is_complete_and_self_contained(is_lost):
         assert mentions(found.text["failing-history"], "no order ... explains")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 def test_script_runs_in_a_browser_without_network_requests(tmp_path):
     path = tmp_path / "report.html"

@@ -17,6 +17,7 @@ def schedule(seed, kinds=KINDS, seconds=60.0):
     return make_schedule(seed, kinds, THREE, ACTORS, seconds)
 
 
+@pytest.mark.slow
 def test_equal_seeds_give_equal_schedules_in_any_process():
     code = (
         "from zraft.chaos.schedule import *; from zraft.config import ACTORS; "
@@ -40,6 +41,7 @@ def test_every_actor_is_killed_three_times_in_a_minute(nodes):
         assert 0 in kill_points and len(kill_points) > 3, "kills happen both between and within handlers"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [12.0, 60.0, 300.0])
 def test_every_kind_occurs_and_ends_within_the_run(seconds):
     for seed in range(50):
@@ -49,6 +51,7 @@ def test_every_kind_occurs_and_ends_within_the_run(seconds):
         assert faults == sorted(faults, key=lambda fault: fault.at_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kinds", [PROCESS_KINDS, LINK_KINDS])
 def test_faults_of_one_sequence_do_not_overlap(kinds):
     for seed in range(20):

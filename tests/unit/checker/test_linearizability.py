@@ -13,6 +13,8 @@ from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Verdict, check, explain
 from zraft.checker.moves import UNOBSERVED
 
+pytestmark = pytest.mark.slow
+
 
 def frozen_clock():
     return 0.0
@@ -244,7 +246,7 @@ def test_long_histories_with_unique_values_are_checked_in_time(shape):
     assert report.verdict is YES, report.reason
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_many_concurrent_writers_are_checked_in_time():
     """There are too many orders to enumerate, so the search must stop at the first valid one."""
     writers = [ok(0, 100 + number, "cas", None, f"v{number}", result=True) for number in range(14)]

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.client.scripted_cluster import Outcome
 from zraft.client import requests
 from zraft.client.protocol import term_check
@@ -223,7 +224,7 @@ class Simulation:
         return int(node.rejection), node.hint.encode() if node.rejection == NOT_LEADER else b""
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", sampled(range(100), range(25)))
 def test_every_call_completes_soon_after_the_cluster_stabilizes(seed, monkeypatch):
     monkeypatch.setattr(term_check, "WORTHWHILE_READS", 1)
     simulation = Simulation(seed)

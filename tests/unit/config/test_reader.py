@@ -126,6 +126,7 @@ def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
     assert load(tmp_path, fields).bind_peer == "tcp://127.0.0.1:7209"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
@@ -273,6 +274,7 @@ def test_one_port_on_all_interfaces_collides_with_the_same_port_on_one(tmp_path)
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -287,7 +289,7 @@ def test_one_port_on_all_interfaces_collides_with_the_same_port_on_one(tmp_path)
         ("node: 2024-99-99\n", ": not valid YAML: month must be in 1..12"),
         ("node: \x01\n", ": not valid YAML: "),
         ("{[a]: b}", ":1: not valid YAML: found unhashable key"),
-        ("[" * 5000, ": not valid YAML: "),
+        pytest.param("[" * 5000, ": not valid YAML: ", marks=pytest.mark.thorough, id="deep nesting"),
         ("node: &a [*a]\n", ":1: not valid YAML: too many values"),
         ("? *x\n: y\n", ":1: not valid YAML: found undefined alias"),
     ],
@@ -394,6 +396,7 @@ _FIELDS = (
 )
 
 
+@pytest.mark.thorough
 @settings(max_examples=200)
 @given(key=st.sampled_from(_FIELDS.split()), value=_VALUES)
 def test_any_value_is_accepted_or_gets_a_one_line_error(tmp_path_factory, key, value):

@@ -3,6 +3,8 @@
 import asyncio
 import random
 
+import pytest
+
 from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.etcd.errors import EtcdError
 
@@ -35,6 +37,7 @@ def fill(message, rng, depth=0):
                 setattr(message, field.name, value)
 
 
+@pytest.mark.slow
 def test_any_request_is_answered_or_refused():
     rng = random.Random(1)
 

@@ -21,6 +21,7 @@ def requests_with(authority):
     return client.data_to_send()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("authority", ["http://127.0.0.1:2379", "#initially=[127.0.0.1:2379]", "", "[::1]:2379"])
 @pytest.mark.parametrize("step", [1, 100, 100_000])
 def test_all_requests_arrive_however_the_input_is_split(authority, step):

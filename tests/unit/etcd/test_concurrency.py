@@ -15,6 +15,7 @@ from zraft.etcd.rpc_pb2 import LeaseKeepAliveRequest
 from zraft.etcd.store import GatewayStore
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("place", "name"), [(web, "write"), (web, "dump"), (api, "range_response")])
 def test_building_a_large_response_does_not_block_other_requests(gateway, monkeypatch, place, name):
     make = getattr(place, name)

@@ -53,6 +53,7 @@ def read_range(*compacts, revision=0, **fields):
     return asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [0, 1, 3, 4, 9, 10, 11])
 @pytest.mark.parametrize("order", [RangeRequest.ASCEND, RangeRequest.DESCEND])
 def test_all_pages_have_the_same_revision(limit, order):

@@ -6,6 +6,7 @@ from tests.unit.etcd.http_client import http_request
 from zraft.etcd.api import Api
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "status", "text"),
     [

@@ -7,6 +7,7 @@ import pytest
 from tests.interop import etcd_cases
 from tests.interop.ask_etcd import differences, read_transcript
 from tests.interop.etcd_probe import Probe
+from tests.sampling import sampled
 
 ANSWERS = read_transcript((Path(etcd_cases.__file__).parent / "etcd-3.5.30-answers.txt").read_text())
 
@@ -17,6 +18,7 @@ DIFFERENT = {
 """Known differences, with their reasons."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "group", ["general", "range", "put", "delete", "compare", "txn", "compaction", "lease", "election", "odd"]
 )
@@ -25,7 +27,7 @@ def test_responses_match_etcd(new_gateway, group):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("group", ["expiry", "watch", "lock"])
+@pytest.mark.parametrize("group", sampled(["expiry", "watch", "lock"], ["watch", "lock"]))
 def test_time_dependent_responses_match_etcd(new_gateway, group):
     assert different_cases(new_gateway, group) == set()
 

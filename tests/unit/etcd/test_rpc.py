@@ -40,6 +40,7 @@ def test_a_watch_reports_puts(gateway):
     assert update.header.revision == update.events[0].kv.mod_revision == created.header.revision + 1
 
 
+@pytest.mark.slow
 def test_a_connection_supports_more_than_100_streams(gateway):
     async def conversation(channel):
         put = UnaryUnaryMethod(channel, "/etcdserverpb.KV/Put", PutRequest, PutResponse)

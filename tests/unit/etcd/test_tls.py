@@ -27,6 +27,8 @@ from zraft.etcd.gateway import Gateway
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def pki(tmp_path):

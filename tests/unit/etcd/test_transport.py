@@ -17,6 +17,8 @@ from zraft.etcd.errors import Code
 from zraft.etcd.gateway import Gateway
 from zraft.etcd.rpc_pb2 import PutRequest, PutResponse, RangeRequest, WatchRequest
 
+pytestmark = pytest.mark.slow
+
 OK = 0
 SMALL, LARGE = PutRequest(key=b"a"), PutRequest(key=b"a", value=bytes(500_000))
 GET, CREATE = RangeRequest(key=b"a"), WatchRequest(create_request={"key": b"a"})

@@ -19,6 +19,7 @@ def feed_count(api):
     return sum(map(len, api._feeds._feeds.values()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 @with_api
 async def test_progress_follows_exactly_the_events_that_it_covers(client, api, monkeypatch, seed):
@@ -60,6 +61,7 @@ async def test_progress_follows_exactly_the_events_that_it_covers(client, api, m
     writer.cancel()
 
 
+@pytest.mark.slow
 @with_api
 async def test_a_slow_client_leaves_the_shared_feed_and_rejoins_without_a_gap(client, api):
     fast, slow = await watching(api), await watching(api)

@@ -19,6 +19,8 @@ from zraft.raft.change import ChangeRefused, parse_change
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
 from zraft.wire import RequestKind, WireError, clients, peers
 
+pytestmark = pytest.mark.slow
+
 ADDRESS = {"client": "tcp://127.0.0.1:7102", "peer": "tcp://127.0.0.1:7202"}
 CHANGES = [
     {"op": "add", "id": "n2", "learner": True, **ADDRESS},

@@ -71,6 +71,7 @@ def test_a_stored_length_allocates_no_more_than_the_file_holds(tmp_path, length)
         assert RealDisk().read(file.fileno(), 1, length) == b"ata"
 
 
+@pytest.mark.slow
 def test_log_records_with_valid_checksums(fuzz):
     disk, _ = disk_with(0)
     records = [
@@ -107,6 +108,7 @@ def test_meta_files(fuzz):
     fuzz(case, 300, StorageError)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["file", "membership", "chunk"])
 def test_snapshots_and_backups(fuzz, tmp_path, part):
     user, draw = User(HIGHEST_LEVEL), Draw(Random(1), 0, 5)

@@ -38,6 +38,7 @@ def replace(path, data):
     return path
 
 
+@pytest.mark.slow
 def test_configuration_files(fuzz, tmp_path):
     texts = yaml.safe_dump(CONFIG).encode(), json.dumps(CONFIG).encode()
 
@@ -60,6 +61,7 @@ def test_nested_aliases_are_not_expanded(tmp_path):
         load_config(replace(tmp_path / "n1.yaml", yaml.safe_dump({**CONFIG, "node": value}).encode()))
 
 
+@pytest.mark.slow
 def test_credential_files(fuzz, tmp_path):
     node, client = (pair_of(z85.encode(bytes(range(first, first + 32))).decode()) for first in (1, 50))
     files.write_cluster_key(tmp_path, node)

@@ -12,7 +12,7 @@ from tests.unit.eventually import eventually
 from zraft.linux import connections as module
 from zraft.linux.connections import Connections
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")]
 
 IP_MINTTL = 21
 

@@ -22,6 +22,7 @@ def test_assigning_the_alias_sets_the_credentials(tmp_path):
         assert cluster.credentials == tmp_path / "other.key"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "arguments"),
     [

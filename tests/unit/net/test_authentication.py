@@ -14,6 +14,8 @@ from zraft.net.dealer import Dealer
 from zraft.ports import peers
 from zraft.ports.zap import ZapPort
 
+pytestmark = pytest.mark.slow
+
 NODES, CLIENT = new_pair(), new_pair()
 LISTENING = ServerSecurity(NODES, "clients")
 KNOWN = ClientSecurity(CLIENT, NODES.public)

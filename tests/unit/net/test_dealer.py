@@ -59,6 +59,7 @@ def test_a_name_resolves_to_the_address_with_a_listener(context):
     assert router.recv_multipart()[1] == b"hello"
 
 
+@pytest.mark.slow
 def test_the_address_of_a_hung_process_is_skipped(context, monkeypatch):
     """The kernel still accepts its connections until the backlog is full."""
     monkeypatch.setattr(module, "CHECK_SECONDS", 0.5)
@@ -84,6 +85,7 @@ def test_a_hung_lookup_does_not_block_other_connections(context):
     assert router.recv_multipart()[1] == b"by name"
 
 
+@pytest.mark.slow
 def test_the_last_good_address_serves_while_lookups_fail(context):
     router, port = listen(context, "127.0.0.1")
     NAMES["n1.test"] = ["127.0.0.1"]

@@ -63,6 +63,7 @@ def test_a_non_local_address_is_rejected():
         tcp_port("tcp://unknown.test:7101")
 
 
+@pytest.mark.slow
 def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, monkeypatch, caplog):
     """After a power failure, the DNS and DHCP servers are restarting too."""
     monkeypatch.setattr(listening, "ADDRESS_POLL_SECONDS", 0.01)
@@ -83,6 +84,7 @@ def test_a_node_waits_for_an_address_that_its_machine_does_not_have_yet(names, m
     ]
 
 
+@pytest.mark.slow
 def test_bind_waits_for_a_port_used_by_an_outgoing_connection(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
         # A port that `connect` picks may be shared with other connections, which would keep it in use.

@@ -13,6 +13,8 @@ import zmq
 from zraft.net.dealer import Dealer
 from zraft.net.options import set_options
 
+pytestmark = pytest.mark.slow
+
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(52, b"\0")  # of version 3.0, which has no heartbeats
 PING = b"\x04\x07\x04PING\0\0"
 MANY_FRAMES = (b"\0\x05hello" * 9 + PING) * 300  # more than the default high-water mark

@@ -22,6 +22,7 @@ def record(text, level=logging.INFO):
     return logging.LogRecord("zraft.x", level, "", 0, "%s", (text,), None)
 
 
+@pytest.mark.slow
 def test_repeated_lines_are_suppressed_and_counted(clock):
     keep = logs.RepeatFilter().filter
     kept = []

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.offline.old_cluster import (
     RecoveredNode,
     error_message,
@@ -22,6 +23,9 @@ from zraft.offline import MARK_NAME, data_directory, new_cluster
 from zraft.storage import RealDisk
 
 pytestmark = pytest.mark.slow
+
+STRIDES = pytest.mark.parametrize("stride", sampled([1, 11], [11]))
+"""The distance between the disk operations at which a test crashes."""
 
 
 class Interposed(RealDisk):
@@ -71,11 +75,12 @@ def crashes(monkeypatch, call, at):
     return status == 9
 
 
-def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch):
+@STRIDES
+def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch, stride):
     """No node starts on an incomplete directory, and a retry gives the same result as an uninterrupted restore."""
     expected = restore(backup, tmp_path / "whole")
     refused = 0
-    for at in range(1, 500):
+    for at in range(1, 500, stride):
         data_dir = tmp_path / f"died-{at}"
         crashed = crashes(monkeypatch, lambda data_dir=data_dir: restore(backup, data_dir), at)
         try:
@@ -92,13 +97,14 @@ def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch):
         assert RecoveredNode(data_dir).state.members.cluster_id == expected.cluster_id
         if not crashed:
             break
-    assert not crashed and refused > 15
+    assert not crashed and refused > 15 // stride
 
 
-def test_a_crash_anywhere_in_force_new_cluster(tmp_path, monkeypatch):
+@STRIDES
+def test_a_crash_anywhere_in_force_new_cluster(tmp_path, monkeypatch, stride):
     """A node that starts afterwards finds either all of the old data or all of the new, never nothing."""
     outcomes = set()
-    for at in range(1, 500):
+    for at in range(1, 500, stride):
         directory = tmp_path / f"died-{at}"
         data_dir = make_node(directory / "n1")
         crashed = crashes(monkeypatch, lambda data_dir=data_dir: force(data_dir), at)
@@ -116,7 +122,7 @@ def test_a_crash_anywhere_in_force_new_cluster(tmp_path, monkeypatch):
     assert not crashed and outcomes == {True, False}
 
 
-@pytest.mark.parametrize("failure", [errno.ENOSPC, errno.EIO, errno.EROFS])
+@pytest.mark.parametrize("failure", sampled([errno.ENOSPC, errno.EIO, errno.EROFS], [errno.ENOSPC]))
 def test_disk_error_at_any_step_preserves_the_data(tmp_path, backup, monkeypatch, failure):
     """Once one disk operation has failed, all later ones fail too."""
 

@@ -4,6 +4,7 @@ import itertools
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.actors.simulated import OPTIONS, Scene, actor, process_of, tiny_chunks
 from zraft.actors.assembly import ActorClasses
 from zraft.messages import Timestamps
@@ -86,7 +87,7 @@ def test_a_write_on_its_own_is_timed_exactly():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["frontend", "consensus", "applier", "log_writer"])
+@pytest.mark.parametrize("name", sampled(["frontend", "consensus", "applier", "log_writer"], ["consensus"]))
 def test_profiling_survives_actor_crashes(recorders, monkeypatch, name):
     monkeypatch.setattr(stages, "MAX_OPEN", 4)
     scene, leader = load(name)

@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from zraft.messages import AppendReply, Entry, EntryKind, Heartbeat, HeartbeatReply, VoteReply
 from zraft.raft import Address, Durable, Membership, Raft, Role, Settings
 from zraft.raft.log import MAX_APPLY_BYTES, RaftLog
@@ -21,6 +23,7 @@ def follower():
     return raft
 
 
+@pytest.mark.slow
 def test_entries_read_for_a_dead_applier_are_not_delivered_to_its_successor():
     raft = follower()
     raft.on_log_read("", 1, ENTRIES[:7])

@@ -250,6 +250,7 @@ def test_the_clock_of_a_new_leader_is_not_ahead_if_its_tick_comes_late(cluster):
     assert cluster["n2"].raft.leader.log_now_ms <= stamp_ms + 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("crashes", "lost_ms"), [(False, 200), (True, 1_000)])
 def test_the_lease_clock_of_an_idle_cluster_survives_a_leader_change(cluster, crashes, lost_ms):
     old = cluster["n1"]

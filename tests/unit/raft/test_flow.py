@@ -32,6 +32,7 @@ def carry(flow, bytes_a_ms, delay_ms, size, seconds, began_ms=0):
     return arrived, peak
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bytes_a_ms", "delay_ms"), [(1_000, 100), (150, 100), (1_000, 10), (100, 400), (5_000, 200)])
 def test_a_slow_link_is_well_utilized_without_a_long_queue(bytes_a_ms, delay_ms):
     arrived, peak = carry(Flow(), bytes_a_ms, delay_ms, 128 * 1024, 60)

@@ -142,6 +142,7 @@ def added_again(cluster):
     return node, late
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("held", [0, 1, 5, 11, 12, 13])
 def test_a_delayed_heartbeat_for_its_predecessor_does_not_stop_a_member(cluster, held):
     """The frame may even carry the new store id, because the transport looks it up at send time."""

@@ -1,9 +1,13 @@
 """Selection of the preferred quorum, and its use for reads and batched replication."""
 
+import pytest
+
 from tests.unit.raft.cluster_harness import SETTINGS, Cluster, elected_cluster
 from zraft.messages import AppendEntries, Heartbeat
 from zraft.raft import Address, Membership, Role
 from zraft.raft.preferred_quorum import SWITCH_AFTER_HEARTBEATS, PreferredQuorum
+
+pytestmark = pytest.mark.slow
 
 EACH_MS = 2  # from one write to the next
 THREE, FIVE = (Membership(1, {f"n{n}": Address(f"c{n}", f"p{n}") for n in range(1, size + 1)}) for size in (3, 5))

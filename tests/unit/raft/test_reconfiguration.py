@@ -116,6 +116,7 @@ def test_a_cluster_of_one_grows_and_a_cluster_of_two_shrinks_to_one():
     assert carry_out(cluster, remove("n1"), "n2").id == "n2"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", range(12))
 def test_a_new_leader_resumes_the_change(step):
     """The leader crashes at various points while two of three voters are being replaced."""
@@ -149,6 +150,7 @@ def joint_cluster():
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reached", "commits"), [(("n2",), False), (("n4", "n5"), False), (("n2", "n4", "n5"), True)])
 def test_majorities_of_voters__a_joint_commit_needs_both_majorities(reached, commits):
     cluster = joint_cluster()
@@ -158,6 +160,7 @@ def test_majorities_of_voters__a_joint_commit_needs_both_majorities(reached, com
     assert (cluster["n1"].raft.commit_index >= index) is commits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("voting", "wins"), [(("n2",), False), (("n4", "n5"), False), (("n2", "n4"), True)])
 def test_majorities_of_voters__a_joint_election_needs_both_majorities(voting, wins):
     cluster = joint_cluster()
@@ -247,6 +250,7 @@ def test_of_two_changes_on_either_side_of_a_partition_one_wins():
 # ---- invalid requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "why"),
     [

@@ -204,6 +204,7 @@ def test_check_quorum__cloudflare_2020_one_link_of_three_is_cut_and_the_leader_s
     assert cluster["n1"].raft.commit_index == last
 
 
+@pytest.mark.slow
 def test_check_quorum__omnipaxos_quorum_loss_only_the_hub_reaches_a_majority_and_takes_over():
     """Five nodes, every link is cut but those of n3; the leader n1 steps down, and n3 is the only one that can win."""
     cluster = elected_cluster(5)
@@ -255,6 +256,7 @@ def test_no_leader_without_disk__a_full_disk_ends_leadership_at_once_and_candida
     assert leader.raft.role is Role.PRE_CANDIDATE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_no_campaign_in_vain__half_of_the_nodes_or_fewer_neither_lead_nor_raise_a_term(size):
     cluster = elected_cluster(size)

@@ -107,6 +107,7 @@ def test_no_snapshot_of_the_past__a_snapshot_that_conflicts_with_the_log_drops_a
     assert b"alone" not in [entry.data for entry in old.disk.entries[index:]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("written", range(3))
 @pytest.mark.parametrize("filed", range(4))
 @pytest.mark.parametrize("told", [False, True])
@@ -135,6 +136,7 @@ def test_snapshot_survives_a_crash__a_crash_at_each_step_of_installing_a_snapsho
     assert node.applied == cluster["n1"].applied
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("actor", ["consensus", "log_writer", "applier", "snapshot_writer"])
 @pytest.mark.parametrize("step", ["piece", "saved", "adopted", "reset", "loaded"])
 def test_snapshot_survives_a_crash__an_actor_dies_at_each_step_of_installing_a_snapshot(actor, step):

@@ -61,6 +61,7 @@ def test_transact_passes_on_stop_iteration(client):
         client.transact(lambda t: next(iter(t.range("empty/"))))
 
 
+@pytest.mark.slow
 async def test_concurrent_adds_take_turns(node):
     async with zraft.AsyncClient([node.endpoint], timeout=60) as client:
         totals = await asyncio.gather(*(AsyncCounter(client, "n").add() for _ in range(100)))
@@ -68,6 +69,7 @@ async def test_concurrent_adds_take_turns(node):
     assert count_commands(node.items) < 1500
 
 
+@pytest.mark.slow
 async def test_transactions_take_turns_on_the_key_that_conflicts(node):
     async def buy(t: zraft.AsyncTransaction, buyer):
         for key in (f"buyers/{buyer}", "sold"):
@@ -79,6 +81,7 @@ async def test_transactions_take_turns_on_the_key_that_conflicts(node):
     assert count_commands(node.items) < 1500
 
 
+@pytest.mark.slow
 def test_threads_take_turns(node, client):
     def increment(t: zraft.Transaction):
         t.set("n", str(int(t.get("n") or 0) + 1))

@@ -14,6 +14,8 @@ import pytest
 from zraft.recipes import command, query
 from zraft.testing import check
 
+pytestmark = pytest.mark.slow
+
 IDS = itertools.count()
 SOURCES = {
     "set order": lambda: list(set("abcdefgh")),
@@ -69,17 +71,17 @@ def test_deterministic_calls_pass_even_if_they_raise():
     ("calls", "message"),
     [
         ([("add", 1), ("store", "set order")], r"^call 2, Sample.store\('set order'\): the state .* between processes"),
-        ([("give", "day")], "the result differs .* between processes"),
-        ([("give", "year")], "the result differs .* between processes"),
-        ([("give", "time zone")], r"differs \(0 != 13\) between processes"),
+        pytest.param([("give", "day")], "the result differs .* between processes", marks=pytest.mark.thorough),
+        pytest.param([("give", "year")], "the result differs .* between processes", marks=pytest.mark.thorough),
+        pytest.param([("give", "time zone")], r"differs \(0 != 13\) between processes", marks=pytest.mark.thorough),
         ([("store", "random")], "random values"),
-        ([("give", "rare")], "random values"),
+        pytest.param([("give", "rare")], "random values", marks=pytest.mark.thorough),
         ([("give", "global")], r"\(0 != 1\) .* global variables"),
         ([("share",), ("add", 1)], "^call 2, .* after a restore"),
         ([("add", 2), ("add", 1), ("smallest",)], "^call 3, .* the query changed the state"),
         ([("store", "set"), ("pop",)], "^call 1, .* Sample.items cannot be replicated"),
-        ([("give", "set")], "its result cannot be replicated"),
-        ([("give", "import")], "would fail with ModuleNotFoundError"),
+        pytest.param([("give", "set")], "its result cannot be replicated", marks=pytest.mark.thorough),
+        pytest.param([("give", "import")], "would fail with ModuleNotFoundError", marks=pytest.mark.thorough),
     ],
 )
 def test_a_broken_rule_is_found(calls, message):
@@ -123,9 +125,11 @@ def test_it():
     ("arguments", "ending"),
     [
         (["app/program.py"], "if __name__ == '__main__': test_it()"),
-        (["app/program.py"], "test_it()"),
-        (["-m", "app.program"], "test_it()"),
-        (["-I", "-m", "pytest", "--import-mode=importlib", "app/program.py"], ""),
+        pytest.param(["app/program.py"], "test_it()", marks=pytest.mark.thorough),
+        pytest.param(["-m", "app.program"], "test_it()", marks=pytest.mark.thorough),
+        pytest.param(
+            ["-I", "-m", "pytest", "--import-mode=importlib", "app/program.py"], "", marks=pytest.mark.thorough
+        ),
     ],
 )
 def test_classes_in_scripts_and_test_modules_are_found(tmp_path, arguments, ending):

@@ -18,6 +18,8 @@ from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mi
 from zraft.statemachine.codec import Op, ResultCode, decode_command, encode_result
 from zraft.wire import ReplyStatus, RequestKind
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def client(node):

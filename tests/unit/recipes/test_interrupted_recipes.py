@@ -8,6 +8,8 @@ import pytest
 import zraft
 from zraft.recipes import Lock, Queue
 
+pytestmark = pytest.mark.slow
+
 
 class Interrupted(BaseException):
     """Simulates an exception from a signal handler."""

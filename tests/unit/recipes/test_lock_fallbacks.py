@@ -36,6 +36,7 @@ def test_a_pending_transaction_is_fenced_in_a_restored_cluster(node, store, clie
         assert not client.txn([lock.held], [txn.put("data", "stale")]).succeeded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("can_filter", [True, False])
 def test_nodes_without_the_index_are_scanned(node, client, can_filter):
     def intercept(item):

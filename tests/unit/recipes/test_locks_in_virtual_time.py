@@ -8,6 +8,7 @@ from math import inf
 
 import pytest
 
+from tests.sampling import sampled
 from zraft import InvalidRequest, LockLost, ZraftError
 from zraft.recipes import AsyncElection, AsyncLock, AsyncParty, AsyncReadWriteLock, AsyncSemaphore
 from zraft.recipes.claims import Claim
@@ -16,6 +17,8 @@ from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.options import Options
 from zraft.sim.programs import Program
 from zraft.sim.transcript import Trace
+
+pytestmark = pytest.mark.slow
 
 KINDS = {
     "lock": lambda client, **options: AsyncLock(client, "a", **options),
@@ -398,8 +401,7 @@ async def test_a_free_permit_is_found_behind_a_waiter_that_wakes_nobody(world, v
     assert waiter.result()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", ["lock", "semaphore"])
+@pytest.mark.parametrize("kind", sampled(["lock", "semaphore"], ["lock"]))
 @simulated
 async def test_traffic_per_turn_does_not_grow_with_waiters_or_other_keys(world, kind, monkeypatch):
     sizes, take = [], world.program.take

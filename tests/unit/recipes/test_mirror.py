@@ -20,6 +20,8 @@ from zraft.recipes import AsyncMirror, Mirror, mirror
 from zraft.txn import delete, put
 from zraft.wire import ReplyStatus, RequestKind
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _quick_retries(monkeypatch):

@@ -8,6 +8,7 @@ from zraft.recipes import AsyncMirror, Counter, Election, Lock, Party, ReadWrite
 NAME = "\x1b[2J\n\u202e"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fail",
     [

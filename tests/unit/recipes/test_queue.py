@@ -17,6 +17,8 @@ from zraft.recipes.queue import exponential_backoff
 from zraft.txn import txn
 from zraft.wire import RequestKind
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def advance(store, other):

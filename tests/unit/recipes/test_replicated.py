@@ -25,6 +25,8 @@ from zraft.recipes import (
 )
 from zraft.recipes.replicated import appender, checkpoints, loading
 
+pytestmark = pytest.mark.slow
+
 
 def test_replicas_agree_across_checkpoints(client, other):
     with Replicated(client, "j", Journal, checkpoint_every=3, chunk_bytes=4) as first:

@@ -15,6 +15,8 @@ from zraft.recipes.replicated import checkpoints
 from zraft.recipes.replicated.checkpoints import Checkpointer, ClaimLost
 from zraft.recipes.replicated.reserve import Reserve
 
+pytestmark = pytest.mark.slow
+
 FULL = 1000
 """A quota far below the usage: freed space is gone at once, as if another client had taken it."""
 
@@ -57,7 +59,6 @@ def assert_trimmed(client, items):
         assert late.call.read() == items
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "count", "replicas"), [(999_000, 3, 1), (100_000, 20, 3), (400, 120, 1)])
 def test_a_backlog_is_trimmed_each_time_the_store_is_full(store, client, size, count, replicas):
     rng, items = Random(1), []

@@ -31,7 +31,7 @@ async def main() -> None:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_mypy_reports_exactly_the_wrong_calls(tmp_path):
     pytest.importorskip("mypy")
     (program := tmp_path / "program.py").write_text(PROGRAM)

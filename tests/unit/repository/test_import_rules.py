@@ -1,11 +1,14 @@
 """Architecture rules: what each package may import, and how long a function may be."""
 
 import ast
+import re
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
 SOURCES = {path.relative_to(ROOT).as_posix(): path for path in sorted((ROOT / "zraft").rglob("*.py"))}
@@ -123,6 +126,7 @@ def parsed(source):
     return ast.parse(source)
 
 
+@cache
 @cache
 def imports(path, source):
     """Return the line and dotted name of each import in `source`. `from a import b` gives a.b."""
@@ -253,11 +257,15 @@ def test_benchmarks_have_no_import_cycles():
 
 
 def imported_test_files(path, source):
+    if not re.search(r"(?<!def )\btest_", source):  # parsing every test would take seconds
+        return []
     return [f"{path}:{line} imports {name}" for line, name in imports(path, source) if ".test_" in f".{name}"]
 
 
 def sys_path_edits(path, source):
     """Return the places that assign to `sys.path` or its items, or call its methods."""
+    if "sys" not in source:
+        return []
     targets = []
     for node in ast.walk(parsed(source)):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):

@@ -28,6 +28,7 @@ def test_lines_fit(name):
     assert [line for line in PAGES[name].splitlines() if len(line) > 120 and not line.startswith("|")] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PAGES)
 def test_links_lead_somewhere(name):
     folder = (ROOT / name).parent
@@ -83,12 +84,18 @@ def sources():
     return {path: re.sub(r'"\s*f?"', "", path.read_text("utf-8")) for path in paths}
 
 
+@cache
+def templates_of(path):
+    return list(templates_in(ast.parse(path.read_bytes())))
+
+
 def is_in_one_string(fragments):
     pattern = re.compile(".*".join(map(re.escape, fragments)), re.DOTALL)
     candidates = [path for path, text in sources().items() if all(each in text for each in fragments)]
-    return any(pattern.search(text) for path in candidates for text in templates_in(ast.parse(path.read_bytes())))
+    return any(pattern.search(text) for path in candidates for text in templates_of(path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", messages())
 def test_messages_to_operators_are_in_the_code(message):
     """Only at `...` may a message continue in another string. Names, numbers and addresses are placeholders."""

@@ -12,7 +12,7 @@ MODULES = ("zraft", "zraft.txn", "zraft.recipes", "zraft.testing")
 MISSPELLED = ("zraft.Clinet", "zraft.testing.Clutser")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.timeout(300)
 def test_mypy_accepts_the_examples_and_all_exports_but_rejects_misspelled_names(tmp_path):
     exports = [f"{module}.{name}" for module in MODULES for name in import_module(module).__all__]

@@ -42,6 +42,7 @@ def scene():
         scene.cluster.coordination.end()
 
 
+@pytest.mark.slow
 def test_a_holder_that_was_paused_cannot_write(scene):
     """fence-in-the-write: the lease expired during the pause, and another client holds the lock."""
     observed = []
@@ -69,6 +70,7 @@ def test_a_holder_that_was_paused_cannot_write(scene):
     assert value == b"second"
 
 
+@pytest.mark.slow
 def test_killed_workers_item_is_redelivered(scene):
     """one-worker-an-item: the next worker gets the item once the first worker's lease expires."""
     taken = []

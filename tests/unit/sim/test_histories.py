@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from tests.sampling import sampled
 from zraft.client import requests
 from zraft.messages import VACANT
 from zraft.offline import backups
@@ -15,6 +16,8 @@ from zraft.sim.shared import Shared
 from zraft.sim.site import Site
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
+
+pytestmark = pytest.mark.slow
 
 ALL = ("n1", "n2", "n3")
 SECOND_US = 1_000_000
@@ -171,7 +174,9 @@ def test_with_a_wrong_clock_revisions_still_differ_and_exceed_those_of_the_backu
     assert "fencing tokens may be lower" in caplog.text
 
 
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))])
+@pytest.mark.parametrize(
+    "seed", [*sampled(range(8), range(2)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))]
+)
 def test_new_history_new_numbers__in_a_random_series_of_histories(seed):
     plan = SimPlan(seed, histories=True)
     result = run(plan, time.monotonic)

@@ -125,6 +125,7 @@ def test_arbitrary_batch_is_rejected_or_has_one_result_per_command(batches):
 BOUNDARIES = [1, 127, 128, 255, 256, 65_535, 65_536, 2**32 - 1, 2**32]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("boundary", BOUNDARIES)
 @pytest.mark.parametrize("count", [1, 2, 3, MAX_BATCH_COMMANDS])
 def test_encode_revisions_matches_encode_result(boundary, count):

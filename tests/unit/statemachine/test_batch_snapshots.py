@@ -39,6 +39,7 @@ def batches_on(key):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", batches_on(b""))
 def test_snapshot_excludes_batches_applied_at_any_point_during_it(name):
     expected = drain(filled().machine.freeze(), 1)

@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.batch_driver import LOG_KEYS, VALUES, Pair, any_command, send
 from zraft.statemachine import sessions
 from zraft.statemachine.codec import MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, ResultCode, columns_of_sets
@@ -47,7 +48,8 @@ def run(seed, pair):
         pair.send(*sent[-1])
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", sampled(range(30), range(12)))
 def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
     # Small limits, so that result caches are often full or have room for only part of a batch.
     monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", 16)
@@ -59,6 +61,7 @@ def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
     assert pair.batched.replayed().state_hash == pair.single.machine.state_hash
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_set_fast_path_matches_the_general_path(seed, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", 40)

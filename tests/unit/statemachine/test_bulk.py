@@ -16,6 +16,8 @@ from zraft.statemachine.limits import MAX_EXPIRED_SESSIONS, MAX_LARGE_VALUE_BYTE
 from zraft.statemachine.query_schema import WatchDetails
 from zraft.statemachine.txn_schema import Delete, Put
 
+pytestmark = pytest.mark.slow
+
 KEYS = [b"k/%05d" % number for number in range(4_500)]
 DELETE_ALL = Delete(b"k/", b"k0")
 LARGEST = bytes(MAX_LARGE_VALUE_BYTES)

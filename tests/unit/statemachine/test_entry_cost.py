@@ -35,6 +35,7 @@ def test_rejected_transactions_use_up_the_budget_from_level_3(monkeypatch, level
     assert retried == [code, code]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("repeated", [Read(b"a", b"b"), Delete(b"k", b"l")])
 def test_a_bulk_delete_is_rescanned_only_a_few_times(monkeypatch, repeated):
     monkeypatch.setattr(txn_executor, "MAX_RESCANNED_KEYS", 10_000)

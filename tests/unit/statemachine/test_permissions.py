@@ -118,6 +118,7 @@ def test_a_range_is_permitted_exactly_if_all_its_keys_are():
                     space.check_range(start, end)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_reference_model_and_restored_snapshots_agree(seed):
     rng, driver, reference = Random(seed), Driver(3), Reference()

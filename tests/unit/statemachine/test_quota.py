@@ -127,6 +127,7 @@ def random_command(rng):
     return rng.choice([*frequent * 4, (Op.DELETE, b"x" + key), (Op.REVOKE, lease)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_machine_agrees_with_the_reference_model_and_with_its_snapshots(seed):
     rng, user, reference = Random(seed), User(level=3), Reference()

@@ -8,6 +8,7 @@ from hashlib import blake2b
 from random import Random
 
 import msgpack
+import pytest
 
 from tests.unit.statemachine.driver import chunks_of
 from tests.unit.statemachine.random_commands import LEASES as RANDOM_LEASES
@@ -94,6 +95,7 @@ def test_state_hash_after_rejections_is_pinned(driver, monkeypatch):
     assert driver.machine.state_hash == "ecc10e61a1cf3994"
 
 
+@pytest.mark.slow
 def test_session_limits_are_pinned(driver):
     session = driver.open()
     for first in range(1, 8192, 256):
@@ -188,6 +190,7 @@ def test_state_hash_after_level_2_rejections_is_pinned(driver):
     assert driver.machine.state_hash == "2ef4296ef751dd1d"
 
 
+@pytest.mark.slow
 def test_state_and_snapshot_after_random_level_2_commands_are_pinned(driver):
     driver.skip(level=2)
     session = driver.open()

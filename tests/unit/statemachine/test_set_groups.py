@@ -38,6 +38,7 @@ def observed(machine):
     return machine.state_hash, machine.store_bytes, machine.commands, runs, machine._store.excess_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_groups_have_the_effect_of_single_entries(seed, monkeypatch):
     for module in (sessions, set_groups):

@@ -50,6 +50,7 @@ def batch(user, commands):
     return user.raw(pack_batch(user.session, user.number - len(commands) + 1, user.number - len(commands), commands))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("step", [1, 3])
 def test_writes_and_compaction_between_steps_do_not_change_the_result(level, step):
@@ -77,6 +78,7 @@ def test_writes_and_compaction_between_steps_do_not_change_the_result(level, ste
     assert suspensions > 500 and not machine._store.observers
 
 
+@pytest.mark.slow
 def test_a_read_only_transaction_has_the_same_result_as_a_query_and_as_a_command():
     rng, user = Random(1), User()
     for _ in range(200):
@@ -92,6 +94,7 @@ def test_a_query_cannot_write():
     assert code == ResultCode.BAD_COMMAND and "as a command" in text
 
 
+@pytest.mark.slow
 def test_cached_bounds_give_the_results_of_a_scan(monkeypatch):
     def results(min_keys):
         monkeypatch.setattr(range_bounds, "MIN_KEYS", min_keys)

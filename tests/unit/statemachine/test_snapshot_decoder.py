@@ -91,6 +91,7 @@ def test_restore_preserves_session_eviction_order(monkeypatch):
         assert successor.machine.state_hash == driver.machine.state_hash
 
 
+@pytest.mark.slow
 def test_maximum_numbers_of_sessions_and_results_are_restored():
     driver = Driver()
     first = driver.open()

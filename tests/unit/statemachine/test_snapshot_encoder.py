@@ -95,6 +95,7 @@ def test_chunks_never_exceed_max_chunk_bytes():
         assert sum(len(decode_chunk(chunk)[1]) for chunk in chunks if decode_chunk(chunk)[0] == KEYS) == 9
 
 
+@pytest.mark.slow
 def test_cached_results_of_one_session_may_span_chunks():
     driver = Driver()
     first, second = driver.open(), driver.open()
@@ -107,6 +108,7 @@ def test_cached_results_of_one_session_may_span_chunks():
     assert [row[0] for row in rows] == [first, 1, second, *range(1, MAX_CACHED_RESULTS + 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_bytes", [1, 64 * 1024])
 def test_keys_created_during_a_snapshot_are_skipped_in_few_scans(monkeypatch, first_bytes):
     """Scanning blocks the node, so it must stay fast after a tiny chunk or when the current one is nearly full."""
@@ -129,6 +131,7 @@ def test_keys_created_during_a_snapshot_are_skipped_in_few_scans(monkeypatch, fi
     assert len(scans) < 20_000 / MAX_CHUNK_ROWS + 20, len(scans)
 
 
+@pytest.mark.slow
 def test_snapshot_excludes_concurrent_session_changes(monkeypatch):
     monkeypatch.setattr(sessions, "MAX_SESSIONS", 3)
 

@@ -6,6 +6,8 @@ import threading
 import time
 from contextlib import contextmanager
 
+import pytest
+
 from zraft.storage.disk import RealDisk
 
 
@@ -22,6 +24,7 @@ def no_descriptor_left():
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
+@pytest.mark.slow
 def test_open_waits_for_a_free_descriptor(tmp_path):
     disk = RealDisk()
     created = []

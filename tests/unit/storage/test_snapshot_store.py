@@ -88,6 +88,7 @@ def test_readers_of_a_replaced_snapshot_continue_in_the_new_one(disk):
     assert not disk.handles
 
 
+@pytest.mark.slow
 def test_any_corrupt_byte_falls_back_to_the_older_snapshot(disk):
     for offset in range(len(bytes_of(20))):
         flipped = bytes([bytes_of(20)[offset] ^ 1 << offset % 8])
@@ -99,6 +100,7 @@ def test_any_corrupt_byte_falls_back_to_the_older_snapshot(disk):
         assert store.read(20, 0, 10) == (b"", 0)
 
 
+@pytest.mark.slow
 def test_truncation_at_any_length_is_detected(disk):
     for length in range(len(bytes_of(20))):
         copy = disk.image().after_crash("kept")
@@ -330,6 +332,7 @@ for index in itertools.count(1):
 """
 
 
+@pytest.mark.slow
 def test_killed_process_leaves_its_last_snapshot_and_a_log_that_reaches_it(tmp_path):
     command = [sys.executable, "-c", SNAPSHOTS_UNTIL_KILLED, str(tmp_path)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:

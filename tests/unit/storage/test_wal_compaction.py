@@ -145,6 +145,7 @@ def test_well_formed_records_that_leave_a_gap_are_rejected(script, kind):
         open_log(damaged(script.disk, tail.path, tail.end, b"".join(wrong.parts)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", CRASH_MODES)
 def test_crash_at_every_step_of_taking_and_installing_a_snapshot(mode):
     """Use the log and snapshots on one disk in the same order as a node (snapshot-survives-a-crash, index-order).

@@ -51,12 +51,14 @@ def test_every_flipped_byte_of_a_synced_record_is_rejected(script):
     assert len(rejected) > (end - 8192) * 0.9  # the rest is padding
 
 
+@pytest.mark.slow
 def test_every_flipped_byte_of_the_header_is_rejected(script):
     for offset in range(4096):
         with pytest.raises((CorruptLog, UnsupportedVersion)):
             open_log(flipped(script.disk, FIRST, offset))
 
 
+@pytest.mark.slow
 def test_corrupt_end_marker_is_harmless(script):
     end = script.log._tail.end
     for offset in (*range(4096, 8192, 5), *range(end, end + layout.MARK_BYTES)):

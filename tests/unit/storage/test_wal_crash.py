@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
 from tests.unit.storage.wal_model import STEPS, STORE_ID, Contents, Script, contents_of, open_log, run_steps
 from zraft.storage import Batch, HardState, SyncFailed
@@ -37,7 +38,7 @@ def test_crash_at_every_disk_operation(moments, mode):
         check_survivor(moment.image.after_crash(mode), moment.contents, moment.cluster_ids)
 
 
-@pytest.mark.parametrize("mode", ["lost", "kept", "torn-1", "torn-2"])
+@pytest.mark.parametrize("mode", sampled(["lost", "kept", "torn-1", "torn-2"], ["lost", "torn-1"]))
 def test_crash_at_every_disk_operation_of_the_recovery_from_a_crash(moments, mode):
     for moment in moments:
         disk = moment.image.after_crash("torn-3")

@@ -19,6 +19,7 @@ def disk():
     return MemoryDisk()
 
 
+@pytest.mark.slow
 def test_io_error_at_every_disk_operation():
     """After a failed operation every call raises without touching the disk, and nothing acknowledged is lost."""
     for disk, script in each_failure(Script, STEPS, BROKEN, least=80):
@@ -83,6 +84,7 @@ def test_failed_sync_is_not_retried(disk, error):
     assert script.log.last_index == 0
 
 
+@pytest.mark.slow
 def test_retry_succeeds_after_a_full_disk_at_every_write():
     """Some bytes are written before ENOSPC. The call has no effect, and the same call succeeds later."""
     position = 0

@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import aclosing
 
+import pytest
+
 from zraft.web import sampler
 
 
@@ -19,6 +21,7 @@ class FakeClient:
         return 0
 
 
+@pytest.mark.slow
 async def test_pages_share_polls_and_do_not_wait_for_a_silent_node(monkeypatch):
     monkeypatch.setattr(sampler, "INTERVAL_SECONDS", 3600)
     client = FakeClient()

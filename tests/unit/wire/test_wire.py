@@ -189,6 +189,7 @@ def test_random_bytes(decode, frame):
 
 
 @pytest.mark.parametrize("decode", DECODERS.values(), ids=DECODERS)
+@pytest.mark.thorough
 @thorough
 @given(value=VALUES, first=st.none() | st.integers(0, len(PEER_MESSAGES)))
 def test_random_values(decode, value, first):
