@@ -52,6 +52,7 @@ def test_the_writability_check_does_not_close_a_fifo(tmp_path):
         os.close(reader)
 
 
+@pytest.mark.slow
 def test_an_unreachable_cluster_exits_with_3_and_writes_no_plot(tmp_path):
     with socket.socket() as port:
         port.bind(("127.0.0.1", 0))  # and does not listen

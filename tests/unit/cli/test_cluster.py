@@ -23,6 +23,8 @@ from zraft.local.configs import NODES, render
 from zraft.local.ports import PortReservation
 from zraft.local.process import NodeProcess, Signals, stop_all
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 
 SLEEPS = "import time; print('up', flush=True); time.sleep(60)"

@@ -17,6 +17,7 @@ def test_every_program_is_documented():
     assert {program.PROGRAM for program in PROGRAMS} == {path.name for path in CHECKOUT.glob("bin/zraft-*")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.PROGRAM)
 def test_every_option_in_the_help_is_documented(program):
     page = PAGE.read_text("utf-8")

@@ -45,6 +45,7 @@ def test_non_utf8_arguments_are_stored_unchanged(client):
     assert client.data == {b"k\xff": b"v\xfe"}
 
 
+@pytest.mark.slow
 def test_set_stops_reading_stdin_at_the_value_limit():
     command = f"ulimit -v 4000000; {sys.executable} -m zraft.cli.main set k - </dev/zero"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=30)
@@ -163,6 +164,7 @@ def test_leader_transfer_prints_the_new_leader(client):
     assert client.transfers == [None]
 
 
+@pytest.mark.slow
 def test_leader_transfer_times_out(client):
     words = "zraft-cli: leadership transfer timed out: {}\n"
     assert outcome(run("--timeout", "0.1", "leader", "transfer")) == (3, "", words.format("no new leader was elected"))
@@ -184,6 +186,7 @@ def test_write_errors_map_to_exit_statuses(client, error, status, words):
         assert outcome(run(*command)) == (status, "", words)
 
 
+@pytest.mark.slow
 def test_the_real_client_reports_an_unreachable_cluster_in_one_line(monkeypatch):
     monkeypatch.undo()
     with socket.socket() as free:
@@ -197,6 +200,7 @@ def test_the_real_client_reports_an_unreachable_cluster_in_one_line(monkeypatch)
     assert (status.exit_code, "no answer" in status.stdout) == (3, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["status", "range k", "delete --prefix k", "delete --prefix ''"])
 def test_a_script_may_have_closed_the_standard_streams(command):
     with socket.socket() as free:
@@ -259,6 +263,7 @@ def test_usage_errors_take_one_line(client, line, words):
     assert client.made_with == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "words"),
     [
@@ -295,6 +300,7 @@ def test_command_summaries_are_not_truncated(program):
         assert "[ARGS]..." in usage and not [line for line in lines if line.endswith("...")]
 
 
+@pytest.mark.slow
 def test_bash_completion_suggests_commands():
     environment = {"_ZRAFT_CLI_COMPLETE": "bash_complete", "COMP_WORDS": "zraft-cli sta", "COMP_CWORD": "1"}
     command = [sys.executable, "-m", "zraft.cli.main"]
@@ -302,6 +308,7 @@ def test_bash_completion_suggests_commands():
     assert done.stdout == "plain,status\n"
 
 
+@pytest.mark.slow
 def test_slow_imports_are_deferred():
     code = "import sys, zraft.cli.main, zraft.cli.cluster, zraft.cli.chaos, zraft.cli.node; print('zmq' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=30)

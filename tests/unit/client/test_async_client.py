@@ -13,6 +13,8 @@ import zraft
 from tests.unit.client.fake_node import FakeNode
 from zraft.wire import ReplyStatus, RequestKind
 
+pytestmark = pytest.mark.slow
+
 
 def run(main):
     asyncio.run(asyncio.wait_for(main, 20.0))

@@ -188,6 +188,7 @@ def test_leases_can_be_granted_renewed_listed_and_revoked(client, store):
             gone(77)
 
 
+@pytest.mark.slow
 def test_listing_leases_reads_all_pages(client, monkeypatch):
     monkeypatch.setattr("zraft.client.leases.PAGE_LEASES", 2)
     for number in (3, -1, 1, -2, 2):
@@ -195,6 +196,7 @@ def test_listing_leases_reads_all_pages(client, monkeypatch):
     assert [lease.id for lease in client.leases()] == [-2, -1, 1, 2, 3]
 
 
+@pytest.mark.slow
 def test_on_lost_is_called_and_may_use_the_client(store, client):
     called = threading.Event()
 
@@ -209,6 +211,7 @@ def test_on_lost_is_called_and_may_use_the_client(store, client):
     assert client.get("lost") == b"yes"
 
 
+@pytest.mark.slow
 async def test_async_leases_are_revoked_on_exit_and_report_loss(store, node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         async with await client.lease(10) as lease:

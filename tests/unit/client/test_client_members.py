@@ -14,6 +14,8 @@ from zraft.client.sockets import Sockets
 from zraft.client.survey import most_authoritative
 from zraft.wire import ReplyStatus, RequestKind
 
+pytestmark = pytest.mark.slow
+
 PEER = "tcp://127.0.0.1:7204"
 
 

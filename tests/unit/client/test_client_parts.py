@@ -98,12 +98,14 @@ def test_a_key_value_is_a_pair_with_attributes():
     assert "mod_revision=5" in repr(entry)
 
 
+@pytest.mark.slow
 def test_importing_a_pure_part_loads_no_zeromq():
     imports = "import sys, zraft.raft, zraft.client.protocol.core"
     code = f"{imports}; assert 'zmq' not in sys.modules; zraft.Client; zraft.txn.key; zraft.recipes.Lock"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.slow
 def test_a_client_without_credentials_imports_no_authentication_code():
     code = "import sys, zraft; zraft.Client('tcp://127.0.0.1:1', key='').close(); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()

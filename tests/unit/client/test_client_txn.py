@@ -151,6 +151,7 @@ def test_unsupported_names_the_outdated_node(node, client):
     assert client.get("a") == b"1"
 
 
+@pytest.mark.slow
 async def test_concurrent_async_transactions_are_batched(store, node):
     async with zraft.AsyncClient([node.endpoint]) as client:
 

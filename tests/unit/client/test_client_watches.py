@@ -201,6 +201,7 @@ async def test_an_async_watch_that_is_closed_as_a_response_arrives_sends_no_furt
         assert watch_requests(node) == 1
 
 
+@pytest.mark.slow
 async def test_two_readers_of_an_async_watch_do_not_get_the_same_change(node):
     async with zraft.AsyncClient([node.endpoint]) as client:
         hold_watches(node)

@@ -389,6 +389,7 @@ def break_link(script):
     script.down = {script.next_attempt().endpoint}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("happens", "times"), [(refuse, 9), (refuse, 1200), (break_link, 6)])
 def test_only_lost_requests_increase_the_retry_delay(happens, times):
     """After many rejections or broken links, a request to the leader is lost."""

@@ -60,6 +60,7 @@ def test_a_read_finds_the_leader_before_watches_are_sent():
     ) == 100
 
 
+@pytest.mark.slow
 def test_others_do_not_wait_behind_watches(script):
     for _ in range(5_000):
         begin(script)

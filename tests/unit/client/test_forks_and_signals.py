@@ -22,6 +22,8 @@ from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
 from zraft.statemachine.codec import Op, encode_command
 
+pytestmark = pytest.mark.slow
+
 # By default, pytest-timeout uses SIGALRM too.
 interrupted_by_signals = pytest.mark.timeout(method="thread")
 
@@ -188,7 +190,6 @@ def test_the_background_thread_can_close_its_own_client(node):
             client.get("k")
 
 
-@pytest.mark.slow
 def test_timeouts_apply_while_the_background_thread_is_blocked(client):
     client.set("k", "v")
     go_on = threading.Event()
@@ -227,7 +228,6 @@ def test_a_signal_handler_can_use_the_client_during_another_call(client):
     assert set(handled) == {b"v"}
 
 
-@pytest.mark.slow
 @interrupted_by_signals
 def test_a_call_interrupted_by_a_signal_does_not_delay_the_next(client):
     class TimeLimit(Exception):

@@ -10,6 +10,8 @@ import pytest
 
 import zraft
 
+pytestmark = pytest.mark.slow
+
 
 def run(main):
     return asyncio.run(asyncio.wait_for(main, 20.0))

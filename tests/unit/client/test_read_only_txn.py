@@ -8,6 +8,7 @@ from zraft.errors import InvalidRequest, Unsupported
 from zraft.txn import get, key, put, txn
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "entries"),
     [

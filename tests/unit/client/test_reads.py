@@ -13,6 +13,8 @@ from zraft.statemachine.txn_schema import Read
 from zraft.txn import between, entry, key
 from zraft.wire import ReplyStatus, RequestKind
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def client(node):

@@ -14,6 +14,8 @@ from tests.unit.client.fake_node import FakeNode, Store
 from zraft.client.protocol.core import ClientCore
 from zraft.wire import ReplyStatus, RequestKind, pack_chunk
 
+pytestmark = pytest.mark.slow
+
 
 def client_threads():
     return [thread for thread in threading.enumerate() if thread.name == "zraft-client"]

@@ -11,6 +11,8 @@ from tests.unit.client.fake_node import FakeNode
 from zraft.txn import key
 from zraft.wire import RequestKind
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_function_is_retried_after_a_conflict(client):
     client.set("stock", "9")

@@ -74,6 +74,7 @@ WRITES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PUTS)
 def test_a_key_expires_after_its_latest_ttl(client, name):
     for _ in range(2):
@@ -95,6 +96,7 @@ def test_rewriting_a_key_does_not_accumulate_leases(name):
         assert client.leases() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WRITES)
 def test_a_fenced_write_requires_the_lock(client, name):
     stale = fence_of(client)
@@ -176,6 +178,7 @@ def test_cleanup_neither_deletes_a_write_in_doubt_nor_hides_a_result(client):
     assert client.cas("a", None, "", ttl=60) is False
 
 
+@pytest.mark.slow
 def test_set_many_gives_every_key_its_ttl(client):
     client.set_many({f"k{number}": "" for number in range(600)}, ttl=5)
     assert len(client.range("k")) == 600

@@ -16,6 +16,8 @@ from zraft.cli.chaos_commands import processes as chaos_processes
 from zraft.cli.chaos_commands import run as chaos_run
 from zraft.local.process import Signals
 
+pytestmark = pytest.mark.slow
+
 CONFIG = """
 node: n2
 data_dir: var

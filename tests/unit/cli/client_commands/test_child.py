@@ -14,6 +14,8 @@ import pytest
 
 from zraft.local.cluster import eventually
 
+pytestmark = pytest.mark.slow
+
 WRAPPER = """
 import os, signal, subprocess, sys, time
 from zraft.cli.client_commands.child.locked import run_locked

@@ -61,6 +61,7 @@ def test_a_consul_export_is_decoded(stored):
     assert stored == puts(("app/", ""), ("Zm9v", b"\xff\0"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

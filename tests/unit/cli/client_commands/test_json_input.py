@@ -55,6 +55,7 @@ def test_an_interrupted_bulk_command_reports_its_progress(client, monkeypatch, c
     assert result.stderr.startswith(f"1 keys were {command[0]}")
 
 
+@pytest.mark.slow
 def test_characters_missing_from_the_locale_are_escaped():
     code = "from zraft.cli.shared import program, output; output.print_json('€😀'); output.print_table(['ä'], [['€']])"
     done = subprocess.run([sys.executable, "-c", code], env={"PYTHONIOENCODING": "latin-1"}, capture_output=True)

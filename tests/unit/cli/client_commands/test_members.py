@@ -193,6 +193,7 @@ def test_a_stuck_change_times_out_with_advice(client):
     assert status == 3 and "no leader responded" in stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sign", ["match", "snapshot", "load"])
 def test_progress_extends_the_timeout(client, monkeypatch, sign):
     monkeypatch.setattr(module, "POLL_SECONDS", 0.03)

@@ -22,6 +22,8 @@ from zraft.statemachine.machine import StateMachine
 from zraft.storage import Batch, HardState, RealDisk, SnapshotEncoder, SnapshotHeader, WriteAheadLog
 from zraft.wire.peers import pack_entries
 
+pytestmark = pytest.mark.slow
+
 N1, N2 = "n1=tcp://127.0.0.1:7101,tcp://127.0.0.1:7201", "n2=tcp://127.0.0.1:7102,tcp://127.0.0.1:7202"
 CONFIG = """
 node: {node}

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import termios
 
+import pytest
 from zraft.bus.latencies import Latencies
 from zraft.cli.client_commands.top import quantile, render
 
@@ -80,6 +81,7 @@ def test_an_unreachable_cluster_is_not_shown_as_an_empty_store():
     assert render([{"endpoint": HERE, "error": "timeout", "revision": None}], {}, 1.0)[0] == "zraft: no leader, term -"
 
 
+@pytest.mark.slow
 def test_q_quits_and_restores_the_terminal():
     code = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); from zraft.cli.main import main; main()"
     master, slave = pty.openpty()
