@@ -19,6 +19,10 @@ MIN_PYTHON = (3, 10)
 EXTRAS = ("plain", "web", "etcd", "test")
 """The extras from setup.cfg, each of which includes the ones before it. "plain" means no extra."""
 
+# An older wheel beats a build from source: the latest cryptography has no wheel for Intel Macs.
+PIP_OPTIONS = ["--disable-pip-version-check", "--no-input", "--retries", "2", "--prefer-binary"]
+PYPI = "https://pypi.org/simple"
+
 NO_NETWORK_SIGNS = (
     "NewConnectionError",
     "ConnectTimeoutError",
@@ -157,15 +161,28 @@ def _make_venv(lock):
 def _install(extra, lock):
     suffix = "" if extra == "plain" else f"[{extra}]"
     _report(f"installing zraft{suffix} and its dependencies")
-    # An older wheel beats a build from source: the latest cryptography has no wheel for Intel Macs.
-    options = ["--disable-pip-version-check", "--no-input", "--retries", "2", "--prefer-binary", "--editable"]
-    status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + options + [ROOT + suffix], lock, LOG)
+    if extra == "test" and _install_with_uv(ROOT + suffix, lock):
+        return
+    status, output = _run(
+        [VENV_PYTHON, "-m", "pip", "install"] + PIP_OPTIONS + ["--editable", ROOT + suffix], lock, LOG
+    )
     if status == 0:
         return
     if any(sign in line for line in output for sign in NO_NETWORK_SIGNS):
         raise SetUpFailed(f"pip could not fetch packages; check the network, then run this again (details: {LOG})")
     errors = [line for line in output if line.startswith("ERROR")] or output or ["no output"]
     raise SetUpFailed(f"pip exited with status {status}: {errors[-1]} (details: {LOG})")
+
+
+def _install_with_uv(target, lock):
+    """Try to install with uv, which resolves the many test dependencies much faster. Return whether it worked."""
+    status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + PIP_OPTIONS + ["uv>=0.5"], lock, LOG)
+    # uv does not read pip's configuration, so it would bypass a private index.
+    has_own_index = any(line.startswith("Looking in indexes") and PYPI not in line for line in output)
+    if status != 0 or has_own_index:
+        return False
+    command = [VENV_PYTHON, "-m", "uv", "pip", "install", "--python", VENV_PYTHON, "--editable", target]
+    return _run(command, lock, LOG)[0] == 0
 
 
 def _run(command, lock, log):

@@ -40,7 +40,7 @@ def commands(set_up, tmp_path, monkeypatch):
 
 
 def installed(set_up, commands):
-    return [command[-1].removeprefix(set_up.ROOT) for command in commands if "pip" in command]
+    return [command[-1].removeprefix(set_up.ROOT) for command in commands if "--editable" in command]
 
 
 def test_the_virtualenv_uses_the_running_interpreter(set_up, commands):
@@ -60,6 +60,23 @@ def test_each_program_installs_its_extra_once(set_up, commands):
 def test_wheels_are_preferred_to_newer_sources(set_up, commands):
     set_up.ensure_venv("etcd")
     assert ["--prefer-binary" in command for command in commands if "pip" in command] == [True]
+
+
+@pytest.mark.parametrize(
+    ("results", "tools"),
+    [
+        ([(0, [])], ["uv"]),
+        ([(0, ["Looking in indexes: https://pypi.org/simple, file:///wheels"])], ["uv"]),
+        ([(0, ["Looking in indexes: https://mirror.test/simple"])], ["pip"]),
+        ([(1, [])], ["pip"]),
+        ([(0, []), (2, [])], ["uv", "pip"]),
+    ],
+)
+def test_uv_installs_the_test_extra_unless_it_fails_or_pip_has_a_private_index(set_up, monkeypatch, results, tools):
+    commands, results = [], iter(results)
+    monkeypatch.setattr(set_up, "_run", lambda command, lock, log: commands.append(command) or next(results, (0, [])))
+    set_up._install("test", None)
+    assert [command[2] for command in commands if "--editable" in command] == tools
 
 
 def test_a_missing_ensurepip_names_the_package_to_install(set_up, commands, monkeypatch):
