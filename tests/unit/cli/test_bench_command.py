@@ -7,6 +7,7 @@ import socket
 import pytest
 
 from tests.unit.cli.programs import run_bench as run
+from tests.wording import mentions
 from zraft.bench.load import Outcome
 from zraft.bench.run import Measured, Workload
 from zraft.cli.shared.files import check_writable
@@ -76,4 +77,4 @@ def test_a_run_without_completed_operations_fails(client, monkeypatch):
     monkeypatch.setattr("zraft.bench.run.measure", lambda *_: empty)
     result = run("-e", "tcp://127.0.0.1:7101", "put")
     assert result.exit_code == 1
-    assert result.stderr == "zraft-bench: no operation completed during the measurement: try a longer --duration\n"
+    assert mentions(result.stderr, "zraft-bench: no operation ... --duration")

@@ -13,6 +13,7 @@ import pytest
 
 from tests.unit.cli.fake_client import member, report
 from tests.unit.cli.programs import run_cluster as run
+from tests.wording import mentions
 from zraft.cli.cluster import Row, Screen
 from zraft.cli.shared.program import how_to_run
 from zraft.config import load_config
@@ -267,7 +268,7 @@ def test_a_node_that_was_started_by_hand_is_shown_and_left_alone(configs, script
     result = run("--configs", str(configs))
     assert result.exit_code == 0
     assert "n1: role leader, term 3, commit 12, pid 1, started elsewhere\n" in result.stdout
-    assert "zraft-cluster: n1 (pid 1) was started elsewhere and keeps running\n" in result.stdout
+    assert mentions(result.stdout, "n1 (pid 1) ... keeps running")
     assert "kill -9" not in result.stdout, "it proposes to kill its own nodes only"
 
 

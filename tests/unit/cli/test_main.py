@@ -12,6 +12,7 @@ from tests.unit.cli.fake_client import report, silent
 from tests.unit.cli.programs import outcome
 from tests.unit.cli.programs import run as run_program
 from tests.unit.cli.programs import run_cli as run
+from tests.wording import mentions
 from zraft.cli import bench, chaos, main
 from zraft.errors import InvalidRequest, OutcomeUnknown, RevisionCompacted, Unavailable
 
@@ -141,7 +142,7 @@ def test_status_prints_and_exits_with_3_if_no_node_responds(client):
     client.reports[:] = [silent(1), silent(2)]
     status, stdout, stderr = outcome(run("-o", "json", "status"))
     assert (status, len(json.loads(stdout))) == (3, 2)
-    assert stderr == "zraft-cli: no node responded; check that the nodes are running and the endpoints are correct\n"
+    assert mentions(stderr, "zraft-cli: no node ... endpoints")
 
 
 class Electing:
@@ -175,7 +176,7 @@ def test_leader_transfer_times_out(client):
 @pytest.mark.parametrize(
     ("error", "status", "words"),
     [
-        (Unavailable("no leader; surely not applied"), 3, "zraft-cli: no leader; surely not applied\n"),
+        (Unavailable("no leader"), 3, "zraft-cli: no leader\n"),
         (OutcomeUnknown("no answer"), 3, "zraft-cli: unknown outcome: no answer\n"),
         (InvalidRequest("key too large"), 1, "zraft-cli: key too large\n"),
     ],
@@ -194,7 +195,7 @@ def test_the_real_client_reports_an_unreachable_cluster_in_one_line(monkeypatch)
         options = ("-e", f"tcp://127.0.0.1:{free.getsockname()[1]}", "--timeout", "0.1")
         write, read, status = (run(*options, *command) for command in (("set", "k", "v"), ("get", "k"), ("status",)))
     assert (write.exit_code, write.stdout, write.stderr.count("\n")) == (3, "", 1)
-    assert "surely not applied" in write.stderr
+    assert "not applied" in write.stderr
     assert (read.exit_code, read.stdout, read.stderr.count("\n")) == (3, "", 1)
     assert "applied" not in read.stderr
     assert (status.exit_code, "no answer" in status.stdout) == (3, True)

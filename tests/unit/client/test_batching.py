@@ -106,7 +106,7 @@ def test_a_batch_is_retried_with_the_same_sequence_numbers(script, status):
 
 
 def test_errors_distinguish_a_rejected_batch_from_an_unknown_outcome():
-    for status, error in ((NOT_LEADER, "surely not applied"), (UNKNOWN, "may have been applied")):
+    for status, error in ((NOT_LEADER, "not applied"), (UNKNOWN, "may have been applied")):
         script = Batches()
         outcomes = three(script)
         script.answer(script.item(), status)
@@ -216,4 +216,4 @@ def test_a_batch_that_failed_to_send_is_reported_as_not_applied(script):
     (outgoing,) = script.core.frames_to_send(script.now)
     script.core.on_send_failed(outgoing, script.now)
     script.core.close(script.now, lambda: None)
-    assert all("surely not applied" in str(outcome.error) for outcome in outcomes)
+    assert all("not applied" in str(outcome.error) for outcome in outcomes)

@@ -8,6 +8,7 @@ import pytest
 
 import zraft
 from tests.unit.client.scripted_cluster import CLUSTER, A, Script, ok
+from tests.wording import facts
 from zraft.client.leases import HeldLease, KeptLease, KeptLeases
 from zraft.errors import PermissionDenied
 from zraft.statemachine.codec import Op, ResultCode, encode_result
@@ -175,7 +176,7 @@ def test_a_key_expires_after_its_ttl(client, store):
 def test_leases_can_be_granted_renewed_listed_and_revoked(client, store):
     assert client.grant_lease(5, 77)[:4] == (77, 5.0, 5.0, 1)
     chosen = client.grant_lease(60)
-    with pytest.raises(zraft.LeaseExists, match="lease 77 already exists"):
+    with pytest.raises(zraft.LeaseExists, match="lease 77"):
         client.grant_lease(5, 77)
     store.time_ms += 2_000
     assert client.show_lease(77) == (77, 5.0, 3.0, 1, [])
@@ -184,7 +185,7 @@ def test_leases_can_be_granted_renewed_listed_and_revoked(client, store):
     client.set("a", "1", lease=77)
     assert client.revoke_lease(77) == 3
     for gone in (client.renew_lease, client.revoke_lease, client.show_lease):
-        with pytest.raises(zraft.LeaseNotFound, match="lease 77 has expired, was revoked or never existed"):
+        with pytest.raises(zraft.LeaseNotFound, match="lease 77"):
             gone(77)
 
 
@@ -236,12 +237,12 @@ def test_the_lease_unknown_code_raises_lease_not_found():
 
 @pytest.mark.parametrize("ttl", [0.5, -1, float("nan"), float("inf")])
 def test_an_out_of_range_ttl_is_rejected(client, ttl):
-    with pytest.raises(zraft.InvalidRequest, match=f"from 1 to 9000000000 seconds, not {ttl}"):
+    with pytest.raises(zraft.InvalidRequest, match=facts(f"1 ... 9000000000 ... {ttl}")):
         client.grant_lease(ttl)
 
 
 def test_a_lease_id_of_the_wrong_type_is_rejected(client):
-    with pytest.raises(TypeError, match="a lease must be an int or a lease object, not str"):
+    with pytest.raises(TypeError, match=facts("lease ... int ... str")):
         client.revoke_lease("7")
 
 

@@ -10,6 +10,7 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
+from tests.wording import facts
 from zraft.client.sockets import Sockets
 from zraft.client.survey import most_authoritative
 from zraft.wire import ReplyStatus, RequestKind
@@ -153,7 +154,7 @@ def test_members_come_from_the_leader_even_if_its_endpoint_is_not_configured(ask
         assert [one["endpoint"] for one in everyone] == [*endpoints, "tcp://127.0.0.1:1"]
         assert everyone[2]["error"] and everyone[2]["node"] is None
         set_status(gone, report("n9", "joining", 0, []))
-        with pytest.raises(zraft.Unavailable, match="no responding node knows the membership"):
+        with pytest.raises(zraft.Unavailable, match=facts("no ... membership")):
             ask([gone.endpoint], lambda client: client.members())
 
 

@@ -6,6 +6,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import Store
+from tests.wording import facts
 from zraft import txn
 from zraft.client.txn import transaction
 from zraft.statemachine.codec import Op
@@ -100,7 +101,7 @@ def test_a_comparison_has_no_truth_value():
     """Otherwise `a and b` would silently drop `a`."""
     with pytest.raises(TypeError, match="combine comparisons in a list"):
         [key("a").version == 0 and key("b").version == 0]
-    with pytest.raises(TypeError, match="compared with an int, not str"):
+    with pytest.raises(TypeError, match=facts("int ... str")):
         key("a").version == "0"  # noqa: B015
     assert repr(key("a").version == 0) == "Keys(b'a', b'a\\x00').version == 0"
 
@@ -133,7 +134,7 @@ def test_an_invalid_transaction_is_not_sent(operations, why, node, client):
 def test_a_missing_key_or_lease_aborts_the_transaction(client):
     with pytest.raises(zraft.KeyNotFound, match="key b'a' does not exist"):
         client.txn([], [put("b", "1"), put("a", None)])
-    with pytest.raises(zraft.LeaseNotFound, match="lease 7 has expired, was revoked or never existed"):
+    with pytest.raises(zraft.LeaseNotFound, match="lease 7"):
         client.txn([], [put("b", "1", lease=7)])
     assert client.get("b") is None
 

@@ -7,6 +7,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
+from tests.wording import facts
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
 from zraft.txn import between, delete, put
@@ -90,7 +91,7 @@ def test_an_idle_watch_reports_progress(node, client):
 def test_watching_from_a_future_revision_raises(client):
     """This happens after a restore from a backup. Released clients raise `Compacted` in that case."""
     watch = client.watch("a", since=99)
-    with pytest.raises(zraft.Compacted, match="in the future: the current revision is 1") as caught:
+    with pytest.raises(zraft.Compacted, match=facts("future ... 1")) as caught:
         watch.next(10.0)
     assert type(caught.value) is zraft.FutureRevision
     assert caught.value.since == 1

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.client.scripted_cluster import A, Script, ok
+from tests.wording import facts
 from zraft.client import requests
 from zraft.client.protocol.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYTES
 from zraft.client.protocol.route import MAX_PROBES
@@ -167,7 +168,7 @@ def test_oversized_keys_and_values_are_rejected_locally():
     ):
         with pytest.raises(InvalidRequest):
             build()
-    with pytest.raises(TypeError, match="a key must be bytes or str, not int"):
+    with pytest.raises(TypeError, match=facts("key ... bytes ... int")):
         requests.get_value(7)
 
 

@@ -487,4 +487,4 @@ def test_a_change_of_members_goes_to_the_leader_and_is_not_repeated():
     outcome = script.submit(requests.remove_member("n2"), timeout=1.0)
     script.down = set(OLD)
     script.sent(after=1.1)
-    assert isinstance(outcome.error, Unavailable) and "surely not applied" in str(outcome.error)
+    assert isinstance(outcome.error, Unavailable) and "not applied" in str(outcome.error)

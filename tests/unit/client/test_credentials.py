@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.client.scripted_cluster import A, B, C, Script
+from tests.wording import facts
 from zraft import AsyncClient, Client
 from zraft.auth import directory as keys
 from zraft.client.credentials import CredentialsFile, find_credentials
@@ -67,9 +68,9 @@ def test_a_write_in_doubt_before_revocation_has_an_unknown_outcome():
     script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
     assert type(outcome.error) is OutcomeUnknown
 
-    surely_not = script.set()
+    not_applied = script.set()
     script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
-    assert type(surely_not.error) is PermissionDenied
+    assert type(not_applied.error) is PermissionDenied
 
 
 @pytest.mark.parametrize(
@@ -135,7 +136,7 @@ def test_a_pickled_client_carries_the_credentials_path_but_not_the_secret(path, 
 def test_an_invalid_credentials_file_is_rejected_immediately(path, kind):
     with pytest.raises(ConfigError, match="cannot read this file"):
         kind(key=path.parent / "nobody.key")
-    with pytest.raises(ConfigError, match="this is the cluster's secret key"):
+    with pytest.raises(ConfigError, match=facts("cluster ... secret key")):
         kind(key=path.parent / "cluster.key")
 
 

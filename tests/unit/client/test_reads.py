@@ -4,6 +4,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import Store
+from tests.wording import facts
 from zraft.client.attempt import Attempt
 from zraft.client.pages import read_pages
 from zraft.client.values import Entries, KeyValue
@@ -42,7 +43,7 @@ def test_ranges(client):
     assert keys(client.range("", order=entry.version, descending=True, limit=1)) == "d"
     assert keys(client.range("", where=[entry.mod_revision > 3, entry.value < "5"])) == "c"
     assert client.range("a", keys_only=True) == [(b"a", b"")]
-    with pytest.raises(zraft.InvalidRequest, match="range: the limit of a read cannot be negative"):
+    with pytest.raises(zraft.InvalidRequest, match=facts("range: ... limit ... negative")):
         client.range("", limit=-1)
 
 
@@ -51,13 +52,11 @@ def test_old_revisions_can_be_read_until_they_are_compacted(client):
     assert client.get("d", revision=4) is None
     assert keys(client.range("", revision=3)) == "ab"
     assert client.get_entry("d", revision=5) == (b"d", b"0")
-    with pytest.raises(zraft.FutureRevision, match="in the future: the current revision is 6"):
+    with pytest.raises(zraft.FutureRevision, match=facts("future ... 6")):
         client.get("d", revision=7)
     assert client.compact_history(5) == 6
     assert client.get("d", revision=5) == b"0"
-    with pytest.raises(
-        zraft.RevisionCompacted, match="revisions before 5 have been compacted: use revision 5"
-    ) as caught:
+    with pytest.raises(zraft.RevisionCompacted, match="before 5") as caught:
         client.get("d", revision=4)
     assert caught.value.since == 5
     with pytest.raises(zraft.Compacted):

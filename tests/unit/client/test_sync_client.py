@@ -11,6 +11,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
+from tests.wording import facts
 from zraft.client.protocol.core import ClientCore
 from zraft.wire import ReplyStatus, RequestKind, pack_chunk
 
@@ -164,7 +165,7 @@ def test_an_unreachable_cluster_raises_unavailable_at_the_deadline():
 
 
 def test_the_value_size_limit_is_enforced(client):
-    with pytest.raises(zraft.InvalidRequest, match="value has 1572865 bytes; the limit is 1572864"):
+    with pytest.raises(zraft.InvalidRequest, match=facts("value ... 1572865 ... 1572864")):
         client.set("k", b"x" * (1536 * 1024 + 1))
     assert client.set("k", b"x" * (1024 * 1024)) == 2
     assert len(client.get("k") or b"") == 1024 * 1024

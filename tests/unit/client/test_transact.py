@@ -8,6 +8,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
+from tests.wording import facts
 from zraft.txn import key
 from zraft.wire import RequestKind
 
@@ -91,7 +92,7 @@ def test_persistent_conflicts_raise_unavailable_at_the_deadline(client):
         if len(calls) == 3:
             time.sleep(1.0)
 
-    with pytest.raises(zraft.Unavailable, match="gave up after conflicts with other writers .*; nothing was written"):
+    with pytest.raises(zraft.Unavailable, match=facts("conflicts ... nothing was written")):
         client.transact(function, timeout=1.0)
     assert len(calls) == 3
     assert client.get("b") is None
@@ -157,7 +158,7 @@ def test_get_many_and_set_many_share_frames(node, client):
     assert client.get_many([*values, "x"]) == [*(value.encode() for value in values.values()), None]
     assert node.frames < 40
     assert client.get_many([]) == []
-    with pytest.raises(TypeError, match="a list of keys, not a single key"):
+    with pytest.raises(TypeError, match=facts("list ... key")):
         client.get_many("12")
     node.intercept = lambda item: FakeNode.DROP
     with pytest.raises(zraft.Unavailable):

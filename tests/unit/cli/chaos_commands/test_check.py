@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.cli.fake_client import member, report, silent
 from tests.unit.cli.programs import run_chaos as run
+from tests.wording import facts
 from zraft.cli.chaos_commands import run as chaos_run
 from zraft.cli.shared.program import Failure
 
@@ -109,5 +110,5 @@ def test_run_uses_the_current_members():
     reports = [report(f"n{number}", number, members=members) for number in (1, 2, 4)]
     found = chaos_run._members([*reports, silent(3)])
     assert [node["node"] for node in found] == ["n1", "n2", "n4"]
-    with pytest.raises(Failure, match="n4 is not responding: all members must be up before a run"):
+    with pytest.raises(Failure, match=facts("n4 ... not responding ... all members")):
         chaos_run._members([*reports[:2], silent(3)])

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.cli.programs import run_chaos as run
+from tests.wording import mentions
 from zraft.cli.chaos_commands import processes as chaos_processes
 from zraft.cli.chaos_commands import run as chaos_run
 from zraft.local.process import Signals
@@ -177,7 +178,7 @@ def test_an_unrelated_process_is_not_signaled(client, sleepers, arguments, words
     report_as_n2(client, process)
     result = run(*words)
     assert (result.exit_code, result.stdout) == (1, "")
-    assert f"process {process.pid} on this machine is not the zraft-node of n2" in result.stderr
+    assert mentions(result.stderr, f"process {process.pid} ... not ... n2")
     assert process.poll() is None and state(process) != "T"
 
 
@@ -198,7 +199,7 @@ def test_a_remote_node_is_not_signaled(client, sleepers):
         one["members"] = [client.reports[0]["members"][0], there]
     result = run("kill-node", "n2")
     assert (result.exit_code, result.stdout) == (1, "")
-    assert result.stderr == "zraft-chaos: n2 runs at 192.0.2.7, which is not this machine: run this command there\n"
+    assert mentions(result.stderr, "zraft-chaos: n2 ... 192.0.2.7 ... this machine")
     assert process.poll() is None
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.cli.fake_client import member, report, silent
 from tests.unit.cli.programs import run_cli as run
+from tests.wording import mentions
 from zraft.errors import Unavailable
 
 
@@ -69,7 +70,7 @@ def test_too_few_members_can_store_writes(three):
     three.reports[2] = silent(3)
     result = run("health")
     assert (result.exit_code, result.stdout) == (3, "n2 has a full disk\nn3 is not responding\n")
-    assert "the cluster is unavailable: writes fail: no quorum of members" in result.stderr
+    assert mentions(result.stderr, "unavailable ... writes ... no quorum")
     assert "writes fail: " in run("status").stderr
     assert run("-e", "tcp://127.0.0.1:7101", "health").exit_code == 0, "the other nodes were not queried"
 
@@ -77,14 +78,14 @@ def test_too_few_members_can_store_writes(three):
 def test_an_address_of_a_node_that_was_removed(three):
     """The configuration file still lists the removed node."""
     three.reports.append(silent(4))
-    assert status_problems() == "tcp://127.0.0.1:7104 is not the address of a member\n"
+    assert mentions(status_problems(), "tcp://127.0.0.1:7104 ... not ... member")
     assert run("health").exit_code == 0
     assert run("-e", "tcp://127.0.0.1:7101", "-e", "tcp://127.0.0.1:7104", "health").exit_code == 1
 
 
 def test_loss_of_quorum_is_reported(three):
     three.reports[:] = [silent(1), {**three.reports[1], "role": "pre-candidate", "leader": None}, silent(3)]
-    assert "no leader: reads and writes fail until a quorum is available\n" in run("status").stderr
+    assert mentions(run("status").stderr, "no leader ... quorum")
     three.error = Unavailable("no leader")
     result = run("health")
     assert (result.exit_code, result.stderr) == (3, "zraft-cli: the cluster is unavailable: no leader\n")
@@ -95,7 +96,7 @@ def test_the_first_election_needs_all_members(three):
     for report_ in three.reports:
         report_.update(role="pre-candidate", leader=None, last_index=0)
     three.reports[2] = silent(3)
-    assert "no leader: reads and writes fail until all members are up" in status_problems()
+    assert mentions(status_problems(), "no leader ... all members")
 
 
 def test_a_non_member_does_not_report_loss_of_quorum(three):

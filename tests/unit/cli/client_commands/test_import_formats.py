@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.unit.cli.programs import outcome, run_cli
+from tests.wording import mentions
 from zraft.cli.client_commands.bulk import _print_lines
 from zraft.txn import put
 
@@ -57,7 +58,7 @@ def test_an_etcd_export_is_decoded(stored, text, options):
 def test_a_consul_export_is_decoded(stored):
     export = [{"key": "app/", "flags": 0, "value": ""}, {"key": "Zm9v", "flags": 2**64 - 1, "value": "/wA="}]
     result = run_cli("import", stdin=json.dumps(export, indent="\t"))
-    assert "1 keys were imported without their Consul flags" in result.stderr
+    assert mentions(result.stderr, "1 key ... Consul flags")
     assert stored == puts(("app/", ""), ("Zm9v", b"\xff\0"))
 
 

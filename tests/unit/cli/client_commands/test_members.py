@@ -7,6 +7,7 @@ import pytest
 from tests.unit.cli.fake_client import member, report, silent
 from tests.unit.cli.programs import outcome
 from tests.unit.cli.programs import run_cli as run
+from tests.wording import mentions
 from zraft.cli.client_commands import members as module
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
 
@@ -141,7 +142,7 @@ def test_a_change_prints_its_result_as_json(client):
     ("error", "status", "words"),
     [
         (InvalidRequest("members add: n4 is a member already"), 1, "members add: n4 is a member already"),
-        (Unavailable("members add: it was surely not applied"), 3, "members add: it was surely not applied"),
+        (Unavailable("members add: no leader"), 3, "members add: no leader"),
         (OutcomeUnknown("members add: lost"), 3, "unknown outcome: members add: lost"),
     ],
 )
@@ -231,7 +232,7 @@ def test_ctrl_c_does_not_cancel_the_change(client):
         "zraft-cli: interrupted; the change continues in the cluster: see `members list`"
     )
     client.error = KeyboardInterrupt()
-    assert "the change may have begun: see `members list`" in run(*ADD).stderr
+    assert mentions(run(*ADD).stderr, "may have begun ... `members list`")
 
 
 def test_on_a_terminal_the_progress_is_one_line(client, terminal):

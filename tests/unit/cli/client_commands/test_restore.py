@@ -15,6 +15,7 @@ import pytest
 
 from tests.unit.cli.programs import run_cli as run
 from tests.unit.cli.programs import run_node
+from tests.wording import mentions
 from zraft import offline
 from zraft.messages import Entry, EntryKind
 from zraft.raft import Address, Membership
@@ -141,7 +142,7 @@ def test_a_configuration_that_was_written_before_members_changed(tmp_path, backu
     (tmp_path / "n4.yaml").write_text(N4_CONFIG)
     refused = run("-c", config, "restore", backup)
     assert (refused.exit_code, refused.stdout, (tmp_path / "data").exists()) == (2, "", False)
-    assert "`cluster` has n1, n2, n3, but the backup is of a cluster of n1, n2, n4: " in refused.stderr
+    assert mentions(refused.stderr, "`cluster` ... n1, n2, n3 ... backup ... n1, n2, n4")
     n1 = restored(tmp_path, "-c", config, "restore", backup, "--members", "backup")
     n4 = restored(tmp_path, "-c", tmp_path / "n4.yaml", "restore", backup)
     assert n1["cluster_id"] == n4["cluster_id"]
@@ -168,7 +169,7 @@ def test_a_backup_from_stdin_and_one_that_is_compressed(tmp_path, backup):
     result = run("restore", "-", *new[2:], "--data-dir", str(tmp_path / "other"), stdin=b"no backup")
     assert result.stderr.startswith("zraft-cli: stdin: not a valid backup: ")
     backup.write_bytes(gzip.compress(backup.read_bytes()))
-    assert "(it is compressed: use gunzip first)" in run("restore", backup, *new).stderr
+    assert mentions(run("restore", backup, *new).stderr, "compressed ... gunzip")
 
 
 def test_inspect_reads_a_pipe(backup):

@@ -8,6 +8,7 @@ import sys
 import termios
 
 import pytest
+
 from zraft.bus.latencies import Latencies
 from zraft.cli.client_commands.top import quantile, render
 
