@@ -181,7 +181,7 @@ def _install_with_uv(target, lock):
     has_own_index = any(line.startswith("Looking in indexes") and PYPI not in line for line in output)
     if status != 0 or has_own_index:
         return False
-    command = [VENV_PYTHON, "-m", "uv", "pip", "install", "--python", VENV_PYTHON, "--editable", target]
+    command = [os.path.join(VENV, "bin", "uv"), "pip", "install", "--python", VENV_PYTHON, "--editable", target]
     return _run(command, lock, LOG)[0] == 0
 
 

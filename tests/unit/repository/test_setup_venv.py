@@ -76,7 +76,9 @@ def test_uv_installs_the_test_extra_unless_it_fails_or_pip_has_a_private_index(s
     commands, results = [], iter(results)
     monkeypatch.setattr(set_up, "_run", lambda command, lock, log: commands.append(command) or next(results, (0, [])))
     set_up._install("test", None)
-    assert [command[2] for command in commands if "--editable" in command] == tools
+    assert [
+        "uv" if command[0].endswith("uv") else command[2] for command in commands if "--editable" in command
+    ] == tools
 
 
 def test_a_missing_ensurepip_names_the_package_to_install(set_up, commands, monkeypatch):
