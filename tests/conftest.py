@@ -1,6 +1,7 @@
 """Hooks and settings shared by all tests."""
 
 import asyncio
+import gc
 import inspect
 import signal
 from collections import Counter
@@ -22,12 +23,26 @@ settings.register_profile("zraft", deadline=None, derandomize=True, suppress_hea
 settings.load_profile("zraft")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keep the garbage collector away from the collected tests, which it would otherwise traverse for seconds."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """Mark cluster tests by directory, before pytest selects by marker."""
+    """Mark cluster tests and slow tests by directory, before pytest selects by marker."""
     for item in items:
         if item.path.relative_to(TESTS).parts[0] in CLUSTER_DIRECTORIES:
             item.add_marker("cluster")
+        elif item.path.parent == TESTS / "unit" / "ports":  # they wait for real connections
+            item.add_marker("slow")
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -61,6 +61,7 @@ def clients(count):
     return [b"client %d" % number for number in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [READ, READ_HERE, WATCH])
 def test_a_large_value_reaches_every_client_in_order_and_within_the_limit(kind):
     scene, crowd, served = Crowd(), clients(5 * FIT), []

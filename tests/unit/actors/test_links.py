@@ -1,10 +1,13 @@
 """The links that a node opens at startup are the ones that its actors use."""
 
+import pytest
+
 from tests.unit.actors.simulated import ACTORS, Scene, tiny_chunks
 from zraft.actors.links import HUBS, LINKS
 from zraft.sim.slot import SimContext
 
 
+@pytest.mark.slow
 def test_the_listed_links_are_those_in_use(monkeypatch):
     used, push = set(), SimContext._push
 

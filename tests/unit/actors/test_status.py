@@ -29,6 +29,7 @@ def test_the_actors_report_exactly_the_declared_fields(status):
     assert status.keys() - not_simulated == NodeStatus.__optional_keys__ - not_simulated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metric", METRICS, ids=lambda metric: metric.name)
 def test_every_metric_has_samples_on_the_leader(status, metric):
     values = [value for _, value in metric.samples({**status, "version": "1.2", "disk_busy": False})]

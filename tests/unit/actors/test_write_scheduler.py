@@ -113,6 +113,7 @@ class FairQueue:
                 yield command.token, 1, (command.cost, command.lane[1], None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_the_scheduler_agrees_with_a_reference_model(monkeypatch, seed):
     monkeypatch.setattr(scheduler, "estimate", lambda body: body)

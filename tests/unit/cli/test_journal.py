@@ -28,6 +28,7 @@ def journal_of(program, *arguments):
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "arguments", "reason"),
     [("node", ["node.yaml"], "data_dri"), ("etcd", ["--listen", "https://127.0.0.1:1"], "requires --cert-file")],

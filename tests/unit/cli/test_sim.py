@@ -7,6 +7,8 @@ from click.testing import CliRunner, Result
 
 from zraft.cli.sim import cli
 
+pytestmark = pytest.mark.slow
+
 
 def invoke(*arguments: str) -> Result:
     return CliRunner().invoke(cli, arguments)

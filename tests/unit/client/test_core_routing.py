@@ -357,6 +357,7 @@ def test_requests_are_retried_after_a_frontend_restart(script):
     assert [outcome.value for outcome in outcomes] == [2, 3, 4]
 
 
+@pytest.mark.slow
 def test_the_first_response_is_not_mistaken_for_a_restart():
     script = Script()
     script.get()

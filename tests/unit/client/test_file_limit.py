@@ -19,6 +19,8 @@ from zraft.net import shared_context
 from zraft.net.curve import new_pair
 from zraft.wire import ReplyStatus, RequestKind
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 512
 NAMES_THE_LIMIT = rf"too many open files.*{LIMIT}"
 

@@ -131,6 +131,7 @@ def test_a_later_acquisition_does_not_validate_an_earlier_write(client):
         client.set("a", "new", ttl=5, fence=fence)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PUTS)
 def test_a_write_survives_a_delay_that_is_longer_than_its_ttl(client, name):
     client.after_grant = [lambda: client.advance(6)] * 2

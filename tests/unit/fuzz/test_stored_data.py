@@ -53,6 +53,7 @@ def test_a_damaged_log_is_rejected_or_intact(fuzz):
     fuzz(case, 300, StorageError)
 
 
+@pytest.mark.slow
 def test_segment_headers_with_valid_checksums(fuzz):
     disk, _ = disk_with(6)
 

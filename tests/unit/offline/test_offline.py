@@ -39,10 +39,11 @@ from zraft.storage import (
     WriteAheadLog,
 )
 
+pytestmark = pytest.mark.slow
+
 # --- restore
 
 
-@pytest.mark.slow
 def test_restored_nodes_share_one_new_cluster(tmp_path, backup):
     made = {node: restore(backup, tmp_path / "new" / node, node) for node in MEMBERS}
     assert len({one.cluster_id for one in made.values()}) == 1 and made["n1"].cluster_id not in (0, OLD_CLUSTER)
@@ -125,7 +126,6 @@ def test_restore_without_permission(tmp_path, backup):
     )
 
 
-@pytest.mark.slow
 def test_backup_truncated_at_any_byte_is_rejected(tmp_path, backup):
     whole = backup.read_bytes()
     for length in [*range(200), *range(200, len(whole), 37), *range(len(whole) - 60, len(whole))]:
@@ -134,7 +134,6 @@ def test_backup_truncated_at_any_byte_is_rejected(tmp_path, backup):
         assert text.startswith(f"{backup}: not a valid backup: ") and "truncated" in text, length
 
 
-@pytest.mark.slow
 def test_a_backup_with_any_byte_altered_is_rejected(tmp_path, backup):
     """This covers magic, version, header, members, the framing of a chunk, its contents and the end."""
     whole = backup.read_bytes()

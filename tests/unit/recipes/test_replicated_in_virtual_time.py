@@ -19,6 +19,8 @@ from zraft.recipes.replicated.layout import Entry, Manifest
 from zraft.recipes.replicated.model import Model
 from zraft.sim.programs import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 FULL = 1
 """A quota below any usage: freed space is gone at once, as if another client had taken it."""
 

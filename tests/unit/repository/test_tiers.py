@@ -109,6 +109,14 @@ def test_each_directory_is_collected_in_the_phase_that_selects_its_tests(run):
     assert (other, cluster) == (directories - set(CLUSTER_DIRECTORIES), set(CLUSTER_DIRECTORIES))
 
 
+def test_only_the_quick_tier_ignores_slow_modules(run):
+    slow, fast = (f"--ignore=tests/simulation/test_{name}.py" for name in ("simulated_seeds", "scenarios"))
+    run("--quick")
+    assert slow in run.pytest[0] and fast not in run.pytest[0]
+    run()
+    assert slow not in run.pytest[0]
+
+
 @pytest.mark.parametrize("tier", [["--quick"], [], ["--all", "-x"]])
 def test_each_tier_lints_and_checks_the_format_of_all_python_code(run, tier):
     run(*tier)

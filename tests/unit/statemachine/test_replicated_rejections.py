@@ -207,6 +207,7 @@ def test_state_and_snapshot_after_random_level_2_commands_are_pinned(driver):
     assert (driver.machine.state_hash, hasher.hexdigest()) == ("26b84367c49372dc", "7b7a171122d9045d")
 
 
+@pytest.mark.slow
 def test_state_and_snapshot_after_random_level_3_commands_are_pinned(driver):
     """Adds what level 3 introduced: restricted credentials, a quota, leases that end with their keys, larger values."""
     driver.skip(level=3)

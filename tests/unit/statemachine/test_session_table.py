@@ -75,6 +75,7 @@ class Model:
                 self.all.remove(each)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("max_bytes", [0, 800, 1000, 1600, 2401])
 def test_the_table_and_its_snapshots_agree_with_a_reference_model(monkeypatch, level, max_bytes):

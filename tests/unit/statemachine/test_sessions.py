@@ -71,6 +71,7 @@ def test_closing_a_session_drops_its_cached_results(driver):
     assert driver.set(other, 1, b"k", b"v") == (0, 2)
 
 
+@pytest.mark.slow
 def test_new_command_is_rejected_while_the_result_cache_is_full(driver):
     session = driver.open()
     for number in range(2, MAX_CACHED_RESULTS + 2):

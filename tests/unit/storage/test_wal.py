@@ -191,6 +191,7 @@ for index in itertools.count(1):
 """
 
 
+@pytest.mark.slow
 def test_killed_process_releases_the_lock_and_keeps_acknowledged_appends(tmp_path):
     command = [sys.executable, "-c", APPEND_UNTIL_KILLED, str(tmp_path)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:

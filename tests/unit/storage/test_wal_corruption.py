@@ -43,6 +43,7 @@ def is_rejected(disk, contents):
     return False
 
 
+@pytest.mark.slow
 def test_every_flipped_byte_of_a_synced_record_is_rejected(script):
     end = script.log._tail.end
     rejected = [
