@@ -85,6 +85,22 @@ def test_a_running_node_opens_no_inproc_socket(tmp_path):
         assert count_mailbox_descriptors() == before
 
 
+@pytest.mark.essential
+def test_encrypted_clients_do_not_share_an_io_thread_with_the_peers(tmp_path):
+    def io_threads():
+        """Return how often each has been woken."""
+        tasks = [task for task in Path(f"/proc/{node.pid}/task").iterdir() if "ZMQbg/IO" in (task / "comm").read_text()]
+        statuses = sorted((task / "status").read_text() for task in tasks)  # they start with the name
+        return [int(status.partition("voluntary_ctxt_switches:")[2].split()[0]) for status in statuses]
+
+    with limited_node(tmp_path, "-c 0", has_auth=True) as node:
+        before = io_threads()
+        for _ in range(100):
+            node.client.get("key")
+        peers, clients = (now - then for now, then in zip(io_threads(), before, strict=True))
+        assert peers < 10 < clients
+
+
 def test_a_client_with_heartbeats_cannot_abort_a_node(tmp_path):
     """libzmq aborts if a connection breaks while its input is paused at a high-water mark."""
     request = pack_requests([(1, RequestKind.READ, encode_query(Query.GET, b"key"))])
@@ -125,8 +141,8 @@ async def test_a_node_with_512_mib_sends_the_largest_value_to_many_clients(tmp_p
         assert await read(client, revision) == value
 
     with limited_node(tmp_path, f"-d {512 * 1024}", has_auth=True) as node:
-        for number in range(65):
-            node.client.set(f"data/{number}", bytes(1_000_000))
+        for number in range(node.client.status()[0]["quota_bytes"] // MIB - 3):
+            node.client.set(f"data/{number}", bytes(MIB))
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(AsyncClient(**node.options)) for _ in range(count)]
             for client in clients:

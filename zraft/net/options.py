@@ -12,6 +12,7 @@ HANDSHAKE_SECONDS = 5
 
 _OPTIONS = {
     zmq.LINGER: 0,
+    zmq.AFFINITY: 1,  # libzmq's first I/O thread; a node may have a second one for its clients
     # TCP keepalive detects dead connections. ZMTP heartbeats see only whole messages, so they would close a healthy
     # connection during a slow, large transfer.
     zmq.TCP_KEEPALIVE: 1,

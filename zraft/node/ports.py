@@ -8,10 +8,12 @@ import zmq
 
 from zraft.auth.node import NodeAuth, SocketSecurity
 from zraft.config import Config
+from zraft.linux.memory import usable_memory_bytes
 from zraft.linux.open_files import ConnectionLimits, connection_limits, count_open_files
 from zraft.net.listening import PortInUse
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.gatekeeper import Gatekeeper
+from zraft.ports.input_limit import MAX_UNREAD_BYTES
 from zraft.ports.peers import PeerPort
 from zraft.ports.router import RouterPort
 from zraft.ports.tcp import TcpPort
@@ -19,14 +21,21 @@ from zraft.ports.zap import ZapPort
 
 
 class Ports:
-    """Creates the ports that the configuration asks for. They accept no connection before `listen`."""
+    """Creates the ports that the configuration asks for. They accept no connection before `listen`.
+
+    `context` must not have any sockets yet.
+    """
 
     def __init__(self, context: zmq.Context[Any], config: Config, keys: NodeAuth | None) -> None:
         self._config = config
         security = SocketSecurity() if keys is None else keys.for_sockets()
+        # Encrypting large responses or many handshakes can take longer than an election timeout. With a thread of its
+        # own, the client port does not delay the heartbeats.
+        client_thread = 0 if keys is None else 1
+        context.set(zmq.IO_THREADS, client_thread + 1)
         self.zap = None if keys is None else ZapPort(context)
         self.gatekeeper = Gatekeeper(context, keys is not None)
-        self.clients = RouterPort(self.gatekeeper, "client", security.clients)
+        self.clients = RouterPort(self.gatekeeper, "client", security.clients, io_thread=client_thread)
         self.peers = PeerPort(self.gatekeeper, security.peers, security.connecting)
         self.json = TcpPort("json") if config.json else None
         self.http = TcpPort("http", newest_first=True) if config.http else None
@@ -47,7 +56,7 @@ class Ports:
 
     def _bind(self, limits: ConnectionLimits) -> dict[str, list[str]]:
         config = self._config
-        self.clients.bind(config.bind_client, limits.clients)
+        self.clients.bind(config.bind_client, limits.clients, max(MAX_UNREAD_BYTES, usable_memory_bytes() // 8))
         self.peers.bind(config.bind_peer, limits.peers)
         endpoints = {"clients": self.clients.endpoints, "peers": self.peers.endpoints}
         for what, port, address in (("JSON lines", self.json, config.json), ("HTTP", self.http, config.http)):

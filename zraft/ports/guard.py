@@ -77,8 +77,9 @@ class Guard:
         router.monitor(address, int(_EVENTS))
         self.monitor.connect(address)
 
-    def set_limit(self, connections: int) -> None:
-        """Set the number of connections to serve. Call it before the router is bound."""
+    def set_limits(self, connections: int, unread_bytes: int) -> None:
+        """Call this before the router is bound."""
+        self._input = InputLimit(unread_bytes)
         self.slots = Slots(connections, self._is_established)
         self._router.setsockopt(zmq.BACKLOG, min(ACCEPT_QUEUE, connections))
 

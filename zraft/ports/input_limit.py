@@ -8,10 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
+from zraft.wire import MAX_FRAME_BYTES
+
 if TYPE_CHECKING:
     from zraft.ports.connection import Connection
 
 MAX_UNREAD_BYTES = 64 * 1024 * 1024
+"""The limit for one connection, and the default for all together."""
 SMALL_BYTES = 16 * 1024
 """Less than this is not counted. It is as much as libzmq's own buffers for a connection."""
 HEARTBEAT_BYTES_PER_SECOND = 1024
@@ -37,7 +40,8 @@ class InputLimit:
             caller then subtracts it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, total_bytes: int = MAX_UNREAD_BYTES) -> None:
+        self._total_bytes = total_bytes
         self.abandoned_bytes = 0
         self._samples: dict[Connection, _Sample] = {}
 
@@ -47,12 +51,13 @@ class InputLimit:
             del self._samples[connection]
 
     def find_excess(self, connections: Iterable[Connection], seconds: float) -> list[Connection]:
-        """Sample the connections, `seconds` after the previous call. Return the largest senders beyond the limit."""
+        """Sample the connections, `seconds` after the previous call. Return those to close."""
         senders = [connection for connection in connections if self._sample(connection, seconds) > SMALL_BYTES]
         total, excess = self.abandoned_bytes, []
-        for connection in sorted(senders, key=self._memory_of):
+        # Among those that may be sending a single frame, the oldest stay. The largest are about to finish.
+        for connection in sorted(senders, key=lambda each: (max(self._memory_of(each), MAX_FRAME_BYTES), each.serial)):
             total += self._memory_of(connection)
-            if total > MAX_UNREAD_BYTES:
+            if total > self._total_bytes or self._memory_of(connection) > MAX_UNREAD_BYTES:
                 excess.append(connection)
         return excess
 

@@ -20,6 +20,7 @@ from zraft.net.options import Security, set_options
 from zraft.ports.connection import Connection
 from zraft.ports.gatekeeper import Gatekeeper
 from zraft.ports.guard import Guard
+from zraft.ports.input_limit import MAX_UNREAD_BYTES
 from zraft.ports.send_queues import SendQueues
 from zraft.ports.zap import SERIAL_PROPERTY
 from zraft.wire import MAX_FRAME_BYTES
@@ -40,6 +41,7 @@ class RouterPort:
         what: The name of the port in the configuration, for messages.
         security: Enables authentication. See `zraft.auth.connection` for connection IDs.
         is_ours: Checks that a frame uses this port's protocol. Senders of other frames get the lowest priority.
+        io_thread: The number of the libzmq thread that serves its connections.
 
     Attributes:
         endpoints: The bound addresses.
@@ -53,6 +55,7 @@ class RouterPort:
         what: str,
         security: Security | None = None,
         is_ours: Callable[[bytes], bool] | None = None,
+        io_thread: int = 0,
     ) -> None:
         self.endpoints: list[str] = []
         self.surplus_parts = 0
@@ -66,13 +69,14 @@ class RouterPort:
         self._socket: zmq.Socket[bytes] = gatekeeper.context.socket(zmq.ROUTER)
         self._socket.setsockopt_string(zmq.ZAP_DOMAIN, what)  # makes libzmq ask the gatekeeper, also without CURVE
         set_options(self._socket, SEND_QUEUE_FRAMES, security)
+        self._socket.setsockopt(zmq.AFFINITY, 1 << io_thread)
         self._socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # so that dropped frames are not counted as queued
         self._guard = Guard(self._socket, what, self._requires_auth)
         self._entrance = gatekeeper.add(self._socket.getsockopt_string(zmq.ZAP_DOMAIN), self._guard)
 
-    def bind(self, address: str, connections: int) -> None:
-        """Listen on `address`, and serve this many connections at most. Raises `PortInUse`."""
-        self._guard.set_limit(connections)
+    def bind(self, address: str, connections: int, unread_bytes: int = MAX_UNREAD_BYTES) -> None:
+        """Listen on `address`, with limits for the connections and their unread input. Raises `PortInUse`."""
+        self._guard.set_limits(connections, unread_bytes)
         bind_address(self._bind, address, self._what)
 
     def _bind(self, endpoint: str) -> None:

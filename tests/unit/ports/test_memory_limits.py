@@ -1,6 +1,7 @@
 """A port bounds its unread input and measures its unsent output, from the kernel's byte counters."""
 
 from contextlib import suppress
+from itertools import count
 
 import pytest
 import zmq
@@ -12,9 +13,9 @@ from zraft.ports.connection import BorrowedSocket, Counters
 from zraft.ports.input_limit import MAX_UNREAD_BYTES, InputLimit
 
 
-def send_until_disconnected(client, frame, count):
+def send_until_disconnected(client, frame, times):
     with suppress(zmq.Again):
-        for _ in range(count):
+        for _ in range(times):
             client.send(frame, zmq.NOBLOCK)
     eventually(lambda: is_disconnected(client))
 
@@ -120,10 +121,14 @@ def test_without_counters_the_port_works_and_says_so_once(scene, monkeypatch, ca
     assert caplog.text.count("byte counters") == 1
 
 
+SERIALS = count()
+
+
 class Sender:
     """A connection whose traffic the test makes up."""
 
     def __init__(self):
+        self.serial = next(SERIALS)
         self.received = self.frames_read = self.bytes_read = 0
 
     def counters(self):
@@ -136,9 +141,19 @@ class Sender:
         return self
 
 
-def test_the_limit_is_for_all_connections_together():
-    senders = [Sender().deliver(1, MIB + number) for number in range(100)]
-    assert InputLimit().find_excess(senders, 0.05) == senders[MAX_UNREAD_BYTES // MIB :]
+def test_the_limit_is_for_all_connections_together_and_the_oldest_uploads_finish():
+    senders = [Sender().deliver(1, MIB - number) for number in range(100)]
+    assert InputLimit().find_excess(reversed(senders), 0.05) == senders[MAX_UNREAD_BYTES // MIB :]
+
+
+def test_a_backlog_is_closed_before_single_frames():
+    backlog, uploads = Sender().deliver(40, MIB), [Sender().deliver(1, MIB) for _ in range(40)]
+    assert InputLimit().find_excess([backlog, *uploads], 0.05) == [backlog]
+
+
+def test_with_much_memory_only_the_limit_for_one_connection_is_reached():
+    backlog, uploads = Sender().deliver(70, MIB), [Sender().deliver(1, MIB) for _ in range(400)]
+    assert InputLimit(1024 * MIB).find_excess([backlog, *uploads], 0.05) == [backlog]
 
 
 def test_what_closed_connections_left_behind_counts():
