@@ -83,6 +83,19 @@ def test_a_client_may_reconnect_with_the_routing_id_that_it_chose(scene):
         eventually(lambda: scene.serve() or not scene.port.is_connected(b"mine"))
 
 
+def test_the_late_end_of_a_connection_does_not_affect_its_successor_with_the_same_routing_id(scene):
+    first, second = scene.client(), scene.client()
+    sender = scene.sender_of(first)
+    guard = scene.port._guard
+    _, successor = guard._by_descriptor.values()
+    guard.identify(guard.by_identity.copy().popitem()[0], successor.descriptor, successor.serial, True)
+    first.close()
+    eventually(lambda: len(guard.slots) == 1)
+    assert scene.port.is_connected(sender)
+    second.close()
+    eventually(lambda: not scene.port.is_connected(sender))
+
+
 def test_a_multipart_message_is_dropped(scene):
     client = scene.client()
     client.send_multipart([b"", b"one", b"two"])

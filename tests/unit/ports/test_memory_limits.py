@@ -7,10 +7,11 @@ import pytest
 import zmq
 
 from tests.unit.eventually import eventually
-from tests.unit.ports.port_bench import MIB, is_disconnected, needs_counters
-from zraft.ports import guard, input_limit
+from tests.unit.ports.port_bench import MIB, is_closed, is_disconnected, needs_counters
+from zraft.ports import guard, input_limit, slots
 from zraft.ports.connection import BorrowedSocket, Counters
 from zraft.ports.input_limit import MAX_UNREAD_BYTES, InputLimit
+from zraft.ports.send_queues import SendQueues
 
 
 def send_until_disconnected(client, frame, times):
@@ -35,7 +36,7 @@ def test_the_largest_sender_to_a_stalled_actor_is_disconnected(scene, monkeypatc
         eventually(lambda: frames.extend(scene.port.drain(10)) or frames)  # noqa: B023
         heavy = scene.client()
         assert [len(frame) for _, frame in frames] == [MIB // 2], "the flood is discarded"
-        assert scene.is_served(light)
+        assert scene.is_served(light) and scene.port._guard.abandoned_bytes == 0
 
 
 @needs_counters
@@ -121,6 +122,17 @@ def test_without_counters_the_port_works_and_says_so_once(scene, monkeypatch, ca
     assert caplog.text.count("byte counters") == 1
 
 
+def test_without_counters_a_handshake_counts_as_complete_after_its_timeout(scene, monkeypatch):
+    monkeypatch.setattr(BorrowedSocket, "getsockopt", without_the_option)
+    monkeypatch.setattr(slots, "MAX_HANDSHAKES", 1)
+    monkeypatch.setattr(guard, "HANDSHAKE_SECONDS", 600)
+    assert scene.is_served(scene.client())
+    young, silent = scene.raw(), scene.client()
+    eventually(lambda: is_closed(young))
+    monkeypatch.setattr(guard, "HANDSHAKE_SECONDS", 0)
+    assert scene.is_served(scene.client()) and scene.is_served(silent)
+
+
 SERIALS = count()
 
 
@@ -128,7 +140,8 @@ class Sender:
     """A connection whose traffic the test makes up."""
 
     def __init__(self):
-        self.serial = next(SERIALS)
+        self.serial, self.is_closed = next(SERIALS), False
+        self.bytes_queued = self.bytes_sent = 0
         self.received = self.frames_read = self.bytes_read = 0
 
     def counters(self):
@@ -169,6 +182,14 @@ def test_tiny_frames_count_with_the_memory_that_they_take():
     senders = [tiny.deliver(500_000, 10, read=1000), large.deliver(5_000, 1000, read=1000)]
     assert limit.find_excess(senders, 0.05) == []
     assert limit.find_excess([tiny.deliver(500_000, 10), large.deliver(5_000, 1000)], 0.05) == [tiny]
+
+
+def test_the_queue_of_a_closed_connection_is_empty_even_if_its_descriptor_is_reused():
+    queues, connection = SendQueues(), Sender()
+    queues.add(connection, MIB)
+    assert queues.total() == MIB
+    connection.is_closed = True
+    eventually(lambda: queues.total() == 0)
 
 
 def test_heartbeats_never_add_up_to_a_backlog():
