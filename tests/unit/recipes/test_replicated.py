@@ -3,10 +3,13 @@
 import asyncio
 import errno
 import os
+import threading
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from copy import copy
 from dataclasses import dataclass
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
@@ -23,7 +26,7 @@ from zraft.recipes import (
     VersionMismatch,
     command,
 )
-from zraft.recipes.replicated import appender, checkpoints, loading
+from zraft.recipes.replicated import api, appender, checkpoints, loading
 
 pytestmark = pytest.mark.slow
 
@@ -337,3 +340,36 @@ def test_a_checkpoint_separates_shared_references_on_every_replica(client):
         running.call.extend_first("a")
         with Replicated(client, "j", Aliased) as loaded:
             assert running.call.read() == loaded.call.read() == [["a"], []]
+
+
+def test_a_failed_recovery_leaves_no_thread_behind(client):
+    class Sets(Journal):
+        @command
+        def add_set(self):
+            self.items.append(set())
+
+    with Replicated(client, "j", Sets) as journal:
+        journal.call.add_set()
+    threads = set(threading.enumerate())
+    with pytest.raises(TypeError):
+        Replicated(client, "j", Sets, recover=True)
+    assert set(threading.enumerate()) <= threads
+
+
+@pytest.mark.parametrize("step", [-1, 1])
+def test_another_process_neither_recovers_nor_closes_the_replica_of_its_parent(client, monkeypatch, step):
+    child = SimpleNamespace(getpid=lambda: os.getpid() + step)
+    with Replicated(client, "j", Journal) as journal:
+        with monkeypatch.context() as patch:
+            patch.setattr(api, "os", child)
+            inherited = [copy(journal) for _ in range(3)]
+            with inherited[0] as reloaded:
+                assert reloaded.call.add("child") == 1
+            inherited[1].close()
+            with pytest.raises(zraft.Closed):
+                inherited[1].stale.read()
+        assert journal.call.add("parent") == 2
+        client.set("j/live/diverged", "1")
+        with monkeypatch.context() as patch, pytest.raises(Diverged):
+            patch.setattr(api, "os", child)
+            inherited[2].stale.read()

@@ -13,7 +13,7 @@ from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import AsyncReplicated, Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated import checkpoints, follower, loading, reserve
-from zraft.recipes.replicated.appender import BATCH_BYTES, GRACE_SECONDS, MAX_CALL_BYTES
+from zraft.recipes.replicated.appender import GRACE_SECONDS
 from zraft.recipes.replicated.checkpoints import POLL_SECONDS, RETRY_SECONDS, TAKEOVER_SECONDS
 from zraft.recipes.replicated.layout import Entry, Manifest
 from zraft.recipes.replicated.model import Model
@@ -99,6 +99,18 @@ def before_writes_to(node, part, action):
 
     node.client.txn = txn
     return lambda: setattr(node.client, "txn", send)
+
+
+def count_range_results(node):
+    """Return a list that receives the number of keys in each range read."""
+    read, counts = node.client.range, []
+
+    async def counting(*arguments, **options):
+        counts.append(len(found := await read(*arguments, **options)))
+        return found
+
+    node.client.range = counting
+    return counts
 
 
 def raising(error):
@@ -205,15 +217,15 @@ def padding_for(size):
 @in_virtual_time
 async def test_the_size_of_a_command_is_limited(node):
     async with opened(node) as journal:
-        await journal.call.ignore(padding_for(MAX_CALL_BYTES))
-        await seconds_to_fail(node, zraft.InvalidRequest, journal.call.ignore(padding_for(MAX_CALL_BYTES + 1)))
+        await journal.call.ignore(padding_for(1_000_000))
+        await seconds_to_fail(node, zraft.InvalidRequest, journal.call.ignore(padding_for(1_000_001)))
         assert journal.position == 1
 
 
 @pytest.mark.parametrize(("excess", "batches"), [(-1, [3, 1]), (0, [3, 1]), (1, [2, 2])])
 @in_virtual_time
 async def test_concurrent_calls_share_an_entry_up_to_its_size_limit(node, excess, batches):
-    sizes = [1001, 3001, BATCH_BYTES - 4002 + excess, 500]
+    sizes = [1001, 3001, 64 * 1024 - 4002 + excess, 500]
     async with opened(node) as journal:
         await asyncio.gather(*(journal.call.ignore(padding_for(size)) for size in sizes))
         assert [len(entry.calls) for entry in await entries(node)] == batches
@@ -414,6 +426,37 @@ async def test_a_replica_stops_if_its_keys_are_changed_behind_its_back(node, cap
         assert len(logged(caplog, logging.ERROR)) == 1
 
 
+@pytest.mark.parametrize("damage", ["replaced", "key deleted", "diverged"])
+@in_virtual_time
+async def test_a_replica_that_missed_a_change_of_the_object_writes_nothing(node, damage):
+    async with opened(node) as journal:
+        node.holds_watches = True
+        if damage == "replaced":
+            await node.client.delete_prefix("j/")
+            await loaded(node)
+        else:
+            await (
+                node.client.set("j/live/diverged", "1")
+                if damage == "diverged"
+                else node.client.delete("j/live/diverged")
+            )
+        revision = node.store.machine.revision
+        await seconds_to_fail(node, Diverged if damage == "diverged" else ReplicaFailed, journal.call.add("a"))
+        assert node.store.machine.revision == revision
+
+
+@in_virtual_time
+async def test_a_replica_stops_if_the_cluster_is_replaced(node):
+    async def replaced(*_):
+        raise zraft.Compacted(1, "another")
+
+    async with opened(node) as journal:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(zraft.AsyncWatch, "next_batch", replaced)
+            await asyncio.sleep(2)
+        assert isinstance(journal.error, ReplicaFailed)
+
+
 @in_virtual_time
 async def test_each_position_may_fail_locally_once(node, caplog):
     failed = set()
@@ -492,13 +535,7 @@ async def test_a_checkpoint_is_loaded_in_bounded_reads_and_verified(node, size):
         async with opened(node, chunk_bytes=7) as journal:
             await journal.call.add(Random(1).randbytes(size))
             await journal.checkpoint()
-        read, counts = node.client.range, []
-
-        async def counting(*arguments, **options):
-            counts.append(len(found := await read(*arguments, **options)))
-            return found
-
-        node.client.range = counting
+        counts = count_range_results(node)
         assert await loaded(node) == [Random(1).randbytes(size)]
         chunks = (await published(node)).chunks
         assert list(filter(None, counts)) == [min(3, chunks - first) for first in range(0, chunks, 3)]
@@ -534,6 +571,20 @@ async def test_a_checkpoint_without_new_entries_adds_none(node):
         await other.checkpoint()
         assert (journal.position, (await published(node)).position, await entries(node)) == (2, 2, [])
         assert (await node.client.get_entry("j/live/manifest")).version == 2
+
+
+@in_virtual_time
+async def test_a_replica_that_missed_a_published_checkpoint_does_not_write_it_again(node):
+    async with opened(node, checkpoint_every=2) as behind:
+        await behind.call.add("a")
+        await node.client.set("j/claim", "1")
+        await behind.call.add("b")
+        node.holds_watches_below = node.store.machine.revision + 1
+        await node.client.set("j/claim", "0")
+        async with opened(node):
+            await asyncio.sleep(2 * TAKEOVER_SECONDS)
+        assert (await node.client.get_entry("j/live/manifest")).version == 2
+        assert await loaded(node) == ["a", "b"]
 
 
 @in_virtual_time
@@ -782,10 +833,11 @@ async def test_a_state_that_fits_only_once_replaces_the_entries_that_it_covers(n
         async with opened(node, chunk_bytes=2000, checkpoint_every=13) as journal:
             undo = before_writes_to(node, "j/claim", fill)
             await journal.call.inflate(60_000 if continues else 70_000)
-            for size in [0, 10_000] * 5 + [0, 0]:
+            for size in [0, 0] + [0, 10_000] * 5:
                 await journal.call.ignore(bytes(size))
             await asyncio.sleep(0.5)
             assert (journal.error, (await published(node)).position) == (None, 13)
+            assert [len(entry.calls[0]) < 100 for entry in await entries(node)] == [True] * (9 if continues else 0)
         assert await loaded(node) == ([bytes(60_000), "late"] if continues else [bytes(70_000)])
 
 
@@ -803,3 +855,27 @@ async def test_a_state_that_cannot_fit_is_reported_until_there_is_room(node, siz
         await journal.checkpoint()
         await asyncio.sleep(0.2)
         assert (journal.error, await entries(node), await loaded(node)) == (None, [], [])
+
+
+@pytest.mark.parametrize(("chunk_bytes", "chunks"), [(300, 120), (128 * 1024, 12)])
+@pytest.mark.parametrize("over", [-1, 0, 1])
+@in_virtual_time
+async def test_the_last_resort_writes_at_most_120_chunks_and_1536_kib(node, chunk_bytes, chunks, over):
+    async with opened(node, chunk_bytes=chunk_bytes) as journal:
+        size = (1 + chunks + over) * chunk_bytes
+        await node.client.set_many({f"j/chunks/0/{n:08d}": bytes(size // 2 + 20_000) for n in range(2)})
+        await journal.call.inflate(size - 100)
+        node.store.machine.set_quota(FULL)
+        await seconds_to_fail(node, zraft.QuotaExceeded, journal.call.add("a"))
+        await asyncio.sleep(0.5)
+        assert (await published(node)).position == (2 if over <= 0 else 0)
+
+
+@in_virtual_time
+async def test_a_large_checkpoint_is_read_in_requests_of_1_mib(node):
+    async with opened(node, chunk_bytes=128 * 1024) as journal:
+        await journal.call.inflate(1200 * 1024)
+        await journal.checkpoint()
+    counts = count_range_results(node)
+    assert await loaded(node) == [bytes(1200 * 1024)]
+    assert list(filter(None, counts)) == [8, 2]

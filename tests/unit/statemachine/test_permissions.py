@@ -13,6 +13,7 @@ from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from zraft.messages import Entry, EntryKind
 from zraft.sim.reference import Reference
 from zraft.statemachine import sessions
+from zraft.statemachine.authorization import authorize_command, authorize_query
 from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
 from zraft.statemachine.permissions import MARKER, Denied, KeySpace, Permissions
 
@@ -239,3 +240,24 @@ def test_the_position_in_a_lock_requires_permission_for_the_whole_lock():
     for prefix, code in ((b"a/b/", ResultCode.OK), (b"a/b/1", ResultCode.BAD_COMMAND)):
         header = Permissions("app", (), (prefix,)).header
         assert decode_result(machine.query(header + encode_query(Query.POSITION, b"a/b/1", None)))[0] == code
+
+
+def test_whatever_has_no_rule_is_denied():
+    """A command, query or operation that is added later must not be permitted by default."""
+    everything = Permissions("app", (b"",), ())
+    for code in (0, 99):
+        with pytest.raises(Denied):
+            authorize_command(everything, None, code, (b"k",))
+        with pytest.raises(Denied):
+            authorize_query(everything, code, (b"k",))
+    with pytest.raises(Denied):
+        authorize_command(everything, None, Op.TRANSACTION, ((), (object(),), ()))
+
+
+def test_running_out_of_memory_is_not_a_malformed_header(monkeypatch):
+    def fail(*_, **__):
+        raise MemoryError
+
+    monkeypatch.setattr("zraft.statemachine.permissions.unpack_fields", fail)
+    with pytest.raises(MemoryError):
+        Driver(3).raw(header_of("not cached yet", [], []) + OPEN)

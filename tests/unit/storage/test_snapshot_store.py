@@ -390,3 +390,21 @@ def test_any_sequence_of_calls_keeps_the_two_newest(steps):
         expected = [info_of(index) for index in sorted(finished, reverse=True)]
         assert [info for info in (store.newest, store.older) if info is not None] == expected
         assert store.damaged == []
+
+
+def test_closing_releases_every_file(disk):
+    store = open_store(disk)
+    store.read(0, 0, 1)
+    store.begin("received", 99)
+    store.close()
+    assert not disk.handles
+
+
+def test_exactly_the_indexes_of_up_to_16_digits_are_valid():
+    disk = MemoryDisk()
+    store = open_store(disk)
+    for index in (1, 9_999_999_999_999_999):
+        put(store, index)
+    for index in (-1, 0, 10**16, 10**16 + 1):
+        with pytest.raises(ImpossibleState):
+            store.begin("local", index)
