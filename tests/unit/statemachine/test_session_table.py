@@ -170,3 +170,15 @@ def test_snapshot_chunks_are_limited_in_rows():
 def test_discarding_counts_sessions_and_their_results(count, freed, left):
     table = table_with(100, 100, 100)
     assert (table.discard(count), len(table)) == (freed, left)
+
+
+def test_a_snapshot_copies_only_the_sessions_that_it_has_yet_to_read_and_each_once(monkeypatch):
+    table, copied, copy = table_with(*[100] * 9), [], sessions.Session.copy
+    monkeypatch.setattr(sessions.Session, "copy", lambda each: copied.append(each.session_id) or copy(each))
+    frozen = table.freeze()
+    for _ in range(6):
+        frozen.take(0)
+    table.open(10, 10, 5)
+    for index in [*range(1, 11)] * 2:
+        table.keep(table.find(index, 5))
+    assert copied == [5, 6, 7, 8, 9]  # three are returned, and the fourth has been read ahead
