@@ -43,7 +43,7 @@ def bad_frames(rng, good):
             yield packed + rng.randbytes(1 + rng.randrange(20))
 
 
-def flood(address, frames):
+def flood(address, frames, count_dropped):
     """Send the frames, followed by oversized and multipart ones. Return the total sent."""
     context = zmq.Context()
     dealer = context.socket(zmq.DEALER)
@@ -54,7 +54,9 @@ def flood(address, frames):
         for frame in frames:
             dealer.send(frame)
             sent += 1
-        for _ in range(OVERSIZED_FRAMES):
+        for earlier in range(sent, sent + OVERSIZED_FRAMES):
+            # A node disconnects a sender that is tens of megabytes ahead of it.
+            eventually("the earlier frames are counted", lambda earlier=earlier: count_dropped() == earlier)
             dealer.send(b"\x91" * (MAX_FRAME_BYTES + 1))
         dealer.send_multipart([b"one", b"frame", b"too many"])
         return sent + OVERSIZED_FRAMES + 1
@@ -88,7 +90,7 @@ def test_invalid_frames_are_dropped_and_counted(cluster, port):
     serves(node)
     term, memory = node.status()["term"], node.memory_bytes()
     already = node.status()[counter]
-    bad = flood(address, bad_frames(random.Random(SEEDS[port]), good))
+    bad = flood(address, bad_frames(random.Random(SEEDS[port]), good), lambda: node.status()[counter] - already)
     eventually("all are counted", lambda: node.status()[counter] - already == bad)
     assert node.status()["dropped"] >= bad
     assert node.memory_bytes() - memory < MAX_GROWTH_BYTES
