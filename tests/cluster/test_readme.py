@@ -86,8 +86,17 @@ def examples(page):
     return [block for block in blocks if "def test_" not in block and "zraft.testing" not in block]
 
 
-@pytest.mark.essential
-@pytest.mark.parametrize("code", [*examples(README), *examples(GUIDE), *examples(LOCKS), *examples(QUEUES)])
+def essential_first(codes):
+    return [pytest.param(codes[0], marks=pytest.mark.essential), *codes[1:]]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        *(pytest.param(code, marks=pytest.mark.essential) for code in examples(README)),
+        *(code for page in (GUIDE, LOCKS, QUEUES) for code in essential_first(examples(page))),
+    ],
+)
 def test_examples_run(cluster, code):
     done = subprocess.run(
         [sys.executable, "-c", code], env=cluster.environment, capture_output=True, text=True, timeout=30

@@ -257,7 +257,6 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         assert len(cluster.wait_converged()) == 3
 
 
-@pytest.mark.essential
 def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Path]) -> None:
     with Cluster(releases["0.2.0"]) as cluster, cluster.client(15.0) as client:
         cluster.start()

@@ -12,7 +12,7 @@ from zraft.sim.transcript import Trace
 
 pytestmark = pytest.mark.slow
 
-ARGUMENTS = ["-m", "zraft.cli.sim", "--seed", "7", "--seconds", "1", "--transcript", "--lines", "0"]
+ARGUMENTS = ["-m", "zraft.cli.sim", "--seed", "7", "--seconds", "2", "--transcript", "--lines", "0"]
 
 
 def output_of(hash_seed: str) -> bytes:

@@ -78,7 +78,7 @@ def kill_under_load(role, name, kill_points):
         pytest.param(range(10, 250), marks=LONG),
     ],
 )
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("role", sampled(ROLES, ["leader"]))
 @pytest.mark.parametrize("name", ACTORS)
 def test_kill_at_kill_points_under_load(name, role, places):
     for kill_points in places:
@@ -191,7 +191,7 @@ def test_kill_while_a_snapshot_is_installed(name, end, places):
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(2), pytest.param(range(2, 12), marks=THOROUGH), pytest.param(range(12, 300), marks=LONG)]
+    "seeds", [range(1), pytest.param(range(1, 12), marks=THOROUGH), pytest.param(range(12, 300), marks=LONG)]
 )
 def test_kills_of_many_while_a_snapshot_is_installed(seeds):
     for seed in seeds:

@@ -149,6 +149,7 @@ def small_histories(draw):
     return history
 
 
+@pytest.mark.thorough
 @given(small_histories())
 @settings(max_examples=600)
 def test_verdict_matches_brute_force(history):

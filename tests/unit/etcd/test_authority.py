@@ -5,6 +5,7 @@ import pytest
 from h2.connection import H2Connection
 from hyperframe.frame import ContinuationFrame, DataFrame, HeadersFrame
 
+from tests.sampling import sampled
 from zraft.etcd.authority import PREFACE_BYTES, AuthorityRepair, MalformedInput
 
 TOKENS = [b"short", b"long" * 8_000, b"short"]  # the long one needs CONTINUATION frames, and empties the HPACK table
@@ -23,7 +24,7 @@ def requests_with(authority):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("authority", ["http://127.0.0.1:2379", "#initially=[127.0.0.1:2379]", "", "[::1]:2379"])
-@pytest.mark.parametrize("step", [1, 100, 100_000])
+@pytest.mark.parametrize("step", sampled([1, 100, 100_000], [100, 100_000]))
 def test_all_requests_arrive_however_the_input_is_split(authority, step):
     data, repair, server = requests_with(authority), AuthorityRepair(), ngh2.Connection(ngh2.Role.SERVER)
     server.initiate_connection()

@@ -72,6 +72,7 @@ def run(monkeypatch):
     runs = Runs(program)
     monkeypatch.setattr(program, "run", runs.run)
     monkeypatch.setattr(program.setup_venv, "ensure_venv", lambda extra: None)
+    monkeypatch.setattr(program, "BYTECODE", str(BIN))  # as if the tests were compiled
     return runs
 
 
@@ -107,6 +108,13 @@ def test_each_directory_is_collected_in_the_phase_that_selects_its_tests(run):
     directories = {path.parent.name for path in BIN.parent.glob("tests/[a-z]*/__init__.py")}
     other, cluster = ({name for name in directories if f"--ignore=tests/{name}" not in words} for words in run.pytest)
     assert (other, cluster) == (directories - set(CLUSTER_DIRECTORIES), set(CLUSTER_DIRECTORIES))
+
+
+def test_a_fresh_clone_compiles_its_tests_in_one_process_first(run, monkeypatch, tmp_path):
+    monkeypatch.setattr(run.program, "BYTECODE", str(tmp_path / "absent"))
+    assert run("--quick", pytest=[2, 0]) == 0, "the real run reports errors of the collection"
+    compiling, testing = run.pytest
+    assert compiling == [*testing, "--collect-only", "-n", "0"]
 
 
 def test_only_the_quick_tier_ignores_slow_modules(run):

@@ -175,7 +175,7 @@ def test_with_a_wrong_clock_revisions_still_differ_and_exceed_those_of_the_backu
 
 
 @pytest.mark.parametrize(
-    "seed", [*sampled(range(8), range(2)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))]
+    "seed", [*sampled(range(8), [0]), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))]
 )
 def test_new_history_new_numbers__in_a_random_series_of_histories(seed):
     plan = SimPlan(seed, histories=True)

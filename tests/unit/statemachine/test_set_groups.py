@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.driver import chunks_of, drain
 from zraft.statemachine import quota, sessions, set_groups
 from zraft.statemachine.codec import Op, pack_command
@@ -39,7 +40,7 @@ def observed(machine):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", sampled(range(24), range(12)))
 def test_groups_have_the_effect_of_single_entries(seed, monkeypatch):
     for module in (sessions, set_groups):
         monkeypatch.setattr(module, "MAX_CACHED_RESULTS", 4)
