@@ -12,7 +12,7 @@ from zraft.sim.transcript import Trace
 
 pytestmark = pytest.mark.slow
 
-ARGUMENTS = ["-m", "zraft.cli.sim", "--seed", "7", "--seconds", "2", "--transcript", "--lines", "0"]
+ARGUMENTS = ["-m", "zraft.cli.sim", "--seed", "7", "--seconds", "4", "--transcript", "--lines", "0"]
 
 
 def output_of(hash_seed: str) -> bytes:
@@ -20,6 +20,7 @@ def output_of(hash_seed: str) -> bytes:
     return subprocess.run([sys.executable, *ARGUMENTS], env=environment, stdout=subprocess.PIPE, check=True).stdout
 
 
+@pytest.mark.thorough
 def test_transcript_is_the_same_in_another_process() -> None:
     one, other = output_of("1"), output_of("2")
     assert one == other

@@ -113,7 +113,9 @@ def test_kill_at_each_kill_point_of_the_first_incarnation(name, places):
     "seeds", [range(1), pytest.param(range(1, 8), marks=THOROUGH), pytest.param(range(8, 200), marks=LONG)]
 )
 @pytest.mark.parametrize("role", sampled(ROLES, ["leader"]))
-@pytest.mark.parametrize("name", ("consensus", "log_writer", "snapshot_writer", "applier", "transport", "frontend"))
+@pytest.mark.parametrize(
+    "name", sampled([name for name in ACTORS if name != "election_timer"], ["consensus", "applier"])
+)
 def test_kill_while_another_recovers(name, role, seeds):
     """Two actors crash together or in succession, so each recovery involves another restarted actor."""
     for seed in seeds:
@@ -204,7 +206,7 @@ def test_kills_of_many_while_a_snapshot_is_installed(seeds):
 
 
 @pytest.mark.parametrize("role", sampled(ROLES, ["follower"]))
-@pytest.mark.parametrize("name", ACTORS)
+@pytest.mark.parametrize("name", sampled(ACTORS, ["consensus", "log_writer"]))
 def test_a_failed_thread_is_restarted_with_its_actor(name, role):
     scene = Scene(f"thread {name}").begin()
     machine = scene.pick(role)

@@ -230,6 +230,7 @@ def test_batch_sizes_do_not_affect_the_verdict(width, batch_steps, monkeypatch):
         assert report.failure.operation.result == "never written"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "shape",
     [

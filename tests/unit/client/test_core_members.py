@@ -287,7 +287,7 @@ def test_a_client_finds_the_new_members_soon_when_all_nodes_are_replaced_at_once
         assert script.now < start + 2 * (MAX_HOLD_SECONDS + ASK_IN_SEARCH_SECONDS)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_an_idle_client_survives_more_replacements_than_the_link_limit():
     script = with_members(*OLD)
     members = list(OLD)

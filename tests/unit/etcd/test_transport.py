@@ -145,6 +145,7 @@ async def test_a_handler_gets_a_request_larger_than_the_window_and_the_leader_fl
     assert seen == [(1536 * 1024, True), (0, False)]
 
 
+@pytest.mark.thorough
 @scenario
 async def test_a_connection_carries_1000_half_closed_watches(rig):
     streams = [rig.client.start(WATCH, CREATE) for _ in range(1000)]

@@ -126,6 +126,7 @@ def test_restore_without_permission(tmp_path, backup):
     )
 
 
+@pytest.mark.thorough
 def test_backup_truncated_at_any_byte_is_rejected(tmp_path, backup):
     whole = backup.read_bytes()
     for length in [*range(200), *range(200, len(whole), 37), *range(len(whole) - 60, len(whole))]:

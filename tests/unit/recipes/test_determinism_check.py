@@ -76,10 +76,12 @@ def test_deterministic_calls_pass_even_if_they_raise():
         pytest.param([("give", "time zone")], r"differs \(0 != 13\) between processes", marks=pytest.mark.thorough),
         ([("store", "random")], "random values"),
         pytest.param([("give", "rare")], "random values", marks=pytest.mark.thorough),
-        ([("give", "global")], r"\(0 != 1\) .* global variables"),
+        pytest.param([("give", "global")], r"\(0 != 1\) .* global variables", marks=pytest.mark.thorough),
         ([("share",), ("add", 1)], "^call 2, .* after a restore"),
         ([("add", 2), ("add", 1), ("smallest",)], "^call 3, .* the query changed the state"),
-        ([("store", "set"), ("pop",)], "^call 1, .* Sample.items cannot be replicated"),
+        pytest.param(
+            [("store", "set"), ("pop",)], "^call 1, .* Sample.items cannot be replicated", marks=pytest.mark.thorough
+        ),
         pytest.param([("give", "set")], "its result cannot be replicated", marks=pytest.mark.thorough),
         pytest.param([("give", "import")], "would fail with ModuleNotFoundError", marks=pytest.mark.thorough),
     ],

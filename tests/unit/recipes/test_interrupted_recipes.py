@@ -46,6 +46,7 @@ def renewed_keys(client):
     return [key for lease in leases for key in client.show_lease(lease).keys or ()]
 
 
+@pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_an_interrupted_lock_can_be_released_or_expires(client):
     def use():

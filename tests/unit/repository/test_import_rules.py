@@ -127,12 +127,20 @@ def parsed(source):
 
 
 @cache
+def statements_in(node):
+    """Yield the statements below `node`. Unlike `ast.walk`, this skips expressions, which are most of a tree."""
+    for field in ("body", "orelse", "handlers", "finalbody", "cases"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from statements_in(child)
+
+
 @cache
 def imports(path, source):
     """Return the line and dotted name of each import in `source`. `from a import b` gives a.b."""
     package = path.removesuffix(".py").split("/")[:-1]
     found = []
-    for node in ast.walk(parsed(source)):
+    for node in statements_in(parsed(source)):
         if isinstance(node, ast.Import):
             found += [(node.lineno, alias.name) for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
@@ -161,7 +169,7 @@ def offenders(rule, path, source):
 def long_functions(path, source):
     return [
         f"{path}:{node.lineno} {node.name} has {node.end_lineno - node.lineno + 1} lines"
-        for node in ast.walk(parsed(source))
+        for node in statements_in(parsed(source))
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         and node.end_lineno is not None
         and node.end_lineno - node.lineno + 1 > MAX_FUNCTION_LINES

@@ -35,5 +35,6 @@ def test_no_invariant_is_violated_on_one_node(seed: int) -> None:
     assert run_or_fail(seed, "recipes").counts["replica-commands"]
 
 
+@pytest.mark.thorough
 def test_a_seed_determines_the_run() -> None:
     assert run_or_fail(1, "recipes").sha256 == run_or_fail(1, "recipes").sha256
