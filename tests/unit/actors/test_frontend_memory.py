@@ -105,6 +105,18 @@ def test_small_responses_do_not_wait():
     assert scene.served() == [b"other", waiting]
 
 
+def test_small_responses_wait_only_for_their_own_connection():
+    scene, (client, *_) = full_scene()
+    for request_id in range(2, 6):
+        scene.request([client], request_id=request_id)
+        scene.respond(bytes(6_000))
+    assert scene.statuses(client) == [OK, OK]
+    scene.clients_read(client)
+    scene.respond(bytes(6_000))
+    assert scene.statuses(client) == [OK, OK], "although the others have read nothing, and its large response waits"
+    assert scene.running == []
+
+
 def test_a_new_read_does_not_overtake_waiting_ones():
     scene, (first, *_) = full_scene()
     scene.request([b"new"])

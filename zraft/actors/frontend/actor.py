@@ -213,7 +213,7 @@ class Frontend(Actor):
         pending = self.pending.take(token)
         if pending is not None:
             self.writes.remove(token)
-            self.deferred.discard(pending[0], token)
+            self.deferred.discard(token)
             self.responses.add(pending[0], pending[1], status, body)
 
     def gather(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:

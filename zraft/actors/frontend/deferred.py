@@ -10,7 +10,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from zraft.actors.frontend.responses import MAX_UNSENT_BYTES, REPLY_FRAME_BYTES, ResponseBuffer, has_room
+from zraft.actors.frontend.responses import MAX_UNSENT_BYTES, REPLY_FRAME_BYTES, SMALL_BYTES, ResponseBuffer, has_room
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort
@@ -26,21 +26,29 @@ class Reservation(NamedTuple):
     size: int
 
 
+Queues = OrderedDict[bytes, OrderedDict[int, None]]
+"""The tokens of waiting requests, by connection."""
+
+
 class DeferredReads:
     """The requests that wait for room. Connections take turns, and each is served in order.
+
+    Requests with small responses are queued separately, because they wait only for their own connection.
 
     Args:
         run_again: Called with the token of each request whose turn has come.
 
     Attributes:
-        waiting: The response sizes, by connection and token.
+        waiting: The room that each waiting request needs, by token.
         resumed: The requests that are running again, by token.
     """
 
     def __init__(self, port: RouterPort, responses: ResponseBuffer, run_again: Callable[[int], None]) -> None:
-        self.waiting: OrderedDict[bytes, OrderedDict[int, int]] = OrderedDict()
+        self.waiting: dict[int, Reservation] = {}
         self.resumed: dict[int, Reservation] = {}
         self._port, self._responses, self._run_again = port, responses, run_again
+        self._small: Queues = OrderedDict()
+        self._large: Queues = OrderedDict()
         self._reserved: Counter[bytes] = Counter()
         self._reserved_total = 0
         self._unflushed_bytes = 0  # at most; the port counts only what it was given
@@ -51,34 +59,57 @@ class DeferredReads:
             self._unflushed_bytes = 0
             self._responses.flush()
         if size > max(MIN_DEFERRED_BYTES, 2 * self._release(token)):  # a result may grow a little while it waits
-            self.resume()  # those that have been waiting come first
+            self._resume_large()  # those that have been waiting come first
+            self._resume_small(connection)
             if not self._has_room(connection, size):
-                self.waiting.setdefault(connection, OrderedDict())[token] = size
+                self.waiting[token] = Reservation(connection, size)
+                self._queues_for(size).setdefault(connection, OrderedDict())[token] = None
                 return True
         self._unflushed_bytes += size
         return False
 
     def resume(self) -> None:
         """Reserve the free room for waiting requests, and run them again."""
-        while self.waiting and self._total_bytes() < MAX_READ_BYTES:
-            connection = next((each for each in self.waiting if self._has_room(each, MAX_READ_BYTES)), None)
-            if connection is None:
-                return
-            self.waiting.move_to_end(connection)
-            token, size = next(iter(self.waiting[connection].items()))
-            self.discard(connection, token)
-            self.resumed[token] = Reservation(connection, size)
-            self._reserved[connection] += size
-            self._reserved_total += size
-            self._run_again(token)
+        self._resume_large()
+        for connection in list(self._small):
+            self._resume_small(connection)
 
-    def discard(self, connection: bytes, token: int) -> None:
+    def discard(self, token: int) -> None:
         """Forget a request, if it is waiting or running again."""
         self._release(token)
-        if token in self.waiting.get(connection, ()):
-            del self.waiting[connection][token]
-            if not self.waiting[connection]:
-                del self.waiting[connection]
+        if token in self.waiting:
+            connection, size = self.waiting.pop(token)
+            queues = self._queues_for(size)
+            del queues[connection][token]
+            if not queues[connection]:
+                del queues[connection]
+
+    def _queues_for(self, size: int) -> Queues:
+        return self._small if size <= SMALL_BYTES else self._large
+
+    def _resume_large(self) -> None:
+        while self._large and self._total_bytes() < MAX_READ_BYTES:
+            connection = next((each for each in self._large if self._has_room(each, MAX_READ_BYTES)), None)
+            if connection is None:
+                return
+            self._large.move_to_end(connection)
+            self._resume_small(connection)  # or its large responses could keep them waiting indefinitely
+            self._reserve_and_run(next(iter(self._large[connection])))
+
+    def _resume_small(self, connection: bytes) -> None:
+        while connection in self._small:
+            token = next(iter(self._small[connection]))
+            if not self._has_room(*self.waiting[token]):
+                return
+            self._reserve_and_run(token)
+
+    def _reserve_and_run(self, token: int) -> None:
+        connection, size = reservation = self.waiting[token]
+        self.discard(token)
+        self.resumed[token] = reservation
+        self._reserved[connection] += size
+        self._reserved_total += size
+        self._run_again(token)
 
     def _total_bytes(self) -> int:
         return self._port.total_unsent_bytes() + self._reserved_total

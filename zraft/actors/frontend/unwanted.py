@@ -40,7 +40,6 @@ def find_expired(
     """Return the tokens of the deferred reads and watches that are overdue, or whose connection is closed."""
     return [
         token
-        for connection, tokens in deferred.waiting.items()
-        for token in tokens
+        for token, (connection, _) in deferred.waiting.items()
         if not is_connected(connection) or now_ms - pending.by_token[token][4] >= OVERDUE_MS
     ]
