@@ -26,6 +26,8 @@ from zraft.ports.zap import SERIAL_PROPERTY
 from zraft.wire import MAX_FRAME_BYTES
 
 SEND_QUEUE_FRAMES = 200  # per connection
+MAX_ABANDONED_FRAMES = 1_000
+"""New connections wait for the input of closed ones. Beyond this many frames, it is discarded instead of handled."""
 
 # What a frame takes on the network beyond its content (RFC 23 and 26).
 _SHORT_HEADER_BYTES, _LONG_HEADER_BYTES, _MAX_SHORT_BYTES, _CURVE_BYTES = 2, 9, 255, 33
@@ -66,6 +68,7 @@ class RouterPort:
         self._is_ours = is_ours
         self._refusals = RefusalLog(log)
         self._send_queues = SendQueues()
+        self._abandoned_frames = 0  # read from closed connections, since the last `drain` that found none
         self._socket: zmq.Socket[bytes] = gatekeeper.context.socket(zmq.ROUTER)
         self._socket.setsockopt_string(zmq.ZAP_DOMAIN, what)  # makes libzmq ask the gatekeeper, also without CURVE
         set_options(self._socket, SEND_QUEUE_FRAMES, security)
@@ -97,7 +100,7 @@ class RouterPort:
         """As `Port.drain`, but stops after MAX_FRAME_BYTES."""
         frames: list[tuple[bytes, bytes]] = []
         socket, guard = self._socket, self._guard
-        should_confirm = self._entrance.is_asked
+        is_asked, abandoned_before = self._entrance.is_asked, self._abandoned_frames
         if not guard.slots.rejected:
             self.surplus_connections.clear()
         size = 0
@@ -120,8 +123,8 @@ class RouterPort:
             is_ours = self._is_ours is None or self._is_ours(frame)
             connection = guard.by_identity.get(identity) or self._identify(identity, part, is_ours)
             if connection is None:
-                should_confirm = False
-                if identity in guard.flooders:  # handling all that it sent would keep new clients waiting
+                self._abandoned_frames += 1
+                if self._abandoned_frames > MAX_ABANDONED_FRAMES or identity in guard.flooders:
                     continue
             else:
                 connection.frames_read += 1
@@ -137,8 +140,10 @@ class RouterPort:
                 elif self.surplus_connections:
                     self.surplus_connections.discard(sender)
                 frames.append((sender, frame))
-        if should_confirm:
-            self._entrance.confirm()
+        if self._abandoned_frames == abandoned_before:
+            self._abandoned_frames = 0
+            if is_asked:
+                self._entrance.confirm()
         return frames
 
     def _wire_size(self, size: int) -> int:

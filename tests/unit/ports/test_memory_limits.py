@@ -8,7 +8,7 @@ import zmq
 
 from tests.unit.eventually import eventually
 from tests.unit.ports.port_bench import MIB, is_closed, is_disconnected, needs_counters
-from zraft.ports import guard, input_limit, slots
+from zraft.ports import guard, input_limit, router, slots
 from zraft.ports.connection import BorrowedSocket, Counters
 from zraft.ports.input_limit import MAX_UNREAD_BYTES, InputLimit
 from zraft.ports.send_queues import SendQueues
@@ -37,6 +37,19 @@ def test_the_largest_sender_to_a_stalled_actor_is_disconnected(scene, monkeypatc
         heavy = scene.client()
         assert [len(frame) for _, frame in frames] == [MIB // 2], "the flood is discarded"
         assert scene.is_served(light) and scene.port._guard.abandoned_bytes == 0
+
+
+def test_the_long_backlog_of_a_closed_connection_is_discarded(scene, monkeypatch):
+    """New connections wait until it is gone. A client may still send a few requests and leave."""
+    monkeypatch.setattr(router, "MAX_ABANDONED_FRAMES", 20)
+    for sent, delivered in (50, 20), (5, 5), (50, 20):
+        client = scene.client(linger=10_000)
+        sender = scene.sender_of(client)
+        for _ in range(sent):
+            client.send(b"request")
+        client.close()
+        eventually(lambda: not scene.port.is_connected(sender))  # noqa: B023
+        assert sum(len(scene.port.drain(7)) for _ in range(10)) == delivered
 
 
 @needs_counters
