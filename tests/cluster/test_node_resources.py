@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import resource
 import socket
 import subprocess
@@ -27,9 +28,8 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux'
 MIB = 1024 * 1024
 
 
-@contextmanager
-def limited_node(folder, limit, has_auth=False, **settings):
-    """Yield the process of a single node under this `ulimit`, a client of it, and its configuration."""
+def prepare_node(folder, limit, has_auth, **settings):
+    """Configure a single node. Return the command that runs it under this `ulimit`, and its configuration."""
     with Cluster(folder, 2) as unused:  # for its free ports
         own, other = unused.nodes["n1"].config["cluster"].values()
     config = {"node": "n1", "data_dir": "data", "cluster": {"n1": own}, "json": other["client"], "http": other["peer"]}
@@ -38,6 +38,14 @@ def limited_node(folder, limit, has_auth=False, **settings):
         config |= {"auth_dir": "auth", "json_role": "read"}
     (folder / "node.yaml").write_text(json.dumps(config | settings))
     command = ["sh", "-c", f'ulimit {limit}; exec "$@"', "sh", sys.executable, "-m", "zraft.cli.node", "node.yaml"]
+    return command, config
+
+
+@contextmanager
+def limited_node(folder, limit, has_auth=False, **settings):
+    """Yield the process of a single node under this `ulimit`, a client of it, and its configuration."""
+    command, config = prepare_node(folder, limit, has_auth, **settings)
+    own = config["cluster"]["n1"]
     options = {"endpoints": own["client"], "credentials": folder / "auth" / "admin.key" if has_auth else None}
     with subprocess.Popen(command, cwd=folder) as node, ExitStack() as stack:
         stack.callback(node.kill)
@@ -69,6 +77,20 @@ def test_a_node_works_without_a_free_descriptor(tmp_path):
             assert node.client.status()[0]["role"] == "leader"
         node.client.set("key", "meanwhile")
         resource.prlimit(node.pid, resource.RLIMIT_NOFILE, limits)
+
+
+def test_a_node_names_the_file_limit_that_its_settings_need(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("refused")
+    command, _ = prepare_node(folder, "-n 160", has_auth=True)
+    refused = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=15, check=False)
+    needed = re.search(r"limit is 160, but a node needs (\d+)", refused.stderr)
+    assert refused.returncode == 1 and needed
+    with (
+        limited_node(tmp_path_factory.mktemp("raised"), f"-n {needed[1]}", has_auth=True) as node,
+        ExitStack() as stack,
+    ):
+        for _ in range(5):
+            assert stack.enter_context(Client(**node.options)).get("key", timeout=5) == b"first"
 
 
 @pytest.mark.essential

@@ -8,9 +8,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 MIN_FILES = 144
-"""A node with the default settings cannot work with fewer descriptors."""
+"""Checked before any socket is opened. How many more a node needs depends on its settings."""
 RESERVED_FILES = 48
 """Descriptors for what a node opens after its start: the log, snapshots and outgoing connections."""
+MIN_FREE_FILES = RESERVED_FILES + 32
+"""With fewer free descriptors at startup, there is no room for the peers and a few clients."""
 MIN_PEER_CONNECTIONS = 18
 """The minimum peer connection limit: two for each other member of a nine-node cluster and for one joining node."""
 

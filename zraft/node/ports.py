@@ -9,7 +9,7 @@ import zmq
 from zraft.auth.node import NodeAuth, SocketSecurity
 from zraft.config import Config
 from zraft.linux.memory import usable_memory_bytes
-from zraft.linux.open_files import ConnectionLimits, connection_limits, count_open_files
+from zraft.linux.open_files import ConnectionLimits, connection_limits
 from zraft.net.listening import PortInUse
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.gatekeeper import Gatekeeper
@@ -41,13 +41,13 @@ class Ports:
         self.http = TcpPort("http", newest_first=True) if config.http else None
         self.cluster = ClusterPort(context, security.connecting)
 
-    def listen(self, file_limit: int) -> dict[str, list[str]]:
+    def listen(self, free_files: int) -> dict[str, list[str]]:
         """Bind the ports, and return their endpoints by purpose. Raises PortInUse.
 
-        Call this after opening all other sockets. Connections get only what is left of the file limit.
+        Call this after opening all other sockets. Connections share the `free_files` descriptors that are left.
         """
         try:
-            endpoints = self._bind(connection_limits(file_limit - count_open_files()))
+            endpoints = self._bind(connection_limits(free_files))
         except PortInUse:
             self.gatekeeper.close()
             raise

@@ -34,7 +34,7 @@ from zraft.config import Config
 from zraft.errors import ZraftError
 from zraft.linux.allocator import release_large_blocks
 from zraft.linux.memory import default_quota_bytes, memory_warning, usable_memory_bytes
-from zraft.linux.open_files import MIN_FILES, raise_limit
+from zraft.linux.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
 from zraft.linux.service_manager import find_notifier
 from zraft.messages import HostDied, StartActor, StopRequest
 from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
@@ -158,14 +158,17 @@ class NodeRuntime:
         self.stop_reason = ""
         files = raise_limit()
         if files < MIN_FILES:
-            raise _too_few_files(files, str(MIN_FILES))
+            raise _too_few_files(files, f"more than {MIN_FILES}")
         keys = _load_auth(config)
         self.context: zmq.Context[Any] = zmq.Context()
         self.context.set(zmq.MAX_SOCKETS, 4096)
         try:
             self._ports = Ports(self.context, config, keys)
             self._open_bus(self._specs(keys))
-            self.listens_on = self._ports.listen(files)
+            in_use = count_open_files()
+            if files - in_use < MIN_FREE_FILES:
+                raise _too_few_files(files, f"{in_use + MIN_FREE_FILES} with these settings")
+            self.listens_on = self._ports.listen(files - in_use)
         except (ZraftError, zmq.ZMQError, OSError) as error:
             self.context.destroy(linger=0)
             if getattr(error, "errno", None) == errno.EMFILE:

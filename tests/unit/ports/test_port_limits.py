@@ -141,6 +141,6 @@ def test_a_low_open_file_limit_is_reported_at_startup(tmp_path):
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert run.returncode == 1
     assert run.stderr.splitlines()[-1] == (
-        "zraft-node: the open file limit is 64, but a node needs 144: "
+        "zraft-node: the open file limit is 64, but a node needs more than 144: "
         "raise the limit (ulimit -n, or LimitNOFILE in systemd)"
     )
