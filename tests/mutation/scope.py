@@ -15,7 +15,7 @@ SCOPE = {
     # sessions
     "statemachine/sessions.py": """
         statemachine/test_session_table.py statemachine/test_sessions.py statemachine/test_set_groups.py
-        statemachine/test_snapshot_encoder.py""",
+        statemachine/test_quota.py statemachine/test_snapshot_encoder.py""",
     # scheduling
     "actors/frontend/scheduler.py actors/frontend/window.py actors/frontend/costs.py": """
         actors/test_write_scheduler.py actors/test_frontend_authorization.py actors/test_frontend_overload.py""",

@@ -588,6 +588,20 @@ async def test_a_replica_that_missed_a_published_checkpoint_does_not_write_it_ag
 
 
 @in_virtual_time
+async def test_a_lagging_replica_catches_up_and_publishes_only_its_latest_checkpoint(node):
+    async with opened(node, checkpoint_every=1) as journal:
+        await node.client.set("j/claim", "1")
+        await journal.call.add("a")
+        node.holds_watches = True
+        await seconds_to_fail(node, ResultLost, journal.call.add("b"))
+        await node.client.set("j/claim", "0")
+        await asyncio.sleep(0.5)
+        node.holds_watches = False
+        await asyncio.sleep(0.5)
+        assert ((await published(node)).position, (await node.client.get_entry("j/live/manifest")).version) == (2, 2)
+
+
+@in_virtual_time
 async def test_a_claim_is_taken_over_once_it_makes_no_progress(node):
     async with opened(node, checkpoint_every=1) as journal:
         for position in (1, 2):

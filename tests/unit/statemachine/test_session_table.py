@@ -149,6 +149,13 @@ def test_eviction_frees_a_quarter_of_the_cache_and_spares_small_sessions(sizes, 
     assert [index for index in range(1, 5) if table.find(index, 5)] == kept
 
 
+def test_a_loaded_session_uses_as_much_memory_as_before():
+    session, loaded = sessions.Session(1, 1, 5), Sessions()
+    session.answers = {1: bytes(33), 2: bytes(7), 3: b""}
+    loaded.load(session)
+    assert (session.size_bytes, loaded.cached_bytes) == (340, 340)
+
+
 @pytest.mark.parametrize("over", [-1, 0, 1])
 def test_a_group_of_sets_requires_that_no_session_ends(over):
     assert table_with(1000).keeps_all(5 + SESSION_TIMEOUT_MS - 1 + over, 3) == (over <= 0)
