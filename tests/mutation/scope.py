@@ -29,6 +29,7 @@ SCOPE = {
     "storage/snapshots/store.py": "storage/test_snapshot_store.py storage/test_snapshot_crash.py",
     # replicated objects
     "recipes/replicated/*.py": """
-        recipes/test_replicated_replica.py recipes/test_replicated_in_virtual_time.py recipes/test_replicated.py
+        recipes/test_replicated_replica.py recipes/test_replicated_in_virtual_time.py
+        recipes/test_replicated_checkpoints_in_virtual_time.py recipes/test_replicated.py
         recipes/test_replicated_checkpoints.py""",
 }

@@ -106,6 +106,7 @@ def in_virtual_time(test):
 
     def run(**arguments):
         node = VirtualNode(Store(level=3))
+        node.store.machine.start_epoch(1000)  # small integers would also be equal by identity
         node.run(lambda: test(node, **arguments))
 
     signature = inspect.signature(test)

@@ -408,3 +408,14 @@ def test_exactly_the_indexes_of_up_to_16_digits_are_valid():
     for index in (-1, 0, 10**16, 10**16 + 1):
         with pytest.raises(ImpossibleState):
             store.begin("local", index)
+
+
+def test_an_outdated_snapshot_does_not_displace_one_that_is_not_verified_yet():
+    disk = MemoryDisk()
+    store = open_store(disk)
+    for index in (20, 30):
+        put(store, index)
+    store.close()
+    store = open_store(disk)
+    put(store, 10, "received")
+    assert (store.newest, store.older) == (info_of(30), info_of(20))

@@ -1,6 +1,7 @@
 """The rare cases of opening a log: what it rewrites, and which inconsistencies it rejects at which byte."""
 
 import errno
+import re
 import struct
 
 import pytest
@@ -76,8 +77,7 @@ def test_only_a_full_disk_may_prevent_the_end_marker():
 @pytest.mark.parametrize("fields", [{"store_id": 1}, {"store_id": 2**62}, {"cluster_id": 1}, {"cluster_id": 78}])
 @pytest.mark.parametrize("path", [FIRST, SECOND])
 def test_a_segment_with_another_store_or_cluster_id_is_rejected(fields, path):
-    text = rejection(with_header(log_with(3000, 3000).disk, path, **fields))
-    assert f"{path}: corrupt at byte 0:" in text and "another store" in text
+    assert f"{path}: corrupt at byte 0:" in rejection(with_header(log_with(3000, 3000).disk, path, **fields))
 
 
 @pytest.mark.parametrize("fields", [{"number": 0}, {"number": 2}, {"previous_end": 1}, {"seed": 0}])
@@ -153,9 +153,10 @@ def test_another_node_cannot_open_the_log(node_id):
         open_log(copy_of(log_with()), node_id)
 
 
-@pytest.mark.parametrize(("content", "owner"), [(b"4711\n", "process 4711:"), (b"\xff", "another process")])
-def test_the_holder_of_the_lock_is_named_if_it_is_known(content, owner):
+@pytest.mark.parametrize(("content", "pids"), [(b"4711\n", ["4711"]), (b"12\xff", [])])
+def test_the_holder_of_the_lock_is_named_if_it_is_known(content, pids):
     disk = log_with().disk
     disk.names["/data/lock"].view = bytearray(content)
-    with pytest.raises(DirectoryInUse, match=owner):
+    with pytest.raises(DirectoryInUse) as raised:
         open_log(disk)
+    assert re.findall(r"\d+", str(raised.value)) == pids

@@ -1,0 +1,112 @@
+"""Classes and helpers for the tests of the replicated object "j" on a `VirtualNode`."""
+
+import asyncio
+
+import pytest
+
+import zraft
+from tests.unit.recipes.journal import Journal
+from zraft.recipes import AsyncReplicated, command
+from zraft.recipes.replicated.layout import Entry, Manifest
+
+FULL = 1
+"""A quota below any usage: freed space is gone at once, as if another client had taken it."""
+
+
+class Inflating(Journal):
+    @command
+    def inflate(self, size):
+        self.items.append(bytes(size))
+
+    @command
+    def add_set(self):
+        self.items.append(set())
+
+    @command
+    def ignore(self, padding):
+        pass
+
+
+class Upgraded(Inflating):
+    version = 2
+
+    @classmethod
+    def migrate(cls, old):
+        return cls([*old.items, "migrated"])
+
+
+def opened(node, cls=Inflating, **options):
+    return AsyncReplicated(node.client, "j", cls, **options)
+
+
+def about(seconds):
+    return pytest.approx(seconds, abs=0.06)
+
+
+async def keys(node, prefix):
+    return [each.key for each in await node.client.range(prefix, keys_only=True)]
+
+
+async def published(node):
+    return Manifest.decode(await node.client.get("j/live/manifest"))
+
+
+async def entries(node):
+    found = sorted(await node.client.range("j/live/log/"), key=lambda each: each.mod_revision)
+    return [Entry.decode(each.value) for each in found]
+
+
+async def loaded(node):
+    async with opened(node) as late:
+        return late.stale.read()
+
+
+async def seconds_until(node, condition):
+    start = node.now
+    while not condition():
+        await asyncio.sleep(0.01)
+    return node.now - start
+
+
+async def seconds_to_fail(node, error, awaitable):
+    start = node.now
+    with pytest.raises(zraft.ZraftError) as raised:
+        await awaitable
+    assert type(raised.value) is error
+    return node.now - start
+
+
+def before_writes_to(node, part, action):
+    """Await `action()` before each transaction that writes a key with this part. Return a function to undo it."""
+    send = node.client.txn
+
+    async def txn(conditions, operations=(), *arguments, **options):
+        if conditions and part in repr(operations):
+            await action()
+        return await send(conditions, operations, *arguments, **options)
+
+    node.client.txn = txn
+    return lambda: setattr(node.client, "txn", send)
+
+
+def count_range_results(node):
+    """Return a list that receives the number of keys in each range read."""
+    read, counts = node.client.range, []
+
+    async def counting(*arguments, **options):
+        counts.append(len(found := await read(*arguments, **options)))
+        return found
+
+    node.client.range = counting
+    return counts
+
+
+def raising(error):
+    async def action():
+        raise error
+
+    return action
+
+
+def logged(caplog, level):
+    return [each for each in caplog.records if each.levelno == level and "replicated" in each.name]
