@@ -7,6 +7,7 @@ import pytest
 
 from zraft.actors.frontend import actor, deferred
 from zraft.actors.frontend.actor import Frontend
+from zraft.actors.frontend.responses import UnsentLimit
 from zraft.sim.runner import SimPlan, run
 from zraft.wire import RequestKind
 
@@ -24,7 +25,7 @@ def test_reads_that_run_again_violate_no_invariant(monkeypatch, seeds):
     monkeypatch.setattr(Frontend, "run_again", record)
     monkeypatch.setattr(actor, "MIN_DEFERRED_BYTES", 0)
     monkeypatch.setattr(deferred, "MIN_DEFERRED_BYTES", 0)
-    monkeypatch.setattr(deferred, "has_room", lambda *_: rng.random() < 0.3)
+    monkeypatch.setattr(UnsentLimit, "has_room", lambda *_: rng.random() < 0.3)
     for seed in seeds:
         result = run(SimPlan(seed, faults_ms=5_000), time.monotonic)
         assert not result.invariant, result.what

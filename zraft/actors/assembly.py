@@ -81,6 +81,8 @@ class NodeParts(NamedTuple):
     """The node's credentials and access list, or None if authentication is disabled."""
     zap: Any = None
     """The port that receives ZeroMQ authentication (ZAP) requests."""
+    buffer_bytes: int = 0
+    """The memory that the node can spare for unsent responses."""
 
 
 def _disk_step(context: Context) -> DiskHook:
@@ -101,7 +103,8 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
         return classes.consensus(context, node, parts.founding, parts.addresses, parts.settings, parts.unix_us)
 
     def make_frontend(context: Any) -> Frontend:
-        return classes.frontend(context, node, names, parts.parse_fault, parts.facts, parts.keys is not None)
+        has_auth = parts.keys is not None
+        return classes.frontend(context, node, names, parts.parse_fault, parts.facts, has_auth, parts.buffer_bytes)
 
     specs = [
         ActorSpec("log_writer", lambda c: LogWriter(c, lambda: parts.open_log(_disk_step(c)))),

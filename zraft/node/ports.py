@@ -28,6 +28,7 @@ class Ports:
 
     def __init__(self, context: zmq.Context[Any], config: Config, keys: NodeAuth | None) -> None:
         self._config = config
+        self.buffer_bytes = usable_memory_bytes() // 8  # for the clients' traffic, in each direction
         security = SocketSecurity() if keys is None else keys.for_sockets()
         # Encrypting large responses or many handshakes can take longer than an election timeout. With a thread of its
         # own, the client port does not delay the heartbeats.
@@ -56,7 +57,7 @@ class Ports:
 
     def _bind(self, limits: ConnectionLimits) -> dict[str, list[str]]:
         config = self._config
-        self.clients.bind(config.bind_client, limits.clients, max(MAX_UNREAD_BYTES, usable_memory_bytes() // 8))
+        self.clients.bind(config.bind_client, limits.clients, max(MAX_UNREAD_BYTES, self.buffer_bytes))
         self.peers.bind(config.bind_peer, limits.peers)
         endpoints = {"clients": self.clients.endpoints, "peers": self.peers.endpoints}
         for what, port, address in (("JSON lines", self.json, config.json), ("HTTP", self.http, config.http)):

@@ -224,6 +224,7 @@ class NodeRuntime:
             notify=self._notify or find_notifier(),
             keys=keys,
             zap=ports.zap,
+            buffer_bytes=ports.buffer_bytes,
             parse_fault=devices.parse_fault,
             facts={"version": __version__, "pid": os.getpid(), "threads": config.threads, "chaos": config.chaos},
             classes=classes_of(config)._replace(transport=devices.transport),

@@ -49,14 +49,12 @@ class Guard:
 
     Attributes:
         by_identity: The open connections that have sent a frame.
-        flooders: The routing IDs of connections that were closed for sending too much, until their input is gone.
         serial: The serial number of the newest connection.
         auth_failures: The number of handshakes that failed for missing credentials.
     """
 
     def __init__(self, router: zmq.Socket[bytes], what: str, requires_auth: bool) -> None:
         self.by_identity: dict[bytes, Connection] = {}
-        self.flooders: set[bytes] = set()
         self.serial = self.auth_failures = 0
         self.slots = Slots(0, self._is_established)
         self._router, self._what, self._requires_auth = router, what, requires_auth
@@ -126,8 +124,6 @@ class Guard:
 
     def on_abandoned_input_read(self, size: int) -> None:
         self._input.abandoned_bytes -= size
-        if not self._input.abandoned_bytes:
-            self.flooders.clear()
 
     def read_events(self) -> bool:
         """Handle new and closed connections. Return whether none are left."""
@@ -145,7 +141,6 @@ class Guard:
             seconds, self._swept_at = now - self._swept_at, now
             self._evict(filter(self._has_large_handshake, list(self.slots.handshaking)), "its handshake is too large")
             flooders = self._input.find_excess(self._by_descriptor.values(), seconds)
-            self.flooders.update(connection.identity for connection in flooders)
             self._evict(flooders, "it sends faster than this node reads")
             self._evict(self.slots.find_idle(now), "the port is full, and it is idle")
             self._evict(self.slots.find_lingering(now), "the port is full")

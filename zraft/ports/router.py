@@ -101,8 +101,7 @@ class RouterPort:
         frames: list[tuple[bytes, bytes]] = []
         socket, guard = self._socket, self._guard
         is_asked, abandoned_before = self._entrance.is_asked, self._abandoned_frames
-        if not guard.slots.rejected:
-            self.surplus_connections.clear()
+        self.surplus_connections = set(filter(self._is_rejected, self.surplus_connections))
         size = 0
         self.may_have_frames = True
         for count in range(limit):
@@ -124,7 +123,7 @@ class RouterPort:
             connection = guard.by_identity.get(identity) or self._identify(identity, part, is_ours)
             if connection is None:
                 self._abandoned_frames += 1
-                if self._abandoned_frames > MAX_ABANDONED_FRAMES or identity in guard.flooders:
+                if self._abandoned_frames > MAX_ABANDONED_FRAMES:
                     continue
             else:
                 connection.frames_read += 1
@@ -137,14 +136,15 @@ class RouterPort:
             else:
                 if connection in guard.slots.rejected:
                     self.surplus_connections.add(sender)
-                elif self.surplus_connections:
-                    self.surplus_connections.discard(sender)
                 frames.append((sender, frame))
         if self._abandoned_frames == abandoned_before:
             self._abandoned_frames = 0
             if is_asked:
                 self._entrance.confirm()
         return frames
+
+    def _is_rejected(self, sender: bytes) -> bool:
+        return self._guard.by_identity.get(self._identity_of(sender)) in self._guard.slots.rejected
 
     def _wire_size(self, size: int) -> int:
         size += _CURVE_BYTES if self._requires_auth else 0

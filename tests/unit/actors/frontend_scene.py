@@ -24,10 +24,12 @@ A, B = b"client A", b"client B"
 
 
 class Scene:
-    def __init__(self, incarnation=1, chaos=True):
+    def __init__(self, incarnation=1, chaos=True, **options):
         self.port = FakePort()
         self.context = FakeContext("frontend", incarnation, ports={"clients": self.port})
-        self.actor = Frontend(self.context, "n1", ACTORS, parse_fault if chaos else None, {"version": "1.2", "pid": 99})
+        self.actor = Frontend(
+            self.context, "n1", ACTORS, parse_fault if chaos else None, {"version": "1.2", "pid": 99}, **options
+        )
         self.actor.on_start()
 
     def ask(self, *requests, client=A):

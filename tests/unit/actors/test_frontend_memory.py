@@ -5,13 +5,13 @@ from collections import Counter
 import pytest
 
 from tests.unit.actors.frontend_scene import BUSY, COMMAND, NOT_LEADER, OK, PING, READ, READ_HERE, UNKNOWN, WATCH, Scene
-from zraft.actors.frontend.deferred import MAX_READ_BYTES, RETRY_MS
-from zraft.actors.frontend.responses import MAX_UNSENT_BYTES
+from zraft.actors.frontend.deferred import RETRY_MS
 from zraft.actors.frontend.unwanted import OVERDUE_MS
 from zraft.messages import CancelReads, Replies
 
 MIB = 1024 * 1024
 VALUE = bytes(MIB * 3 // 2)
+MAX_READ_BYTES, MAX_UNSENT_BYTES = 24 * MIB, 64 * MIB  # on a small node
 FIT = MAX_READ_BYTES // len(VALUE)
 """This many responses fill the room for reads."""
 
@@ -19,8 +19,8 @@ FIT = MAX_READ_BYTES // len(VALUE)
 class Crowd(Scene):
     """A frontend whose frames stay unsent until `clients_read`. The other actors respond in `respond`."""
 
-    def __init__(self):
-        super().__init__()
+    def __init__(self, **options):
+        super().__init__(**options)
         self.port.unsent = Counter()
         self.running = []  # the (token, query) pairs that were forwarded
 
@@ -128,8 +128,17 @@ def test_a_new_read_does_not_overtake_waiting_ones():
     assert scene.served() == [first]
 
 
-def test_a_client_that_does_not_read_leaves_room_for_the_others():
-    scene = Crowd()
+@pytest.mark.parametrize(("spare_mib", "fit"), [(8, FIT), (128, 2 * FIT), (4096, 4 * FIT)])
+def test_a_node_with_more_memory_serves_more_slow_clients_at_once(spare_mib, fit):
+    scene = Crowd(buffer_bytes=spare_mib * MIB)
+    scene.request(clients(100))
+    scene.respond()
+    assert len(scene.served()) == fit
+
+
+@pytest.mark.parametrize("spare_mib", [64, 4096])
+def test_a_client_that_does_not_read_leaves_room_for_the_others(spare_mib):
+    scene = Crowd(buffer_bytes=spare_mib * MIB)
     for request_id in range(100):
         scene.request([b"stuck"], request_id=request_id)
     scene.respond()

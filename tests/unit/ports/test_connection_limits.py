@@ -48,6 +48,7 @@ def test_rejected_clients_make_way_so_that_others_get_the_error_too(scene, monke
     monkeypatch.setattr(slots, "REJECTED_SECONDS", 0)
     eventually(lambda: all(map(is_disconnected, rejected)))
     assert not scene.is_served(scene.client()) and all(map(scene.is_served, first))
+    assert len(scene.port.surplus_connections) == 1
 
 
 @needs_counters

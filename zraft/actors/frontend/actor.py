@@ -79,6 +79,7 @@ class Frontend(Actor):
             disables fault injection.
         facts: The status fields that no actor reports.
         auth: Whether requests are authorized by client role. If False, every request is allowed.
+        buffer_bytes: The memory that the node can spare for unsent responses.
     """
 
     name = "frontend"
@@ -91,6 +92,7 @@ class Frontend(Actor):
         parse_fault: Callable[[bytes], FaultRequest] | None,
         facts: ProcessStatus,
         auth: bool = False,
+        buffer_bytes: int = 0,
     ) -> None:
         super().__init__(context)
         self.access = Access(log) if auth else None
@@ -110,7 +112,7 @@ class Frontend(Actor):
         self.cluster = b""  # the cluster ID as clients send it; empty until it is final
         # The (token, body) pairs of the current group, by request kind. Each kind is forwarded as one message.
         self.gathered: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
-        self.responses = ResponseBuffer(self.port, self.epoch, context.kill_point)
+        self.responses = ResponseBuffer(self.port, self.epoch, context.kill_point, buffer_bytes)
         self.deferred = DeferredReads(self.port, self.responses, self.run_again)
         self.counts: FrontendStatus = {
             "client_frames_in": 0,

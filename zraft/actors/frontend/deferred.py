@@ -10,13 +10,11 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from zraft.actors.frontend.responses import MAX_UNSENT_BYTES, REPLY_FRAME_BYTES, SMALL_BYTES, ResponseBuffer, has_room
+from zraft.actors.frontend.responses import REPLY_FRAME_BYTES, SMALL_BYTES, ResponseBuffer
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort
 
-MAX_READ_BYTES = MAX_UNSENT_BYTES * 3 // 8
-"""Reads wait beyond this. The rest is for the last frame, and for the results of writes, which cannot run again."""
 MIN_DEFERRED_BYTES = 1024  # a smaller response takes hardly more memory than its pending request
 RETRY_MS = 2  # libzmq does not report when it has sent a frame
 
@@ -47,6 +45,7 @@ class DeferredReads:
         self.waiting: dict[int, Reservation] = {}
         self.resumed: dict[int, Reservation] = {}
         self._port, self._responses, self._run_again = port, responses, run_again
+        self._limit = responses.limit.for_reads()
         self._small: Queues = OrderedDict()
         self._large: Queues = OrderedDict()
         self._reserved: Counter[bytes] = Counter()
@@ -88,8 +87,8 @@ class DeferredReads:
         return self._small if size <= SMALL_BYTES else self._large
 
     def _resume_large(self) -> None:
-        while self._large and self._total_bytes() < MAX_READ_BYTES:
-            connection = next((each for each in self._large if self._has_room(each, MAX_READ_BYTES)), None)
+        while self._large and self._total_bytes() < self._limit.total:
+            connection = next((each for each in self._large if self._has_room(each, self._limit.total)), None)
             if connection is None:
                 return
             self._large.move_to_end(connection)
@@ -116,7 +115,7 @@ class DeferredReads:
 
     def _has_room(self, connection: bytes, size: int) -> bool:
         total = self._total_bytes()
-        return has_room(size, self._port.unsent_bytes(connection) + self._reserved[connection], total, MAX_READ_BYTES)
+        return self._limit.has_room(size, self._port.unsent_bytes(connection) + self._reserved[connection], total)
 
     def _release(self, token: int) -> int:
         """Cancel a request's reservation, and return its size or 0."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from zraft.wire import MAX_REQUESTS_PER_FRAME, ReplyStatus, pack_replies
 
@@ -12,8 +12,8 @@ if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
 
 REPLY_FRAME_BYTES = 1024 * 1024
 
-MAX_UNSENT_BYTES = 64 * 1024 * 1024
-"""The limit for all connections together. Reads are deferred long before it is reached (`deferred.py`)."""
+MIN_UNSENT_BYTES, MAX_UNSENT_BYTES = 64 * 1024 * 1024, 256 * 1024 * 1024
+"""The range of the limit for all connections together, which depends on the node's memory."""
 SMALL_BYTES = 16 * 1024
 """A connection with an empty queue may always send this much, so that small responses never wait for large ones."""
 
@@ -23,18 +23,29 @@ Reply = tuple[int, int, bytes]
 """(request ID, status, body)"""
 
 
-def has_room(size: int, own_bytes: int, total_bytes: int, limit: int) -> bool:
-    """Return whether a connection that holds `own_bytes` of `total_bytes` may add a response.
+class UnsentLimit(NamedTuple):
+    """A limit on the responses that have not reached the network yet, in bytes."""
 
-    It may hold as much as is still free, so a few slow readers always leave room for the others.
-    """
-    return own_bytes + size <= SMALL_BYTES or own_bytes < limit - total_bytes
+    total: int
+    per_connection: int = MIN_UNSENT_BYTES // 2
+
+    def has_room(self, size: int, own_bytes: int, total_bytes: int) -> bool:
+        """Return whether a connection that holds `own_bytes` of `total_bytes` may add a response.
+
+        It may hold no more than is still free, so a few slow readers always leave room for the others.
+        """
+        return own_bytes + size <= SMALL_BYTES or own_bytes < min(self.per_connection, self.total - total_bytes)
+
+    def for_reads(self) -> UnsentLimit:
+        """Reads wait beyond this. The rest is for the last frame and the results of writes, which cannot run again."""
+        return UnsentLimit(self.total * 3 // 8, self.per_connection * 3 // 8)
 
 
 class ResponseBuffer:
-    """The responses that have not been sent yet, by connection."""
+    """The responses that have not been sent yet, by connection. `buffer_bytes` is the memory to spare for them."""
 
-    def __init__(self, port: RouterPort, epoch: int, kill_point: Callable[[], None]) -> None:
+    def __init__(self, port: RouterPort, epoch: int, kill_point: Callable[[], None], buffer_bytes: int) -> None:
+        self.limit = UnsentLimit(min(max(MIN_UNSENT_BYTES, buffer_bytes), MAX_UNSENT_BYTES))
         self._port, self._epoch, self._kill_point = port, epoch, kill_point
         self.queued: dict[bytes, list[Reply]] = {}
 
@@ -62,7 +73,7 @@ class ResponseBuffer:
     def _send(self, connection: bytes, replies: list[Reply], size: int) -> None:
         """Send one frame. Without room, tell the client to retry instead, which is safe for every request."""
         total = self._port.total_unsent_bytes()
-        if total and not has_room(size, self._port.unsent_bytes(connection), total, MAX_UNSENT_BYTES):
+        if total and not self.limit.has_room(size, self._port.unsent_bytes(connection), total):
             if self._port.unsent_bytes(connection) > SMALL_BYTES:
                 return  # it is not reading
             replies = [(request_id, _UNKNOWN, b"") for request_id, _, _ in replies]
