@@ -273,7 +273,8 @@ def test_usage_errors_take_one_line(client, line, words):
         ("txn no-such-file", "no-such-file: No such file or directory"),
     ],
 )
-def test_file_errors_take_one_line(line, words):
+def test_file_errors_take_one_line(line, words, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)  # buffered output would fail again at exit
     command = f"{sys.executable} -m zraft.cli.main {line}"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=30)
     assert (done.returncode, done.stderr) == (2, f"zraft-cli: {words}\n")

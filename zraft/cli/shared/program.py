@@ -97,12 +97,23 @@ def _one_line_errors() -> Iterator[None]:
     except OSError as error:
         if error.errno == errno.EPIPE:  # the reader closed the pipe; click exits silently
             raise
+        _discard_unwritable_output()
         raise Failure(f"{error.filename or 'cannot write the output'}: {error.strerror}", ExitStatus.USAGE) from error
     except click.Abort:
         click.echo(err=True)  # the cursor is still on the prompt line
         raise Failure("interrupted", ExitStatus.INTERRUPTED) from None
     except KeyboardInterrupt:
         raise Failure("interrupted", ExitStatus.INTERRUPTED) from None
+
+
+def _discard_unwritable_output() -> None:
+    """Keep Python from flushing stdout again at exit, which would print a second error and exit with status 120."""
+    try:
+        if sys.stdout is not None:
+            sys.stdout.flush()
+    except OSError:
+        with open(os.devnull, "wb") as null:
+            os.dup2(null.fileno(), sys.stdout.fileno())
 
 
 class _OneLineErrors(click.Command):
