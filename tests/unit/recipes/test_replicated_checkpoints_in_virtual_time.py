@@ -77,12 +77,12 @@ async def test_a_replica_that_missed_a_published_checkpoint_does_not_write_it_ag
 @in_virtual_time
 async def test_a_lagging_replica_catches_up_and_publishes_only_its_latest_checkpoint(node):
     async with opened(node, checkpoint_every=1) as journal:
-        await node.client.set("j/claim", "1")
+        undo = before_writes_to(node, "j/claim", raising(zraft.Unavailable("down")))
         await journal.call.add("a")
+        await seconds_until(node, lambda: journal.error)
+        undo()
         node.holds_watches = True
         await seconds_to_fail(node, ResultLost, journal.call.add("b"))
-        await node.client.set("j/claim", "0")
-        await asyncio.sleep(0.5)
         node.holds_watches = False
         await asyncio.sleep(0.5)
         assert ((await published(node)).position, (await node.client.get_entry("j/live/manifest")).version) == (2, 2)
