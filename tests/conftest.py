@@ -25,13 +25,14 @@ settings.load_profile("zraft")
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
-    """Keep the garbage collector away from the collected tests, which it would otherwise traverse for seconds."""
+    """Run the garbage collector less often, and keep it from traversing the collected tests, which takes seconds."""
     gc.disable()
     try:
         return (yield)
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(10_000)
         gc.enable()
 
 

@@ -3,9 +3,10 @@
 import pytest
 
 
-def sampled(cases, usual):
-    """Return `cases` for `parametrize`, with all but those in `usual` marked as thorough."""
+def sampled(cases, usual=None, *, every=None):
+    """Return `cases` for `parametrize`. All are thorough, except those in `usual` or else one in `every`."""
     cases = list(cases)
+    usual = cases[::every] if usual is None else usual
     assert all(case in cases for case in usual)
     return [case if case in usual else _thorough(case) for case in cases]
 

@@ -41,7 +41,6 @@ def test_a_follower_crash_does_not_interrupt_service(cluster):
     load.check(cluster)
 
 
-@pytest.mark.essential
 def test_all_nodes_are_killed_during_writes(cluster):
     with RecordedLoad(cluster.endpoints) as load:
         for _ in range(2):

@@ -120,7 +120,6 @@ def test_faults_combine_and_outlive_every_actor_but_not_the_process(cluster):
 # --- disks
 
 
-@pytest.mark.essential
 def test_the_leaders_disk_is_full(cluster):
     """Another node takes over, writes continue, and the node catches up once it has space."""
     with RecordedLoad(cluster.endpoints) as load:

@@ -118,7 +118,6 @@ def catch_up(cluster, writes):
     return took_seconds
 
 
-@pytest.mark.essential
 def test_a_lagging_follower_catches_up_from_a_snapshot_under_load(make_cluster):
     catch_up(make_cluster(snapshot=OFTEN), 1_000)
 

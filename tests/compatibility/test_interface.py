@@ -22,13 +22,14 @@ Fields = dict[str, Any]
 
 
 def released(wanted: str) -> list[Any]:
-    """A test case for each name or command of each release."""
-    return [
-        pytest.param(name, what, id=f"{version}-{name}")
-        for version in RELEASES
-        for part, name, what in map(json.loads, (DATA / f"interface-{version}.jsonl").read_text().splitlines())
-        if part == wanted
-    ]
+    """A test case for each name or command, and for each way in which a release defined it."""
+    cases = {}
+    for version in RELEASES:
+        for line in (DATA / f"interface-{version}.jsonl").read_text().splitlines():
+            part, name, what = json.loads(line)
+            if part == wanted:
+                cases.setdefault(line, pytest.param(name, what, id=f"{version}-{name}"))
+    return list(cases.values())
 
 
 python_interface, command_interface = cache(interface.python_interface), cache(interface.command_interface)

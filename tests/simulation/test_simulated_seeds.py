@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from tests.sampling import sampled
 from zraft.sim.options import FAULTS, draw_options, nodes_of
 from zraft.sim.profiles import PROFILES
 from zraft.sim.runner import SimPlan, SimResult, run
@@ -22,7 +23,7 @@ def run_or_fail(plan: SimPlan) -> SimResult:
     return result
 
 
-@pytest.mark.parametrize("profile", PROFILES)
+@pytest.mark.parametrize("profile", sampled(PROFILES, every=2))
 def test_no_invariant_is_violated_with_a_profile(profile: str) -> None:
     assert run_or_fail(SimPlan(0, faults_ms=2_000, profile=profile)).acknowledged > 0
 

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.actors.snapshot_scene import OK, REFUSED, Scene, command, entries, machine_after, restored
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import snapshot_policy, snapshot_taker
@@ -236,7 +237,7 @@ def test_slices_leave_time_for_the_hot_path(scene):
 # --- failures and restarts
 
 
-@pytest.mark.parametrize("carried", [0, 1, 2, 5, 11])
+@pytest.mark.parametrize("carried", sampled([0, 1, 2, 5, 11], every=3))
 def test_a_snapshot_is_retaken_after_a_snapshot_writer_restart(carried):
     scene = Scene(SnapshotPolicy(entries=1_500)).begin()
     scene.say(entries(1, 1_500))

@@ -79,7 +79,7 @@ def kill_under_load(role, name, kill_points):
     ],
 )
 @pytest.mark.parametrize("role", sampled(ROLES, ["leader"]))
-@pytest.mark.parametrize("name", ACTORS)
+@pytest.mark.parametrize("name", sampled(ACTORS, every=2))
 def test_kill_at_kill_points_under_load(name, role, places):
     for kill_points in places:
         kill_under_load(role, name, kill_points)
@@ -97,7 +97,7 @@ def test_kill_between_the_parts_of_a_message(role, places, monkeypatch):
 
 
 @pytest.mark.parametrize("places", [(2,), pytest.param((0, 1, *range(3, 12)), marks=THOROUGH)])
-@pytest.mark.parametrize("name", ACTORS)
+@pytest.mark.parametrize("name", sampled(ACTORS, every=2))
 def test_kill_at_each_kill_point_of_the_first_incarnation(name, places):
     """The kill happens during startup, before there is a leader, a cluster ID or a full set of actors."""
     for kill_points in places:
@@ -130,6 +130,7 @@ def test_kill_while_another_recovers(name, role, seeds):
         serve_and_check(scene, writes=30)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "seeds", [range(1), pytest.param(range(1, 10), marks=THOROUGH), pytest.param(range(10, 200), marks=LONG)]
 )
@@ -192,6 +193,7 @@ def test_kill_while_a_snapshot_is_installed(name, end, places):
         serve_and_check(scene)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "seeds", [range(1), pytest.param(range(1, 12), marks=THOROUGH), pytest.param(range(12, 300), marks=LONG)]
 )

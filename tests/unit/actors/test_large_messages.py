@@ -72,7 +72,7 @@ def test_a_fast_link_is_well_utilized_even_if_the_peer_is_busy(most_late_ms):
     assert carry(sending, Receiving(), 100_000, 0, seconds=2, late_ms=late_ms)[0] == [LARGE] * 10
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_message_with_a_lost_part_is_lost_and_the_next_ones_arrive():
     random = Random(2)
     for _ in range(20):

@@ -32,7 +32,7 @@ def test_a_short_stall_of_the_applier_causes_no_election():
 
 @pytest.mark.parametrize(
     ("name", "role"),
-    sampled(product(ACTORS, ["leader", "follower"]), [("applier", "leader"), ("election_timer", "leader")]),
+    sampled(product(ACTORS, ["leader", "follower"]), [("applier", "leader")]),
 )
 def test_a_long_stall_neither_stops_writes_nor_fills_a_mailbox(monkeypatch, name, role):
     monkeypatch.setattr("zraft.sim.slot.MAX_BACKLOG", BACKLOG)

@@ -8,6 +8,7 @@ import sys
 import click
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.cli.fake_client import report, silent
 from tests.unit.cli.programs import outcome
 from tests.unit.cli.programs import run as run_program
@@ -202,7 +203,7 @@ def test_the_real_client_reports_an_unreachable_cluster_in_one_line(monkeypatch)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["status", "range k", "delete --prefix k", "delete --prefix ''"])
+@pytest.mark.parametrize("command", sampled(["status", "range k", "delete --prefix k", "delete --prefix ''"], every=2))
 def test_a_script_may_have_closed_the_standard_streams(command):
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))

@@ -8,6 +8,7 @@ import random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, B, C, Script
 from zraft.client import requests
 from zraft.errors import OutcomeUnknown, Unavailable
@@ -106,7 +107,7 @@ class Cluster:
             self._apply(encode_command(session, 2**40, 0, Op.CLOSE_SESSION))
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", sampled(range(40), every=3))
 def test_each_write_applies_at_most_once_and_reports_its_true_outcome(seed):
     cluster = Cluster(seed, faults=(0.02, 0.1, 0.3)[seed % 3])
     script = cluster.script

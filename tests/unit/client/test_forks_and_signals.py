@@ -59,6 +59,7 @@ def test_a_forked_process_has_a_session_of_its_own(store, client):
     assert store.sessions_opened == 3
 
 
+@pytest.mark.thorough
 def test_forking_is_safe_while_other_threads_use_the_client(store, client):
     over = threading.Event()
     counts = [0] * 4
@@ -228,6 +229,7 @@ def test_a_signal_handler_can_use_the_client_during_another_call(client):
     assert set(handled) == {b"v"}
 
 
+@pytest.mark.thorough
 @interrupted_by_signals
 def test_a_call_interrupted_by_a_signal_does_not_delay_the_next(client):
     class TimeLimit(Exception):

@@ -317,6 +317,7 @@ async def test_a_new_connection_replaces_an_idle_one_but_not_a_watch(rig):
     assert await rig.client.call(RANGE, GET) == OK
 
 
+@pytest.mark.thorough
 @scenario
 async def test_corrupted_frames_affect_only_their_connection(rig):
     class Recorder(bytearray):

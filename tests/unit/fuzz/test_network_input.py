@@ -100,6 +100,7 @@ def test_a_frame_of_tiny_arrays_is_rejected_before_it_fills_the_memory(unpack):
         tracemalloc.stop()
 
 
+@pytest.mark.thorough
 def test_commands_and_queries_leave_a_state_that_can_be_restored(fuzz):
     def case(rng):
         user = User(rng.randint(1, HIGHEST_LEVEL))

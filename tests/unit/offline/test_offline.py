@@ -135,6 +135,7 @@ def test_backup_truncated_at_any_byte_is_rejected(tmp_path, backup):
         assert text.startswith(f"{backup}: not a valid backup: ") and "truncated" in text, length
 
 
+@pytest.mark.thorough
 def test_a_backup_with_any_byte_altered_is_rejected(tmp_path, backup):
     """This covers magic, version, header, members, the framing of a chunk, its contents and the end."""
     whole = backup.read_bytes()

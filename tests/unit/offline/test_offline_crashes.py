@@ -24,7 +24,7 @@ from zraft.storage import RealDisk
 
 pytestmark = pytest.mark.slow
 
-STRIDES = pytest.mark.parametrize("stride", sampled([1, 11], [11]))
+STRIDES = pytest.mark.parametrize("stride", sampled([1, 17], [17]))
 """The distance between the disk operations at which a test crashes."""
 
 

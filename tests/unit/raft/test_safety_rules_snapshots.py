@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, Packet, command, elected_cluster, messages_to
 from tests.unit.raft.model_disk import Snapshot
 from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, InstallSnapshot
@@ -108,7 +109,7 @@ def test_no_snapshot_of_the_past__a_snapshot_that_conflicts_with_the_log_drops_a
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("written", range(3))
+@pytest.mark.parametrize("written", sampled(range(3), every=3))
 @pytest.mark.parametrize("filed", range(4))
 @pytest.mark.parametrize("told", [False, True])
 def test_snapshot_survives_a_crash__a_crash_at_each_step_of_installing_a_snapshot(written, filed, told, monkeypatch):
@@ -137,7 +138,7 @@ def test_snapshot_survives_a_crash__a_crash_at_each_step_of_installing_a_snapsho
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("actor", ["consensus", "log_writer", "applier", "snapshot_writer"])
+@pytest.mark.parametrize("actor", sampled(["consensus", "log_writer", "applier", "snapshot_writer"], every=3))
 @pytest.mark.parametrize("step", ["piece", "saved", "adopted", "reset", "loaded"])
 def test_snapshot_survives_a_crash__an_actor_dies_at_each_step_of_installing_a_snapshot(actor, step):
     cluster = with_snapshots()

@@ -288,7 +288,7 @@ async def test_a_waiter_whose_key_is_deleted_lines_up_again(world):
     assert calls == []
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", sampled(KINDS, every=3))
 @simulated
 async def test_a_waiter_takes_over_after_a_long_outage(world, kind):
     holders = [AsyncSemaphore(world.client, "a", 2, ttl=2) for _ in range(2)]
@@ -316,7 +316,7 @@ async def test_only_waits_with_a_timeout_fail_when_they_start_during_an_outage(w
     assert leader.value == b"me" and is_leader and len(await party.members()) == 1
 
 
-@pytest.mark.parametrize("how", ["release", "cancelled release", "cancelled wait", "timeout"])
+@pytest.mark.parametrize("how", sampled(["release", "cancelled release", "cancelled wait", "timeout"], every=2))
 @simulated
 async def test_a_key_given_up_during_an_outage_is_deleted_afterwards(world, how):
     holder, waiter = (AsyncLock(world.client, "a", ttl=600) for _ in range(2))
@@ -401,6 +401,7 @@ async def test_a_free_permit_is_found_behind_a_waiter_that_wakes_nobody(world, v
     assert waiter.result()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", sampled(["lock", "semaphore"], ["lock"]))
 @simulated
 async def test_traffic_per_turn_does_not_grow_with_waiters_or_other_keys(world, kind, monkeypatch):

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from tests.unit.recipes.journal import Journal
@@ -59,7 +60,9 @@ def assert_trimmed(client, items):
         assert late.call.read() == items
 
 
-@pytest.mark.parametrize(("size", "count", "replicas"), [(999_000, 3, 1), (100_000, 20, 3), (400, 120, 1)])
+@pytest.mark.parametrize(
+    ("size", "count", "replicas"), sampled([(999_000, 3, 1), (100_000, 20, 3), (400, 120, 1)], every=2)
+)
 def test_a_backlog_is_trimmed_each_time_the_store_is_full(store, client, size, count, replicas):
     rng, items = Random(1), []
     with ExitStack() as stack:

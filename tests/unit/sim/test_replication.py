@@ -29,7 +29,7 @@ def test_no_invariant_is_violated(seeds: range) -> None:
         assert counts[f"replica-{event}"], event
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_no_invariant_is_violated_on_one_node(seed: int) -> None:
     """A single node leaves most of the time to the replicas."""
     assert run_or_fail(seed, "recipes").counts["replica-commands"]

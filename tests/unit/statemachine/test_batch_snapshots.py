@@ -6,6 +6,7 @@ from itertools import groupby
 import msgpack
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.batch_driver import Pair, any_command, send
 from tests.unit.statemachine.driver import Driver, drain, restored
 from zraft.statemachine.codec import MAX_BATCH_COMMANDS, Op
@@ -40,7 +41,7 @@ def batches_on(key):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", batches_on(b""))
+@pytest.mark.parametrize("name", sampled(batches_on(b""), every=3))
 def test_snapshot_excludes_batches_applied_at_any_point_during_it(name):
     expected = drain(filled().machine.freeze(), 1)
     for when in range(len(expected) + 1):

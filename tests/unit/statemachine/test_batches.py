@@ -62,7 +62,7 @@ def test_batch_is_equivalent_to_its_individual_commands(seed, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sampled(range(8), every=2))
 def test_set_fast_path_matches_the_general_path(seed, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_CACHED_RESULTS", 40)
     pair = Pair()

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from zraft.actors.applier.watches import Watches
 from zraft.client.requests import refusal
@@ -64,7 +65,9 @@ def test_level_2_keeps_its_value_limit():
     assert user.transact([], [Put(b"k", LARGEST)]) == rejection
 
 
-@pytest.mark.parametrize(("keys", "value"), [(KEYS, b"v"), (KEYS[:7], LARGEST)], ids=["many", "large"])
+@pytest.mark.parametrize(
+    ("keys", "value"), sampled([(KEYS, b"v"), (KEYS[:7], LARGEST)], every=2), ids=["many", "large"]
+)
 @pytest.mark.parametrize("cause", ["delete", "revoke", "expiry"])
 def test_a_bulk_delete_is_one_revision_that_a_watch_delivers_whole(cause, keys, value):
     user = filled(keys, value)

@@ -206,7 +206,7 @@ def varied_log(driver):
     driver.command(closed, 1, 0, Op.CLOSE_SESSION)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_the_hash_is_the_same_in_every_process_and_version(driver):
     # Pinned, because nodes compare hashes even if they run different Python versions.
     varied_log(driver)

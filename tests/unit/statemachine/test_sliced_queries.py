@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.statemachine.driver import User
 from zraft.statemachine import range_bounds
 from zraft.statemachine.codec import Op, Packer, Query, ResultCode, decode_result, encode_query, pack_batch
@@ -51,7 +52,7 @@ def batch(user, commands):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("level", sampled([2, 3], every=2))
 @pytest.mark.parametrize("step", [1, 3])
 def test_writes_and_compaction_between_steps_do_not_change_the_result(level, step):
     rng, user, suspensions = Random(level * 10 + step), User(level), 0
@@ -94,7 +95,7 @@ def test_a_query_cannot_write():
     assert code == ResultCode.BAD_COMMAND and "as a command" in text
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_cached_bounds_give_the_results_of_a_scan(monkeypatch):
     def results(min_keys):
         monkeypatch.setattr(range_bounds, "MIN_KEYS", min_keys)

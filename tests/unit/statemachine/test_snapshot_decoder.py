@@ -180,6 +180,7 @@ shaped = st.tuples(st.integers(0, 5), st.lists(columns, max_size=7)).map(
 )
 
 
+@pytest.mark.thorough
 @given(st.lists(st.binary(max_size=40) | shaped, max_size=3))
 @settings(max_examples=200)
 def test_arbitrary_bytes_raise_a_one_line_snapshot_error(garbage):

@@ -108,7 +108,7 @@ def test_cached_results_of_one_session_may_span_chunks():
     assert [row[0] for row in rows] == [first, 1, second, *range(1, MAX_CACHED_RESULTS + 1)]
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.parametrize("first_bytes", [1, 64 * 1024])
 def test_keys_created_during_a_snapshot_are_skipped_in_few_scans(monkeypatch, first_bytes):
     """Scanning blocks the node, so it must stay fast after a tiny chunk or when the current one is nearly full."""

@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
 from tests.unit.storage.snapshot_model import (
     STEPS,
@@ -60,7 +61,7 @@ def check_survivor(disk, allowed):
     return index
 
 
-@pytest.mark.parametrize("mode", CRASH_MODES)
+@pytest.mark.parametrize("mode", sampled(CRASH_MODES, CRASH_MODES[:6]))
 def test_crash_at_every_disk_operation(moments, mode):
     for moment in moments:
         check_survivor(moment.image.after_crash(mode), moment.newest)

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.sampling import sampled
 from tests.unit.memory_disk import CRASH_MODES, MemoryDisk
 from tests.unit.storage.snapshot_model import open_store, put
 from tests.unit.storage.wal_model import Contents, Script, contents_of, damaged, open_log, payload
@@ -146,7 +147,7 @@ def test_well_formed_records_that_leave_a_gap_are_rejected(script, kind):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mode", CRASH_MODES)
+@pytest.mark.parametrize("mode", sampled(CRASH_MODES, CRASH_MODES[:6]))
 def test_crash_at_every_step_of_taking_and_installing_a_snapshot(mode):
     """Use the log and snapshots on one disk in the same order as a node (snapshot-survives-a-crash, index-order).
 

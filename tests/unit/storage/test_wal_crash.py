@@ -32,13 +32,13 @@ def check_survivor(disk, contents, cluster_ids):
     return found
 
 
-@pytest.mark.parametrize("mode", CRASH_MODES)
+@pytest.mark.parametrize("mode", sampled(CRASH_MODES, CRASH_MODES[:6]))
 def test_crash_at_every_disk_operation(moments, mode):
     for moment in moments:
         check_survivor(moment.image.after_crash(mode), moment.contents, moment.cluster_ids)
 
 
-@pytest.mark.parametrize("mode", sampled(["lost", "kept", "torn-1", "torn-2"], ["lost", "torn-1"]))
+@pytest.mark.parametrize("mode", sampled(["lost", "kept", "torn-1", "torn-2"], ["torn-1"]))
 def test_crash_at_every_disk_operation_of_the_recovery_from_a_crash(moments, mode):
     for moment in moments:
         disk = moment.image.after_crash("torn-3")

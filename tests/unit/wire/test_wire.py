@@ -198,6 +198,7 @@ def test_random_values(decode, value, first):
     try_decode(decode, msgpack.packb(fields))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("cls", PEER_MESSAGES, ids=lambda cls: cls.__name__)
 @quick
 @given(data=st.data())

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sampling import sampled
 from tests.unit.cli.programs import run_chaos as run
 from tests.wording import mentions
 from zraft.cli.chaos_commands import processes as chaos_processes
@@ -162,14 +163,17 @@ def test_pause_reports_a_node_that_exits(client, sleepers, monkeypatch):
 @pytest.mark.parametrize("words", [["kill-node", "n2"], ["pause", "n2", "--for", "1"]], ids=" ".join)
 @pytest.mark.parametrize(
     "arguments",
-    [
-        [],
-        ["n2.yaml"],
-        ["zraft.cli.node"],
-        ["zraft.cli.node", "n1.yaml"],
-        ["zraft.cli.node", "missing.yaml"],
-        ["zraft.cli.main", "n2.yaml"],
-    ],
+    sampled(
+        [
+            [],
+            ["n2.yaml"],
+            ["zraft.cli.node"],
+            ["zraft.cli.node", "n1.yaml"],
+            ["zraft.cli.node", "missing.yaml"],
+            ["zraft.cli.main", "n2.yaml"],
+        ],
+        every=3,
+    ),
     ids=" ".join,
 )
 def test_an_unrelated_process_is_not_signaled(client, sleepers, arguments, words):

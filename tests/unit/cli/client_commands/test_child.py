@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sampling import sampled
 from zraft.local.cluster import eventually
 
 pytestmark = pytest.mark.slow
@@ -46,7 +47,7 @@ def finish(process):
     return process.communicate(timeout=30)[0], process.returncode
 
 
-@pytest.mark.parametrize("name", ["INT", "TERM", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"])
+@pytest.mark.parametrize("name", sampled(["INT", "TERM", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"], every=3))
 def test_a_signal_is_forwarded(name):
     script = f"ulimit -c 0; trap 'exit 9' {name}; kill -{name} $PPID; for _ in $(seq 200); do sleep 0.1; done"
     assert finish(start(script, f"signal.signal(signal.SIG{name}, signal.SIG_DFL)")) == ("", 9)

@@ -17,6 +17,7 @@ from zraft.errors import Unavailable
 from zraft.txn import TxnResult, put
 
 
+@pytest.mark.thorough
 @given(st.binary(max_size=40) | st.text(max_size=20).filter(str.isprintable).map(str.encode))
 def test_bytes_round_trip_through_json(data):
     assert to_bytes(json.loads(json.dumps(json_bytes(data))), "") == data
