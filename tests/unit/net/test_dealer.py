@@ -14,12 +14,14 @@ import zmq
 
 from tests.unit.eventually import eventually
 from zraft.linux.connections import Connections
+from zraft.local.ports import PortReservation
 from zraft.net import dealer as module
 from zraft.net import lookup
 from zraft.net.dealer import Dealer
 from zraft.net.native_threads import native
 
 NAMES = {}
+ports = PortReservation()  # an ephemeral port may be in use at another loopback address
 silence = threading.Event()  # the fake resolver responds only while this is set
 look_up_number = _socket.getaddrinfo
 
@@ -40,13 +42,14 @@ def names(monkeypatch):
     silence.set()
     yield
     NAMES.clear()
+    ports.close()
     silence.set()
 
 
 def listen(context, host, port=0):
     router = context.socket(zmq.ROUTER)
     router.ipv6 = ":" in host
-    router.bind(f"tcp://{host}:{port}")
+    router.bind(f"tcp://{host}:{port or ports.take()}")
     return router, int(router.last_endpoint.rsplit(b":", 1)[1])
 
 
