@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from zraft.ports.connection import Connection
 
 MAX_UNREAD_BYTES = 64 * 1024 * 1024
-"""The limit for one connection, and the default for all together."""
+"""The limit for all connections together, unless the node has memory to spare."""
+MAX_CONNECTION_BYTES = 128 * 1024 * 1024
 SMALL_BYTES = 16 * 1024
 """Less than this is not counted. It is as much as libzmq's own buffers for a connection."""
 HEARTBEAT_BYTES_PER_SECOND = 1024
@@ -57,7 +58,7 @@ class InputLimit:
         # Among those that may be sending a single frame, the oldest stay. The largest are about to finish.
         for connection in sorted(senders, key=lambda each: (max(self._memory_of(each), MAX_FRAME_BYTES), each.serial)):
             total += self._memory_of(connection)
-            if total > self._total_bytes or self._memory_of(connection) > MAX_UNREAD_BYTES:
+            if total > self._total_bytes or self._memory_of(connection) > MAX_CONNECTION_BYTES:
                 excess.append(connection)
         return excess
 

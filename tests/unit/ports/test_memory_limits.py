@@ -23,7 +23,7 @@ def send_until_disconnected(client, frame, times):
 
 @needs_counters
 def test_the_largest_sender_to_a_stalled_actor_is_disconnected(scene, monkeypatch):
-    monkeypatch.setattr(input_limit, "MAX_UNREAD_BYTES", 3 * MIB)
+    monkeypatch.setattr(input_limit, "MAX_CONNECTION_BYTES", 3 * MIB)
     light, heavy = scene.client(), scene.client()
     for _ in range(2):  # the second time, the first one's input has been read and no longer counts
         for _ in range(4):  # frames that were read do not count
@@ -177,7 +177,7 @@ def test_a_backlog_is_closed_before_single_frames():
 
 
 def test_with_much_memory_only_the_limit_for_one_connection_is_reached():
-    backlog, uploads = Sender().deliver(70, MIB), [Sender().deliver(1, MIB) for _ in range(400)]
+    backlog, uploads = Sender().deliver(130, MIB), [Sender().deliver(1, MIB) for _ in range(400)]
     assert InputLimit(1024 * MIB).find_excess([backlog, *uploads], 0.05) == [backlog]
 
 
