@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.fake_bus import FakeContext, FakePort
+from tests.wording import mentions
 from zraft.actors.authenticator import RELOAD_INTERVAL_MS, Authenticator
 from zraft.auth import directory as keys
 from zraft.auth.files import read_credentials
@@ -69,8 +70,8 @@ def test_an_access_list_change_takes_effect_within_two_seconds(scene):
 def test_failed_authentication_is_logged_and_counted(scene, caplog):
     scene.actor.receive_frames("zap", [ZapRequest(b"a", b"1", "peers", "10.0.0.1", "x" * 40)])
     assert scene.port.sent == [(b"a", False)]
-    reason = "the peer port requires the node credentials"
-    assert caplog.messages == [f"refused the key {'x' * 40} at 10.0.0.1: {reason}"]
+    (message,) = caplog.messages
+    assert mentions(message, f"refused ... {'x' * 40} ... 10.0.0.1 ... peer port ... node credentials")
     status = scene.actor.status()
     assert status["access_refused"] == 1
     assert (status["access"]["clients"], status["access"]["trouble"]) == (1, "")

@@ -1,11 +1,11 @@
 """How consensus handles membership changes and announces them to the other actors."""
 
 import json
-import re
 
 import pytest
 
 from tests.unit.actors.consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, members, stored
+from tests.wording import mentions
 from zraft.actors.consensus.admission import ADMISSION_TIMEOUT_MS
 from zraft.messages import (
     AppendEntries,
@@ -76,17 +76,17 @@ def test_a_joining_node_is_probed_before_anything_is_logged():
 @pytest.mark.parametrize(
     ("found", "why"),
     [
-        (FOUND._replace(node="n7"), "n4: the node at peer 4 is n7, not n4"),
-        (FOUND._replace(cluster_id=5), "n4: it belongs to another cluster .0000000000000005; this one is"),
-        (FOUND._replace(waiting=False), "n4: it is not waiting to be added"),
-        (FOUND._replace(client="client 9"), "client address client 9, not client 4"),
+        (FOUND._replace(node="n7"), "n4: ... peer 4 ... n7 ... not n4"),
+        (FOUND._replace(cluster_id=5), "n4: ... another cluster ... 0000000000000005"),
+        (FOUND._replace(waiting=False), "n4: ... not waiting"),
+        (FOUND._replace(client="client 9"), "address client 9 ... not client 4"),
     ],
 )
 def test_an_unsuitable_node_is_rejected_with_a_reason(found, why):
     scene = adding(Scene().lead())
     last = scene.raft.log.last_index
     scene.say("transport", found)
-    assert re.search(why, refusal(scene))
+    assert mentions(refusal(scene), why)
     scene.tick()
     assert scene.raft.log.last_index == last and asked(scene) == []
 
@@ -100,7 +100,7 @@ def test_an_unreachable_node_is_rejected_after_a_timeout():
         if replies:
             break
         scene.tick(100)
-    assert replies[0][1] == REFUSED and b"no node answers at peer 4" in replies[0][2]
+    assert replies[0][1] == REFUSED and mentions(replies[0][2].decode(), "no node ... peer 4")
 
 
 def test_an_unsolicited_probe_response_is_ignored():
@@ -217,9 +217,8 @@ def test_configured_addresses_override_those_in_the_log(caplog):
     scene.taken()
     for name in ("transport", "frontend", "frontend"):
         scene.restarted(name)
-    assert caplog.messages == [
-        "the configuration has n2 at proxy p, which overrides peer 2 from the log: update it if n2 has moved"
-    ]
+    (warning,) = caplog.messages
+    assert mentions(warning, "configuration ... n2 ... proxy p ... overrides peer 2")
     taken = scene.taken()
     assert ("transport", Identity(9, 77, False, {"n2": ("proxy p", 0), "n3": ("peer 3", 0)})) in taken
     assert ("frontend", Endpoints(("client 1", "proxy c", "client 3"), 9)) in taken

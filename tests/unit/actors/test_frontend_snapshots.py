@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.actors.frontend_scene import BUSY, COMPACT, INVALID, OK, REFUSED, SNAPSHOT, Scene
+from tests.wording import mentions
 from zraft.actors.frontend.actor import BACKUP_CHUNK_BYTES
 from zraft.actors.frontend.pending import MAX_PENDING_BYTES
 from zraft.messages import ReadSnapshot, Replies, SnapshotRead, TakeSnapshot
@@ -38,7 +39,8 @@ def test_bytes_of_a_snapshot_come_from_the_snapshot_writer(scene):
     [(number, status, body)] = scene.answers()
     assert (number, status, unpack_chunk(body)) == (2, OK, (20, 1000, 1004, b"rest"))
     scene.say("snapshot_writer", SnapshotRead(str(last - 1), 0, 0, b"", 0))
-    assert scene.answers() == [(1, REFUSED, b"n1 has no such snapshot; a newer one may have replaced it")]
+    ((number, status, text),) = scene.answers()
+    assert (number, status) == (1, REFUSED) and mentions(text.decode(), "n1 ... no such snapshot")
     assert (scene.actor.pending.by_token, scene.actor.pending.load.size_bytes) == ({}, 0)
 
 
@@ -67,7 +69,7 @@ def test_malformed_snapshot_requests_are_rejected(scene, body, kind):
     assert scene.ask((1, kind, body)) == []
     [(number, status, text)] = scene.answers()
     assert (number, status) == (1, INVALID)
-    assert text.startswith(b"expected a JSON object with non-negative integer ")
+    assert mentions(text.decode(), "JSON object ... non-negative integer")
     assert scene.actor.pending.by_token == {}
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from tests.unit.actors.monitor_scene import SOURCES, Scene
 from tests.unit.fake_bus import run_batch
+from tests.wording import mentions
 from zraft.actors.monitor import metrics
 from zraft.actors.monitor.actor import ANNOUNCE_MS, CATCH_UP_MS, MAX_REQUEST_BYTES, QUERY_INTERVAL_MS
 from zraft.actors.monitor.metrics import expose
@@ -66,7 +67,8 @@ def test_a_node_whose_applier_lags_is_not_ready(scene):
     scene.say(commit_index=20)
     scene.wait(CATCH_UP_MS)
     scene.say(commit_index=20)
-    assert scene.answer() == (503, "11 entries committed 2 s ago are not applied yet\n")
+    status, text = scene.answer()
+    assert status == 503 and mentions(text, "11 entries ... 2 s ... not applied")
 
 
 def test_liveness_fails_for_a_hung_actor_but_not_for_a_hung_disk(scene):
@@ -77,7 +79,8 @@ def test_liveness_fails_for_a_hung_actor_but_not_for_a_hung_disk(scene):
     scene.get("/livez", 2)
     scene.say(silent=("consensus",))
     scene.wait(STATUS_TIMEOUT_MS)
-    assert scene.answer(2) == (503, "consensus did not respond within 2 s\n")
+    status, text = scene.answer(2)
+    assert status == 503 and mentions(text, "consensus ... not respond ... 2 s")
 
 
 def test_metrics_use_the_previous_report_while_the_disk_is_busy(scene):
@@ -150,7 +153,8 @@ def test_a_request_may_be_fragmented_but_has_a_size_limit(scene):
     scene.say()
     assert scene.answer() == (200, "ok\n")
     scene.send(b"x" * (MAX_REQUEST_BYTES + 1), 2)
-    assert scene.answer(2) == (431, f"the request is larger than {MAX_REQUEST_BYTES} bytes\n")
+    status, text = scene.answer(2)
+    assert status == 431 and mentions(text, f"request ... {MAX_REQUEST_BYTES} bytes")
     scene.send(b"", 3)
     assert 3 in scene.tcp.finished
     assert (scene.actor.requests, scene.actor.asked) == ({}, set())

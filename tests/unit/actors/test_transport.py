@@ -1,12 +1,12 @@
 """The transport batches peer messages, and drops and counts frames that are not meant for this node."""
 
 import logging
-import re
 
 import msgpack
 import pytest
 
 from tests.unit.actors.transport_scene import ADDRESSES, CLUSTER, PEERS, STORE, Scene, frame
+from tests.wording import mentions
 from zraft.actors.transport import MAX_TEMPORARY_LINKS
 from zraft.levels import HIGHEST_LEVEL
 from zraft.messages import (
@@ -104,13 +104,10 @@ def test_failed_sends_are_dropped_and_counted(scene):
 DROPPED = {
     "garbage": (b"\xc1garbage", "unknown sender"),
     "another version": (msgpack.packb([9, CLUSTER, "n2", 22, "", "n1", 0, [b"a"]]), "version 9"),
-    "another receiver": (frame(b"a", receiver="n4"), "addressed to n4, but this node is n1"),
+    "another receiver": (frame(b"a", receiver="n4"), "addressed to n4 ... n1"),
     "no member": (frame(b"a", sender="n7", cluster=0), "not a member"),
-    "another cluster": (
-        frame(b"a", cluster=0xDEF),
-        "belongs to cluster 0000000000000def, this node to 0000000000000abc",
-    ),
-    "oneself": (frame(b"a", sender="n1"), "has the same name as this node"),
+    "another cluster": (frame(b"a", cluster=0xDEF), "cluster 0000000000000def ... 0000000000000abc"),
+    "oneself": (frame(b"a", sender="n1"), "same name"),
 }
 
 
@@ -122,7 +119,7 @@ def test_foreign_frames_are_dropped_counted_and_logged_once(scene, data, why, ca
     assert (status["peer_frames_in"], status["peer_dropped_in"]) == (1, 2)
     assert len(caplog.records) == 1
     assert caplog.records[0].getMessage().startswith("a frame from ")
-    assert re.search(why, caplog.text)
+    assert mentions(caplog.text, why)
 
 
 def test_many_different_bad_frames_do_not_fill_the_log(scene, caplog):
@@ -279,8 +276,8 @@ def test_malformed_identity_probes_are_dropped(scene):
     ("meant", "why"),
     [
         (STORE, ""),
-        (0, "has not added this node"),
-        (99, "to have a different data directory, .* remove n1 from the cluster and add it again"),
+        (0, "not added"),
+        (99, "different data directory ... remove n1 ... add"),
     ],
 )
 def test_a_joining_node_accepts_only_frames_for_its_store_id(meant, why, caplog):
@@ -289,4 +286,4 @@ def test_a_joining_node_accepts_only_frames_for_its_store_id(meant, why, caplog)
     scene.say(Identity(0, STORE, True, {}))
     taken = scene.frames(frame(b"a", meant=meant))
     assert taken == ([] if why else [("consensus", Inbound((inbound(b"a", meant=meant),)))])
-    assert bool(why) == bool(caplog.text) and re.search(why, caplog.text)
+    assert mentions(caplog.text, why) if why else caplog.text == ""

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from tests.wording import mentions
 from zraft.auth.access import Access
 from zraft.auth.connection import address_of, connection_of, identity_of, key_of, user_id
 from zraft.auth.roles import REQUIRED_ROLE, Role
@@ -82,7 +83,7 @@ def test_revoked_credentials_are_denied_even_if_the_name_is_reused(access):
     allowed, refusals = access.sort(connection(Role.WRITE), [(1, RequestKind.READ, b""), (2, RequestKind.PING, b"")], 0)
     assert allowed == ()
     assert [refusal[:2] for refusal in refusals] == [(1, ReplyStatus.FORBIDDEN), (2, ReplyStatus.FORBIDDEN)]
-    assert b"not in this node's access list" in refusals[0][2]
+    assert mentions(refusals[0][2].decode(), "not in ... access list")
 
 
 def test_revocation_cancels_pending_requests(access):
@@ -97,8 +98,8 @@ def test_refusals_are_logged_once_a_second(access, caplog):
     for now_ms in (1000, 1001, 1999, 2000):
         access.sort(connection(Role.READ), [(1, RequestKind.WRITE, b"")], now_ms)
     first, second = caplog.messages
-    assert first == "refused my read at 10.1.2.3: this needs the role write; my read has the role read"
-    assert second == f"{first} (2 more refused since the last message)"
+    assert mentions(first, "refused my read ... 10.1.2.3 ... role write ... role read") and "more" not in first
+    assert mentions(second, f"{first} ... 2 more")
 
 
 PREFIXES = {"unrestricted": (), "wide": ((b"a", b"b"), ()), "narrow": ((b"a",), ()), "read-only": ((b"a",), (b"b",))}

@@ -3,7 +3,7 @@
 import pytest
 import yaml
 
-from tests.wording import facts
+from tests.wording import facts, mentions
 from zraft.config import load_config
 from zraft.errors import ConfigError
 
@@ -28,8 +28,8 @@ def test_existing_configs_stay_valid(tmp_path):
     config = load(tmp_path, auth_dir="keys", insecure=True, json=f"{FAR}:7301")
     assert config.json is None
     insecure, json = config.warnings
-    assert "`insecure: true` has no effect" in insecure
-    assert "the JSON lines port tcp://10.0.0.1:7301 is disabled" in json
+    assert mentions(insecure, "`insecure: true` ... no effect")
+    assert mentions(json, "JSON ... tcp://10.0.0.1:7301 ... disabled")
 
 
 @pytest.mark.parametrize(("role", "may_write"), [("read", False), ("write", True)])
@@ -41,21 +41,21 @@ def test_json_lines_need_a_role(tmp_path, role, may_write):
 @pytest.mark.parametrize(
     ("settings", "error"),
     [
-        ({"auth_dir": "keys", "json": "tcp://127.0.0.1:1", "json_role": "admin"}, "json_role: expected read or write"),
-        ({"auth_dir": "keys", "json_role": "read"}, "json_role: requires both `auth_dir` and `json`"),
-        ({"insecure": True, "json": "tcp://127.0.0.1:1", "json_role": "read"}, "json_role: requires both `auth_dir`"),
+        ({"auth_dir": "keys", "json": "tcp://127.0.0.1:1", "json_role": "admin"}, "json_role: ... read or write"),
+        ({"auth_dir": "keys", "json_role": "read"}, "json_role: ... `auth_dir` ... `json`"),
+        ({"insecure": True, "json": "tcp://127.0.0.1:1", "json_role": "read"}, "json_role: ... `auth_dir` ... `json`"),
         (
             {"auth_dir": "keys", "json": f"{FAR}:1", "json_role": "read"},
-            "json: tcp://10.0.0.1:1 is reachable from other hosts",
+            "json: tcp://10.0.0.1:1 ... other hosts",
         ),
-        ({"keys": 7}, "keys: expected the path of a directory"),
-        ({"keys": "~nobody-of-this-name/keys"}, "keys: ~nobody-of-this-name/keys: there is no such user"),
+        ({"keys": 7}, "keys: ... path ... directory"),
+        ({"keys": "~nobody-of-this-name/keys"}, "keys: ~nobody-of-this-name/keys: ... no such user"),
     ],
 )
 def test_invalid_auth_settings_are_rejected(tmp_path, settings, error):
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, **settings)
-    assert error in str(caught.value)
+    assert mentions(str(caught.value), error)
 
 
 def test_keys_is_a_silent_alias_of_auth_dir(tmp_path):

@@ -111,7 +111,7 @@ def test_a_world_readable_secret_logs_a_warning(auth_dir, caplog):
     path.chmod(0o644)
     with caplog.at_level(logging.WARNING):
         read_cluster_key(path)
-    assert "can be read by every user" in caplog.text
+    assert mentions(caplog.text, "read ... every user")
 
 
 def test_a_write_that_fails_leaves_no_secret_behind(auth_dir):
@@ -139,8 +139,8 @@ A, B, C = new_pair().public, new_pair().public, new_pair().public
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("", "clients: the file is empty"),
-        ("# nothing\n\n", "clients: the file is empty"),
+        ("", "clients: ... file ... empty"),
+        ("# nothing\n\n", "clients: ... file ... empty"),
         ("web read {A}\n", "clients:1: expected `cluster`"),
         ("cluster {A}x\n", "clients:1: expected `cluster`"),
         ("cluster {A}\nweb {B}\n", "clients:2: ... name ... role ... public key"),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.wording import mentions
+from tests.wording import facts, mentions
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
 from zraft.auth.node import NodeAuth
@@ -72,7 +72,7 @@ def test_rotated_credentials_take_effect_after_a_restart(auth_dir):
     directory.renew(auth_dir)
     assert [node.refresh(), node.refresh()] == [False, False]
     assert node.clients == before
-    assert "does not match this node's cluster.key" in node.trouble
+    assert mentions(node.trouble, "not match ... cluster.key")
     assert NodeAuth(auth_dir).clients != before
 
 
@@ -80,7 +80,7 @@ def test_a_node_does_not_start_with_mismatched_files(auth_dir, tmp_path):
     other = tmp_path / "other"
     directory.create(other)
     (auth_dir / "clients").write_text((other / "clients").read_text())
-    with pytest.raises(ConfigError, match=r"does not match this node's cluster\.key"):
+    with pytest.raises(ConfigError, match=facts("not match ... cluster.key")):
         NodeAuth(auth_dir)
     (auth_dir / "clients").unlink()
     with pytest.raises(ConfigError, match="clients: cannot read"):

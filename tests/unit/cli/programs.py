@@ -1,9 +1,11 @@
 """Runs the programs inside the test process."""
 
+import re
 from functools import partial
 
 from click.testing import CliRunner
 
+from tests.wording import facts
 from zraft.cli import bench, chaos, cluster, main, node
 
 
@@ -15,6 +17,12 @@ def run(program, *arguments, stdin=None):
 
 def outcome(result):
     return result.exit_code, result.stdout, result.stderr
+
+
+def assert_error(result, status, template):
+    """Assert an exit status, an empty stdout, and one line on stderr that starts with the facts of a template."""
+    assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (status, "", 1), outcome(result)
+    assert re.match(facts(template), result.stderr), result.stderr
 
 
 run_bench, run_chaos, run_cli, run_cluster, run_node = (

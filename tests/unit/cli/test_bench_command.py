@@ -16,22 +16,22 @@ from zraft.cli.shared.files import check_writable
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("put", "--plot", "x.pdf"), "expected a name that ends with .html or .png, got 'x.pdf'"),
-        (("put", "--clients", "4", "-n", "3"), "--concurrency must be at least the number of clients (4)"),
-        (("put", "--duration", "0"), "0.0 is not in the range x>=0.1"),
-        (("mixed", "--reads", "101"), "101 is not in the range 0<=x<=100"),
-        (("put", "--value-size", "2000000"), "2000000 is not in the range"),
+        (("put", "--plot", "x.pdf"), ".html ... .png ... 'x.pdf'"),
+        (("put", "--clients", "4", "-n", "3"), "--concurrency ... at least ... clients ... 4"),
+        (("put", "--duration", "0"), "--duration ... 0.0 ... x>=0.1"),
+        (("mixed", "--reads", "101"), "--reads ... 101 ... 0<=x<=100"),
+        (("put", "--value-size", "2000000"), "--value-size ... 2000000 ... range"),
         (("-e", "nonsense", "put"), "nonsense"),
-        (("put", "-e", "nonsense"), "'nonsense' is no endpoint"),
+        (("put", "-e", "nonsense"), "'nonsense' ... endpoint"),
         (("watch", "--value-size", "7"), "--value-size 8"),
-        (("watch", "--clients", "2"), "--watches must be at least the number of clients (2)"),
+        (("watch", "--clients", "2"), "--watches ... at least ... clients ... 2"),
         (("scan",), "No such command 'scan'"),
     ],
 )
 def test_invalid_options_are_usage_errors(arguments, words):
     result = run(*arguments)
     assert result.exit_code == 2
-    assert words in result.stderr
+    assert mentions(result.stderr, words)
     assert "Traceback" not in result.stderr
 
 

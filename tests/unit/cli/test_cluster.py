@@ -1,6 +1,7 @@
 """zraft-cluster: selecting, displaying and stopping nodes."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -12,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.unit.cli.fake_client import member, report
+from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cluster as run
-from tests.wording import mentions
+from tests.wording import facts, mentions
 from zraft.cli.cluster import Row, Screen
 from zraft.cli.shared.program import how_to_run
 from zraft.config import load_config
@@ -97,18 +99,12 @@ def test_missing_configs_suggest_init(tmp_path, monkeypatch):
     for module in ("cluster", "shared.program"):
         monkeypatch.setattr(f"zraft.cli.{module}.CHECKOUT", tmp_path)
     monkeypatch.chdir(tmp_path)
-    result = run()
-    assert (result.exit_code, result.stdout) == (2, "")
-    assert result.stderr == (
-        "zraft-cluster: no configuration files in configs; create them with: zraft-cluster --init configs\n"
-    )
+    assert_error(run(), 2, "zraft-cluster: ... no configuration ... configs ... zraft-cluster --init configs\n")
 
 
 def test_bad_configs_start_nothing(configs, tmp_path):
     (configs / "n2.yaml").write_text("node: 5\n")
-    result = run("--configs", str(configs))
-    assert result.exit_code == 2
-    assert result.stderr.startswith(f"zraft-cluster: {configs / 'n2.yaml'}: the setting `data_dir` is missing")
+    assert_error(run("--configs", str(configs)), 2, f"zraft-cluster: {configs / 'n2.yaml'}: ... `data_dir` ... missing")
     result = run("--configs", str(tmp_path / "none"))
     assert (result.exit_code, result.stderr.count("\n")) == (2, 1)
     result = run("--configs", str(configs / "n1.yaml"), "--configs", str(configs / "n1.yaml"))
@@ -190,9 +186,9 @@ def test_members_have_changed_since_the_configurations_were_written(configs, scr
     result = run("--configs", str(configs))
     assert result.exit_code == 0, result.output
     assert [node.name for node in running.started] == ["n1", "n2", "n3", "n4"]
-    assert result.stdout.count("n2 was removed from the cluster, stopping it; ") == 1
+    assert len(re.findall(facts("n2 was removed ... stopping"), result.stdout)) == 1
     assert "n2 killed by" not in result.stdout and "n1 was removed" not in result.stdout
-    assert result.stdout.count("n5 is a member but is not running: start it, or remove it: ") == 1
+    assert len(re.findall(facts("n5 ... member ... not running ... start ... remove"), result.stdout)) == 1
     assert "n5: not running\n" in result.stdout
     assert result.stdout.endswith("zraft-cluster: ending n1, n4\nzraft-cluster: ended\n")
 
@@ -231,16 +227,16 @@ def test_startup_errors_of_nodes_are_shown(configs, scripts, client, monkeypatch
     client.reports[:] = []
     result = run("--configs", str(configs))
     assert result.exit_code == 1
-    assert "n1 ended with status 1: zraft-node: port 7101 is in use\n" in result.stdout
-    assert result.stderr == "zraft-cluster: no node could start\n"
+    assert mentions(result.stdout, "n1 ... status 1 ... zraft-node: port 7101 is in use\n")
+    assert re.fullmatch(facts("zraft-cluster: no node ... start\n"), result.stderr)
     assert (configs / "var" / "n1.log").read_text().startswith("from an earlier run\n")
 
 
 @pytest.mark.parametrize(
     ("folder", "words"),
     [
-        ("configs", ", because n1, n2, n3 are already running; to stop them: kill 1001 1002 1003\n"),
-        ("others", ", because another cluster uses these ports (n1, n2, n3 responded); create "),
+        ("configs", "n1, n2, n3 ... already running ... kill 1001 1002 1003\n"),
+        ("others", "another cluster ... ports ... n1, n2, n3 ... --init"),
     ],
 )
 def test_port_conflicts_are_explained(configs, scripts, client, monkeypatch, folder, words):
@@ -250,7 +246,9 @@ def test_port_conflicts_are_explained(configs, scripts, client, monkeypatch, fol
     monkeypatch.setattr(
         "zraft.cli.cluster._config_of", lambda status: configs.parent / folder / f"{status['node']}.yaml"
     )
-    assert run("--configs", str(configs)).stderr.startswith(f"zraft-cluster: no node could start{words}")
+    stderr = run("--configs", str(configs)).stderr
+    assert mentions(stderr, f"zraft-cluster: no node ... start ... {words}")
+    assert mentions(stderr, "kill 1001") == (folder == "configs")
 
 
 def test_a_node_that_was_started_by_hand_is_shown_and_left_alone(configs, scripts, client, monkeypatch):
@@ -307,7 +305,7 @@ def test_process_exits_are_described(nodes, scripts):
         node.start()
     wait_until(lambda: not any(node.is_running for node in nodes))
     assert nodes[0].how_it_ended() == "ended cleanly"
-    assert nodes[1].how_it_ended() == f"ended with status 3: see {nodes[1].log_path}"
+    assert re.fullmatch(facts(f"ended ... status 3 ... {nodes[1].log_path}"), nodes[1].how_it_ended())
     assert nodes[2].how_it_ended() == "killed by SIGKILL"
 
 

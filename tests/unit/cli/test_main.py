@@ -10,7 +10,7 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.cli.fake_client import report, silent
-from tests.unit.cli.programs import outcome
+from tests.unit.cli.programs import assert_error, outcome
 from tests.unit.cli.programs import run as run_program
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
@@ -30,15 +30,15 @@ def _client(client):
     [
         ("get x", "'x' is absent"),
         ("delete x", "'x' is absent"),
-        ("delete --prefix x", "no key begins with 'x'"),
-        ("cas k 1 3", "not swapped: 'k' has a different value or does not exist"),
-        ("cas --absent k 3", "not swapped: 'k' has a value"),
-        ("leader transfer n1", "n1 is the leader already"),
+        ("delete --prefix x", "no key ... 'x'"),
+        ("cas k 1 3", "not swapped ... 'k' ... different"),
+        ("cas --absent k 3", "not swapped ... 'k' has a value"),
+        ("leader transfer n1", "n1 ... leader ... already"),
     ],
 )
 def test_a_negative_result_exits_with_1_and_one_line(client, line, words):
     client.data[b"k"] = b"2"
-    assert outcome(run(*line.split())) == (1, "", f"zraft-cli: {words}\n")
+    assert_error(run(*line.split()), 1, f"zraft-cli: {words}")
     assert (client.data, client.transfers) == ({b"k": b"2"}, [])
 
 
@@ -51,14 +51,13 @@ def test_non_utf8_arguments_are_stored_unchanged(client):
 def test_set_stops_reading_stdin_at_the_value_limit():
     command = f"ulimit -v 4000000; {sys.executable} -m zraft.cli.main set k - </dev/zero"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=30)
-    assert (done.returncode, done.stderr) == (1, "zraft-cli: the value is too large: the limit is 1,572,864 bytes\n")
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+    assert mentions(done.stderr, "zraft-cli: ... value ... too large ... 1,572,864 bytes")
 
 
 def test_a_value_that_begins_with_a_dash(client):
-    result = run("set", "k", "-x")
-    assert (result.exit_code, client.data) == (2, {})
-    words = "No such option: -x. Put -- before an argument that begins with a dash (see zraft-cli set --help)"
-    assert result.stderr == f"zraft-cli: {words}\n"
+    assert_error(run("set", "k", "-x"), 2, "zraft-cli: ... option ... -x ... -- before ... zraft-cli set --help")
+    assert client.data == {}
     assert run("set", "--", "k", "-x").exit_code == 0
     assert client.data == {b"k": b"-x"}
 
@@ -83,7 +82,7 @@ def test_global_options_may_follow_the_command(client):
 def test_an_unknown_command_gets_a_suggestion(typed, meant):
     result = run(typed, "k")
     assert result.exit_code == 2
-    assert f"No such command '{typed}'. Did you mean '{meant}'?" in result.stderr
+    assert mentions(result.stderr, f"command '{typed}' ... '{meant}'?")
 
 
 def test_get_writes_binary_values_unchanged_except_to_a_terminal(client, terminal):
@@ -168,10 +167,10 @@ def test_leader_transfer_prints_the_new_leader(client):
 
 @pytest.mark.slow
 def test_leader_transfer_times_out(client):
-    words = "zraft-cli: leadership transfer timed out: {}\n"
-    assert outcome(run("--timeout", "0.1", "leader", "transfer")) == (3, "", words.format("no new leader was elected"))
+    transfer = ("--timeout", "0.1", "leader", "transfer")
+    assert_error(run(*transfer), 3, "zraft-cli: ... transfer ... timed out ... no new leader")
     Electing(client, "n1")
-    assert outcome(run("--timeout", "0.1", "leader", "transfer", "n2")) == (3, "", words.format("n2 was not elected"))
+    assert_error(run(*transfer, "n2"), 3, "zraft-cli: ... transfer ... timed out ... n2 ... not elected")
 
 
 @pytest.mark.parametrize(
@@ -238,30 +237,25 @@ def test_endpoints_from_options_and_a_configuration_file(client, tmp_path):
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("-e 127.0.0.1 get k", "endpoints: '127.0.0.1' is no endpoint; expected tcp://host:port"),
-        ("-c nowhere.yaml get k", "nowhere.yaml: cannot read this configuration file: No such file"),
-        ("completion tcsh", "Invalid value for '{bash|zsh|fish}': 'tcsh' is not one of 'bash', 'zsh', 'fish' (see"),
-        ("get a b", "Got unexpected extra argument (b) (see zraft-cli get --help)"),
-        ("set k", "Missing argument 'VALUE' (see zraft-cli set --help)"),
-        ("set k v --ttl", "Option '--ttl' requires an argument (see zraft-cli set --help)"),
-        ("-o", "Option '-o' requires an argument (see zraft-cli --help)"),
-        (
-            "set k v --ttl nan",
-            "Invalid value for '--ttl': nan is not a number, or is too large (see zraft-cli set --help)",
-        ),
-        ("top --every 1e300", "Invalid value for '--every': 1e300 is not a number, or is too large (see"),
-        ("set k v --ttl 0.5", "Invalid value for '--ttl': 0.5 is not in the range x>=1 (see"),
-        ("lock a --wait -1 -- ls", "Invalid value for '--wait': -1.0 is not in the range x>=0 (see"),
-        ("lock a ls", "unexpected argument 'ls'; a command to run goes after -- (see zraft-cli lock --help)"),
-        ("top -o json", "top has no JSON output; use status -o json (see"),
-        ("lease show x", "Invalid value for 'ID': 'x' is not a valid integer (see"),
-        ("auth add directory name", "Missing option '--role'. Choose from: read, write, admin (see"),
+        ("-e 127.0.0.1 get k", "endpoints: '127.0.0.1' ... tcp://host:port"),
+        ("-c nowhere.yaml get k", "nowhere.yaml: ... configuration ... No such file"),
+        ("completion tcsh", "'tcsh' ... 'bash', 'zsh', 'fish' ... zraft-cli completion --help"),
+        ("get a b", "extra argument (b) ... zraft-cli get --help"),
+        ("set k", "Missing ... 'VALUE' ... zraft-cli set --help"),
+        ("set k v --ttl", "'--ttl' ... argument ... zraft-cli set --help"),
+        ("-o", "'-o' ... argument ... zraft-cli --help"),
+        ("set k v --ttl nan", "'--ttl' ... nan ... not a number ... zraft-cli set --help"),
+        ("top --every 1e300", "'--every' ... 1e300 ... too large ... zraft-cli top --help"),
+        ("set k v --ttl 0.5", "'--ttl' ... 0.5 ... x>=1 ... zraft-cli set --help"),
+        ("lock a --wait -1 -- ls", "'--wait' ... -1.0 ... x>=0 ... zraft-cli lock --help"),
+        ("lock a ls", "'ls' ... after -- ... zraft-cli lock --help"),
+        ("top -o json", "top ... JSON ... status -o json ... --help"),
+        ("lease show x", "'ID' ... 'x' ... integer ... zraft-cli lease show --help"),
+        ("auth add directory name", "Missing ... '--role' ... read, write, admin ... --help"),
     ],
 )
 def test_usage_errors_take_one_line(client, line, words):
-    status, stdout, stderr = outcome(run(*line.split()))
-    assert (status, stdout, stderr.count("\n")) == (2, "", 1)
-    assert stderr.startswith(f"zraft-cli: {words}")
+    assert_error(run(*line.split()), 2, f"zraft-cli: ... {words}")
     assert client.made_with == []
 
 
@@ -269,16 +263,17 @@ def test_usage_errors_take_one_line(client, line, words):
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("completion bash >/dev/full", "cannot write the output: No space left on device"),
+        ("completion bash >/dev/full", "output ... No space left"),
         ("txn <&-", "stdin is closed"),
-        ("txn no-such-file", "no-such-file: No such file or directory"),
+        ("txn no-such-file", "no-such-file: No such file"),
     ],
 )
 def test_file_errors_take_one_line(line, words, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)  # buffered output would fail again at exit
     command = f"{sys.executable} -m zraft.cli.main {line}"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=30)
-    assert (done.returncode, done.stderr) == (2, f"zraft-cli: {words}\n")
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1)
+    assert mentions(done.stderr, f"zraft-cli: ... {words}")
 
 
 def test_ctrl_c_at_a_prompt_exits_with_130(client, terminal):

@@ -11,6 +11,7 @@ import pytest
 
 import zraft
 from tests.unit.client.fake_node import FakeNode
+from tests.wording import facts
 from zraft.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
@@ -114,7 +115,7 @@ async def test_deadlines(node):
         endpoint = gone.endpoint
     async with zraft.AsyncClient([endpoint], timeout=0.3) as client:
         start = time.monotonic()
-        with pytest.raises(zraft.Unavailable, match="no node can be reached"):
+        with pytest.raises(zraft.Unavailable, match=facts("no node ... reached")):
             await client.set("k", "v")
         assert 0.29 < time.monotonic() - start < 3.0
     async with zraft.AsyncClient([node.endpoint]) as client:

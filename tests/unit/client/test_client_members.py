@@ -74,8 +74,9 @@ def test_each_membership_change_sends_the_expected_request(ask):
 
 
 def test_a_rejected_change_reports_the_reason_from_the_leader(ask):
-    refused = pytest.raises(zraft.InvalidRequest, match="^members remove: n2 is no member$")
-    with leader_that_answers(ReplyStatus.REFUSED, b"n2 is no member") as leader, refused:
+    reason = "n2 is not a member"
+    refused = pytest.raises(zraft.InvalidRequest, match=f"^members remove: {reason}$")
+    with leader_that_answers(ReplyStatus.REFUSED, reason.encode()) as leader, refused:
         ask([leader.endpoint], lambda client: client.remove_member("n2"))
 
 
@@ -93,7 +94,7 @@ def test_adding_a_member_fails_if_another_node_has_its_address(ask):
             lambda client: client.add_member("n4", PEER, other.endpoint),
             lambda client: client.set_members(["n4"], {"n4": at}),
         ):
-            with pytest.raises(zraft.InvalidRequest, match=f"the node at {other.endpoint} is n2, not n4; nothing was"):
+            with pytest.raises(zraft.InvalidRequest, match=facts(f"{other.endpoint} ... n2 ... not n4 ... nothing")):
                 ask([leader.endpoint], call)
         assert changes(leader) == []
 
@@ -104,7 +105,7 @@ def test_adding_an_unreachable_member_fails_fast(ask, monkeypatch):
         with FakeNode() as gone:
             pass
         start = time.monotonic()
-        with pytest.raises(zraft.InvalidRequest, match=f"no node answers at {gone.endpoint}: start n4 there first"):
+        with pytest.raises(zraft.InvalidRequest, match=facts(f"no node ... {gone.endpoint} ... start n4")):
             ask([leader.endpoint], lambda client: client.add_member("n4", PEER, gone.endpoint))
         assert 0.15 < time.monotonic() - start < 2.0
         assert changes(leader) == []
@@ -121,9 +122,7 @@ def test_an_invalid_member_address_is_rejected_locally(ask, address):
             lambda client, at=at: client.add_member("n4", at["peer"], at["client"]),
             lambda client, at=at: client.set_members(["n4"], {"n4": at}),
         ):
-            with pytest.raises(
-                zraft.InvalidRequest, match=f"n4: expected tcp://host:port as its advertised {use} address"
-            ):
+            with pytest.raises(zraft.InvalidRequest, match=facts(f"n4: ... tcp://host:port ... {use} address")):
                 ask(["tcp://127.0.0.1:1"], call)
 
 

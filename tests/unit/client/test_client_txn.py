@@ -87,19 +87,19 @@ def test_where_filters_a_range(client):
 @pytest.mark.parametrize(
     ("compare", "then", "error"),
     [
-        ([], put("a", "1"), "txn: expected a list of operations, such as put, not Put"),
-        ([], [key("a").version == 0], "txn: expected a list of operations, such as put, not Comparison"),
-        (["a"], [], "txn: expected a list of comparisons, such as key\\('a'\\).version == 0, not str"),
+        ([], put("a", "1"), "txn: ... list of operations ... not Put"),
+        ([], [key("a").version == 0], "txn: ... list of operations ... not Comparison"),
+        (["a"], [], "txn: ... list of comparisons ... not str"),
     ],
 )
 def test_arguments_of_the_wrong_type_are_rejected(compare, then, error):
-    with pytest.raises(TypeError, match=error):
+    with pytest.raises(TypeError, match=facts(error)):
         txn.txn(compare, then)
 
 
 def test_a_comparison_has_no_truth_value():
     """Otherwise `a and b` would silently drop `a`."""
-    with pytest.raises(TypeError, match="combine comparisons in a list"):
+    with pytest.raises(TypeError, match=facts("combine comparisons ... list")):
         [key("a").version == 0 and key("b").version == 0]
     with pytest.raises(TypeError, match=facts("int ... str")):
         key("a").version == "0"  # noqa: B015
@@ -110,9 +110,9 @@ def test_an_unencodable_number_is_rejected_immediately():
     """Otherwise it would crash the client's thread during encoding."""
     for attribute in (key("a").version, key("a").lease, txn.entry.mod_revision):
         for number in (2**64, -(2**63) - 1):
-            with pytest.raises(zraft.InvalidRequest, match="compared with an int from -9223372036854775808 to 1844674"):
+            with pytest.raises(zraft.InvalidRequest, match=facts(f"int ... {-(2**63)} ... {2**64 - 1}")):
                 attribute > number  # noqa: B015
-    with pytest.raises(zraft.InvalidRequest, match="`limit` must be at most"):
+    with pytest.raises(zraft.InvalidRequest, match=facts("`limit` ... at most")):
         txn.range("a", limit=10**30)
 
 
@@ -132,7 +132,7 @@ def test_an_invalid_transaction_is_not_sent(operations, why, node, client):
 
 
 def test_a_missing_key_or_lease_aborts_the_transaction(client):
-    with pytest.raises(zraft.KeyNotFound, match="key b'a' does not exist"):
+    with pytest.raises(zraft.KeyNotFound, match=facts("key b'a'")):
         client.txn([], [put("b", "1"), put("a", None)])
     with pytest.raises(zraft.LeaseNotFound, match="lease 7"):
         client.txn([], [put("b", "1", lease=7)])
@@ -142,7 +142,7 @@ def test_a_missing_key_or_lease_aborts_the_transaction(client):
 @pytest.mark.parametrize("store", [Store(level=1)])
 def test_unsupported_names_the_outdated_node(node, client):
     client.set("a", "1")
-    with pytest.raises(zraft.Unsupported, match=f"txn: {node.endpoint} runs an older version.*: upgrade it"):
+    with pytest.raises(zraft.Unsupported, match=facts(f"txn: {node.endpoint} ... older version ... upgrade")):
         client.txn([], [put("a", "2")])
     node.intercept = lambda item: (
         (ReplyStatus.REFUSED, b"n3 runs an older version") if item[1] == RequestKind.COMMAND else None

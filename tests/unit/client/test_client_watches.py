@@ -103,7 +103,7 @@ def test_a_watch_falls_back_to_the_basic_query_on_older_nodes(node, client):
     client.set("a", "1")
     assert take(watch, 1) == [(b"a", b"1", 1, 1, 1)]
     watch = client.watch("a", previous=True)
-    with pytest.raises(zraft.Unsupported, match=f"watch: {node.endpoint} runs an older version"):
+    with pytest.raises(zraft.Unsupported, match=facts(f"watch: {node.endpoint} ... older version")):
         watch.next(10.0)
 
 

@@ -6,6 +6,7 @@ from math import inf
 import pytest
 
 from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
+from tests.wording import mentions
 from zraft.client import requests
 
 
@@ -21,7 +22,7 @@ def test_a_lost_and_a_regained_connection_are_logged_once(caplog, request_):
     script.submit(request_, inf)
     script.sent(after=20.0)
     (lost,) = caplog.records
-    assert lost.levelname == "WARNING" and lost.message.startswith("lost the connection to the cluster (tcp://")
+    assert lost.levelname == "WARNING" and mentions(lost.message, "lost ... connection ... tcp://")
     script.down = set()
     script.reply(script.next_attempt(), body=ok(None, 1))
     _, regained = caplog.records

@@ -178,8 +178,8 @@ def test_an_invalid_request_is_not_retried(script):
     two, three, transfer = sorted(attempts.values(), key=lambda attempt: (attempt.kind, attempt.id))
     script.reply(two, ReplyStatus.INVALID, b"too large")
     script.reply(three, body=encode_result(ResultCode.BAD_COMMAND, "no such op"))
-    script.reply(transfer, ReplyStatus.REFUSED, b"n9 is no member")
-    for outcome, text in ((by_node, "too large"), (by_machine, "no such op"), (refused, "n9 is no member")):
+    script.reply(transfer, ReplyStatus.REFUSED, b"n9 is not a member")
+    for outcome, text in ((by_node, "too large"), (by_machine, "no such op"), (refused, "n9 is not a member")):
         assert isinstance(outcome.error, InvalidRequest)
         assert text in str(outcome.error)
     assert script.sent(after=10.0) == []

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
+from tests.wording import mentions
 from zraft.client import requests
 from zraft.client.protocol.link import (
     PING_AFTER_SECONDS,
@@ -100,9 +101,7 @@ def test_the_error_names_a_leader_that_only_the_client_cannot_reach(script):
     while not outcome.times:
         for attempt in script.sent(after=0.01):
             script.reply(attempt, NOT_LEADER, A.encode())
-    assert str(outcome.error).endswith(
-        (f"redirects to the leader at {A}, which this client cannot reach", f"{A} cannot be reached")
-    )
+    assert mentions(str(outcome.error), f"{A} ... cannot ... reach")
 
 
 def test_a_busy_node_is_retried_after_a_backoff():
@@ -200,7 +199,7 @@ def test_unreachable_nodes_are_retried_with_backoff_until_the_deadline():
     assert outcome.times == 0
     script.sent(after=0.2)
     assert isinstance(outcome.error, Unavailable)
-    assert "no node can be reached at " + ", ".join((A, B, C)) in str(outcome.error)
+    assert mentions(str(outcome.error), f"no node ... reached ... {A}, {B}, {C}")
     assert script.sent(after=10.0) == []
 
 

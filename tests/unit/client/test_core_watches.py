@@ -5,6 +5,7 @@ from math import inf
 import pytest
 
 from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, Script, ok
+from tests.wording import mentions
 from zraft.client import requests
 from zraft.client.protocol.link import PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING_SECONDS, WATCH_SECONDS
 from zraft.client.values import Change, ChangeBatch
@@ -153,7 +154,7 @@ def test_compacted_reports_the_oldest_available_revision(script):
     outcome = begin(script)
     script.reply(script.next_attempt(), body=encode_result(ResultCode.FORGOTTEN, 50))
     assert isinstance(outcome.error, Compacted) and outcome.error.since == 50
-    assert "up to revision 50 have been compacted" in str(outcome.error)
+    assert mentions(str(outcome.error), "revision 50 ... compacted")
 
 
 def test_closing_the_client_fails_its_watches(script):

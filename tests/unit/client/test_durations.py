@@ -5,6 +5,7 @@ from math import inf, nan
 
 import pytest
 
+from tests.wording import facts
 from zraft.client.durations import timeout_seconds, to_seconds
 from zraft.errors import InvalidRequest
 
@@ -17,15 +18,15 @@ def test_seconds_and_timedeltas_are_accepted(value, seconds):
 @pytest.mark.parametrize(
     ("value", "text"),
     [
-        ("5", "a number of seconds or a timedelta, not str"),
-        (None, "a number of seconds or a timedelta, not NoneType"),
-        (nan, "a number of seconds or a timedelta, not nan"),
-        (timedelta(milliseconds=500), "at least 1 s, not 0.5"),
-        pytest.param(10**400, "at most 60 s, not inf", id="huge"),
+        ("5", "seconds ... timedelta ... not str"),
+        (None, "seconds ... timedelta ... not NoneType"),
+        (nan, "seconds ... timedelta ... not nan"),
+        (timedelta(milliseconds=500), "at least 1 s ... 0.5"),
+        pytest.param(10**400, "at most 60 s ... inf", id="huge"),
     ],
 )
 def test_the_error_names_the_argument(value, text):
-    with pytest.raises(InvalidRequest, match=f"^ttl must be {text}$"):
+    with pytest.raises(InvalidRequest, match="^" + facts(f"ttl ... {text}")):
         to_seconds(value, "ttl", minimum=1, maximum=60)
 
 

@@ -14,6 +14,7 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.client.forking import in_forked_child
+from tests.wording import facts
 from zraft.auth.files import write_credentials
 from zraft.net import shared_context
 from zraft.net.curve import new_pair
@@ -161,7 +162,7 @@ def test_an_unreachable_node_is_not_blamed_on_an_earlier_shortage(with_kind, mon
         with only_free(0), pytest.raises(zraft.Unavailable, match=NAMES_THE_LIMIT):
             client.get("k", timeout=0.3)
         time.sleep(0.05)  # longer than a shortage is remembered
-        with pytest.raises(zraft.Unavailable, match="no node can be reached"):
+        with pytest.raises(zraft.Unavailable, match=facts("no node ... reached")):
             client.get("k", timeout=0.3)
 
     monkeypatch.setattr("zraft.net.descriptors.MEMORY_SECONDS", 0.01)

@@ -17,6 +17,7 @@ import pytest
 
 import zraft
 from tests.unit.client.forking import in_forked_child
+from tests.wording import facts
 from zraft.client.thread import GRACE_SECONDS, Wakeup
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
@@ -382,7 +383,7 @@ def test_running_out_of_descriptors_raises_a_single_clear_error(monkeypatch):
     noise = []
     monkeypatch.setattr(sys, "unraisablehook", noise.append)
     monkeypatch.setattr(_socket, "socketpair", no_pair)
-    with pytest.raises(zraft.Unavailable, match="the client.s thread cannot be started: .*too many open files"):
+    with pytest.raises(zraft.Unavailable, match=facts("thread ... too many open files")):
         zraft.Client("tcp://127.0.0.1:1").get("k", timeout=1)
     gc.collect()
     assert noise == []

@@ -134,11 +134,11 @@ def test_a_second_event_loop_is_rejected_with_a_clear_error(node):
 
     async def two_at_a_time():
         await first()
-        await asyncio.to_thread(run, second("this AsyncClient belongs to another event loop"))
+        await asyncio.to_thread(run, second("another event loop"))
         assert await client.get("k") == b"v"
 
     run(two_at_a_time())
-    run(second("this AsyncClient belongs to a closed event loop"))
+    run(second("closed event loop"))
     run(watches[0].close())
     run(client.close())
     with pytest.raises(zraft.Closed):

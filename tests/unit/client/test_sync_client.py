@@ -159,7 +159,7 @@ def test_an_unreachable_cluster_raises_unavailable_at_the_deadline():
         endpoint = gone.endpoint
     with zraft.Client([endpoint]) as client:
         start = time.monotonic()
-        with pytest.raises(zraft.Unavailable, match=f"no node can be reached at {endpoint}"):
+        with pytest.raises(zraft.Unavailable, match=facts(f"no node ... reached ... {endpoint}")):
             client.set("k", "v", timeout=0.3)
         assert 0.29 < time.monotonic() - start < 3.0
 

@@ -190,15 +190,15 @@ def test_set_many_gives_every_key_its_ttl(client):
 @pytest.mark.parametrize(
     ("call", "text"),
     [
-        (lambda client: client.set("a", 5, ttl=60), "a value must be bytes or str"),
+        (lambda client: client.set("a", 5, ttl=60), "value .*bytes or str"),
         (lambda client: client.set("a", "", ttl="60"), "set: .*timedelta, not str"),
         (lambda client: client.set("a", "", ttl=60, fence=7), "set: fence must be"),
-        (lambda client: client.cas("a", "old", None, ttl=60), "a value must be bytes or str"),
-        (lambda client: client.cas("a", "old", "", ttl=60, lease=7), "cas: give a lease or a ttl"),
+        (lambda client: client.cas("a", "old", None, ttl=60), "value .*bytes or str"),
+        (lambda client: client.cas("a", "old", "", ttl=60, lease=7), "cas: .*lease or .*ttl"),
         (lambda client: client.set_many([("a", "")]), "set_many: expected a mapping"),
         (lambda client: client.set_many({**dict.fromkeys(map(str, range(300)), ""), "z": 1}, ttl=60), "not int"),
         (lambda client: client.txn([], [put("a", "", ttl=60), put("a", "")]), "txn: .* put a key twice"),
-        (lambda client: client.range("a", limit="3"), "range: `limit` must be an int"),
+        (lambda client: client.range("a", limit="3"), "range: `limit` .* int"),
     ],
 )
 def test_invalid_arguments_are_rejected_before_anything_is_written(client, call, text):

@@ -1,5 +1,6 @@
 """The configuration file: accepted values, defaults and error messages."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -120,8 +121,8 @@ def test_bind_may_name_one_address_only(tmp_path):
 
 def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
     fields = base(node="n9", join=True, bind={"client": "tcp://127.0.0.1:7109"})
-    assert error_for(tmp_path, fields) == ":14: bind: the setting `peer` is missing"
-    assert "bind: the setting `client` is missing" in error_for(tmp_path, base(node="n9", join=True))
+    assert mentions(error_for(tmp_path, fields), ":14: bind: ... `peer` ... missing")
+    assert mentions(error_for(tmp_path, base(node="n9", join=True)), "bind: ... `client` ... missing")
     fields["bind"]["peer"] = "tcp://127.0.0.1:7209"
     assert load(tmp_path, fields).bind_peer == "tcp://127.0.0.1:7209"
 
@@ -151,7 +152,7 @@ def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
         ({"election_timeout_ms": [150]}, "election_timeout_ms: ... two integers ... [150]"),
         ({"election_timeout_ms": [300, 300]}, "election_timeout_ms: ... minimum ... maximum"),
         ({"election_timeout_ms": [150, "x"]}, "election_timeout_ms: ... integer ... at least 1 ... 'x'"),
-        ({"snapshot": 5}, "snapshot: expected `key: value` pairs, got 5"),
+        ({"snapshot": 5}, "snapshot: expected ... `key: value` ... 5"),
         ({"snapshot": {"every": 5}}, "snapshot.every: unknown ... entries, bytes, keep"),
         ({"history_bytes": 1}, "history_bytes: ... integer ... at least 4194304 ... 1"),
         ({"snapshot": {"entries": 0}}, "snapshot.entries: ... integer ... at least 1 ... 0"),
@@ -163,12 +164,12 @@ def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
         ({"json": "tcp://127.0.0.1:7202"}, "json: tcp://127.0.0.1:7202 ... already ... cluster.n2.peer"),
         ({"bind": {"json": "tcp://127.0.0.1:1"}}, "bind.json: unknown ... client, peer"),
         ({"bind": {"client": "tcp://127.0.0.1:7201"}}, "cannot listen on tcp://127.0.0.1:7201"),
-        ({"cluster": {}}, "cluster: expected at least one node"),
-        ({"cluster": ["n1"]}, "cluster: expected `key: value` pairs, got ['n1']"),
+        ({"cluster": {}}, "cluster: ... at least one node"),
+        ({"cluster": ["n1"]}, "cluster: expected ... `key: value` ... ['n1']"),
         ({"cluster": {1: THREE["n1"]}}, "cluster: ... string ... 1"),
         ({"cluster": {"n 1": THREE["n1"]}}, "cluster.n 1: ... node id"),
-        ({"cluster": {"n1": "tcp://127.0.0.1:7101"}}, "cluster.n1: expected `key: value` pairs"),
-        ({"cluster": {"n1": {"client": "tcp://127.0.0.1:7101"}}}, "cluster.n1: the setting `peer` is missing"),
+        ({"cluster": {"n1": "tcp://127.0.0.1:7101"}}, "cluster.n1: ... `key: value`"),
+        ({"cluster": {"n1": {"client": "tcp://127.0.0.1:7101"}}}, "cluster.n1: ... `peer` ... missing"),
         (
             {"cluster": {"n1": {**THREE["n1"], "ip": "x"}}},
             "cluster.n1.ip: unknown ... client, peer",
@@ -192,7 +193,7 @@ def test_a_joining_node_outside_cluster_needs_bind(tmp_path):
         ({"threads": "frontend"}, "threads: ... list of lists"),
         ({"threads": [[]]}, "threads: ... list of lists"),
         ({"threads": [["frontend", "frontend"]]}, "threads: ... frontend ... twice"),
-        ({"threads": [["frontent"]]}, "threads: unknown actor 'frontent'; expected: frontend, transport"),
+        ({"threads": [["frontent"]]}, "threads: unknown ... 'frontent' ... frontend, transport"),
         ({"threads": [[{"a": 1}]]}, "threads: unknown actor {'a': 1}"),
         ({"threads": [["log_writer"]]}, "threads: ... missing ... frontend, transport"),
     ],
@@ -269,33 +270,31 @@ def test_ipv6_addresses_require_brackets(tmp_path):
 
 def test_one_port_on_all_interfaces_collides_with_the_same_port_on_one(tmp_path):
     fields = base(json="tcp://127.0.0.1:7999", insecure=True, bind={"client": "tcp://*:7999"})
-    assert "json: cannot listen on tcp://127.0.0.1:7999: bind.client already listens on tcp://*:7999" in error_for(
-        tmp_path, fields
-    )
+    assert mentions(error_for(tmp_path, fields), "json: ... tcp://127.0.0.1:7999 ... bind.client ... tcp://*:7999")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("", ": the file is empty"),
-        ("# only a comment\n", ": the file is empty"),
-        ("just words", ": expected `key: value` pairs, got 'just words'"),
-        ("- n1\n- n2\n", ": expected `key: value` pairs, got ['n1', 'n2']"),
+        ("", ": ... file ... empty"),
+        ("# only a comment\n", ": ... file ... empty"),
+        ("just words", ": expected ... `key: value` ... 'just words'"),
+        ("- n1\n- n2\n", ": expected ... `key: value` ... ['n1', 'n2']"),
         ("node: [n1\n", ":2: not valid YAML: "),
         ("node: n1\n\tdata_dir: x\n", ":2: not valid YAML: "),
-        ("node: n1\ndata_dir: x\nnode: n2\n", ":3: node: given twice (first on line 1)"),
-        ("node: !!python/object:os.system {}\n", ":1: not valid YAML: could not determine a constructor"),
-        ("node: 2024-99-99\n", ": not valid YAML: month must be in 1..12"),
+        ("node: n1\ndata_dir: x\nnode: n2\n", ":3: node: ... twice ... line 1"),
+        ("node: !!python/object:os.system {}\n", ":1: not valid YAML: ... constructor"),
+        ("node: 2024-99-99\n", ": not valid YAML: ... month"),
         ("node: \x01\n", ": not valid YAML: "),
-        ("{[a]: b}", ":1: not valid YAML: found unhashable key"),
+        ("{[a]: b}", ":1: not valid YAML: ... unhashable key"),
         pytest.param("[" * 5000, ": not valid YAML: ", marks=pytest.mark.thorough, id="deep nesting"),
         ("node: &a [*a]\n", ":1: not valid YAML: too many values"),
-        ("? *x\n: y\n", ":1: not valid YAML: found undefined alias"),
+        ("? *x\n: y\n", ":1: not valid YAML: ... undefined alias"),
     ],
 )
 def test_malformed_documents_are_rejected(tmp_path, text, expected):
-    assert error_for(tmp_path, text).startswith(expected)
+    assert re.match(facts(expected), error_for(tmp_path, text))
 
 
 def test_a_file_that_cannot_be_read(tmp_path):

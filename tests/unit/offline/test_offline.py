@@ -159,15 +159,15 @@ def with_version(whole, version):
         (lambda whole: whole + b"x", "data after the end"),
         (lambda whole: whole * 2, "data after the end"),
         (lambda whole: with_version(whole, 2), "format version 2"),
-        (lambda whole: encoded(state_at(20), 1, b"[]"), "its membership is malformed"),
-        (lambda whole: encoded(state_at(20), 1, b'{"cluster_id": 1, "voters": 5}'), "its membership is malformed"),
-        (lambda whole: with_wrong_index(whole), "its state is at index 100, but its header says 101"),
+        (lambda whole: encoded(state_at(20), 1, b"[]"), "membership ... malformed"),
+        (lambda whole: encoded(state_at(20), 1, b'{"cluster_id": 1, "voters": 5}'), "membership ... malformed"),
+        (lambda whole: with_wrong_index(whole), "state ... index 100 ... header ... 101"),
     ],
 )
 def test_invalid_backup_is_rejected_with_the_reason(tmp_path, backup, change, expected):
     backup.write_bytes(change(backup.read_bytes()))
     text = error_message(tmp_path / "new", lambda: restore(backup, tmp_path / "new"))
-    assert text.startswith(f"{backup}: ") and expected in text
+    assert text.startswith(f"{backup}: ") and mentions(text, expected)
 
 
 def with_wrong_index(whole):
@@ -251,7 +251,7 @@ def test_force_new_cluster_rejects_missing_foreign_or_locked_data(tmp_path):
     data_dir = make_node(tmp_path / "n1")
     assert "no node data found" in error_message(tmp_path, lambda: force(tmp_path / "none"))
     assert "no node data found" in error_message(tmp_path, lambda: force(tmp_path))
-    assert "belongs to node 'n1', not 'n2'" in error_message(data_dir, lambda: force(data_dir, "n2"))
+    assert mentions(error_message(data_dir, lambda: force(data_dir, "n2")), "node 'n1' ... 'n2'")
     with offline.stopped_node(data_dir, "n1"):
         assert f"in use by process {os.getpid()}" in error_message(data_dir, lambda: force(data_dir))
     assert RecoveredNode(data_dir).is_old

@@ -17,6 +17,7 @@ from tests.unit.offline.old_cluster import (
     names,
     restore,
 )
+from tests.wording import facts, mentions
 from zraft import offline
 from zraft.errors import StorageError
 from zraft.offline import MARK_NAME, data_directory, new_cluster
@@ -86,7 +87,7 @@ def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch, stride):
         try:
             offline.settle(data_dir)
         except StorageError as error:
-            assert "run the same `zraft-cli restore` again" in str(error)
+            assert mentions(str(error), "`zraft-cli restore` again")
             refused += 1
         else:
             if data_dir.exists() and any(data_dir.iterdir()):
@@ -165,7 +166,7 @@ def test_old_data_is_moved_back_if_the_second_rename_fails(tmp_path, monkeypatch
 
     data_dir = make_node(tmp_path / "n1")
     use_disk(monkeypatch, Disk)
-    with pytest.raises(StorageError, match="cannot replace it with .*new-cluster: Input/output error"):
+    with pytest.raises(StorageError, match=facts("cannot replace ... new-cluster: Input/output error")):
         force(data_dir)
     assert names(tmp_path) == ["n1"] and RecoveredNode(data_dir).is_old
 

@@ -8,6 +8,7 @@ import pytest
 
 import zraft
 from tests.unit.client.batches import count_commands
+from tests.wording import facts
 from zraft import recipes
 from zraft.client.contention import Turn, Turns
 from zraft.client.waiting import TASKS
@@ -16,7 +17,7 @@ from zraft.recipes import AsyncCounter, Counter
 
 @pytest.mark.parametrize("amount", [2.0, 1.5, "1", None])
 def test_a_counter_only_adds_integers(node, client, amount):
-    with pytest.raises(zraft.InvalidRequest, match="amount must be an integer"):
+    with pytest.raises(zraft.InvalidRequest, match=facts("amount ... integer")):
         Counter(client, "n").add(amount)
     assert node.items == []
 

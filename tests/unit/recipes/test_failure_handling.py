@@ -72,7 +72,7 @@ def test_acquire_times_out_during_an_outage(node, other):
     ("make", "error"),
     [
         (lambda client: Lock(client, "\ud800"), "not encodable as UTF-8"),
-        (lambda client: Semaphore(client, "a", 0), "a: the limit must be at least 1, not 0"),
+        (lambda client: Semaphore(client, "a", 0), facts("a: ... limit ... at least 1 ... 0")),
     ],
 )
 def test_invalid_names_and_limits_are_rejected(client, make, error):
@@ -116,7 +116,7 @@ def test_a_lock_that_was_lost_can_be_taken_again(client, other):
     other.revoke_lease(other.leases()[0])
     eventually(lambda: election.lost)
     assert election.campaign("second") and not election.lost
-    with pytest.raises(zraft.InvalidRequest, match="already held by this thread"):
+    with pytest.raises(zraft.InvalidRequest, match=facts("already held ... this thread")):
         election.campaign("third")
 
 

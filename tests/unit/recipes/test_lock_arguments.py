@@ -32,11 +32,11 @@ def test_the_wrong_kind_of_client(closed, name):
 @pytest.mark.parametrize(
     ("call", "error", "message"),
     [
-        (lambda client: Lock(client, "a", ttl="10"), InvalidRequest, "a: ttl must be a number"),
-        (lambda client: ReadWriteLock(client, "a", ttl=timedelta(0)), InvalidRequest, "a: a lease lasts from 1"),
-        (lambda client: Lock(client, "a" * 4096), InvalidRequest, "name must be at most"),
+        (lambda client: Lock(client, "a", ttl="10"), InvalidRequest, "a: ttl .*number"),
+        (lambda client: ReadWriteLock(client, "a", ttl=timedelta(0)), InvalidRequest, "a: .*lease .*from 1"),
+        (lambda client: Lock(client, "a" * 4096), InvalidRequest, "name .*at most"),
         (lambda client: Lock(client, "a", on_lost=AsyncClient.close), TypeError, "regular function"),
-        (lambda client: Lock(client, "a").acquire(nan), InvalidRequest, "a: timeout must be a number"),
+        (lambda client: Lock(client, "a").acquire(nan), InvalidRequest, "a: timeout .*number"),
         (lambda client: Lock(client, "a").acquire(1, blocking=False), InvalidRequest, "not both"),
         (lambda client: Lock(client, "\x1b[2J\u202e").release(), InvalidRequest, r"^\\x1b\[2J\\u202e: there is"),
         (lambda client: Semaphore(client, "a", "3"), TypeError, "must be an int"),

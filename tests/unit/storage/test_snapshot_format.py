@@ -160,7 +160,7 @@ def test_oversized_length_is_rejected_before_its_data_arrives():
     preamble = with_version(1)
     for index, config_bytes in ((1, MAX_CONFIG_BYTES + 1), (1, 2**32 - 1), (0, 3)):
         header = with_crc(struct.pack("<QQI", index, 1, config_bytes), crc_at_end(preamble))
-        with pytest.raises(CorruptSnapshot, match=f"index {index} and {config_bytes} bytes of membership"):
+        with pytest.raises(CorruptSnapshot, match=facts(f"index {index} ... {config_bytes} bytes ... membership")):
             fed(preamble + header, 1000)
     begin = SnapshotEncoder(HEADER).begin()
     for length in (MAX_CHUNK_BYTES + 1, 2**32 - 2):

@@ -6,6 +6,7 @@ import click
 import pytest
 
 from tests.unit.cli.fake_client import member, report, silent
+from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_chaos as run
 from tests.wording import mentions
 from zraft.cli.chaos import cli
@@ -57,7 +58,7 @@ def test_invalid_partitions_are_rejected(text):
 def test_partition(three, words):
     result = run("partition", *words)
     assert (result.exit_code, result.stderr) == (0, "")
-    assert result.stdout == "partitioned n1 and n2,n3; to undo: zraft-chaos heal\n"
+    assert mentions(result.stdout, "partitioned n1 ... n2,n3 ... zraft-chaos heal\n")
     assert links(three) == {"n1": {"n2": BOTH, "n3": BOTH}, "n2": {"n1": BOTH}, "n3": {"n1": BOTH}}
 
 
@@ -77,16 +78,15 @@ def test_a_single_group_hints_at_quoting_the_pipe(client):
 
 
 def test_isolate(three):
-    assert run("isolate", "n2").stdout == "isolated n2; to undo: zraft-chaos heal n2\n"
+    assert mentions(run("isolate", "n2").stdout, "isolated n2 ... zraft-chaos heal n2\n")
     assert links(three) == {"n2": {"*": BOTH}}
 
 
 def test_one_way(three):
-    assert run("one-way", "n1", "n3").stdout == "dropping messages from n1 to n3; to undo: zraft-chaos heal n1\n"
+    assert mentions(run("one-way", "n1", "n3").stdout, "drop ... from n1 to n3 ... zraft-chaos heal n1\n")
     assert links(three) == {"n1": {"n3": {"out": CUT}}}
     assert run("one-way", "n1", "n1").exit_code == 2
-    result = run("one-way", "n1", "n9")
-    assert (result.exit_code, result.stderr) == (1, "zraft-chaos: unknown node 'n9'; the nodes are: n1, n2, n3\n")
+    assert_error(run("one-way", "n1", "n9"), 1, "zraft-chaos: ... unknown ... 'n9' ... n1, n2, n3\n")
 
 
 def test_one_way_accepts_a_target_that_is_down(three):
@@ -115,11 +115,9 @@ def test_drop(three):
 
 
 def test_disks(three):
-    assert run("slow-disk", "n1", "50").stdout == (
-        "each write and fsync of n1 takes 50 ms longer; to undo: zraft-chaos heal n1\n"
-    )
+    assert mentions(run("slow-disk", "n1", "50").stdout, "write ... fsync ... n1 ... 50 ms ... zraft-chaos heal n1\n")
     assert last_faults(three) == {"n1": {"op": "disk", "slow_ms": [50, 50]}}
-    assert run("full-disk", "n2").stdout == "the disk of n2 is full; to undo: zraft-chaos heal n2\n"
+    assert mentions(run("full-disk", "n2").stdout, "disk ... n2 ... full ... zraft-chaos heal n2\n")
     assert last_faults(three)["n2"] == {"op": "disk", "full": True}
     assert mentions(run("fail-fsync", "n3").stdout, "n3 ... fsync ... zraft-chaos heal n3\n")
     assert last_faults(three)["n3"] == {"op": "disk", "fail_sync": True}
@@ -168,10 +166,10 @@ def test_new_faults_are_added_to_active_ones(three):
 
 def test_zero_removes_only_that_kind_of_fault(three):
     three.reports[0]["faults"] = {"links": {"*": {"in": {"drop": 0.5, "delay_ms": [5, 5]}}}, "disk": {"full": True}}
-    assert run("delay", "n1", "0").stdout == "the links of n1 have no added delay\n"
+    assert mentions(run("delay", "n1", "0").stdout, "links ... n1 ... no ... delay\n")
     assert links(three)["n1"]["*"]["in"] == {"drop": 0.5, "delay_ms": [0, 0]}
-    assert run("drop", "n1", "0").stdout == "the links of n1 lose nothing, unless they are cut\n"
-    assert run("slow-disk", "n1", "0").stdout == "writes and fsyncs of n1 have no added delay\n"
+    assert mentions(run("drop", "n1", "0").stdout, "links ... n1 ... nothing ... cut\n")
+    assert mentions(run("slow-disk", "n1", "0").stdout, "fsyncs ... n1 ... no ... delay\n")
     assert last_faults(three)["n1"] == {"op": "disk", "full": True, "slow_ms": [0, 0]}
 
 
@@ -204,7 +202,7 @@ def test_a_rejected_fault_exits_with_1(three):
     three.error = InvalidRequest("n1 accepts no injected faults: its config does not say 'chaos: true'")
     result = run("isolate", "n1")
     assert (result.exit_code, result.stdout) == (1, "")
-    assert result.stderr == "zraft-chaos: n1 accepts no injected faults: its config does not say 'chaos: true'\n"
+    assert result.stderr == f"zraft-chaos: {three.error}\n"
 
 
 def test_a_partial_failure_lists_the_changed_nodes(three, monkeypatch):
@@ -214,15 +212,14 @@ def test_a_partial_failure_lists_the_changed_nodes(three, monkeypatch):
 
     monkeypatch.setattr(three, "inject_fault", inject_fault)
     monkeypatch.setattr("zraft.faults.inject.send.__defaults__", (0.0,))
-    result = run("partition", "n1 / n2,n3")
-    assert (result.exit_code, result.stderr) == (3, "zraft-chaos: n3 died (n1, n2: already applied)\n")
+    assert_error(run("partition", "n1 / n2,n3"), 3, "zraft-chaos: n3 died ... n1, n2 ... already applied")
 
 
 # --- heal, faults
 
 
 def test_heal_contacts_only_nodes_with_faults(three):
-    assert run("heal").stdout == "no faults were in force\n"
+    assert mentions(run("heal").stdout, "no faults")
     assert three.faults == []
     three.reports[0]["faults"] = {"disk": {"full": True}}
     three.reports[2]["faults"] = {"links": {"*": BOTH}}

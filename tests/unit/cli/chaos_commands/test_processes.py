@@ -13,7 +13,7 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.cli.programs import run_chaos as run
-from tests.wording import mentions
+from tests.wording import facts, mentions
 from zraft.cli.chaos_commands import processes as chaos_processes
 from zraft.cli.chaos_commands import run as chaos_run
 from zraft.local.process import Signals
@@ -74,7 +74,7 @@ def test_kill_node(client, sleepers, arguments):
     report_as_n2(client, process)
     result = run("kill-node", "n2")
     assert result.exit_code == 0, result.stderr
-    assert result.stdout.startswith(f"killed n2 (process {process.pid}); start it again: ")
+    assert re.match(facts(f"killed n2 ... process {process.pid} ... start"), result.stdout)
     assert Path(shlex.split(result.stdout)[-1]).resolve() == sleepers.directory / "n2.yaml"
     assert process.wait(5) == -signal.SIGKILL
 
@@ -87,8 +87,8 @@ def test_pause(client, sleepers, monkeypatch):
     result = run("pause", "n2", "--for", "2.5")
     assert result.exit_code == 0, result.stderr
     assert re.fullmatch(
-        rf"n2 \(process {process.pid}\) is paused for 2.5 s; press Ctrl-C to resume it early\n"
-        r"n2 resumed after \d\.\d s\n",
+        rf"n2 .*process {process.pid}\b.*paused.* 2\.5 s\b.*Ctrl-C.*\n"
+        r"n2 resumed.* \d\.\d s\n",
         result.stdout,
     )
     assert states == ["T 2.5"]
@@ -191,7 +191,7 @@ def test_a_missing_process_is_reported(client, sleepers):
     process.kill()
     process.wait()
     report_as_n2(client, process)
-    assert "is not the zraft-node of n2" in run("kill-node", "n2").stderr
+    assert mentions(run("kill-node", "n2").stderr, "is not ... zraft-node ... n2")
 
 
 def test_a_remote_node_is_not_signaled(client, sleepers):
@@ -213,7 +213,7 @@ def test_ps_is_used_without_proc(client, sleepers, monkeypatch):
     monkeypatch.setattr(chaos_processes, "PROC", Path("/there is no such folder"))
     assert run("kill-node", "n2").exit_code == 0
     assert process.wait(5) == -signal.SIGKILL
-    assert "is not the zraft-node of n2" in run("kill-node", "n2").stderr
+    assert mentions(run("kill-node", "n2").stderr, "is not ... zraft-node ... n2")
 
 
 def test_run_does_not_pause_an_unrelated_process(client, sleepers, monkeypatch):
@@ -223,4 +223,4 @@ def test_run_does_not_pause_an_unrelated_process(client, sleepers, monkeypatch):
     monkeypatch.setattr(chaos_run, "_drive", lambda plan, target, *_: target.pause("n2"))
     result = run("-e", "tcp://127.0.0.1:7101", "run", "--faults", "pauses")
     assert state(process) != "T"
-    assert result.exit_code == 2 and "is not the zraft-node of n1" in result.stderr, result.stderr
+    assert result.exit_code == 2 and mentions(result.stderr, "is not ... zraft-node ... n1"), result.stderr

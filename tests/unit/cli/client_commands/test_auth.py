@@ -5,8 +5,9 @@ import os
 
 import pytest
 
+from tests.unit.cli.programs import assert_error, run_cluster
 from tests.unit.cli.programs import run_cli as run
-from tests.unit.cli.programs import run_cluster
+from tests.wording import mentions
 from zraft.config import load_config
 
 
@@ -34,7 +35,7 @@ def test_credentials_can_be_created_listed_rotated_and_removed(tmp_path):
     assert run("auth", "remove", directory, "web").exit_code == 0
     assert run("auth", "list", directory).stdout.splitlines()[1:][0].startswith("admin\tadmin\t")
     refused = run("auth", "remove", directory, "web")
-    assert (refused.exit_code, refused.stderr) == (2, f"zraft-cli: {directory / 'clients'}: no client named web\n")
+    assert_error(refused, 2, f"zraft-cli: {directory / 'clients'}: ... no client ... web")
 
 
 def test_no_command_prints_a_secret(tmp_path):
@@ -104,7 +105,7 @@ def test_init_writes_a_cluster_that_requires_authentication(tmp_path, flag):
 def test_prefixes_are_added_and_listed(tmp_path):
     run("auth", "init", tmp_path)
     add = ("auth", "add", tmp_path, "web", "--role", "write", "--read-prefix", "shared/")
-    assert "could not write any key" in run(*add).stderr
+    assert mentions(run(*add).stderr, "not write ... key")
     assert run(*add, "--prefix", "my app/", "--prefix", os.fsdecode(b"\xff\x1b")).exit_code == 0
     web = json.loads(run("-o", "json", "auth", "list", tmp_path).stdout)[1]
     assert (web["prefixes"], web["read_prefixes"]) == (["my%20app/", "%FF%1B"], ["shared/"])

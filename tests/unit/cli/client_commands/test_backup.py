@@ -8,8 +8,9 @@ import os
 import pytest
 
 from tests.unit.cli.fake_client import member, report, silent
-from tests.unit.cli.programs import outcome
+from tests.unit.cli.programs import assert_error, outcome
 from tests.unit.cli.programs import run_cli as run
+from tests.wording import mentions
 from zraft.cli.client_commands import backup
 from zraft.cli.shared import files
 from zraft.client.requests import SavedSnapshot
@@ -78,7 +79,7 @@ def test_snapshot_targets_the_named_or_all_responding_nodes(client, nodes):
 
 
 def test_snapshot_rejects_an_unknown_node(nodes):
-    assert outcome(run("snapshot", "n2", "n9")) == (3, "", "zraft-cli: n9 is not responding; available nodes: n1, n2\n")
+    assert_error(run("snapshot", "n2", "n9"), 3, "zraft-cli: n9 ... not responding ... n1, n2\n")
     assert nodes.snapshot_requests == [], "the mistake is found before anything is done"
 
 
@@ -95,8 +96,7 @@ def test_snapshot_continues_after_one_node_fails(nodes, error, status):
 def test_an_unreachable_cluster_exits_with_3(client, nodes, tmp_path):
     client.reports[:] = [silent(1)]
     for command in (("snapshot",), ("backup", str(tmp_path / "b")), ("backup", "--stale", str(tmp_path / "b"))):
-        words = "zraft-cli: no node responded; check that the nodes are running and the endpoints are correct\n"
-        assert outcome(run(*command)) == (3, "", words)
+        assert_error(run(*command), 3, "zraft-cli: no node responded ... running ... endpoints")
     assert list(tmp_path.iterdir()) == []
 
 
@@ -114,7 +114,7 @@ def test_a_failed_backup_writes_nothing_to_stdout(nodes, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     result = run("backup", "-")
     assert (result.exit_code, result.stdout_bytes) == (0, snapshot(12))
-    assert result.stderr == f"stdout: {len(snapshot(12))} bytes, the state of n2 after log entry 12\n"
+    assert mentions(result.stderr, f"stdout: {len(snapshot(12))} bytes ... n2 ... entry 12\n")
     nodes.on_read = lambda offset: b"" if offset else None
     result = run("backup", "-")
     assert (result.exit_code, result.stdout_bytes) == (1, b"")
@@ -160,8 +160,8 @@ def test_a_stale_backup_needs_no_quorum(client, nodes, tmp_path):
 def test_an_existing_file_is_not_overwritten(nodes, tmp_path):
     file = tmp_path / "b"
     file.write_text("mine")
-    words = f"zraft-cli: {file} already exists; choose another name, or remove it first\n"
-    assert outcome(run("backup", str(file))) == (1, "", words)
+    words = f"zraft-cli: {file} ... exists ... remove"
+    assert_error(run("backup", str(file)), 1, words)
     assert nodes.snapshot_requests == []
     file.unlink()
 
@@ -169,17 +169,13 @@ def test_an_existing_file_is_not_overwritten(nodes, tmp_path):
         file.write_text("mine")
 
     nodes.on_read = appear
-    assert outcome(run("backup", str(file))) == (1, "", words)
+    assert_error(run("backup", str(file)), 1, words)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
 
 
 def test_an_unwritable_path_fails_before_the_snapshot(nodes, tmp_path):
     file = tmp_path / "none" / "b"
-    assert outcome(run("backup", str(file))) == (
-        1,
-        "",
-        f"zraft-cli: {file}: cannot write it: No such file or directory\n",
-    )
+    assert_error(run("backup", str(file)), 1, f"zraft-cli: {file}: ... write ... No such file")
     assert run("backup", str(tmp_path)).exit_code == 2
     assert nodes.snapshot_requests == [], "the mistake is found before anything is done"
 
@@ -192,7 +188,7 @@ def test_a_disk_that_fails_at_the_end_leaves_nothing(nodes, tmp_path, monkeypatc
     if function == "link":
         monkeypatch.setattr(os, "rename", raising(error))
     result = run("backup", str(tmp_path / "b"))
-    assert outcome(result) == (1, "", f"zraft-cli: {tmp_path / 'b'}: cannot write it: {os.strerror(failure)}\n")
+    assert_error(result, 1, f"zraft-cli: {tmp_path / 'b'}: ... write ... {os.strerror(failure)}")
     assert list(tmp_path.iterdir()) == []
 
 
@@ -228,9 +224,9 @@ def test_backup_attempts_are_limited(nodes, tmp_path):
 
 
 def test_a_rejected_snapshot_is_not_retried(nodes, tmp_path):
-    nodes.on_snapshot = raising(InvalidRequest("no snapshot was taken: no space"))
-    words = "zraft-cli: n2: no snapshot was taken: no space\n"
-    assert outcome(run("backup", str(tmp_path / "b"))) == (1, "", words)
+    error = InvalidRequest("no snapshot was taken: no space")
+    nodes.on_snapshot = raising(error)
+    assert outcome(run("backup", str(tmp_path / "b"))) == (1, "", f"zraft-cli: n2: {error}\n")
     assert (len(nodes.snapshot_requests), list(tmp_path.iterdir())) == (1, [])
 
 
@@ -238,9 +234,8 @@ def test_a_rejected_snapshot_is_not_retried(nodes, tmp_path):
 def test_a_corrupt_or_truncated_transfer_is_rejected(nodes, tmp_path, offset):
     for changed in (b"", b"x" * CHUNK_BYTES):
         nodes.on_read = lambda at, changed=changed: changed if at == offset else None
-        status, stdout, stderr = outcome(run("backup", str(tmp_path / "b")))
-        assert (status, stdout, stderr.count("\n"), list(tmp_path.iterdir())) == (1, "", 1, [])
-        assert stderr.startswith("zraft-cli: n2 sent a corrupt or incomplete snapshot: ")
+        assert_error(run("backup", str(tmp_path / "b")), 1, "zraft-cli: n2 ... corrupt ... snapshot")
+        assert list(tmp_path.iterdir()) == []
 
 
 def test_ctrl_c_leaves_nothing(nodes, tmp_path):
@@ -268,5 +263,4 @@ def test_compact_is_a_silent_alias_of_snapshot(nodes):
 
 def test_a_denied_backup_names_the_required_role(nodes, tmp_path):
     nodes.on_snapshot = raising(PermissionDenied("snapshot: denied"))
-    message = "zraft-cli: permission denied: backup requires credentials with the admin role\n"
-    assert outcome(run("backup", tmp_path / "b")) == (1, "", message)
+    assert_error(run("backup", tmp_path / "b"), 1, "zraft-cli: permission denied ... backup ... admin role")

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.unit.cli.fake_client import member, report, silent
+from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
 from zraft.errors import Unavailable
@@ -22,6 +23,11 @@ def status_problems():
     return run("status").stderr
 
 
+def only_problem():
+    (line,) = status_problems().splitlines()
+    return line
+
+
 def test_a_healthy_cluster_has_no_problems(three):
     result = run("health")
     assert (result.exit_code, result.output) == (0, "all is well: n1, n2, n3\n")
@@ -34,28 +40,28 @@ def test_a_healthy_cluster_has_no_problems(three):
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"disk_full": True}, "n2 has a full disk"),
-        ({"loading": True}, "n2 is loading its data"),
-        ({"role": "recovering", "members": None}, "n2 is loading its data"),
-        ({"faults": {"disk": {"full": True}}}, "n2 has faults that zraft-chaos injected"),
-        ({"last_applied": 5, "commit_index": 5}, "n2 is 19,995 entries behind"),
-        ({"node": "n4"}, "n4 is not a member"),
-        ({"role": "pre-candidate", "leader": None}, "n2 has no working connection to the leader"),
-        ({"access": {"fingerprint": "a", "trouble": "x"}}, "n2 cannot load its access list (see its log)"),
+        ({"disk_full": True}, "n2 ... full disk"),
+        ({"loading": True}, "n2 ... loading"),
+        ({"role": "recovering", "members": None}, "n2 ... loading"),
+        ({"faults": {"disk": {"full": True}}}, "n2 ... faults ... zraft-chaos"),
+        ({"last_applied": 5, "commit_index": 5}, "n2 ... 19,995 entries behind"),
+        ({"node": "n4"}, "n4 ... not a member"),
+        ({"role": "pre-candidate", "leader": None}, "n2 ... no ... connection ... leader"),
+        ({"access": {"fingerprint": "a", "trouble": "x"}}, "n2 ... cannot load ... access list ... log"),
     ],
 )
 def test_node_problems_are_reported(three, changes, words):
     for report_ in three.reports:
         report_.update(commit_index=20_000, last_applied=20_000)
     three.reports[1].update(changes)
-    assert status_problems() == f"{words}\n"
+    assert mentions(only_problem(), words)
     result = run("health")
-    assert (result.exit_code, result.stdout) == (1, f"{words}\n")
+    assert (result.exit_code, result.stdout) == (1, status_problems())
 
 
 def test_a_node_cut_off_from_the_leader_is_reported(three):
     three.reports[0]["members"][2]["active"] = False
-    assert status_problems() == "n3 has no working connection to the leader\n"
+    assert mentions(only_problem(), "n3 ... no ... connection ... leader")
 
 
 def test_an_unresponsive_member_is_reported_by_name(three):
@@ -69,7 +75,9 @@ def test_too_few_members_can_store_writes(three):
     three.reports[1]["disk_full"] = True
     three.reports[2] = silent(3)
     result = run("health")
-    assert (result.exit_code, result.stdout) == (3, "n2 has a full disk\nn3 is not responding\n")
+    full, unresponsive = result.stdout.splitlines()
+    assert result.exit_code == 3
+    assert mentions(full, "n2 ... full disk") and mentions(unresponsive, "n3 ... not responding")
     assert mentions(result.stderr, "unavailable ... writes ... no quorum")
     assert "writes fail: " in run("status").stderr
     assert run("-e", "tcp://127.0.0.1:7101", "health").exit_code == 0, "the other nodes were not queried"
@@ -88,7 +96,8 @@ def test_loss_of_quorum_is_reported(three):
     assert mentions(run("status").stderr, "no leader ... quorum")
     three.error = Unavailable("no leader")
     result = run("health")
-    assert (result.exit_code, result.stderr) == (3, "zraft-cli: the cluster is unavailable: no leader\n")
+    assert (result.exit_code, result.stderr.count("\n")) == (3, 1)
+    assert mentions(result.stderr, "zraft-cli: ... unavailable ... no leader")
     assert json.loads(run("health", "-o", "json").stdout)["serves"] is False
 
 
@@ -101,15 +110,15 @@ def test_the_first_election_needs_all_members(three):
 
 def test_a_non_member_does_not_report_loss_of_quorum(three):
     three.reports[:] = [{**three.reports[0], "role": "joining", "leader": None, "members": []}]
-    assert status_problems() == "n1 is waiting to be added to a cluster\n"
+    assert mentions(only_problem(), "n1 ... waiting ... added")
     three.reports[:] = [{**three.reports[0], "role": "removed", "members": [member(1), member(2)]}]
-    assert status_problems() == "n1 is not a member\n"
+    assert mentions(only_problem(), "n1 ... not a member")
 
 
 def test_endpoints_of_two_clusters(three):
     three.reports[2].update(cluster_id="b" * 16, node="x1")
-    words = f"these endpoints belong to 2 clusters: n1, n2 of cluster {'a' * 16}; x1 of cluster {'b' * 16}\n"
-    assert run("status").stderr == words
+    words = run("status").stderr
+    assert words.count("\n") == 1 and mentions(words, f"2 clusters ... n1, n2 ... {'a' * 16} ... x1 ... {'b' * 16}")
     assert (run("health").exit_code, run("health").stdout) == (1, words)
 
 
@@ -118,8 +127,8 @@ def test_different_access_lists_are_reported(three):
     for report_, fingerprint in zip(three.reports, "aab", strict=True):
         report_["access"] = {"clients": 1, "fingerprint": fingerprint, "trouble": ""}
     result = run("health")
-    words = "the nodes have different access lists: copy the same `clients` file to each\n"
-    assert (result.exit_code, result.stdout) == (1, words)
+    assert (result.exit_code, result.stdout.count("\n")) == (1, 1)
+    assert mentions(result.stdout, "different access lists ... `clients`")
 
 
 @pytest.mark.parametrize("why", ["requires authentication", "cannot be resolved: Name or service not known"])
@@ -127,5 +136,4 @@ def test_the_connection_error_is_shown_if_no_node_responds(three, why):
     three.reports[:] = [silent(1), silent(2)]
     for report_ in three.reports:
         report_["error"] = f"status: {report_['endpoint']} {why}"
-    result = run("health")
-    assert (result.exit_code, result.stderr) == (3, f"zraft-cli: no node responded; tcp://127.0.0.1:7101 {why}\n")
+    assert_error(run("health"), 3, f"zraft-cli: no node responded ... tcp://127.0.0.1:7101 {why}\n")

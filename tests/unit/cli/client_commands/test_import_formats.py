@@ -71,13 +71,13 @@ def test_a_consul_export_is_decoded(stored):
         (json.dumps(KVS, sort_keys=True), "--format etcd"),
         ('{"key":"Zm9v","value":"YmFy"}', "--format etcd"),
         (lines({"YXBwL2NvbG9y": "/wA="}), "--format etcd"),
-        (lines({"key": "a", "value": "1"}, response(COLOR)), "line 2: this is an etcd export"),
+        (lines({"key": "a", "value": "1"}, response(COLOR)), "line 2: ... etcd export"),
         (lines(response(COLOR, more=True, count=4)), "only 1 of 4 keys"),
         (lines({"header": HEADER, "count": 4}), "only 0 of 4 keys"),
         (lines(response(COLOR), response(EMPTY)), "--keys-only"),
         (lines(response(*KVS))[:-30], "truncated"),
         (lines(response(COLOR, {"key": "app-1", "value": ""})), "kvs[1]: key: expected base64"),
-        (lines(response(7)), "expected a list of objects"),
+        (lines(response(7)), "list of objects"),
         ("app/color\nblue\n", "-w json"),
         (lines([{"key": "a", "flags": 0, "value": "é"}]), "item 1: value: expected base64"),
         (lines([{"LockIndex": 0, "Key": "a", "Flags": 0, "Value": "eA=="}]), "consul kv export"),
@@ -85,7 +85,7 @@ def test_a_consul_export_is_decoded(stored):
 )
 def test_ambiguous_or_incomplete_input_writes_nothing(stored, text, message):
     result = run_cli("import", stdin=text)
-    assert (result.exit_code, stored) == (2, []) and message in result.stderr
+    assert (result.exit_code, stored) == (2, []) and mentions(result.stderr, message)
 
 
 def test_an_export_without_values_needs_its_own_option(stored):

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.cli.programs import outcome, run_cli
+from tests.wording import mentions
 from zraft.cli.client_commands.json_input import parse, to_bytes
 from zraft.cli.shared.output import json_bytes, print_json
 from zraft.errors import Unavailable
@@ -26,15 +27,16 @@ def test_bytes_round_trip_through_json(data):
 def test_import_explains_that_records_must_fit_on_one_line():
     result = run_cli("import", stdin='{\n  "key": "a",\n  "value": "1"\n}\n')
     assert result.exit_code == 2 and "stdin: line 2, column 1: not JSON: " in result.stderr
-    assert "write each object on one line" in result.stderr
+    assert mentions(result.stderr, "object ... one line")
 
 
 @pytest.mark.parametrize("lease", [7, -(2**63)])  # clients of etcd may choose any id
 def test_import_reports_skipped_leased_keys(client, lease):
     client.txn = lambda _self, compare, then: TxnResult(True, [None], 9)
     lines = f'{{"key": "a", "value": "1", "lease": {lease}}}\n{{"key": "b", "value": "1"}}\n'
-    words = "1 keys were skipped because they were attached to a lease; their owners must set them again\n"
-    assert outcome(run_cli("import", stdin=lines)) == (0, "imported 1 keys\n", words)
+    status, stdout, stderr = outcome(run_cli("import", stdin=lines))
+    assert (status, stdout, stderr.count("\n")) == (0, "imported 1 keys\n", 1)
+    assert mentions(stderr, "1 key ... skipped ... lease")
 
 
 @pytest.mark.parametrize("error", [Unavailable("no leader"), KeyboardInterrupt()], ids=["error", "Ctrl-C"])

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.unit.cli.fake_client import member, report, silent
-from tests.unit.cli.programs import outcome
+from tests.unit.cli.programs import assert_error, outcome
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
 from zraft.cli.client_commands import members as module
@@ -48,8 +48,7 @@ def test_members_list(client):
 
 def test_members_list_fails_while_all_nodes_recover(client):
     client.reports[:] = [{"node": "n1", "role": "recovering", "pid": 5, "endpoint": "tcp://127.0.0.1:7101"}]
-    result = run("members", "list")
-    assert (result.exit_code, result.stderr) == (3, "zraft-cli: no reachable node knows the membership yet\n")
+    assert_error(run("members", "list"), 3, "zraft-cli: no ... node ... membership")
     assert run("status").stdout.splitlines()[1].split("\t")[:3] == ["n1", "recovering", "-"]
     client.reports[:] = [silent(1)]
     assert "no node responded" in run("members", "list").stderr
@@ -63,7 +62,7 @@ def test_members_list_shows_a_change_and_unresponsive_members(client):
         target=["n1", "n4"],
     )
     status, stdout, stderr = outcome(run("members", "list"))
-    assert (status, stderr) == (0, "a membership change is in progress; target voters: n1, n4\n")
+    assert (status, stderr.count("\n")) == (0, 1) and mentions(stderr, "change ... in progress ... voters: n1, n4\n")
     rows = [line.split("\t") for line in stdout.splitlines()[1:]]
     assert [(row[0], row[1], row[4]) for row in rows] == [
         ("n1", "leader", "100"),
@@ -107,7 +106,8 @@ def test_a_learner_is_added(client):
 def test_a_member_is_removed(client):
     client.script += [view(*TWO, target=["n1"]), view(one(1), one(2, outgoing=True), target=["n1"], joint=True)]
     client.script += [view(one(1))]
-    assert outcome(run("members", "remove", "n2"))[:2] == (0, "n2 is no member any more\n")
+    status, stdout, _ = outcome(run("members", "remove", "n2"))
+    assert (status, stdout.count("\n")) == (0, 1) and mentions(stdout, "n2 is no ... member")
     assert client.changes == [("remove", "n2")] and client.script == []
 
 
@@ -179,16 +179,14 @@ def test_a_stuck_change_times_out_with_advice(client):
     client.reports[:] = view(*TWO, one(4, "learner", match_index=0, active=False), target=TARGET)
     status, _, stderr = outcome(run("--timeout", "0.05", *ADD))
     assert status == 3
-    assert stderr.splitlines()[-1] == (
-        "zraft-cli: no progress for 0.05 s: n4 is not responding to the leader. The change waits for it; "
-        "`members remove n4` cancels it"
-    )
+    advice = "zraft-cli: no progress ... 0.05 s ... n4 ... not responding ... `members remove n4`"
+    assert mentions(stderr.splitlines()[-1], advice)
     stale = one(4, "learner", match_index=0, active=False)
     client.reports[:] = view(*TWO, {**stale, "peer": "tcp://127.0.0.1:9999"}, target=TARGET)
-    assert "reach n4 at tcp://127.0.0.1:9999. Correct `cluster` in" in outcome(run("--timeout", "0.05", *ADD))[2]
+    assert mentions(run("--timeout", "0.05", *ADD).stderr, "reach n4 ... tcp://127.0.0.1:9999 ... `cluster`")
     client.reports[:] = view(one(1), one(2, active=False), target=["n2"])
     status, _, stderr = outcome(run("--timeout", "0.05", "members", "remove", "n1"))
-    assert status == 3 and "n2 is not responding to the leader. Start it, or cancel the change: `members set`" in stderr
+    assert status == 3 and mentions(stderr, "n2 ... not responding ... cancel ... `members set`")
     client.reports[:] = [silent(1)]
     status, _, stderr = outcome(run("--timeout", "0.05", *ADD))
     assert status == 3 and "no leader responded" in stderr
@@ -218,19 +216,16 @@ def test_a_joining_node_may_restart_during_the_change(client):
 def test_a_change_overridden_by_another_client_fails(client):
     client.script += [view(*TWO, one(4, "learner"), target=TARGET), view(*TWO)]
     status, _, stderr = outcome(run(*ADD))
-    assert (status, stderr.splitlines()[-1]) == (
-        1,
-        "zraft-cli: the change was canceled or overridden; members: n1 (voter), n2 (voter)",
-    )
+    assert status == 1
+    assert mentions(stderr.splitlines()[-1], "zraft-cli: ... overridden ... n1 (voter), n2 (voter)")
+    assert "n4" not in stderr.splitlines()[-1]
 
 
 def test_ctrl_c_does_not_cancel_the_change(client):
     client.script += [view(*TWO, one(4, "learner"), target=TARGET), KeyboardInterrupt()]
     status, _, stderr = outcome(run(*ADD))
     assert status == 130
-    assert stderr.splitlines()[-1] == (
-        "zraft-cli: interrupted; the change continues in the cluster: see `members list`"
-    )
+    assert mentions(stderr.splitlines()[-1], "zraft-cli: interrupted ... continues ... `members list`")
     client.error = KeyboardInterrupt()
     assert mentions(run(*ADD).stderr, "may have begun ... `members list`")
 

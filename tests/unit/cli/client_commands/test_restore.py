@@ -13,8 +13,8 @@ from types import ModuleType
 import click
 import pytest
 
+from tests.unit.cli.programs import assert_error, run_node
 from tests.unit.cli.programs import run_cli as run
-from tests.unit.cli.programs import run_node
 from tests.wording import mentions
 from zraft import offline
 from zraft.messages import Entry, EntryKind
@@ -97,13 +97,9 @@ def test_restore_by_options(tmp_path, backup):
     result = run("restore", backup, *options)
     assert result.exit_code == 0
     assert result.stdout.startswith(f"{tmp_path / 'new'}: n1 of the new cluster ")
-    assert "this cluster ID is provisional" in result.stderr
+    assert mentions(result.stderr, "cluster ID ... provisional")
     assert result.stdout.endswith(" (n1, n2), 0 keys at revision 0\n")
-    again = run("restore", backup, *options)
-    assert (again.exit_code, again.stdout) == (1, "")
-    assert again.stderr == (
-        f"zraft-cli: {tmp_path / 'new'}: not empty: choose a new directory, or move this one away first\n"
-    )
+    assert_error(run("restore", backup, *options), 1, f"zraft-cli: {tmp_path / 'new'}: ... not empty ... new directory")
 
 
 def test_restore_from_a_config_and_from_options_agree(tmp_path, backup, config):
@@ -154,7 +150,7 @@ def test_a_configuration_that_was_written_before_members_changed(tmp_path, backu
 def test_a_node_that_joined_later_than_the_backup(tmp_path, backup):
     (tmp_path / "n4.yaml").write_text(N4_CONFIG)
     result = run("-c", tmp_path / "n4.yaml", "restore", backup)
-    assert result.exit_code == 2 and "so this file does not name the members" in result.stderr
+    assert result.exit_code == 2 and mentions(result.stderr, "join ... not ... members")
 
 
 def test_a_configuration_for_other_machines(tmp_path, backup, config):
@@ -167,7 +163,7 @@ def test_a_backup_from_stdin_and_one_that_is_compressed(tmp_path, backup):
     result = run("restore", "-", *new, stdin=backup.read_bytes())
     assert result.exit_code == 0, result.stderr
     result = run("restore", "-", *new[2:], "--data-dir", str(tmp_path / "other"), stdin=b"no backup")
-    assert result.stderr.startswith("zraft-cli: stdin: not a valid backup: ")
+    assert_error(result, 1, "zraft-cli: stdin: ... valid backup")
     backup.write_bytes(gzip.compress(backup.read_bytes()))
     assert mentions(run("restore", backup, *new).stderr, "compressed ... gunzip")
 
@@ -185,23 +181,23 @@ def test_inspect_reads_a_pipe(backup):
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        ((), "missing --data-dir and --node and --cluster"),
+        ((), "missing --data-dir ... --node ... --cluster"),
         (("--data-dir", "x", "--node", "n1"), "missing --cluster"),
         (("--data-dir", "x", "--cluster", N1), "missing --node"),
-        (("--data-dir", "x", "--node", "n1", "--cluster", N1, "--cluster", N1), "the member n1 is named twice"),
-        (("--cluster", N1, "--cluster", N1.replace("n1", "n3")), "the address tcp://127.0.0.1:7101 is named twice"),
-        (("--cluster", "n1=tcp://a:1,tcp://a:1"), "the address tcp://a:1 is named twice"),
-        (("--cluster", "n1"), "expected a value like n1="),
-        (("--cluster", "n1=tcp://a:1"), "expected a value like n1="),
-        (("--cluster", "n1=tcp://a:1,a:b"), "expected an address like"),
-        (("--cluster", "n1=tcp://*:1,tcp://a:2"), "`*` is a wildcard and cannot be advertised"),
-        (("--cluster", "n 1=tcp://a:1,tcp://a:2"), "expected a node id"),
+        (("--data-dir", "x", "--node", "n1", "--cluster", N1, "--cluster", N1), "member n1 ... twice"),
+        (("--cluster", N1, "--cluster", N1.replace("n1", "n3")), "address tcp://127.0.0.1:7101 ... twice"),
+        (("--cluster", "n1=tcp://a:1,tcp://a:1"), "address tcp://a:1 ... twice"),
+        (("--cluster", "n1"), "expected ... n1="),
+        (("--cluster", "n1=tcp://a:1"), "expected ... n1="),
+        (("--cluster", "n1=tcp://a:1,a:b"), "expected ... address"),
+        (("--cluster", "n1=tcp://*:1,tcp://a:2"), "`*` ... wildcard"),
+        (("--cluster", "n 1=tcp://a:1,tcp://a:2"), "expected ... node id"),
     ],
 )
 def test_restore_with_wrong_options(tmp_path, backup, options, words):
     result = run("restore", backup, *options)
     assert (result.exit_code, result.stdout) == (2, "")
-    assert words in result.stderr
+    assert mentions(result.stderr, words)
     assert [path.name for path in tmp_path.iterdir()] == ["backup"]
 
 
@@ -221,9 +217,9 @@ def test_force_explains_the_risks_and_prompts(tmp_path, backup, config, started)
     run("-c", config, "restore", backup)
     result = force(config, stdin="n1\n")
     assert result.exit_code == 0 and started == ["n1"]
-    assert f"n1 holds 0 keys at revision 0, after log entry {30 + offline.INDEX_JUMP} of term 2" in result.stderr
+    assert mentions(result.stderr, f"n1 ... 0 keys ... revision 0 ... entry {30 + offline.INDEX_JUMP} ... term 2")
     assert "members: n1, n2" in result.stderr and "are lost" in result.stderr and "take effect" in result.stderr
-    assert result.stderr.endswith(f" of n1 alone; the old data is in {tmp_path / 'data.old-1'}\n")
+    assert mentions(result.stderr, f"n1 alone ... old data ... {tmp_path / 'data.old-1'}\n")
     assert result.stdout == ""
 
 
@@ -241,7 +237,8 @@ def test_force_is_idempotent(tmp_path, backup, config, started):
     run("-c", config, "restore", backup)
     assert force(config, "--yes").exit_code == 0
     again = force(config, "--yes")
-    assert (again.exit_code, again.stderr) == (0, "n1 is the only member of its cluster already; starting normally\n")
+    assert (again.exit_code, again.stderr.count("\n")) == (0, 1)
+    assert mentions(again.stderr, "n1 ... only member ... starting")
     assert started == ["n1", "n1"] and not (tmp_path / "data.old-2").exists()
 
 
@@ -268,7 +265,7 @@ def test_force_does_nothing_for_a_sole_voter_with_learners(tmp_path, config, sta
     log_of(tmp_path / "data", "n1", Membership(5, {"n1": at}, {"n4": Address("tcp://n4:1", "tcp://n4:2")}))
     result = force(config, "--yes")
     assert (result.exit_code, started) == (0, ["n1"])
-    assert result.stderr == "n1 is the only voting member of its cluster already; starting normally\n"
+    assert result.stderr.count("\n") == 1 and mentions(result.stderr, "n1 ... only voting member ... starting")
 
 
 def test_force_finds_the_address_of_a_learner(tmp_path, started):

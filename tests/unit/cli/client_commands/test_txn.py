@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from tests.unit.cli.programs import run_cli
+from tests.unit.cli.programs import assert_error, run_cli
+from tests.wording import mentions
 from zraft.client.values import Entries, KeyValue
 from zraft.txn import TxnResult, delete, get, key, prefix, put, range, txn
 
@@ -55,7 +56,8 @@ def test_results_are_printed_as_text_and_json(given, client):
     assert answer["results"][3][0]["value"] == {"base64": "/w=="}
     client.error = ValueError()
     result = run({})
-    assert (result.exit_code, result.stderr) == (1, "a comparison failed, so `otherwise` ran, revision 9\n")
+    assert (result.exit_code, result.stderr.count("\n")) == (1, 1)
+    assert mentions(result.stderr, "comparison failed ... `otherwise` ... revision 9")
 
 
 @pytest.mark.parametrize(
@@ -63,28 +65,27 @@ def test_results_are_printed_as_text_and_json(given, client):
     [
         ('{\n "then": [}', "stdin: line 2, column 11: not JSON: "),
         ("", "stdin is empty"),
-        ('{"then": [], "then": []}', 'stdin: "then" is given twice in one object'),
-        ([], "stdin: expected an object, got []"),
+        ('{"then": [], "then": []}', 'stdin: "then" ... twice'),
+        ([], "stdin: expected ... object ... []"),
         ("[" * 10_000, "stdin: too deeply nested"),
         ('{"then": [{"txn": ' * 300 + "{}" + "}]}" * 300, "stdin: too deeply nested"),
-        ({"compare": [{"key": "a", "version": 10**30}]}, "stdin: 1000000000000000000000000000000 is too large"),
-        ({"them": []}, 'stdin: unknown field "them"; did you mean "then"? expected: compare, then, otherwise'),
-        ({"then": {}}, "stdin: then: expected a list, got {}"),
-        ({"then": [{"get": "a"}, {"put": "b"}]}, 'stdin: then[1]: the field "value" is missing'),
-        ({"then": [{"put": "b", "value": 5}]}, 'stdin: then[0].value: expected a string or {"base64": "..."}, got 5; '),
-        ({"then": [{"get": "b", "value": "5"}]}, 'stdin: then[0]: unknown field "value"; expected: get'),
-        ({"then": [{"get": "a", "delete": "a"}]}, "stdin: then[0]: expected one of put, delete, "),
-        ({"otherwise": [{"txn": {"then": [{}]}}]}, "stdin: otherwise[0].txn.then[0]: expected one of "),
-        ({"compare": [{"key": "a"}]}, "stdin: compare[0]: nothing to compare: add one of value, version"),
-        ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: expected an integer, got "1"'),
-        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown field ">="; for ">= N'),
+        ({"compare": [{"key": "a", "version": 10**30}]}, "stdin: 1000000000000000000000000000000 ... too large"),
+        ({"them": []}, 'stdin: unknown ... "them" ... "then" ... compare, then, otherwise'),
+        ({"then": {}}, "stdin: then: expected ... list ... {}"),
+        ({"then": [{"get": "a"}, {"put": "b"}]}, 'stdin: then[1]: ... "value" ... missing'),
+        ({"then": [{"put": "b", "value": 5}]}, 'stdin: then[0].value: ... string ... "base64" ... 5'),
+        ({"then": [{"get": "b", "value": "5"}]}, 'stdin: then[0]: unknown ... "value" ... get'),
+        ({"then": [{"get": "a", "delete": "a"}]}, "stdin: then[0]: ... one of put, delete"),
+        ({"otherwise": [{"txn": {"then": [{}]}}]}, "stdin: otherwise[0].txn.then[0]: ... one of put, delete"),
+        ({"compare": [{"key": "a"}]}, "stdin: compare[0]: nothing to compare ... value, version"),
+        ({"compare": [{"key": "a", "version": "1"}]}, 'stdin: compare[0].version: ... integer ... "1"'),
+        ({"compare": [{"key": "a", "version": {">=": 1}}]}, 'stdin: compare[0].version: unknown ... ">=" ... ">= N'),
         ({"compare": [{"key": {"base64": "?"}, "version": 1}]}, "stdin: compare[0].key: not base64: "),
     ],
 )  # fmt: skip
 def test_input_errors_include_their_location(given, data, words):
-    result = run(data)
-    assert (result.exit_code, result.stdout, given) == (2, "", [])
-    assert result.stderr.startswith(f"zraft-cli: {words}") and result.stderr.count("\n") == 1, result.stderr
+    assert_error(run(data), 2, f"zraft-cli: {words}")
+    assert given == []
 
 
 def test_a_transaction_is_read_from_a_file(given, tmp_path):
@@ -97,14 +98,14 @@ def test_a_transaction_is_read_from_a_file(given, tmp_path):
 @pytest.mark.parametrize(
     ("data", "text"),
     [
-        ({"then": [{"set": "a", "value": ""}]}, 'then[0]: unknown field "set"; did you mean "put"?'),
-        ({"then": [{"put": "a", "value": "", "ttl": "5"}]}, "then[0].ttl: expected a number of seconds"),
-        ({"then": [{"put": "a", "value": "", "ttl": 0}]}, "then[0]: put: a lease lasts from 1 to"),
-        ({"then": [{"put": "a", "value": "", "ttl": 5, "lease": 7}]}, "then[0]: put: give a lease or a ttl"),
-        ({"then": [{"txn": {}, "ttl": 5}]}, 'then[0]: "ttl" belongs to a put'),
+        ({"then": [{"set": "a", "value": ""}]}, 'then[0]: unknown ... "set" ... "put"'),
+        ({"then": [{"put": "a", "value": "", "ttl": "5"}]}, "then[0].ttl: ... number ... seconds"),
+        ({"then": [{"put": "a", "value": "", "ttl": 0}]}, "then[0]: put: ... lease ... from 1"),
+        ({"then": [{"put": "a", "value": "", "ttl": 5, "lease": 7}]}, "then[0]: put: ... lease or ... ttl"),
+        ({"then": [{"txn": {}, "ttl": 5}]}, 'then[0]: "ttl" ... belongs ... put'),
         ({"compare": [{"key": "a", "version": {}}]}, "compare[0].version: nothing to compare"),
     ],
 )
 def test_invalid_fields_are_rejected_before_the_request(given, data, text):
     result = run(data)
-    assert (result.exit_code, given) == (2, []) and text in result.stderr
+    assert (result.exit_code, given) == (2, []) and mentions(result.stderr, text)
