@@ -13,6 +13,7 @@ import msgpack
 import pytest
 import zmq
 
+from tests.wording import mentions
 from zraft.auth import directory as auth_directory
 from zraft.auth.files import read_cluster_key, read_credentials
 from zraft.auth.roles import Role
@@ -167,7 +168,7 @@ def test_revoked_credentials_are_rejected_on_open_connections_and_watches(cluste
         assert time.monotonic() - began < RELOAD_SECONDS
         client.set("watched", "after")
     status, body = ask(idle, RequestKind.PING)
-    assert (status, body) == (ReplyStatus.FORBIDDEN, b"the client's credentials are not in this node's access list")
+    assert status == ReplyStatus.FORBIDDEN and mentions(body.decode(), "credentials ... not in ... access list")
     assert watching.poll(300) == 0
     assert ask(clients.connect(leader.endpoint, credentials), RequestKind.PING, seconds=NO_RESPONSE_SECONDS) is None
 

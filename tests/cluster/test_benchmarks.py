@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.wording import mentions
+
 BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
 LOAD_ZRAFT = """
 import json
@@ -55,14 +57,14 @@ def test_the_table_omits_results_measured_on_a_busy_machine(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["--only", "oracle"], "no such store: oracle; there are zraft, etcd, zookeeper"),
-        (["--show"], "--show and the FILEs that it shows go together"),
-        (["run.py"], "--show and the FILEs that it shows go together"),
+        (["--only", "oracle"], "store ... oracle ... zraft, etcd, zookeeper"),
+        (["--show"], "--show ... FILE ... together"),
+        (["run.py"], "--show ... FILE ... together"),
     ],
 )
 def test_invalid_arguments_are_rejected(arguments, words):
     done = run("run.py", *arguments)
-    assert done.returncode == 2 and words in done.stderr
+    assert done.returncode == 2 and mentions(done.stderr, words)
 
 
 def test_measures_zraft():

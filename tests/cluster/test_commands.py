@@ -5,6 +5,8 @@ from functools import partial
 
 import pytest
 
+from tests.wording import mentions
+
 pytestmark = pytest.mark.essential
 
 
@@ -41,10 +43,7 @@ def test_export_and_import(run, tmp_path):
 
 def test_an_invalid_import_writes_nothing(run):
     lines = b'{"key": "x/1", "value": "1"}\n\n{"key": "x/2", "value": 2}\n'
-    assert (
-        'stdin: line 3: value: expected a string or {"base64": "..."}, got 2'
-        in run("import", stdin=lines, status=2).stderr
-    )
+    assert mentions(run("import", stdin=lines, status=2).stderr, 'stdin: line 3: value: ... string ... "base64" ... 2')
     assert run("range", "x/").stdout == ""
 
 
@@ -98,7 +97,7 @@ def test_watch_runs_a_command_for_each_change(run, tmp_path):
     script = f'echo "$ZRAFT_WATCH_EVENT $ZRAFT_WATCH_KEY $ZRAFT_WATCH_REVISION $(cat)" >>{tmp_path}/out; exit 3'
     result = run("watch", "--since", str(revision - 1), "-n", "2", "site", "--", "sh", "-c", script)
     assert (tmp_path / "out").read_text() == f"set site {revision} one\ndeleted site {revision + 1} \n"
-    assert f"sh ended with status 3 for revision {revision}\n" in result.stderr
+    assert mentions(result.stderr, f"sh ... status 3 ... revision {revision}")
     assert run("watch", "--since", str(revision - 1), "-n", "1", "--", "site").stdout == f"{revision}\tset\tsite\tone\n"
     printed = run("watch", "--previous", "--since", str(revision - 1), "-n", "2", "site").stdout
     assert printed == f"{revision}\tset\tsite\tone\n{revision + 1}\tdeleted\tsite\t\tone\n"

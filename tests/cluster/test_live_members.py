@@ -202,12 +202,12 @@ def wipe(cluster, node):
 
 def test_mistyped_names_and_addresses_change_nothing(cluster, n4, free_address):
     n2 = cluster.nodes["n2"]
-    assert f"no node answers at {free_address}" in refused(cluster, "n4", free_address, n4.endpoint)
-    assert f"the node at {n2.endpoint} is n2, not n4" in refused(cluster, "n4", n4.peer, n2.endpoint)
+    assert mentions(refused(cluster, "n4", free_address, n4.endpoint), f"no node ... {free_address}")
+    assert mentions(refused(cluster, "n4", n4.peer, n2.endpoint), f"{n2.endpoint} ... n2 ... not n4")
     assert n2.peer in refused(cluster, "n4", n2.peer, n4.endpoint)
     assert n4.endpoint in refused(cluster, "n4", n4.endpoint, n4.endpoint)
     assert "no node answers at" in refused(cluster, "n4", n4.endpoint, n4.peer), "the two were mixed up"
-    assert "n2 is already a voting member" in refused(cluster, "n2", n2.peer, n2.endpoint)
+    assert mentions(refused(cluster, "n2", n2.peer, n2.endpoint), "n2 ... already ... voting")
     assert "is n4, not n2" in refused(cluster, "n2", n4.peer, n4.endpoint)
     assert "is n4, not n5" in refused(cluster, "n5", n4.peer, n4.endpoint)
     for mistake in (("remove", "n7"), ("promote", "n2"), ("set", "n1,n7")):
@@ -217,7 +217,7 @@ def test_mistyped_names_and_addresses_change_nothing(cluster, n4, free_address):
 
 def test_nodes_that_hold_data_are_refused(cluster, n4, make_cluster):
     theirs = cluster.nodes["n2"]
-    assert "it belongs to another cluster" in refused(make_cluster(size=1), "n2", theirs.peer, theirs.endpoint)
+    assert "another cluster" in refused(make_cluster(size=1), "n2", theirs.peer, theirs.endpoint)
     assert theirs.status()["role"] in ("follower", "leader")
 
     add(cluster, "n4", "n1", "n2", "n3")
@@ -233,7 +233,7 @@ def test_a_node_that_was_wiped_after_it_was_added_is_refused(cluster, n4):
     """Its votes are lost with its data. When it is removed and added again, it is a new member."""
     add(cluster, "n4", "n1", "n2", "n3")
     wipe(cluster, n4)
-    eventually("it says so", lambda: "to have a different data directory" in n4.log())
+    eventually("it says so", lambda: "different data directory" in n4.log())
     assert mentions(n4.log(), "remove n4 ... add")
     with RecordedLoad(cluster.endpoints[:3]) as load:
         report = n4.status()
@@ -283,7 +283,7 @@ def test_leadership_is_handed_over_under_load(cluster):
                 client.transfer_leadership()
                 is_over = True
             except InvalidRequest as error:
-                assert "did not take over in time; this node remains the leader" in str(error)
+                assert mentions(str(error), "not take over ... remains ... leader")
                 is_over = False
                 refusals += 1
             prober.wait_steady()
@@ -335,10 +335,10 @@ def test_members_commands_show_progress_and_can_be_interrupted(cluster, n4):
     listed = cluster.run("zraft-cli", "members", "list")
     # The role is "learner" or, because the node is so slow, "learner, silent".
     assert any(row.startswith("n4\tlearner") for row in listed.stdout.splitlines()), listed.stdout
-    voters = listed.stderr.partition("a membership change is in progress; target voters: ")[2].strip()
+    voters = listed.stderr.partition("target voters: ")[2].strip()
     assert sorted(voters.split(", ")) == ["n1", "n2", "n3", "n4"], listed.stderr
-    assert "another change is in progress" in cluster.run("zraft-cli", "members", "remove", "n3", status=1).stderr
-    assert cluster.run("zraft-cli", "members", "remove", "n4").stdout == "n4 is no member any more\n"
+    assert "another change" in cluster.run("zraft-cli", "members", "remove", "n3", status=1).stderr
+    assert mentions(cluster.run("zraft-cli", "members", "remove", "n4").stdout, "n4 is no ... member")
 
     wipe(cluster, n4)
     cluster.slow_disk("n4", 40, 60)

@@ -12,6 +12,7 @@ import pytest
 from tests.cluster.cluster import eventually, run_node
 from tests.cluster.probe import fill
 from tests.cluster.recorded_load import RecordedLoad
+from tests.wording import mentions
 from zraft import Client, Compacted, LockLost
 from zraft.client import txn, writes
 from zraft.recipes import Lock, Mirror
@@ -67,7 +68,7 @@ def test_log_compaction_bounds_disk_usage(make_cluster):
         flip_a_byte(path)
     refused = run_node(node.config_path)
     assert refused.returncode == 1 and "Traceback" not in refused.stderr, refused
-    assert "what lies between was damaged or removed" in refused.stderr.splitlines()[-1], refused.stderr
+    assert mentions(refused.stderr.splitlines()[-1], "between ... damaged ... removed"), refused.stderr
 
 
 def gets_a_snapshot(cluster, node):

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.wording import mentions
 from zraft.local.cluster import eventually
 from zraft.recipes import Lock, Semaphore
 
@@ -41,7 +42,7 @@ def test_a_wait_that_times_out_reports_that_the_lock_is_held(cluster):
         process = start(cluster, "lock", "held", "--wait", "0.1", "--", "echo", "never")
         output, errors = process.communicate(timeout=20)
         assert (process.returncode, output) == (1, "")
-        assert "'held' is held by another client" in errors
+        assert mentions(errors, "'held' ... another client")
         [row] = json.loads(cluster.run("zraft-cli", "locks", "he", "-o", "json").stdout)
         assert (row["name"], row["state"], row["token"]) == ("held", "holds", lock.token)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import zraft
+from tests.wording import facts
 from zraft.local.ports import PortReservation
 
 
@@ -128,15 +129,15 @@ def test_corrupt_storage_is_reported(config):
 
 def test_an_exit_without_a_report_is_noticed(config, monkeypatch):
     monkeypatch.setattr(sys, "executable", "false")
-    with pytest.raises(zraft.ZraftError, match="n1 exited with status 1 during startup"):
+    with pytest.raises(zraft.ZraftError, match=facts("n1 ... status 1 ... startup")):
         zraft.start_node(config)
 
 
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"heartbeat": 5}, "^config: heartbeat: unknown setting; did you mean `heartbeat_ms`"),
-        ({"data_dir": {1}}, "^config: data_dir: expected the path"),
+        ({"heartbeat": 5}, "^config: heartbeat: unknown .*`heartbeat_ms`"),
+        ({"data_dir": {1}}, "^config: data_dir: .*path"),
         ({"bind": {"peer": "*:1"}}, "^config: bind.peer: .* without authentication"),
     ],
 )

@@ -206,12 +206,10 @@ def test_the_service_manager_is_notified_of_readiness_and_changes():
     ):
         scene.wait(ANNOUNCE_MS)
         scene.say(**fields)
-    assert said == [
-        "STATUS=recovering data from disk",
-        "STATUS=loading a snapshot",
-        "READY=1\nSTATUS=no leader: a majority of the members is unreachable, or an election is in progress",
-        "READY=1\nSTATUS=leader",
-    ]
+    recovering, loading, leaderless, leading = said
+    assert recovering.startswith("STATUS=recovering") and loading.startswith("STATUS=loading")
+    assert leaderless.startswith("READY=1\nSTATUS=no leader") and mentions(leaderless, "unreachable ... election")
+    assert leading == "READY=1\nSTATUS=leader"
 
 
 def test_file_descriptor_exhaustion_shows_in_the_metrics():

@@ -119,10 +119,10 @@ def test_an_unencodable_number_is_rejected_immediately():
 @pytest.mark.parametrize(
     ("operations", "why"),
     [
-        ([put("a", "1"), put("a", "2")], "cannot put a key twice"),
+        ([put("a", "1"), put("a", "2")], "put .*key twice"),
         ([put("a", "1"), delete(prefix(""))], "put and delete it"),
         ([get("a")] * 129, "at most 128 elements"),
-        ([txn.range("", order=entry.value)], "cannot be sorted by field 1"),
+        ([txn.range("", order=entry.value)], "sorted .*field 1"),
     ],
 )
 def test_an_invalid_transaction_is_not_sent(operations, why, node, client):

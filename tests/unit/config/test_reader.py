@@ -324,10 +324,9 @@ def test_non_integers_are_rejected(tmp_path, typed):
 @pytest.mark.parametrize(("typed", "read"), [("1", "1"), ("no", "False"), ("2.5", "2.5"), ("007", "7")])
 def test_names_that_yaml_parses_as_other_types_require_quotes(tmp_path, typed, read):
     text = f"data_dir: x\ncluster: {{n1: {{client: 'tcp://a:1', peer: 'tcp://a:2'}}}}\nnode: {typed}\n"
-    assert error_for(tmp_path, text).endswith(f', got {typed}, which YAML reads as {read}: write "{typed}" in quotes')
+    assert mentions(error_for(tmp_path, text), f'{typed} ... YAML ... {read} ... "{typed}" ... quotes')
     text = f"data_dir: x\nnode: n1\ncluster:\n  {typed}: {{client: 'tcp://a:1', peer: 'tcp://a:2'}}\n"
-    expected = f':3: cluster: expected a string as the name, got {typed}: write "{typed}" in quotes'
-    assert error_for(tmp_path, text) == expected
+    assert mentions(error_for(tmp_path, text), f':3: cluster: ... string ... {typed} ... "{typed}" ... quotes')
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])

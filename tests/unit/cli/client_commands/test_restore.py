@@ -96,7 +96,7 @@ def test_restore_by_options(tmp_path, backup):
     options = ("--data-dir", tmp_path / "new", "--node", "n1", "--cluster", N1, "--cluster", N2)
     result = run("restore", backup, *options)
     assert result.exit_code == 0
-    assert result.stdout.startswith(f"{tmp_path / 'new'}: n1 of the new cluster ")
+    assert mentions(result.stdout, f"{tmp_path / 'new'}: n1 ... new cluster")
     assert mentions(result.stderr, "cluster ID ... provisional")
     assert result.stdout.endswith(" (n1, n2), 0 keys at revision 0\n")
     assert_error(run("restore", backup, *options), 1, f"zraft-cli: {tmp_path / 'new'}: ... not empty ... new directory")

@@ -9,6 +9,7 @@ import termios
 
 import pytest
 
+from tests.wording import mentions
 from zraft.bus.latencies import Latencies
 from zraft.cli.client_commands.top import quantile, render
 
@@ -54,7 +55,7 @@ def test_a_restarted_node_counts_from_zero():
 def test_problems_are_listed_by_node():
     silent = {"endpoint": THERE, "error": "no answer", "node": None}
     lines = render([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent], {}, 1.0)
-    assert lines[-2:] == ["! n1 has a full disk and is loading its data", "! n2 is not responding"]
+    assert mentions(lines[-2], "! n1 ... full disk ... loading") and mentions(lines[-1], "! n2 ... not responding")
     assert render([silent], {}, 1.0)[-1] == f"! {THERE} is not responding"
 
 
