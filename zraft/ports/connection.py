@@ -59,7 +59,7 @@ class Connection:
         self.bytes_queued = self.bytes_sent = 0
 
     def counters(self) -> Counters | None:
-        """Return the kernel's counters, or None if it has none or nothing has arrived yet.
+        """Return the kernel's counters, or None if it has none or the greetings have not been exchanged yet.
 
         If the connection has just ended, they may be those of the next one with this descriptor.
         """
@@ -68,7 +68,7 @@ class Connection:
             received, sent, retransmitted = _TCP_INFO.unpack(info)
         except (OSError, AttributeError, struct.error):
             return None
-        return Counters(received, sent - retransmitted) if received else None  # gVisor reports only zeros
+        return Counters(received, sent - retransmitted) if received and sent else None  # gVisor reports zeros
 
     def is_alive(self) -> bool:
         """Return whether the descriptor still belongs to this connection."""

@@ -113,14 +113,18 @@ def test_the_framing_of_earlier_responses_does_not_hide_unsent_ones(scene):
     assert scene.port.total_unsent_bytes() > 5 * MIB
 
 
+def only_received_bytes(socket, level, option, size):
+    return (bytes(128) + b"\1" * 8).ljust(size, b"\0")
+
+
 def without_the_option(*_):
     raise OSError("Protocol not available")
 
 
 @pytest.mark.parametrize(
     "getsockopt",
-    [lambda *arguments: bytes(arguments[-1]), lambda *_: bytes(104), without_the_option],
-    ids=["gVisor", "old Linux", "macOS"],
+    [lambda *arguments: bytes(arguments[-1]), only_received_bytes, lambda *_: bytes(104), without_the_option],
+    ids=["gVisor", "partial", "old Linux", "macOS"],
 )
 def test_without_counters_the_port_works_and_says_so_once(scene, monkeypatch, caplog, getsockopt):
     guard._warn_of_missing_counters.cache_clear()
