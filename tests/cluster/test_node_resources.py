@@ -193,4 +193,4 @@ def test_a_node_with_512_mib_sends_the_largest_value_to_a_full_json_port(tmp_pat
             with connection.makefile("rb") as lines:
                 line = lines.readline()
             assert not line.endswith(b"\n") or b'"ok"' in line[:10], "a response, or disconnected as a slow reader"
-        assert peak_memory(node) < 300 * MIB
+        assert peak_memory(node) < 230 * MIB

@@ -231,7 +231,7 @@ class JsonGateway(Actor):
                 break
             if not self.tcp.send(number, bytes(connection.answers)):
                 return False
-            connection.answers.clear()
+            connection.answers = bytearray()  # `clear` shrinks it in place, which keeps the space from being reused
         finished = connection.closing or (connection.ended and not connection.busy)
         if finished:
             self.tcp.finish(number)
