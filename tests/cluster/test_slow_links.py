@@ -12,6 +12,7 @@ from tests.cluster.slow_network import SlowNetwork
 from tests.cluster.user_namespace import in_user_namespace
 from zraft import Client
 from zraft.local.cluster import eventually
+from zraft.net import shared_context
 from zraft.testing import Node
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux")
@@ -48,6 +49,7 @@ class SlowCluster:
 
     def client(self, host: str) -> Client:
         """Return a client on `host`. The initial request makes it connect from that namespace."""
+        shared_context._current = None  # another client's I/O thread would connect from that client's host
         with self.network.inside(host):
             client = Client(self.endpoints, timeout=60)
             client.get("first")
