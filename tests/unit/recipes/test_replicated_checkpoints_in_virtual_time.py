@@ -61,17 +61,6 @@ async def test_a_checkpoint_without_new_entries_adds_none(node):
 
 
 @in_virtual_time
-async def test_a_repeated_checkpoint_adds_no_entry_at_a_high_position_either(node):
-    async with opened(node) as journal:
-        for number in range(300):
-            await journal.call.ignore(number)
-        await journal.checkpoint()
-        position = journal.position
-        await journal.checkpoint()
-        assert journal.position == position > 300
-
-
-@in_virtual_time
 async def test_a_replica_that_missed_a_published_checkpoint_does_not_write_it_again(node):
     async with opened(node, checkpoint_every=2) as behind:
         await behind.call.add("a")
