@@ -176,13 +176,14 @@ def _install(extra, lock):
 
 def _install_with_uv(target, lock):
     """Try to install with uv, which resolves the many test dependencies much faster. Return whether it worked."""
-    status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + PIP_OPTIONS + ["uv>=0.5"], lock, LOG)
+    status, output = _run([VENV_PYTHON, "-m", "pip", "install"] + PIP_OPTIONS + ["uv>=0.13"], lock, LOG)
     # uv does not read pip's configuration, so it would bypass a private index.
     has_own_index = any(line.startswith("Looking in indexes") and PYPI not in line for line in output)
     if status != 0 or has_own_index:
         return False
     command = [os.path.join(VENV, "bin", "uv"), "pip", "install", "--python", VENV_PYTHON, "--editable", target]
-    return _run(command, lock, LOG)[0] == 0
+    # Like pip, trust the system's certificates, which include those of a company's proxy.
+    return _run(command + ["--system-certs"], lock, LOG)[0] == 0
 
 
 def _run(command, lock, log):
