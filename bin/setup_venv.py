@@ -181,9 +181,9 @@ def _install_with_uv(target, lock):
     has_own_index = any(line.startswith("Looking in indexes") and PYPI not in line for line in output)
     if status != 0 or has_own_index:
         return False
-    command = [os.path.join(VENV, "bin", "uv"), "pip", "install", "--python", VENV_PYTHON, "--editable", target]
     # Like pip, trust the system's certificates, which include those of a company's proxy.
-    return _run(command + ["--system-certs"], lock, LOG)[0] == 0
+    command = [os.path.join(VENV, "bin", "uv"), "pip", "install", "--system-certs", "--python", VENV_PYTHON]
+    return _run(command + ["--editable", target], lock, LOG)[0] == 0
 
 
 def _run(command, lock, log):
