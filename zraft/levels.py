@@ -6,7 +6,7 @@ not support it can neither open the data nor take part. A new cluster starts at 
 members support.
 
 A released level is frozen: its commands, limits, messages and formats never change. Levels 1 to 3 are released, so
-the next change to any of those needs a new one.
+the next change to any of those belongs to level 4.
 """
 
 LEVEL_1 = 1
@@ -19,5 +19,9 @@ LEVEL_3 = 3
 """zraft 0.3: the storage quota, prefix permissions, larger limits and leases that end with their last key. An upgraded
 cluster reaches it only by `zraft-cli finalize-upgrade`, so that the upgrade can be rolled back until then."""
 
-HIGHEST_LEVEL = LEVEL_3
+LEVEL_4 = 4
+"""Not released yet, so it may still change: small revisions after a restore. Like level 3, an upgraded cluster reaches
+it only by `zraft-cli finalize-upgrade`."""
+
+HIGHEST_LEVEL = LEVEL_4
 """The highest level that this version supports."""

@@ -139,5 +139,5 @@ def test_a_new_cluster_has_all_features_from_its_first_write(make_cluster):
     with cluster.client() as client:
         assert [client.set("colour", colour) for colour in ("red", "blue")] == [1, 2]
         assert client.get("colour", revision=1) == b"red"
-        assert cluster.run("zraft-cli", "finalize-upgrade").stdout == "the cluster is at feature level 3\n"
+        assert cluster.run("zraft-cli", "finalize-upgrade").stdout == "the cluster is at feature level 4\n"
         assert client.revision() == 2

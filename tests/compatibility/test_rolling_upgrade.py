@@ -242,7 +242,8 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         with cluster.client() as client:
             client.set("k", "3")
             eventually("n1 says why", lambda: "n3 runs an older version without feature level" in n1.log())
-            assert {member["id"]: member["feature_level"] for member in client.members()} == {"n1": 3, "n2": 3, "n3": 1}
+            levels = {member["id"]: member["feature_level"] for member in client.members()}
+            assert levels == {"n1": HIGHEST_LEVEL, "n2": HIGHEST_LEVEL, "n3": 1}
             replace(cluster, n3, CURRENT_CODE)
             assert client.revision() == revision + 1
 
@@ -257,8 +258,9 @@ def test_transactions_require_all_nodes_to_be_upgraded_and_end_rollback(releases
         assert len(cluster.wait_converged()) == 3
 
 
-def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Path]) -> None:
-    with Cluster(releases["0.2.0"]) as cluster, cluster.client(15.0) as client:
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
+def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Path], version: str) -> None:
+    with Cluster(releases[version]) as cluster, cluster.client(15.0) as client:
         cluster.start()
         n1, n2, n3 = cluster.nodes.values()
         with interpreter(cluster.code, cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
@@ -266,12 +268,19 @@ def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Pat
                 program("(load := RecipeLoad(client)).wait_for_rounds(1)")
             replace(cluster, n1, CURRENT_CODE)
             replace(cluster, n2, CURRENT_CODE)
-            for leader in ("n3", "n1"):
-                lead(cluster, leader)
+            lead(cluster, "n3")
+            if version == "0.3.0":
+                assert client.finalize_upgrade() == LEVEL_3, "this leader knows no higher level"
+            else:
                 with pytest.raises(InvalidRequest, match="older version"):
                     client.finalize_upgrade()
+            lead(cluster, "n1")
+            with pytest.raises(InvalidRequest, match="older version"):
+                client.finalize_upgrade()
+            status = cluster.statuses()["n1"]
+            assert status["available_feature_level"] == status["feature_level"]
             replace(cluster, n3, CURRENT_CODE)
-            assert client.finalize_upgrade() == 3
+            assert client.finalize_upgrade() == HIGHEST_LEVEL
             for program in (old, new):
                 program("load.wait_for_rounds(5)")
             taken = old("load.stop()") + new("load.stop()")
@@ -280,7 +289,7 @@ def test_finalizing_requires_all_nodes_and_ends_rollback(releases: dict[str, Pat
         assert cluster.complaints() == []
 
         assert n3.stop() == 0
-        n3.code = releases["0.2.0"]
+        n3.code = releases[version]
         n3.start()
         assert n3.wait() != 0
         assert "start the version that wrote it" in n3.log()

@@ -9,7 +9,7 @@ from random import Random
 from typing import NamedTuple
 
 from zraft.errors import StorageError
-from zraft.levels import HIGHEST_LEVEL
+from zraft.levels import LEVEL_3
 from zraft.raft import Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
@@ -140,10 +140,13 @@ def _empty(data_dir: Path) -> None:
 
 
 def detach(machine: StateMachine) -> None:
-    """Detach a state from the log of its old cluster. Raises StorageError if there is no state."""
+    """Detach a state from the log of its old cluster. Raises StorageError if there is no state.
+
+    A new history needs an epoch, and so feature level 3. Raising the level any further would end rollback needlessly.
+    """
     if machine.last_applied < 1:
         raise StorageError("there is no state to start a cluster from: no entry was ever applied")
-    machine.jump(machine.last_applied + INDEX_JUMP, HIGHEST_LEVEL)
+    machine.jump(machine.last_applied + INDEX_JUMP, LEVEL_3)
 
 
 def write_store(data_dir: Path, node: str, state: State, term: int) -> None:

@@ -53,7 +53,7 @@ class Op(IntEnum):
 
 _LEVEL_2_OPS = frozenset(map(int, (Op.TRANSACTION, Op.GRANT, Op.RENEW, Op.REVOKE, Op.FORGET)))
 _BATCHED = frozenset(map(int, (Op.SET, Op.DELETE, Op.CAS)))
-BATCHED = {LEVEL_1: _BATCHED, LEVEL_2: _BATCHED | _LEVEL_2_OPS, LEVEL_3: _BATCHED | _LEVEL_2_OPS}
+BATCHED = {LEVEL_1: _BATCHED} | dict.fromkeys(range(LEVEL_2, HIGHEST_LEVEL + 1), _BATCHED | _LEVEL_2_OPS)
 """The ops that a batch may contain, by feature level."""
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from zraft import offline
 from zraft.errors import StorageError
-from zraft.levels import HIGHEST_LEVEL
+from zraft.levels import LEVEL_3
 from zraft.messages import Entry, EntryKind
 from zraft.offline import INDEX_JUMP
 from zraft.raft import Address, Membership
@@ -44,7 +44,7 @@ def state_at(last):
 def in_new_cluster(epoch=0):
     """Return the initial state hash of a new cluster that starts from the last entry."""
     machine = state_at(LAST_INDEX)
-    machine.jump(LAST_INDEX + INDEX_JUMP, HIGHEST_LEVEL)
+    machine.jump(LAST_INDEX + INDEX_JUMP, LEVEL_3)
     machine.start_epoch(epoch)
     return machine.state_hash
 

@@ -151,11 +151,11 @@ def test_a_node_stops_on_an_unsupported_level(cluster):
     )
 
 
-@pytest.mark.parametrize("oldest", [1, 2, 3])
+@pytest.mark.parametrize("oldest", [1, 2, 3, 4])
 def test_a_new_cluster_starts_at_the_highest_level_that_all_founders_support(oldest):
     cluster = Cluster(3)
-    cluster["n1"].raft.settings = SETTINGS._replace(bootstrap_level=3)
-    announce(cluster, 3)
+    cluster["n1"].raft.settings = SETTINGS._replace(bootstrap_level=4)
+    announce(cluster, 4)
     announce(cluster, oldest, "n3")
     cluster.elect("n1")
     cluster.settle()
@@ -166,23 +166,23 @@ def finalize(cluster):
     return cluster.input(cluster.leader(), lambda raft: raft.finalize_upgrade())
 
 
-def test_level_3_is_reached_only_on_request_and_once(cluster):
-    announce(cluster, 3)
+def test_the_highest_level_is_reached_only_on_request_and_once(cluster):
+    announce(cluster, 4)
     propose(cluster, b"a")
     cluster.run(1_000)
     assert members(cluster["n1"]).level == 2
     index = finalize(cluster)
     cluster.settle()
     assert finalize(cluster) == index
-    assert [config.level for config in config_entries(cluster["n3"])] == [1, 2, 3]
+    assert [config.level for config in config_entries(cluster["n3"])] == [1, 2, 4]
 
 
 def test_an_upgrade_is_not_finalized_while_a_member_is_old_or_down(cluster):
-    announce(cluster, 3)
-    announce(cluster, 2, "n2")
+    announce(cluster, 4)
+    announce(cluster, 3, "n2")
     with pytest.raises(ChangeRefused, match="n2 runs an older version"):
         finalize(cluster)
-    announce(cluster, 3)
+    announce(cluster, 4)
     cluster.stop(cluster["n3"])
     cluster.run(1_000)
     with pytest.raises(ChangeRefused, match="no response from n3"):

@@ -67,6 +67,11 @@ def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) ->
         "members_index": raft.config_index,
         "feature_level": raft.membership.level,
         # Only the leader hears from every member.
-        "available_feature_level": None if raft.leader is None else max(raft.membership.level, raft.supported_level),
+        "available_feature_level": None if raft.leader is None else _available_level(raft),
         "change": change_report(raft.membership),
     }
+
+
+def _available_level(raft: Raft) -> int:
+    """Return the level after `finalize-upgrade`, which is refused unless all members support the leader's."""
+    return raft.settings.level if raft.supported_level == raft.settings.level else raft.membership.level

@@ -26,7 +26,7 @@ After each fsync the end marker is written where the next record will be; it is 
 record that is too long to exist, and its `durable` is its own offset. Without it, damage in the last record would look
 like a torn tail. The next append overwrites it, and its records carry the same `durable` offset.
 
-Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bits 1, 2: feature levels 2, 3), payload.
+Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bits 1-3: feature levels 2-4), payload.
 Body of a hard state: term 8, length of the vote 2 (0xFFFF: none), vote in UTF-8. Body of a reset: index 8, term 8. A
 reset empties the log, which then begins after the entry of this index and term.
 
@@ -43,7 +43,7 @@ from zlib import crc32
 
 from zraft.enums import direct_members
 from zraft.errors import impossible
-from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3
+from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
 
 VERSION = 1
 HEADER_BYTES = 4096
@@ -68,7 +68,7 @@ _HARD_STATE = struct.Struct("<QH")
 _RESET = struct.Struct("<QQ")
 _MARKED = 1
 # Older versions reject unknown flags, so they never replay entries of a higher feature level.
-_LEVEL_FLAGS = {LEVEL_2: 0b010, LEVEL_3: 0b110}
+_LEVEL_FLAGS = {LEVEL_2: 0b010, LEVEL_3: 0b110, LEVEL_4: 0b1110}
 _ZEROS = bytes(64 * 1024)
 _PADDING = (b"", b"\0" * 7, b"\0" * 6, b"\0" * 5, b"\0" * 4, b"\0" * 3, b"\0" * 2, b"\0")
 
