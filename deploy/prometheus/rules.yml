@@ -1,9 +1,13 @@
 # Alerts for zraft, each of which needs action. docs/MONITORING.md explains them.
+# zraft_problem is the diagnosis of `zraft-cli health`. Nodes up to 0.3.0 lack it, so released alerts also use the
+# metrics behind it. The other alerts need a history or several nodes, which only Prometheus has.
 groups:
   - name: zraft
     rules:
       - alert: ZraftNoLeader
-        expr: max by (job) (zraft_has_leader) == 0 or max by (job) (up{job="zraft"}) == 0
+        expr: |
+          max by (job) (zraft_problem{problem="no_leader"}) == 1 unless max by (job) (zraft_has_leader) == 1
+            or max by (job) (zraft_has_leader) == 0 or max by (job) (up{job="zraft"}) == 0
         for: 10s
         labels: {severity: critical}
         annotations:
@@ -15,13 +19,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down: the cluster tolerates fewer failures."
       - alert: ZraftMemberBehind
-        expr: zraft_unapplied_entries > 10000 or zraft_peer_lag_entries > 10000
+        expr: |
+          max without (problem) (zraft_problem{problem="behind"}) == 1
+            or zraft_unapplied_entries > 10000 or zraft_peer_lag_entries > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A member has been far behind for 5 minutes: {{ $labels.instance }} {{ $labels.peer }}"
       - alert: ZraftDiskFull
-        expr: zraft_disk_full == 1
+        expr: max without (problem) (zraft_problem{problem="disk_full"}) == 1 or zraft_disk_full == 1
         for: 10s
         labels: {severity: critical}
         annotations:
@@ -40,13 +46,15 @@ groups:
         annotations:
           summary: "More than 5 leader changes in 15 minutes: machines or links are overloaded."
       - alert: ZraftOpenFiles
-        expr: process_open_fds{job="zraft"} / process_max_fds{job="zraft"} > 0.9 or zraft_surplus_connections > 0
+        expr: |
+          max without (problem) (zraft_problem{problem="open_files"}) == 1
+            or process_open_fds{job="zraft"} / process_max_fds{job="zraft"} > 0.9 or zraft_surplus_connections > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is running out of file descriptors."
       - alert: ZraftActorStalled
-        expr: zraft_actor_stalled > 0
+        expr: zraft_actor_stalled > 0 or on (job, instance) zraft_problem{problem="stalled"} == 1
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -63,8 +71,16 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.job }} have different data at the same log index."
       - alert: ZraftQuotaNearlyFull
-        expr: max by (job) (zraft_store_bytes / (zraft_quota_bytes > 0)) >= 0.8
+        expr: |
+          max by (job) (zraft_store_bytes / (zraft_quota_bytes > 0)) >= 0.8
+            or max by (job) (zraft_problem{problem="quota_nearly_full"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The store of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota."
+      - alert: ZraftProblem
+        expr: zraft_problem{problem!~"no_leader|behind|disk_full|open_files|stalled|quota_nearly_full"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.problem }}: run `zraft-cli health`."

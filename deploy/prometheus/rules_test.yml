@@ -250,3 +250,25 @@ tests:
           - exp_labels: {severity: warning, job: zraft}
             exp_annotations:
               summary: "The store of zraft uses 90% of its quota."
+  - name: a node reports problems with and without an alert of their own
+    interval: 1m
+    input_series:
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="damaged"}'
+        values: '1x8'
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="behind"}'
+        values: '1x8'
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="loading"}'
+        values: '1 0x7'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ZraftProblem
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1, problem: damaged}
+            exp_annotations:
+              summary: "n1 has the problem damaged: run `zraft-cli health`."
+      - eval_time: 6m
+        alertname: ZraftMemberBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1}
+            exp_annotations:
+              summary: "A member has been far behind for 5 minutes: n1 "

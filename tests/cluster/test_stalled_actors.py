@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.cluster import eventually
 from tests.cluster.recorded_load import RecordedLoad
-from zraft.cli.client_commands.health import cluster_problems
+from zraft.diagnosis import diagnose
 from zraft.testing import Cluster
 
 CLUSTER_SETTINGS = {}
@@ -14,7 +14,7 @@ CLUSTER_SETTINGS = {}
 
 def troubles(cluster):
     with cluster.client() as client:
-        return "\n".join(cluster_problems(client.status()))
+        return "\n".join(map(str, diagnose(client.status())))
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from zraft.cli.chaos_commands.processes import is_this_machine
-from zraft.cli.client_commands.health import Report, current_members
+from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared.files import check_writable
 from zraft.cli.shared.output import echo, print_json
 from zraft.cli.shared.program import ExitStatus, Failure, Group, Number, WholeNumber, terminable, version_option
@@ -24,6 +24,7 @@ from zraft.cli.shared.session import (
     session_options,
     use_credentials,
 )
+from zraft.diagnosis import Report
 from zraft.platforms import require_unix
 from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
 

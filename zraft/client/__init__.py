@@ -9,7 +9,6 @@ through these layers:
 - Requests: `requests`, `txn`, `leases` and `pages` build and validate them, and `values` defines the results. `writes`
   implements `ttl=` and `fence=`, `durations` validates times, and `clock` accounts for system suspend.
 - Runners: `thread` (with `polling`) and `event_loop` pass requests to the core and frames to `sockets`. `survey`
-  collects the status of all nodes, `divergence` compares their hashes, and `connection_log` logs lost and regained
-  connections.
+  collects the status of all nodes, and `connection_log` logs lost and regained connections.
 - The core: `protocol` handles routing, batching, retries and sessions.
 """

@@ -8,6 +8,7 @@ from typing import Any
 from zraft.client import requests
 from zraft.client.endpoints import is_endpoint
 from zraft.client.protocol.core import ClientCore
+from zraft.diagnosis import most_authoritative
 from zraft.errors import Unavailable, ZraftError
 
 # A node that takes longer to respond is reported as unavailable.
@@ -98,16 +99,6 @@ class StatusSurvey:
                 reports.append(report)
                 nodes.add(node)
         return reports
-
-
-def most_authoritative(reports: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
-    """Return the most authoritative report of the membership, or None if no report has one.
-
-    Leaders come first, then the highest term, then the highest commit index.
-    """
-    candidates = [report for report in reports if report.get("members")]
-    leaders = [report for report in candidates if report["role"] == "leader"]
-    return max(leaders or candidates, key=lambda report: (report["term"], report["commit_index"]), default=None)
 
 
 def members_of(reports: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from zraft.client.survey import most_authoritative
+from zraft.diagnosis import most_authoritative
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.errors import Code, EtcdError

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from zraft.auth.directory import ADMIN, create, credentials_path
-from zraft.client.survey import most_authoritative
 from zraft.client.sync import Client
+from zraft.diagnosis import most_authoritative
 from zraft.errors import InvalidRequest, OutcomeUnknown, ZraftError
 from zraft.faults import inject
 from zraft.faults import topology as links

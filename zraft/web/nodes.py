@@ -51,6 +51,10 @@ class Node:
     def is_stale(self, now: float) -> bool:
         return self.error is not None or now - self.sampled_at > STALE_SECONDS
 
+    def report(self, now: float) -> Status:
+        """Return the status for the diagnosis, in which a stale node has only an error."""
+        return {"endpoint": self.endpoint, "error": self.error or "no response"} if self.is_stale(now) else self.status
+
     def rates(self, now: float) -> Interval | None:
         return None if self.is_stale(now) else self.interval
 

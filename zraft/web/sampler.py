@@ -12,7 +12,7 @@ from typing import Any
 from aiohttp import web
 
 from zraft.client.endpoints import is_endpoint
-from zraft.client.survey import most_authoritative
+from zraft.diagnosis import diagnose, most_authoritative
 from zraft.errors import ZraftError
 from zraft.web.client import ConsoleClient
 from zraft.web.nodes import Node, link_view, node_view, throughput_view
@@ -65,6 +65,7 @@ class Sampler:
             "keys": store.get("keys"),
             "revision": store.get("revision"),
             "error": None if fresh else self.nodes[0].error or "no node has responded yet",
+            "problems": [problem._asdict() for problem in diagnose([node.report(now) for node in self.nodes])],
             "nodes": [node_view(node, now) for node in self.nodes],
             "links": [link_view(*pair, leader, now) for pair in permutations(self.nodes, 2)],
             "history": [point for point in self._history if point["time"] > wall_time - HISTORY_SECONDS],

@@ -33,12 +33,13 @@ def test_an_up_to_date_node_with_a_leader_is_ready(scene):
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"leader": None}, "a majority"),
-        ({"role": "recovering"}, "recovering data"),
-        ({"role": "removed"}, "was removed"),
-        ({"role": "joining"}, "to be added"),
-        ({"loading": True}, "loading a snapshot"),
-        ({"disk_full": True}, "disk is full"),
+        ({"leader": None}, "no leader"),
+        ({"role": "recovering"}, "loading"),
+        ({"role": "damaged"}, "damaged"),
+        ({"role": "removed"}, "not a member"),
+        ({"role": "joining", "leader": None}, "to be added"),
+        ({"loading": True}, "loading"),
+        ({"disk_full": True}, "full disk"),
     ],
 )
 def test_an_unready_node_gives_the_reason_and_stays_live(scene, fields, reason):
@@ -181,6 +182,14 @@ def test_concurrent_requests_share_one_status_query(scene):
     assert {scene.answer(connection)[0] for connection in range(200)} == {200}
 
 
+def test_the_metrics_name_the_problems_that_health_reports(scene):
+    scene.get("/metrics")
+    scene.say(disk_full=True, store_bytes=90, quota_bytes=100)
+    values = dict(re.findall(r'zraft_problem{problem="(\w+)"} (\d)', scene.answer()[1]))
+    assert {name for name, value in values.items() if value == "1"} == {"disk_full", "quota_nearly_full"}
+    assert values["stalled"] == "0"
+
+
 def test_unapplied_entries_are_never_negative(scene):
     scene.get("/metrics")
     scene.say(commit_index=9, last_applied=12)
@@ -206,9 +215,9 @@ def test_the_service_manager_is_notified_of_readiness_and_changes():
     ):
         scene.wait(ANNOUNCE_MS)
         scene.say(**fields)
-    recovering, loading, leaderless, leading = said
-    assert recovering.startswith("STATUS=recovering") and loading.startswith("STATUS=loading")
-    assert leaderless.startswith("READY=1\nSTATUS=no leader") and mentions(leaderless, "unreachable ... election")
+    loading, leaderless, leading = said
+    assert loading == "STATUS=n1 is loading its data"
+    assert leaderless.startswith("READY=1\nSTATUS=no leader")
     assert leading == "READY=1\nSTATUS=leader"
 
 

@@ -12,7 +12,7 @@ from tests.unit.client.fake_node import FakeNode, Store
 from tests.unit.eventually import eventually
 from tests.wording import facts
 from zraft.client.sockets import Sockets
-from zraft.client.survey import most_authoritative
+from zraft.diagnosis import most_authoritative
 from zraft.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow

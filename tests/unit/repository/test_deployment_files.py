@@ -17,6 +17,7 @@ from zraft.actors.monitor.actor import CATCH_UP_MS
 from zraft.actors.monitor.metrics import METRICS, process_metrics
 from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
 from zraft.config import load_config
+from zraft.diagnosis import CHECKS
 from zraft.linux.memory import MIB, default_quota_bytes, memory_warning
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
@@ -45,6 +46,21 @@ def known_names():
 def test_alerts_use_metrics_that_nodes_have():
     rules = [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
     assert {name for rule in rules for name in names_in(rule["expr"])} <= known_names()
+
+
+def test_every_exported_problem_has_exactly_one_alert():
+    named = re.findall(r'problem="(\w+)"', RULES.read_text())
+    [left_to_others] = re.findall(r'problem!~"(.*?)"', RULES.read_text())
+    assert sorted(named) == sorted(left_to_others.split("|")), "ZraftProblem covers those without their own alert"
+    assert set(named) <= {check.name for check in CHECKS if check.exported}
+
+
+def test_the_manual_describes_every_problem_and_alert():
+    manual = (DEPLOY.parent / "docs" / "MONITORING.md").read_text()
+    problems = manual.partition("## Problems")[2].partition("\n## ")[0]
+    assert sorted(re.findall(r"^\| `(\w+)`", problems, re.MULTILINE)) == sorted(check.name for check in CHECKS)
+    alerts = re.findall(r"alert: (\w+)", RULES.read_text())
+    assert sorted(re.findall(r"^\| `(Zraft\w+)`", manual, re.MULTILINE)) == sorted(alerts)
 
 
 def test_the_dashboard_uses_metrics_that_nodes_have():

@@ -54,6 +54,7 @@ RULES = {
         ("zraft/statemachine/",),
         (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.enums", "zraft.levels"),
     ),
+    "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis")),
     "the client protocol is pure": Allowed(
         ("zraft/client/protocol/",),
         (
@@ -101,7 +102,7 @@ RULES = {
 
 
 LAYERS = (
-    "errors enums levels platforms status linux",
+    "errors enums levels platforms status linux diagnosis",
     "messages statemachine storage checker",
     "wire raft",
     "net",

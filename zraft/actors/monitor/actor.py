@@ -58,8 +58,7 @@ class Monitor(Actor):
         self.notify = notify
         self.announce_ms = 0
         self.announced = ""
-        self.facts = facts
-        self.statuses = StatusGatherer(context, sources, self.status)
+        self.statuses = StatusGatherer(context, sources, lambda: {**facts, **self.status()})
         self.requests: dict[int, bytes] = {}  # incomplete requests, by connection
         self.asked: set[int] = set()  # the connections whose request is complete
         self.pending: list[HttpRequest] = []  # waiting for the next status query
@@ -153,7 +152,7 @@ class Monitor(Actor):
             elif request.path == "/livez":
                 self.answer_health(request, why_not_alive(missing))
             else:
-                metrics = metrics or expose({**self.facts, **fields, "disk_busy": "log_writer" in missing})
+                metrics = metrics or expose({**fields, "disk_busy": "log_writer" in missing})
                 self.answer(request.connection, request.method, "200 OK", metrics, METRICS_TYPE)
 
     def answer_readiness(self, request: HttpRequest, fields: NodeStatus, missing: set[str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from zraft.bus.status_gatherer import DISK_OWNERS
+from zraft.diagnosis import diagnose_self
 from zraft.status import NodeStatus
 
 
@@ -14,19 +15,8 @@ def why_not_alive(missing: set[str]) -> str:
 
 def why_not_ready(status: NodeStatus, missing: set[str]) -> str:
     """Return why the node cannot serve requests, or "". Having a leader implies that there is a quorum."""
-    if stalled := [name for name, actor in status.get("actors", {}).items() if actor["stalled"]]:
-        return f"stalled: {', '.join(stalled)}"
-    if stuck := why_not_alive(missing):
+    problems = [problem for problem in diagnose_self(status) if problem.unready]
+    # An actor that did not respond leaves fields missing, which makes every other problem doubtful.
+    if (stuck := why_not_alive(missing)) and not any(problem.name == "stalled" for problem in problems):
         return stuck
-    role = status.get("role")
-    if role == "recovering":
-        return "recovering data from disk"
-    if role in ("joining", "removed"):
-        return "waiting to be added to a cluster" if role == "joining" else "the node was removed from the cluster"
-    if status.get("loading"):
-        return "loading a snapshot"
-    if status.get("disk_full"):
-        return "the disk is full"
-    if not status.get("leader"):
-        return "no leader: a majority of the members is unreachable, or an election is in progress"
-    return ""
+    return problems[0].message if problems else ""

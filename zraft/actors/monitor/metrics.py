@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zraft.bus.latencies import BOUNDS_MS
+from zraft.diagnosis import CHECKS, diagnose_self
 from zraft.platforms import IS_UNIX
 from zraft.status import ActorStatus, LatencyHistogram, MemberStatus, NodeStatus, drop_counters
 
@@ -52,6 +53,11 @@ def refusals(status: NodeStatus) -> Samples:
     return [({"reason": reason}, count) for reason, count in counts.items()]
 
 
+def problems(status: NodeStatus) -> Samples:
+    found = {problem.name for problem in diagnose_self(status)}
+    return [({"problem": check.name}, check.name in found) for check in CHECKS if check.exported]
+
+
 def hash_samples(value_of: Callable[[int, str], float]) -> Sampler:
     """Return a sampler of the current state and of the minute's sample. `value_of` takes an index and a hash."""
 
@@ -66,6 +72,7 @@ def hash_samples(value_of: Callable[[int, str], float]) -> Sampler:
 METRICS = (
     Metric("zraft_info", "gauge", "Always 1. The labels give the node's name, role and version.",
            lambda status: [({"node": status["node"], "role": status["role"], "version": status["version"]}, 1)]),
+    Metric("zraft_problem", "gauge", "1 if the node has the named problem, else 0.", problems),
     Metric("zraft_has_leader", "gauge", "1 if the node has a leader with a quorum, else 0.",
            single(lambda status: "leader" in status and bool(status["leader"]))),
     Metric("zraft_is_leader", "gauge", "1 if the node is the leader, else 0.",

@@ -23,12 +23,13 @@ from zraft.checker.history import HistoryError, read_lines
 from zraft.checker.linearizability import Verdict, check, explain
 from zraft.cli.chaos_commands.nodes import cli
 from zraft.cli.chaos_commands.processes import process_of
-from zraft.cli.client_commands.health import current_members, members_in
+from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared.files import check_writable, read_text
 from zraft.cli.shared.output import align, echo, print_json
 from zraft.cli.shared.program import FILE, SECONDS, ExitStatus, Failure, Number, WholeNumber, terminable
 from zraft.cli.shared.session import JSON, CliSession, session_options, use_credentials
 from zraft.config import ACTORS
+from zraft.diagnosis import ClusterView
 
 if TYPE_CHECKING:
     from zraft.chaos.result import ChaosResult
@@ -189,7 +190,7 @@ def _run_on(session: CliSession, plan: ChaosPlan, history: Path) -> ChaosResult:
 def _members(reports: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     """Return the statuses of the current members. Raises Failure if any did not respond."""
     responses = current_members(reports)
-    silent = set(members_in(reports).clients) - {report["node"] for report in responses}
+    silent = set(ClusterView(reports).members) - {report["node"] for report in responses}
     if silent:
         message = f"{', '.join(sorted(silent))} is not responding: all members must be up before a run"
         raise Failure(message, ExitStatus.USAGE)

@@ -13,6 +13,7 @@ from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
 from zraft.cli.shared.session import CliSession, SessionGroup
 from zraft.config import parse_address, parse_node_id
+from zraft.diagnosis import most_authoritative
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -275,8 +276,6 @@ def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) ->
 
 def _best(reports: Sequence[Report], required: bool = False) -> Any:
     """Return the status with the most current membership. Without one, return None, or raise Failure if `required`."""
-    from zraft.client.survey import most_authoritative
-
     best = most_authoritative(reports)
     if required and best is None:
         require_response(reports)

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zraft.cli.client_commands.health import Members, Report, cluster_problems, members_in, node_problems, quota_warning
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_response
 from zraft.cli.shared.session import CliSession, SessionCommand, SessionGroup
+from zraft.diagnosis import ClusterView, Report, diagnose
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.levels import LEVEL_3
 
@@ -45,15 +45,17 @@ def status_command(session: CliSession) -> None:
     """
     with session.connect() as client:
         reports = session.status_of(client)
-    members = members_in(reports)
-    columns, rows = list(COLUMNS), [_row(report, members) for report in reports]
-    notes = [node_problems(report, members) for report in reports]
+    cluster, problems = ClusterView(reports), diagnose(reports)
+    columns, rows = list(COLUMNS), [_row(report, cluster) for report in reports]
+    notes = [
+        "; ".join(each.message for each in problems if each.node == name) for name in map(cluster.name_of, reports)
+    ]
     if any(notes) and not sys.stdout.isatty():  # so that grepping for a node also shows its problems
         columns, rows = [*columns, "NOTE"], [[*row, note or "-"] for row, note in zip(rows, notes, strict=True)]
     session.print_table(reports, columns, rows)
     require_response(reports)
-    for line in cluster_problems(reports):
-        output.echo(line, err=True)
+    for problem in problems:
+        output.echo(str(problem), err=True)
     leader = leader_in(reports) or {}
     available = leader.get("available_feature_level") or 0
     if available >= LEVEL_3 and available > leader["feature_level"]:  # lower levels are enabled automatically
@@ -64,12 +66,12 @@ def status_command(session: CliSession) -> None:
         )
 
 
-def _row(report: Report, members: Members) -> list[str]:
+def _row(report: Report, cluster: ClusterView) -> list[str]:
     """Return a node's table row, abbreviated on a terminal to fit 80 columns."""
     on_terminal = sys.stdout.isatty()
     if report.get("error"):
         endpoint = report["endpoint"]
-        name = on_terminal and members.name_at(endpoint)
+        name = on_terminal and cluster.name_at(endpoint)
         return [name or endpoint, "no answer", *["-"] * (len(COLUMNS) - 2)]
     cells = {**report, "state_hash": (report.get("state_hash") or "")[: 8 if on_terminal else None]}
     return [output.shown(cells.get(field)) for field in COLUMNS.values()]
@@ -87,8 +89,9 @@ def finalize_upgrade_command(session: CliSession) -> None:
         level = client.finalize_upgrade()
         with suppress(Unavailable, OutcomeUnknown):  # the level is raised regardless
             client.revision()  # waits until the leader has applied the quota
-            if warning := quota_warning(leader_in(client.status(all_members=True)) or {}):
-                output.echo(f"warning: {warning}", err=True)
+            for problem in diagnose(client.status(all_members=True)):
+                if problem.name == "quota_nearly_full":
+                    output.echo(f"warning: {problem}", err=True)
     session.print({"feature_level": level}, f"the cluster is at feature level {level}")
 
 

@@ -13,11 +13,11 @@ from typing import Any
 import click
 
 from zraft.bus.latencies import BOUNDS_MS
-from zraft.cli.client_commands.health import cluster_problems
 from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.output import align, escape_lines
 from zraft.cli.shared.program import SECONDS, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand
+from zraft.diagnosis import diagnose
 from zraft.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
@@ -116,7 +116,7 @@ def render(nodes: Sequence[Status], before: Mapping[str, Status], seconds: float
                 str(sum(max(0, actor["incarnation"] - 1) for actor in node.get("actors", {}).values())),
             )
         )
-    return [title, "", *align(rows), "", *(f"! {line}" for line in cluster_problems(nodes))]
+    return [title, "", *align(rows), "", *(f"! {problem}" for problem in diagnose(nodes))]
 
 
 def latencies(node: Status, before: Status, kinds: Sequence[str]) -> list[int]:

@@ -22,6 +22,7 @@ import click
 
 from zraft import __version__
 from zraft.cli.shared.output import escape_lines
+from zraft.diagnosis.view import NO_RESPONSE, describe_error
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
 from zraft.linux import journal
 
@@ -266,15 +267,6 @@ def leader_in(status: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
     """Return the leader's entry in a `Client.status()` result. If two nodes claim to lead, the higher term wins."""
     leaders = [node for node in status if node.get("role") == "leader"]
     return max(leaders, key=lambda node: int(node["term"]), default=None)
-
-
-NO_RESPONSE = "is not responding"
-
-
-def describe_error(report: Mapping[str, Any]) -> str:
-    """Describe the `error` in a node's status, as a phrase that follows the node's name."""
-    _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
-    return NO_RESPONSE if why in ("", "cannot be reached", "does not respond") else why
 
 
 def require_response(status: Sequence[Mapping[str, Any]]) -> None:

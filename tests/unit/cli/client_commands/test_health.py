@@ -32,7 +32,7 @@ def test_a_healthy_cluster_has_no_problems(three):
     result = run("health")
     assert (result.exit_code, result.output) == (0, "all is well: n1, n2, n3\n")
     assert json.loads(run("health", "-o", "json").stdout) == {
-        "serves": True, "healthy": True, "troubles": [], "leader": "n1"
+        "serves": True, "healthy": True, "troubles": [], "problems": [], "leader": "n1"
     }  # fmt: skip
     assert status_problems() == ""
 
@@ -41,6 +41,8 @@ def test_a_healthy_cluster_has_no_problems(three):
     ("changes", "words"),
     [
         ({"disk_full": True}, "n2 ... full disk"),
+        ({"role": "damaged", "members": None, "leader": None}, "n2 ... damaged"),
+        ({"client_surplus": 3}, "n2 ... open file limit"),
         ({"loading": True}, "n2 ... loading"),
         ({"role": "recovering", "members": None}, "n2 ... loading"),
         ({"faults": {"disk": {"full": True}}}, "n2 ... faults ... zraft-chaos"),
@@ -66,8 +68,10 @@ def test_a_node_cut_off_from_the_leader_is_reported(three):
 
 def test_an_unresponsive_member_is_reported_by_name(three):
     three.reports[2] = silent(3)
-    assert status_problems() == "n3 is not responding\n"
-    assert (run("health").exit_code, run("health").stdout) == (1, "n3 is not responding\n")
+    assert only_problem().startswith("n3 is not responding: ")
+    assert (run("health").exit_code, run("health").stdout) == (1, status_problems())
+    [problem] = json.loads(run("health", "-o", "json").stdout)["problems"]
+    assert (problem["name"], problem["node"], problem["message"]) == ("unreachable", "n3", "n3 is not responding")
 
 
 def test_too_few_members_can_store_writes(three):

@@ -55,8 +55,9 @@ def test_a_restarted_node_counts_from_zero():
 def test_problems_are_listed_by_node():
     silent = {"endpoint": THERE, "error": "no answer", "node": None}
     lines = render([node("n1", HERE, 0, 0, disk_full=True, loading=True), silent], {}, 1.0)
-    assert mentions(lines[-2], "! n1 ... full disk ... loading") and mentions(lines[-1], "! n2 ... not responding")
-    assert render([silent], {}, 1.0)[-1] == f"! {THERE} is not responding"
+    assert mentions(lines[-3], "! n1 ... full disk") and mentions(lines[-2], "! n1 ... loading")
+    assert mentions(lines[-1], "! n2 ... not responding")
+    assert render([silent], {}, 1.0)[-1].startswith(f"! {THERE} is not responding: ")
 
 
 def test_quantiles_are_bounds():

@@ -70,7 +70,7 @@ export function roleOf(node) {
   return { label: role[0].toUpperCase() + role.slice(1), tone: ROLE_TONES[role] ?? "warn" };
 }
 
-/** Return the overall health as `{tone, title, detail}`. */
+/** Return the overall health as `{tone, title, detail}`, with all `problems` if `detail` names only the first. */
 export function healthOf(cluster) {
   const bad = (title, detail) => ({ tone: "bad", title, detail });
   if (cluster.offline) {
@@ -82,23 +82,12 @@ export function healthOf(cluster) {
   if (!cluster.quorum) {
     return bad("No quorum", `Writes cannot commit until a leader reaches ${quorum} of ${voters} voters.`);
   }
-  const [problem, ...others] = problemsOf(cluster);
-  if (problem) {
-    return { tone: "warn", title: "Degraded", detail: `${problem}${others.length ? ` (+${others.length} more)` : ""}` };
+  const problems = cluster.problems.map(({ message, remedy }) => (remedy ? `${message}: ${remedy}` : message));
+  if (problems.length) {
+    const isReadOnly = cluster.problems.some(({ name }) => name === "read_only");
+    const detail = `${problems[0]}${problems.length > 1 ? ` (+${problems.length - 1} more)` : ""}`;
+    return { ...(isReadOnly ? bad("Writes fail", detail) : { tone: "warn", title: "Degraded", detail }), problems };
   }
   const tolerance = `${voters - quorum} node ${voters - quorum === 1 ? "failure" : "failures"}`;
   return { tone: "ok", title: "Healthy", detail: `Quorum is ${quorum} of ${voters} voters. Tolerates ${tolerance}.` };
-}
-
-function problemsOf({ nodes, links, leader }) {
-  const live = nodes.filter((node) => !node.stale && node.role !== "removed");
-  const down = links.filter(({ a, b, state }) => state === "down" && !a.stale && !b.stale);
-  const stalled = live.filter((node) => !node.faults.length && node.actors.some((actor) => actor.stalled));
-  return [
-    ...nodes.filter((node) => node.stale).map((node) => `${node.id} is not responding`),
-    ...live.filter((node) => node.leader !== leader).map((node) => `${node.id} is not following the leader`),
-    ...stalled.map((node) => `${node.id} has a stalled actor`),
-    ...live.filter((node) => node.faults.length).map((node) => `${node.id}: ${node.faults.join(", ")}`),
-    ...down.map(({ a, b }) => `The link between ${a.id} and ${b.id} is down`),
-  ];
 }

@@ -9,7 +9,7 @@ const SYMBOLS = { ok: "✓", warn: "!", bad: "✕" };
 
 /** Render the overall health, the key figures and the button that heals everything. */
 export function summary(cluster) {
-  const { tone, title, detail } = healthOf(cluster);
+  const { tone, title, detail, problems = [detail] } = healthOf(cluster);
   const responding = cluster.offline ? null : cluster.nodes.filter((node) => !node.stale).length;
   const faulty = cluster.nodes.some((node) => node.faults.length);
   const leader = cluster.nodes.find((node) => node.id === cluster.leader);
@@ -27,7 +27,7 @@ export function summary(cluster) {
       `div.health.${tone}`,
       { role: "status" },
       h("span", { "aria-hidden": true }, SYMBOLS[tone]),
-      h("div", h("h2", title), h("p", { title: detail }, detail)),
+      h("div", h("h2", title), h("p", { title: problems.join("\n") }, detail)),
     ),
     h("dl", Object.entries(figures).map(([name, value]) => h("div", h("dt", name), h("dd", { title: value }, value)))),
     cluster.controllable && h(faulty ? "button.primary" : "button", { onclick: healAll }, "Heal all"),

@@ -17,7 +17,7 @@ def describe_divergence(statuses: Iterable[Mapping[str, Any]]) -> str:
     for (index, _), by_hash in sorted(nodes.items(), reverse=True):
         if len(by_hash) > 1:
             groups = "; ".join(f"{state_hash} on {', '.join(sorted(names))}" for state_hash, names in by_hash.items())
-            return f"the nodes have diverged at index {index} (state hash {groups}): see TROUBLESHOOTING.md"
+            return f"the nodes have diverged at index {index} (state hash {groups})"
     return ""
 
 

@@ -1,0 +1,20 @@
+"""Turns node statuses into named problems, without I/O.
+
+`zraft-cli health`, `status` and `top` and the console diagnose the statuses of all nodes. Each node diagnoses its own
+status for `/readyz` and for the metric `zraft_problem`, on which the alerts rest. To add a problem, see `checks.py`.
+"""
+
+from zraft.diagnosis.checks import CHECKS
+from zraft.diagnosis.problems import Problem, diagnose, diagnose_self
+from zraft.diagnosis.view import ClusterView, Report, describe_error, most_authoritative
+
+__all__ = [
+    "CHECKS",
+    "ClusterView",
+    "Problem",
+    "Report",
+    "describe_error",
+    "diagnose",
+    "diagnose_self",
+    "most_authoritative",
+]

@@ -1,0 +1,199 @@
+"""The checks, in the order in which their problems are reported.
+
+To add one, write a function that returns a message and a remedy, or None, and decorate it. Describe it in the table of
+problems in docs/MONITORING.md. The alert `ZraftProblem` covers it, unless deploy/prometheus/rules.yml gives it its own.
+A check must cope with missing fields: an actor may be stalled, and the node may run an older version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from zraft.diagnosis.divergence import describe_divergence
+from zraft.diagnosis.view import NO_RESPONSE, ClusterView, Report, describe_error
+
+MAX_LAG_ENTRIES = 10_000
+QUOTA_WARNING_PERCENT = 80
+_NO_CLUSTER_ID = "0" * 16
+
+Finding = tuple[str, str] | None
+"""A message and a remedy, which may be "". The message of a node check is a phrase that follows the node's name."""
+Finder = Callable[[Report, ClusterView], Finding]
+
+
+class Check(NamedTuple):
+    """A named problem, and how to find it.
+
+    Attributes:
+        name: Appears in JSON and in metrics, so a released name must not change.
+        find: Receives a node's status and the cluster. For a cluster check, the status is `ClusterView.best`.
+        subject: "cluster", "node" for each node that responded, or "endpoint" for each node that did not.
+        unready: A node with this problem fails `/readyz`, and the quorum cannot rely on it.
+        symptom: The problem is omitted if an earlier one already makes the node unready.
+        exported: Each node runs the check on its own status, and exports the result as a metric.
+    """
+
+    name: str
+    find: Finder
+    subject: str
+    unready: bool
+    symptom: bool
+    exported: bool
+
+
+CHECKS: list[Check] = []
+
+
+def check(
+    subject: str, *, unready: bool = False, symptom: bool = False, exported: bool = True
+) -> Callable[[Finder], Finder]:
+    """Register a function as the check of the same name. See `Check` for the arguments."""
+
+    def register(find: Finder) -> Finder:
+        CHECKS.append(Check(find.__name__, find, subject, unready, symptom, exported))
+        return find
+
+    return register
+
+
+@check("cluster", exported=False)
+def diverged(_: Report, cluster: ClusterView) -> Finding:
+    divergence = describe_divergence(cluster.reports)
+    return (divergence, "see TROUBLESHOOTING.md") if divergence else None
+
+
+@check("cluster", exported=False)
+def several_clusters(_: Report, cluster: ClusterView) -> Finding:
+    nodes: dict[str, list[str]] = {}
+    for report in cluster.responding:
+        if report.get("cluster_id") not in (None, "", _NO_CLUSTER_ID):
+            nodes.setdefault(report["cluster_id"], []).append(report["node"])
+    if len(nodes) < 2:
+        return None
+    parts = [f"{', '.join(names)} of cluster {cluster_id}" for cluster_id, names in nodes.items()]
+    return f"these endpoints belong to {len(nodes)} clusters: {'; '.join(parts)}", ""
+
+
+@check("cluster", exported=False)
+def access_lists_differ(_: Report, cluster: ClusterView) -> Finding:
+    if len({report["access"]["fingerprint"] for report in cluster.responding if report.get("access")}) < 2:
+        return None
+    return "the nodes have different access lists", "copy the same `clients` file to each"
+
+
+@check("cluster", unready=True)
+def no_leader(_: Report, cluster: ClusterView) -> Finding:
+    started = [report for report in cluster.responding if report.get("role") not in ("joining", "removed")]
+    if not started or any(report.get("leader") for report in cluster.responding):
+        return None
+    is_new = not any(report.get("last_index") for report in started)
+    needed = "all members are up, which the first election requires" if is_new else "a quorum is available"
+    return f"no leader: reads and writes fail until {needed}", ""
+
+
+@check("cluster", exported=False)
+def read_only(_: Report, cluster: ClusterView) -> Finding:
+    voters = {name for name, member in cluster.members.items() if member["role"] == "voter"}
+    if not cluster.leader or not voters <= {cluster.name_of(report) for report in cluster.reports}:
+        return None
+    storing = {report["node"] for report in cluster.responding if not report.get("disk_full")}
+    if 2 * len(voters & storing) > len(voters):
+        return None
+    return "writes fail: no quorum of members is reachable and has free disk space", ""
+
+
+@check("cluster")
+def quota_nearly_full(best: Report, _: ClusterView) -> Finding:
+    used, quota = best.get("store_bytes", 0), best.get("quota_bytes")
+    if not quota or 100 * used < QUOTA_WARNING_PERCENT * quota:
+        return None
+    consequence = ", so writes that grow it fail" if used >= quota else ""
+    return (
+        f"the store uses {100 * used // quota}% of its quota ({used:,} of {quota:,} bytes){consequence}",
+        "delete keys, or raise `quota_bytes`",
+    )
+
+
+@check("endpoint", unready=True, exported=False)
+def unreachable(report: Report, cluster: ClusterView) -> Finding:
+    if cluster.is_former(report):
+        return "is not the address of a member", "remove it from the endpoints"
+    if actors := cluster.best.get("stalled_peers", {}).get(cluster.name_of(report)):
+        return _stall(actors)
+    why = describe_error(report)
+    return why, "start it, or check its log and the network" if why == NO_RESPONSE else ""
+
+
+@check("node", unready=True)
+def stalled(node: Report, _: ClusterView) -> Finding:
+    actors = [name for name, actor in (node.get("actors") or {}).items() if actor.get("stalled")]
+    return _stall(actors) if actors else None
+
+
+def _stall(actors: list[str]) -> Finding:
+    return f"has a stalled {', '.join(actors)}", "check its disk" if "log_writer" in actors else "restart it"
+
+
+@check("node", unready=True)
+def damaged(node: Report, _: ClusterView) -> Finding:
+    return ("has damaged data and is waiting for repair", "see its log") if node.get("role") == "damaged" else None
+
+
+@check("node", unready=True)
+def disk_full(node: Report, _: ClusterView) -> Finding:
+    return ("has a full disk", "free some space, or enlarge the volume") if node.get("disk_full") else None
+
+
+@check("node", unready=True)
+def loading(node: Report, _: ClusterView) -> Finding:
+    return ("is loading its data", "") if node.get("role") == "recovering" or node.get("loading") else None
+
+
+@check("node", unready=True)
+def joining(node: Report, cluster: ClusterView) -> Finding:
+    if node.get("role") != "joining":
+        return None
+    if node.get("leader") or node["node"] in cluster.members:
+        return "is joining the cluster and has not caught up yet", ""
+    return "is waiting to be added to a cluster", "run `zraft-cli members add`"
+
+
+@check("node", unready=True)
+def not_a_member(node: Report, cluster: ClusterView) -> Finding:
+    in_same_cluster = cluster.members and node.get("cluster_id") == cluster.best.get("cluster_id")
+    is_unlisted = in_same_cluster and node["node"] not in cluster.members and node.get("role") != "joining"
+    return ("is not a member", "stop it") if node.get("role") == "removed" or is_unlisted else None
+
+
+@check("node", unready=True, symptom=True, exported=False)
+def cut_off(node: Report, cluster: ClusterView) -> Finding:
+    is_unheard = cluster.members.get(node["node"], {}).get("active") is False
+    if cluster.leader and (is_unheard or not node.get("leader")):
+        return "has no working connection to the leader", "check the network between their peer ports"
+    return None
+
+
+@check("node", unready=True, symptom=True)
+def behind(node: Report, cluster: ClusterView) -> Finding:
+    entries = (cluster.best.get("commit_index") or 0) - (node.get("last_applied") or 0)
+    if entries <= MAX_LAG_ENTRIES:
+        return None
+    return f"is {entries:,} entries behind", "wait, or check its disk, network and CPU"
+
+
+@check("node")
+def open_files(node: Report, _: ClusterView) -> Finding:
+    if not node.get("client_surplus"):
+        return None
+    return "has more clients than its open file limit allows", "raise the limit, or close clients"
+
+
+@check("node")
+def access_list_invalid(node: Report, _: ClusterView) -> Finding:
+    return ("cannot load its access list", "see its log") if (node.get("access") or {}).get("trouble") else None
+
+
+@check("node", exported=False)  # an experiment should raise only the alerts that a real fault would
+def faults_injected(node: Report, _: ClusterView) -> Finding:
+    return ("has faults that zraft-chaos injected", "`zraft-chaos heal` removes them") if node.get("faults") else None

@@ -1,0 +1,50 @@
+"""Runs the checks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from zraft.diagnosis.checks import CHECKS, Check
+from zraft.diagnosis.view import ClusterView, Report
+
+
+class Problem(NamedTuple):
+    """What a check found. `node` is None for a problem of the whole cluster."""
+
+    name: str
+    node: str | None
+    message: str
+    remedy: str
+    unready: bool
+
+    def __str__(self) -> str:
+        return f"{self.message}: {self.remedy}" if self.remedy else self.message
+
+
+def diagnose(reports: Sequence[Report]) -> list[Problem]:
+    """Return the problems of the whole cluster, and then those of each node."""
+    cluster = ClusterView(reports)
+    problems = _run(CHECKS, "cluster", cluster.best, cluster)
+    for report in reports:
+        problems += _run(CHECKS, "endpoint" if report.get("error") else "node", report, cluster)
+    return problems
+
+
+def diagnose_self(status: Report) -> list[Problem]:
+    """Return the problems that a node can see in its own status. Its own come first, because they explain the rest."""
+    cluster = ClusterView([status])
+    checks = [check for check in CHECKS if check.exported]
+    return _run(checks, "node", status, cluster) + _run(checks, "cluster", status, cluster)
+
+
+def _run(checks: Sequence[Check], subject: str, report: Report, cluster: ClusterView) -> list[Problem]:
+    node = None if subject == "cluster" else cluster.name_of(report)
+    problems: list[Problem] = []
+    for check in checks:
+        if check.subject != subject or (check.symptom and any(problem.unready for problem in problems)):
+            continue
+        if finding := check.find(report, cluster):
+            message, remedy = finding
+            problems.append(Problem(check.name, node, f"{node} {message}" if node else message, remedy, check.unready))
+    return problems

@@ -1,0 +1,58 @@
+"""What the statuses of some nodes say about their cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+Report = Mapping[str, Any]
+"""A node's status or, if the node did not respond, its `endpoint` and an `error`. Any field may be missing."""
+
+NO_RESPONSE = "is not responding"
+
+
+class ClusterView:
+    """The statuses of some or all nodes.
+
+    Attributes:
+        reports: All statuses.
+        responding: The statuses of the nodes that responded.
+        best: The status that the membership comes from. Empty if no node knows the membership.
+        leader: The leader's status. Empty if the leader did not respond.
+        members: The members, by id.
+    """
+
+    def __init__(self, reports: Sequence[Report]) -> None:
+        self.reports = reports
+        self.responding = [report for report in reports if not report.get("error")]
+        self.best: Report = most_authoritative(reports) or {}
+        self.leader: Report = self.best if self.best.get("role") == "leader" else {}
+        self.members: dict[str, Report] = {member["id"]: member for member in self.best.get("members", ())}
+
+    def name_at(self, endpoint: str) -> str:
+        """Return the id of the member with this client address, or ""."""
+        return next((name for name, member in self.members.items() if member["client"] == endpoint), "")
+
+    def name_of(self, report: Report) -> str:
+        """Return the id of a report's node or, if that is unknown, its endpoint."""
+        return str(report.get("node") or self.name_at(report["endpoint"]) or report["endpoint"])
+
+    def is_former(self, report: Report) -> bool:
+        """Return whether an unresponsive endpoint belongs to no current member, as after a node was removed."""
+        return bool(report.get("error") and self.members and not self.name_at(report["endpoint"]))
+
+
+def most_authoritative(reports: Sequence[Report]) -> Report | None:
+    """Return the most authoritative report of the membership, or None if no report has one.
+
+    Leaders come first, then the highest term, then the highest commit index.
+    """
+    candidates = [report for report in reports if report.get("members")]
+    leaders = [report for report in candidates if report["role"] == "leader"]
+    return max(leaders or candidates, key=lambda report: (report["term"], report["commit_index"]), default=None)
+
+
+def describe_error(report: Report) -> str:
+    """Describe the `error` in a node's status, as a phrase that follows the node's name."""
+    _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
+    return NO_RESPONSE if why in ("", "cannot be reached", "does not respond") else why
