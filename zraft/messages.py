@@ -218,6 +218,7 @@ class Appended(NamedTuple):
     """log_writer -> consensus: all Appends up to `sequence` are durable."""
 
     sequence: int
+    took_ms: int = 0  # the duration of the write, or of each 256 KiB of a larger one
 
 
 class ReadLog(NamedTuple):
@@ -350,6 +351,17 @@ class SnapshotFailed(NamedTuple):
     source: str
     index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     reason: str
+
+
+class MeasureVolume(NamedTuple):
+    """consensus -> snapshot_writer: measure the file system. Sent every few seconds. Response: VolumeMeasured."""
+
+
+class VolumeMeasured(NamedTuple):
+    """snapshot_writer -> consensus, applier: the size and the free space of the file system, or 0 if unknown."""
+
+    size_bytes: int
+    free_bytes: int
 
 
 class ReadSnapshot(NamedTuple):
@@ -732,5 +744,5 @@ BUS_MESSAGES = (
     StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,
     StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
     HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
-    LinkedPeers, Timestamps, CancelReads,
+    LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured,
 )  # fmt: skip

@@ -97,6 +97,11 @@ class SnapshotProgress(TypedDict):
 
 
 class SnapshotWriterStatus(TypedDict, total=False):
+    disk_size_bytes: int | None  # None, like the next two, if the file system reports no size
+    disk_free_bytes: int | None
+    disk_needed_bytes: int | None  # the free space that the next snapshot and the log need
+    snapshot_failures: int
+    snapshot_error: str  # why the latest snapshot could not be saved, or ""
     snapshot_bytes: int
     snapshot_age_seconds: int
     snapshots_unfinished: dict[str, SnapshotProgress]  # by origin: "local" or "received"

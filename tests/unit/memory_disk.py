@@ -54,6 +54,7 @@ class MemoryDisk:
         self.next_handle = 3
         self.operations = []
         self.room = 0  # returned by `free_bytes`
+        self.capacity = 0  # the size that it reports
 
     def _begin(self, operation, path):
         self.operations.append(f"{operation} {os.path.basename(path)}")
@@ -127,6 +128,9 @@ class MemoryDisk:
 
     def free_bytes(self, path):
         return self.room
+
+    def volume_bytes(self, path):
+        return self.capacity
 
     def write(self, handle, offset, parts):
         inode = self.handles[handle]

@@ -36,6 +36,7 @@ RETRY_FULL_DISK_MS = 200
 TAIL_BYTES = 4 * 1024 * 1024  # the size of the log tail that consensus receives on recovery
 TAIL_ENTRIES = 8192
 MAX_WRITE_BYTES = 8 * 1024 * 1024  # per write, unless a single Append is larger
+TIMED_BYTES = 256 * 1024  # larger writes are timed per this many bytes, so that nodes with unequal batches compare
 
 
 log = logging.getLogger(__name__)
@@ -159,11 +160,12 @@ class LogWriter(Actor):
                 self.context.send("consensus", DiskFull(True))
             return
         self.writes += 1
-        self.write_times.add(self.context.now_ms() - began_ms)
+        took_ms = self.context.now_ms() - began_ms
+        self.write_times.add(took_ms)
         del self.pending[:count]
         if replies:
             self.context.send("transport", Outbound(tuple(replies)))
-        self.context.send("consensus", Appended(sequence))
+        self.context.send("consensus", Appended(sequence, took_ms * TIMED_BYTES // max(size, TIMED_BYTES)))
         if self.full:
             self.full = False
             self.context.send("consensus", DiskFull(False))

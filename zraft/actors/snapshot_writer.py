@@ -12,16 +12,19 @@ from typing import Literal
 
 from zraft.bus.actor import Actor, Context
 from zraft.messages import (
+    MeasureVolume,
     ReadSnapshot,
     Recover,
     SnapshotFailed,
     SnapshotRead,
     SnapshotSaved,
     SnapshotWritten,
+    VolumeMeasured,
     WriteSnapshot,
 )
 from zraft.status import SnapshotWriterStatus
 from zraft.storage import CorruptSnapshot, DiskFull, SnapshotStore, UnsupportedVersion
+from zraft.volume import Volume
 
 Kind = Literal["local", "received"]
 
@@ -41,7 +44,10 @@ class SnapshotWriter(Actor):
         self.open_store = open_store
         self.saved_ms = context.now_ms()  # the time of the last save, initially the actor's start time
         self.unfinished: dict[Kind, tuple[int, int, int]] = {}  # kind -> (index, term, bytes so far)
+        self.failures = 0
+        self.error = ""  # why the latest snapshot could not be saved
         self.handlers |= {
+            MeasureVolume: self.on_measure_volume,
             Recover: self.on_recover,
             WriteSnapshot: self.on_write_snapshot,
             ReadSnapshot: self.on_read_snapshot,
@@ -54,6 +60,11 @@ class SnapshotWriter(Actor):
 
     def on_recover(self, sender: str, message: Recover) -> None:
         self.context.send(sender, self.saved(""))
+
+    def on_measure_volume(self, sender: str, message: MeasureVolume) -> None:
+        measured = VolumeMeasured(self.store.volume_bytes, self.store.free_bytes)
+        for name in ("consensus", "applier"):
+            self.context.send(name, measured)
 
     def saved(self, source: str) -> SnapshotSaved:
         newest, older = self.store.newest, self.store.older
@@ -94,6 +105,7 @@ class SnapshotWriter(Actor):
                 size = 0
                 log.error("cannot save the snapshot of %d entries from %s: %s", index, source or "this node", error)
                 if not isinstance(error, CorruptSnapshot):
+                    self.failures, self.error = self.failures + 1, str(error)
                     self.context.send(sender, SnapshotFailed(source, index, str(error)))
                     return
         self.context.send(sender, SnapshotWritten(source, index, size))
@@ -102,7 +114,7 @@ class SnapshotWriter(Actor):
         """Make a complete snapshot durable under its final name, and announce it."""
         self.store.finish(kind)
         del self.unfinished[kind]
-        self.saved_ms = self.context.now_ms()
+        self.saved_ms, self.error = self.context.now_ms(), ""
         self.context.kill_point()
         saved = self.saved(source)
         log.info("saved a snapshot of the first %d entries, %d bytes", saved.index, saved.size)
@@ -123,8 +135,14 @@ class SnapshotWriter(Actor):
         self.store.close()
 
     def status(self) -> SnapshotWriterStatus:
-        newest = self.store.newest
+        newest, volume = self.store.newest, Volume(self.store.volume_bytes)
+        is_known = volume.size_bytes > 0
         return {
+            "disk_size_bytes": volume.size_bytes if is_known else None,
+            "disk_free_bytes": self.store.free_bytes if is_known else None,
+            "disk_needed_bytes": volume.needed_bytes(newest.size if newest else 0) if is_known else None,
+            "snapshot_failures": self.failures,
+            "snapshot_error": self.error,
             "snapshot_bytes": newest.size if newest else 0,
             "snapshot_age_seconds": (self.context.now_ms() - self.saved_ms) // 1000,
             "snapshots_unfinished": {

@@ -46,6 +46,8 @@ from zraft.offline import settle
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import Disk, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
+from zraft.storage.log.wal import SEGMENT_BYTES
+from zraft.volume import Volume
 
 JOIN_SECONDS = 1.0
 SLOW_START_SECONDS = 1.0
@@ -91,7 +93,13 @@ class Opener(Generic[Store]):
 def open_log(config: Config, disk: Disk, step: Callable[[], None]) -> WriteAheadLog:
     new_store_id = SystemRandom().randrange(1, 1 << 63)
     progress = StartupProgress("reading log segments", step)
-    return WriteAheadLog.open(disk, str(config.data_dir), config.node, new_store_id=new_store_id, on_progress=progress)
+    directory = str(config.data_dir)
+    # A new data directory does not exist yet, but will be on the same volume as its nearest existing parent.
+    existing = next(path for path in (config.data_dir, *config.data_dir.absolute().parents) if os.path.exists(path))
+    segment_bytes = Volume(disk.volume_bytes(str(existing))).segment_bytes(SEGMENT_BYTES)
+    return WriteAheadLog.open(
+        disk, directory, config.node, new_store_id=new_store_id, segment_bytes=segment_bytes, on_progress=progress
+    )
 
 
 def open_snapshots(config: Config, disk: Disk, step: Callable[[], None]) -> SnapshotStore:

@@ -89,6 +89,7 @@ class SimDisk:
     def __init__(self, scheduler: Scheduler, rng: Random, sync_us: int, counts: Counter[str]) -> None:
         self.elapsed_us = 0  # disk time used by the current actor handler; the host resets it
         self.factor = 1  # how many times slower than usual
+        self.capacity_bytes = 0  # the size of the volume; 0 means unlimited and unknown
         self.stalled_until_us = 0
         self.full_until_us = 0
         self.full_for_overwrites = False  # overwrites fail too, as on a copy-on-write file system
@@ -176,15 +177,22 @@ class SimDisk:
         """Do nothing: there is no cache to release."""
 
     def free_bytes(self, path: str) -> int:
-        """Return 0, which means unknown."""
-        return 0
+        used_bytes = sum(len(file.view) for file in {*self._names.values(), *self._handles.values()})
+        return max(0, self.capacity_bytes - used_bytes)
+
+    def volume_bytes(self, path: str) -> int:
+        return self.capacity_bytes
 
     def write(self, handle: int, offset: int, parts: Sequence[bytes]) -> None:
         file = self._handles[handle]
         data = parts[0] if len(parts) == 1 else b"".join(parts)
         issued_us = self._scheduler.now_us + self.elapsed_us
         self.elapsed_us += WRITE_US + len(data) // 1_000
-        if issued_us < self.full_until_us and (self.full_for_overwrites or offset + len(data) > len(file.view)):
+        growth = offset + len(data) - len(file.view)
+        if self.capacity_bytes and growth > 0 and growth > self.free_bytes(""):
+            self._counts["full-disk"] += 1
+            raise OSError(errno.ENOSPC, "no space left on device")
+        if issued_us < self.full_until_us and (self.full_for_overwrites or growth > 0):
             self._counts["full-disk"] += 1
             data = data[: len(data) * 2 // 3]
             put(file.view, offset, data)

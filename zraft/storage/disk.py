@@ -74,6 +74,9 @@ class Disk(Protocol):
     def free_bytes(self, path: str) -> int:
         """Return the free space on the file system containing `path`, or 0 if it is unknown."""
 
+    def volume_bytes(self, path: str) -> int:
+        """Return the size of the file system containing `path`, or 0 if it is unknown."""
+
     def rename(self, source: str, target: str) -> None:
         """Rename a file atomically, replacing `target` if it exists."""
 
@@ -195,6 +198,13 @@ class RealDisk:
         except OSError:
             return 0
         return min(status.f_bavail * status.f_frsize, MAX_FREE_BYTES)
+
+    def volume_bytes(self, path: str) -> int:
+        try:
+            status = os.statvfs(path)
+        except OSError:
+            return 0
+        return min(status.f_blocks * status.f_frsize, MAX_FREE_BYTES)
 
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)

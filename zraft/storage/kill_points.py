@@ -22,6 +22,7 @@ class KillPointDisk:
         self.read = disk.read
         self.uncache = disk.uncache
         self.free_bytes = disk.free_bytes
+        self.volume_bytes = disk.volume_bytes
 
     def create(self, path: str) -> int:
         self._kill_point()

@@ -94,7 +94,10 @@ def scene():
 def test_an_empty_store_reports_no_snapshot(scene):
     assert scene.say(Recover()) == [("consensus", SnapshotSaved("", 0, 0, b"", 0, 0))]
     assert scene.say(ReadSnapshot("n3", 0, 0, 100)) == [("consensus", SnapshotRead("n3", 0, 0, b"", 0))]
-    assert scene.actor.status() == {"snapshot_bytes": 0, "snapshot_age_seconds": 0, "snapshots_unfinished": {}}
+    assert scene.actor.status() == {
+        "snapshot_bytes": 0, "snapshot_age_seconds": 0, "snapshots_unfinished": {}, "snapshot_failures": 0,
+        "snapshot_error": "", "disk_size_bytes": None, "disk_free_bytes": None, "disk_needed_bytes": None,
+    }  # fmt: skip
 
 
 def test_responses_include_the_free_disk_space(scene):

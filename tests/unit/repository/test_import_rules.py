@@ -48,7 +48,8 @@ class Forbidden(NamedTuple):
 
 RULES = {
     "raft is pure": Allowed(
-        ("zraft/raft/",), (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.enums", "zraft.levels")
+        ("zraft/raft/",),
+        (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.enums", "zraft.levels", "zraft.volume"),
     ),
     "statemachine is pure": Allowed(
         ("zraft/statemachine/",),
@@ -70,7 +71,7 @@ RULES = {
         ),
     ),  # fmt: skip
     "the dependencies of raft and statemachine are pure": Allowed(
-        ("zraft/messages.py", "zraft/errors.py", "zraft/enums.py", "zraft/levels.py"),
+        ("zraft/messages.py", "zraft/errors.py", "zraft/enums.py", "zraft/levels.py", "zraft/volume.py"),
         (*PURE, "zraft.errors", "zraft.enums", "zraft.levels"),
     ),
     "storage handles only bytes": Forbidden(
@@ -102,7 +103,7 @@ RULES = {
 
 
 LAYERS = (
-    "errors enums levels platforms status linux diagnosis",
+    "errors enums levels platforms status volume linux diagnosis",
     "messages statemachine storage checker",
     "wire raft",
     "net",

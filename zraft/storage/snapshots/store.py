@@ -128,6 +128,11 @@ class SnapshotStore:
         """The free space on the disk in bytes; 0 if it is unknown."""
         return self._disk.free_bytes(self._directory)
 
+    @property
+    def volume_bytes(self) -> int:
+        """The size of the file system in bytes; 0 if it is unknown."""
+        return self._disk.volume_bytes(self._directory)
+
     def begin(self, kind: Kind, index: int) -> None:
         """Start writing a snapshot, discarding any unfinished one of this kind. Raises `DiskFull` or `SyncFailed`."""
         self._guard.check()
