@@ -89,23 +89,30 @@ def _opened(backup: Path) -> Iterator[IO[bytes]]:
         raise StorageError(f"{backup}: not a valid backup: {error}{hint}") from error
 
 
-def restore(backup: Path, data_dir: Path, node: str, members: Mapping[str, Address], on_progress: Progress) -> Restored:
+def restore(
+    backup: Path,
+    data_dir: Path,
+    node: str,
+    members: Mapping[str, Address],
+    on_progress: Progress,
+    replace: bool = False,
+) -> Restored:
     """Create the data directory of `node` from a backup, for a new cluster of `members`.
 
     Nodes restored with the same backup and members bootstrap one cluster when they start.
 
-    Files left by an interrupted restore are replaced. Raises StorageError if the directory contains anything else or
-    the restore fails, and ConfigError if `node` is not in `members`.
+    Files left by an interrupted restore are removed. With `replace`, a node's data moves into a subdirectory. Raises
+    StorageError if the directory is in use or the restore fails, and ConfigError if `node` is not in `members`.
     """
     if node not in members:
         raise ConfigError(f"{node} is not among the members of the new cluster ({', '.join(members)})")
-    require_unused(data_dir)
+    require_unused(data_dir, replace)
     try:
         state, digest = read_backup(backup, on_progress)
     except StorageError as error:
         raise type(error)(f"{error}; nothing was restored") from error
     state, term = restored_state(state, digest, node, members, SystemRandom())
-    write_store(data_dir, node, state, term)
+    write_store(data_dir, node, state, term, replace)
     machine = state.machine
     return Restored(machine.last_applied, state.term, machine.revision, machine.key_count, state.members.cluster_id)
 

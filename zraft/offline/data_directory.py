@@ -1,9 +1,13 @@
-"""Writes a new data directory from a given state, marking it as incomplete until it is durable."""
+"""Writes a new data directory from a given state, marking it as incomplete until it is durable.
+
+The directory may be a mount point, so it is never renamed, and files that no node wrote (`lost+found`) are left alone.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -15,6 +19,7 @@ from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage import (
     CorruptSnapshot,
+    DirectoryInUse,
     HardState,
     RealDisk,
     SnapshotEncoder,
@@ -24,6 +29,7 @@ from zraft.storage import (
     WriteAheadLog,
 )
 from zraft.storage.disk import Disk
+from zraft.storage.log.opening import LOCK_NAME, take_lock
 from zraft.storage.log.wal import SEGMENT_BYTES
 
 READ_BYTES = 1024 * 1024
@@ -36,6 +42,13 @@ This makes the new cluster appear more recent to scripts that compare the `index
 
 MARK_NAME = "restore.unfinished"
 """The marker file of an incomplete directory. The process writing the directory holds a lock on it."""
+
+OLD_DATA_PREFIX = "before-restore-"
+"""Begins the name of each subdirectory with data that a restore replaced."""
+
+_MOVING_NAME = f"{OLD_DATA_PREFIX}incomplete"
+_NODE_FILE = re.compile(r"meta|spare|repair|damaged|[0-9]{16}\..+|.+\.unfinished(\..+)?")
+_EXPECTED_FILE = re.compile(r"lock|lost\+found|\..+|before-.+|force-new-cluster\.used")
 
 Progress = Callable[[int, int], None]
 
@@ -58,14 +71,27 @@ class Restored(NamedTuple):
     cluster_id: int
 
 
-def require_unused(data_dir: Path) -> None:
-    """Raise StorageError unless the directory is missing, empty, or left over from an interrupted `restore`."""
+def require_unused(data_dir: Path, replace: bool = False) -> None:
+    """Raise StorageError unless `restore` may write into the directory. With `replace`, it may have a node's data."""
     try:
-        used = data_dir.exists() and any(data_dir.iterdir()) and not (data_dir / MARK_NAME).exists()
+        if not data_dir.exists() or (data_dir / MARK_NAME).exists():
+            return
+        has_data = bool(_node_files(data_dir))
+        others = sorted(path.name for path in data_dir.iterdir() if not _EXPECTED_FILE.fullmatch(path.name))
     except OSError as error:
         raise StorageError(f"{data_dir}: cannot read this directory: {error.strerror}") from error
-    if used:
-        raise StorageError(f"{data_dir}: not empty: choose a new directory, or move this one away first")
+    if has_data and not replace:
+        raise StorageError(
+            f"{data_dir}: not empty: to restore the whole cluster, add --replace, which keeps the old files; to repair "
+            "one member, use `zraft-cli members replace` instead"
+        )
+    if others and not has_data:
+        raise StorageError(f"{data_dir}: not empty, and not a data directory (it has {others[0]!r}): check the path")
+
+
+def _node_files(data_dir: Path) -> list[Path]:
+    """Return the files and subdirectories that make up a node's data."""
+    return [path for path in data_dir.iterdir() if _NODE_FILE.fullmatch(path.name) and path.name != MARK_NAME]
 
 
 def members_in(header: SnapshotHeader) -> Membership:
@@ -102,43 +128,6 @@ def new_store_id(rng: Random) -> int:
     return rng.randrange(1, 1 << 63)
 
 
-@contextmanager
-def _unfinished(disk: RealDisk, data_dir: Path) -> Iterator[None]:
-    """Empty the directory and mark it as incomplete during the block. If the block fails, empty it again."""
-    mark = data_dir / MARK_NAME
-    try:
-        disk.make_directory(str(data_dir))
-        handle = disk.lock(str(mark))
-    except BlockingIOError as error:
-        raise StorageError(f"{data_dir}: another process is restoring into this directory") from error
-    except OSError as error:
-        raise StorageError(
-            f"{data_dir}: cannot create this data directory: {error.strerror}: {error.filename or data_dir}"
-        ) from error
-    try:
-        disk.sync_directory(str(data_dir))
-        _empty(data_dir)
-        yield
-        disk.sync_directory(str(data_dir))
-        mark.unlink()
-        disk.sync_directory(str(data_dir))
-    except BaseException as error:
-        with suppress(OSError):
-            _empty(data_dir)
-            mark.unlink(missing_ok=True)
-        if isinstance(error, OSError):
-            raise StorageError(f"{data_dir}: cannot write this data directory: {error.strerror}") from error
-        raise
-    finally:
-        disk.close(handle)
-
-
-def _empty(data_dir: Path) -> None:
-    for path in data_dir.iterdir():
-        if path.name != MARK_NAME:
-            path.unlink()
-
-
 def detach(machine: StateMachine) -> None:
     """Detach a state from the log of its old cluster. Raises StorageError if there is no state.
 
@@ -149,11 +138,99 @@ def detach(machine: StateMachine) -> None:
     machine.jump(machine.last_applied + INDEX_JUMP, LEVEL_3)
 
 
-def write_store(data_dir: Path, node: str, state: State, term: int) -> None:
-    """Atomically create a data directory that contains only `state`, with `term` as the current term."""
-    disk = RealDisk()
-    with _unfinished(disk, data_dir):
+def write_store(data_dir: Path, node: str, state: State, term: int, replace: bool = False) -> None:
+    """Atomically create a data directory that contains only `state`, with `term` as the current term.
+
+    With `replace`, existing data first moves into a subdirectory. From then on no node starts on the directory until a
+    call succeeds. Raises StorageError on failure.
+    """
+    disk, mark = RealDisk(), data_dir / MARK_NAME
+    with _marked(disk, data_dir, replace):
+        try:
+            _move_old_data(disk, data_dir)
+            _write_or_remove(disk, data_dir, node, state, term)
+            mark.unlink()
+            disk.sync_directory(str(data_dir))
+        except OSError as error:
+            raise StorageError(f"{data_dir}: cannot write this data directory: {error.strerror}") from error
+
+
+@contextmanager
+def _marked(disk: RealDisk, data_dir: Path, replace: bool) -> Iterator[None]:
+    """Create and lock the marker file. If there is data to replace, first record that it must be moved."""
+    with ExitStack() as locks:
+        try:
+            disk.make_directory(str(data_dir))
+            with ExitStack() as node_lock:
+                if _node_files(data_dir) and not (data_dir / MARK_NAME).exists():
+                    require_unused(data_dir, replace)  # a node may have started while the backup was being read
+                    node_lock.callback(disk.close, _lock_out_the_node(disk, data_dir))
+                    disk.make_directory(str(data_dir / _MOVING_NAME))
+                locks.callback(disk.close, disk.lock(str(data_dir / MARK_NAME)))
+        except BlockingIOError as error:
+            raise StorageError(f"{data_dir}: another process is restoring into this directory") from error
+        except OSError as error:
+            raise StorageError(
+                f"{data_dir}: cannot create this data directory: {error.strerror}: {error.filename or data_dir}"
+            ) from error
+        try:
+            yield
+        except BaseException:
+            with suppress(OSError):
+                # Where data was replaced the marker stays, or the node would start as if it had never had any.
+                if not _node_files(data_dir) and not any(data_dir.glob(f"{OLD_DATA_PREFIX}*")):
+                    (data_dir / MARK_NAME).unlink()
+            raise
+
+
+def _lock_out_the_node(disk: RealDisk, data_dir: Path) -> int:
+    try:
+        return take_lock(disk, str(data_dir))
+    except DirectoryInUse as error:
+        raise DirectoryInUse(f"{data_dir}: in use by a running node: stop all nodes before a restore") from error
+
+
+def _move_old_data(disk: RealDisk, data_dir: Path) -> None:
+    """Move the old data, or the part that an interrupted restore did not move, into a new subdirectory."""
+    disk.sync_directory(str(data_dir))  # the marker must be durable before anything else changes
+    moving = data_dir / _MOVING_NAME
+    if not moving.exists():
+        return
+    for path in _node_files(data_dir):
+        disk.rename(str(path), str(moving / path.name))
+    disk.sync_directory(str(moving))
+    disk.sync_directory(str(data_dir))
+    disk.rename(str(moving), str(data_dir / f"{OLD_DATA_PREFIX}{_last_number(data_dir) + 1}"))
+    disk.sync_directory(str(data_dir))
+
+
+def replaced_data(data_dir: Path) -> Path | None:
+    """Return the subdirectory with the data that a restore replaced last, or None."""
+    number = _last_number(data_dir)
+    return data_dir / f"{OLD_DATA_PREFIX}{number}" if number else None
+
+
+def _last_number(data_dir: Path) -> int:
+    suffixes = [path.name.removeprefix(OLD_DATA_PREFIX) for path in data_dir.glob(f"{OLD_DATA_PREFIX}*")]
+    return max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
+
+
+def _write_or_remove(disk: RealDisk, data_dir: Path, node: str, state: State, term: int) -> None:
+    """Replace the files of an interrupted restore. On failure remove the new ones, which may have filled the disk."""
+    try:
+        _remove_node_files(data_dir)
         write_files(disk, str(data_dir), node, state, term, SEGMENT_BYTES)
+        disk.sync_directory(str(data_dir))
+    except BaseException:
+        with suppress(OSError):
+            _remove_node_files(data_dir)
+            (data_dir / LOCK_NAME).unlink()
+        raise
+
+
+def _remove_node_files(data_dir: Path) -> None:
+    for path in _node_files(data_dir):
+        path.unlink()
 
 
 def write_files(disk: Disk, data_dir: str, node: str, state: State, term: int, segment_bytes: int) -> None:

@@ -75,6 +75,10 @@ def make_node(data_dir, snapshots=(SNAPSHOT_INDEX,), node="n1"):
     return data_dir
 
 
+def replace(backup, data_dir):
+    return offline.restore(backup, data_dir, "n1", MEMBERS, quiet, replace=True)
+
+
 def quiet(done, total):
     assert 0 < done <= total
 

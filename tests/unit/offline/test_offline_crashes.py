@@ -15,6 +15,7 @@ from tests.unit.offline.old_cluster import (
     in_new_cluster,
     make_node,
     names,
+    replace,
     restore,
 )
 from tests.wording import facts, mentions
@@ -169,6 +170,48 @@ def test_old_data_is_moved_back_if_the_second_rename_fails(tmp_path, monkeypatch
     with pytest.raises(StorageError, match=facts("cannot replace ... new-cluster: Input/output error")):
         force(data_dir)
     assert names(tmp_path) == ["n1"] and RecoveredNode(data_dir).is_old
+
+
+def assert_repeatable(backup, data_dir):
+    """Assert that a node finds whole data or does not start, and that a repeated restore keeps the old data whole."""
+    try:
+        found = RecoveredNode(data_dir)
+    except StorageError as error:
+        assert mentions(str(error), "`zraft-cli restore` again")
+    else:
+        assert found.is_old or found.hash == in_new_cluster()
+    replace(backup, data_dir)
+    assert RecoveredNode(data_dir).hash == in_new_cluster()
+    assert RecoveredNode(data_dir / "before-restore-1").is_old
+    shutil.rmtree(data_dir)
+
+
+@pytest.mark.thorough
+def test_a_crash_anywhere_in_a_replacement(tmp_path, backup, monkeypatch):
+    for at in range(1, 500):
+        data_dir = make_node(tmp_path / "n1")
+        crashed = crashes(monkeypatch, lambda data_dir=data_dir: replace(backup, data_dir), at)
+        assert_repeatable(backup, data_dir)
+        if not crashed:
+            break
+    assert not crashed and at > 20
+
+
+@pytest.mark.parametrize("stride", sampled([1, 7], [7]))
+def test_a_full_disk_anywhere_in_a_replacement(tmp_path, backup, monkeypatch, stride):
+    for at in range(1, 30, stride):
+
+        def fail(number, first=at):
+            if number >= first:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+        data_dir = make_node(tmp_path / "n1")
+        for _ in range(2):
+            interpose(monkeypatch, fail)
+            with pytest.raises(StorageError, match=facts(str(data_dir))):
+                replace(backup, data_dir)
+        use_disk(monkeypatch, RealDisk)
+        assert_repeatable(backup, data_dir)
 
 
 def test_ctrl_c_in_a_restore_leaves_nothing(tmp_path, backup, monkeypatch):

@@ -40,6 +40,7 @@ def _member(text: str) -> tuple[str, tuple[str, str]]:
     type=click.Choice(["backup", "config"]),
     help="Take the members from the backup, or from the configuration even if the two differ.",
 )
+@click.option("--replace", is_flag=True, help="Restore over a stopped node's data, which moves into a subdirectory.")
 @click.pass_obj
 def restore_command(
     session: CliSession,
@@ -48,6 +49,7 @@ def restore_command(
     node: str | None,
     members: tuple[tuple[str, tuple[str, str]], ...],
     source: str | None,
+    replace: bool,
 ) -> None:
     """Create one node's data directory for a new cluster from the backup FILE (- for stdin).
 
@@ -77,20 +79,25 @@ def restore_command(
         raise click.UsageError(f"missing {' and '.join(missing)}; or use -c CONFIG to read them from a configuration")
     # Imported here, because --help and usage errors do not need the state machine and msgpack.
     from zraft import offline
+    from zraft.offline.data_directory import replaced_data
     from zraft.raft import Address
 
     with seekable_input(file) as path:
         named = named or _members_for(config, node, path, source)
         with progress_bar(f"{file.name} -> {data_dir}") as show:
             at = {name: Address(*pair) for name, pair in named.items()}
-            made = offline.restore(path, data_dir, node, at, show)
+            made = offline.restore(path, data_dir, node, at, show, replace)
     cluster_id = f"{made.cluster_id:016x}"
+    old = replaced_data(data_dir)
+    paths = {"data_dir": str(data_dir), "old_data_dir": old and str(old)}
     session.print(
-        {"node": node, "data_dir": str(data_dir), **made._asdict(), "cluster_id": cluster_id, "provisional": True},
+        {"node": node, **paths, **made._asdict(), "cluster_id": cluster_id, "provisional": True},
         f"{data_dir}: {node} of the new cluster {cluster_id} ({', '.join(named)}), {made.keys} keys at revision "
         f"{made.revision}",
     )
     if not session.as_json:
+        if old:
+            click.echo(f"the previous data is kept in {old}", err=True)
         click.echo("this cluster ID is provisional; the nodes choose the final one once a quorum has started", err=True)
 
 

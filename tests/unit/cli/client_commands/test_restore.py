@@ -99,7 +99,7 @@ def test_restore_by_options(tmp_path, backup):
     assert mentions(result.stdout, f"{tmp_path / 'new'}: n1 ... new cluster")
     assert mentions(result.stderr, "cluster ID ... provisional")
     assert result.stdout.endswith(" (n1, n2), 0 keys at revision 0\n")
-    assert_error(run("restore", backup, *options), 1, f"zraft-cli: {tmp_path / 'new'}: ... not empty ... new directory")
+    assert_error(run("restore", backup, *options), 1, f"zraft-cli: {tmp_path / 'new'}: ... not empty ... --replace")
 
 
 def test_restore_from_a_config_and_from_options_agree(tmp_path, backup, config):
