@@ -165,6 +165,16 @@ class QuotaNotice(NamedTuple):
     quota_bytes: int
 
 
+class CommitNotice(NamedTuple):
+    """Leader -> each member: how far the member is from having caught up.
+
+    It is used only for readiness, not by Raft, and is repeated four times a second.
+    """
+
+    commit_index: int  # unlike in Heartbeat, not capped at what the member has
+    lag_ms: int  # how long the oldest committed entry that the member has not acknowledged has been waiting
+
+
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------
 
 
@@ -729,7 +739,7 @@ class HandedOver(NamedTuple):
 
 PEER_MESSAGES = (
     RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
-    InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice,
+    InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice,
 )  # fmt: skip
 
 # Replies count only if they come from a member.

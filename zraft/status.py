@@ -58,12 +58,16 @@ class ConsensusStatus(TypedDict, total=False):
     cluster_id: str
     store_id: str
     members: list[MemberStatus]
+    outgoing_voters: list[str]  # the previous voters during joint consensus, otherwise empty
     members_index: int
     feature_level: int
     available_feature_level: int | None  # None except on the leader
     change: MembershipChangeStatus | None
     peer_undecodable: int
     leader_changes: int
+    caught_up: bool  # see `actors.consensus.catch_up`
+    leader_commit_index: int  # as far as this node knows
+    peer_lag_ms: dict[str, int]  # by member; empty except on the leader
     stalled_peers: dict[str, list[str]]  # peer -> its stalled actors
     round_trips: dict[str, LatencyHistogram]  # by peer
 

@@ -21,7 +21,8 @@ groups:
       - alert: ZraftMemberBehind
         expr: |
           max without (problem) (zraft_problem{problem="behind"}) == 1
-            or zraft_unapplied_entries > 10000 or zraft_peer_lag_entries > 10000
+            or zraft_peer_lag_seconds > 5
+            or (zraft_unapplied_entries > 10000 or zraft_peer_lag_entries > 10000) unless on (instance) zraft_problem
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -272,3 +272,19 @@ tests:
           - exp_labels: {severity: warning, job: zraft, instance: n1}
             exp_annotations:
               summary: "A member has been far behind for 5 minutes: n1 "
+  - name: one member lacks a few large entries, and another keeps up with many small ones
+    interval: 1m
+    input_series:
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="behind"}'
+        values: '0x8'
+      - series: 'zraft_peer_lag_seconds{job="zraft", instance="n1", peer="n2"}'
+        values: '30x8'
+      - series: 'zraft_peer_lag_entries{job="zraft", instance="n1", peer="n3"}'
+        values: '20000x8'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ZraftMemberBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1, peer: n2}
+            exp_annotations:
+              summary: "A member has been far behind for 5 minutes: n1 n2"

@@ -6,6 +6,7 @@ status for `/readyz` and for the metric `zraft_problem`, on which the alerts res
 
 from zraft.diagnosis.checks import CHECKS
 from zraft.diagnosis.problems import Problem, diagnose, diagnose_self
+from zraft.diagnosis.quorum import why_not_stop
 from zraft.diagnosis.view import ClusterView, Report, describe_error, most_authoritative
 
 __all__ = [
@@ -17,4 +18,5 @@ __all__ = [
     "diagnose",
     "diagnose_self",
     "most_authoritative",
+    "why_not_stop",
 ]

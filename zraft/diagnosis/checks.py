@@ -13,7 +13,12 @@ from typing import NamedTuple
 from zraft.diagnosis.divergence import describe_divergence
 from zraft.diagnosis.view import NO_RESPONSE, ClusterView, Report, describe_error
 
+CAUGHT_UP_MS = 2_000
+"""A node has caught up once it gets what the leader has committed within this time."""
+MAX_LAG_MS = 5_000
+"""A node that had caught up is behind again once it needs longer than this."""
 MAX_LAG_ENTRIES = 10_000
+"""The limit for nodes up to 0.3.0, which do not measure their lag."""
 QUOTA_WARNING_PERCENT = 80
 _NO_CLUSTER_ID = "0" * 16
 
@@ -176,10 +181,29 @@ def cut_off(node: Report, cluster: ClusterView) -> Finding:
 
 @check("node", unready=True, symptom=True)
 def behind(node: Report, cluster: ClusterView) -> Finding:
-    entries = (cluster.best.get("commit_index") or 0) - (node.get("last_applied") or 0)
-    if entries <= MAX_LAG_ENTRIES:
+    if not node.get("leader") or not _is_behind(node, cluster):
         return None
-    return f"is {entries:,} entries behind", "wait, or check its disk, network and CPU"
+    committed = max(cluster.best.get("commit_index", 0), node.get("leader_commit_index", 0))
+    entries = committed - node.get("last_applied", 0)
+    remedy = "wait, or check its disk, network and CPU"
+    if "received" in node.get("snapshots_unfinished", ()):
+        return "is receiving a snapshot from the leader", remedy
+    if entries > 0:
+        return f"is {entries:,} {'entry' if entries == 1 else 'entries'} behind", remedy
+    return "has not confirmed yet that it has caught up with the leader", "wait"
+
+
+def _is_behind(node: Report, cluster: ClusterView) -> bool:
+    applied, leader = node.get("last_applied", 0), cluster.leader
+    if applied < cluster.required_index:
+        return True
+    if leader and leader.get("caught_up", True) and applied >= leader["commit_index"]:
+        return False  # the node may not know that yet
+    if leader.get("peer_lag_ms", {}).get(node["node"], 0) > MAX_LAG_MS:
+        return True
+    if "caught_up" in node:
+        return not node["caught_up"]
+    return bool(cluster.best.get("commit_index", 0) - applied > MAX_LAG_ENTRIES)
 
 
 @check("node")

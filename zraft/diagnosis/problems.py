@@ -22,9 +22,9 @@ class Problem(NamedTuple):
         return f"{self.message}: {self.remedy}" if self.remedy else self.message
 
 
-def diagnose(reports: Sequence[Report]) -> list[Problem]:
-    """Return the problems of the whole cluster, and then those of each node."""
-    cluster = ClusterView(reports)
+def diagnose(reports: Sequence[Report], required_index: int = 0) -> list[Problem]:
+    """Return the problems of the whole cluster, and then those of each node. See `ClusterView` for the index."""
+    cluster = ClusterView(reports, required_index)
     problems = _run(CHECKS, "cluster", cluster.best, cluster)
     for report in reports:
         problems += _run(CHECKS, "endpoint" if report.get("error") else "node", report, cluster)

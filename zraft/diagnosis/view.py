@@ -20,9 +20,11 @@ class ClusterView:
         best: The status that the membership comes from. Empty if no node knows the membership.
         leader: The leader's status. Empty if the leader did not respond.
         members: The members, by id.
+        required_index: A committed entry that every node has had enough time to apply, or 0.
     """
 
-    def __init__(self, reports: Sequence[Report]) -> None:
+    def __init__(self, reports: Sequence[Report], required_index: int = 0) -> None:
+        self.required_index = required_index
         self.reports = reports
         self.responding = [report for report in reports if not report.get("error")]
         self.best: Report = most_authoritative(reports) or {}

@@ -18,6 +18,8 @@ from zraft.raft.node import RaftState
 def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> None:
     """Check log consistency, append the entries and reply (figure 2, AppendEntries receiver)."""
     log = node.log
+    if message.leader_commit > node.leader_commit:
+        node.leader_commit = message.leader_commit
     prev, entries = message.prev_log_index, message.entries
     last_new = prev + len(entries)
     if prev < log.base_index:  # entries covered by a snapshot are committed, so they match the leader's
@@ -92,6 +94,7 @@ def on_install_snapshot(node: RaftState, leader: str, message: InstallSnapshot) 
     The snapshot is ignored if its last entry is already committed here or in the log (no-snapshot-of-the-past).
     """
     index = message.last_included_index
+    node.leader_commit = max(node.leader_commit, index)
     if index > node.commit_index and node.log.has(index, message.last_included_term):
         learn_commit(node, index)
     if index > node.commit_index:

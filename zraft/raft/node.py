@@ -39,6 +39,7 @@ class RaftState:
         self.role = Role.FOLLOWER
         self.leader_id: str | None = None  # The leader of current_term, if this node knows it.
         self.commit_index = max(durable.applied or 0, self.snapshot.index)  # The highest index known to be committed.
+        self.leader_commit = 0  # The highest commit index that a leader has mentioned. Only readiness uses it.
         self.applying = Applying(self.log, durable.applied)
         self.election_deadline_ms = 0  # When this node campaigns, unless it leads or hears from a leader before.
         self.last_leader_contact_ms: int | None = None

@@ -8,6 +8,7 @@ from typing import Any
 from zraft.messages import (
     AppendEntries,
     AppendReply,
+    CommitNotice,
     Heartbeat,
     IAm,
     QuotaNotice,
@@ -22,7 +23,7 @@ from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
 from zraft.wire.peers import peek_bodies, peek_peer
 
-_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice)
+_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice)
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
 

@@ -38,6 +38,7 @@ def test_an_up_to_date_node_with_a_leader_is_ready(scene):
         ({"role": "damaged"}, "damaged"),
         ({"role": "removed"}, "not a member"),
         ({"role": "joining", "leader": None}, "to be added"),
+        ({"caught_up": False, "leader_commit_index": 300}, "291 entries behind"),
         ({"loading": True}, "loading"),
         ({"disk_full": True}, "full disk"),
     ],

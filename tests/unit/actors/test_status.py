@@ -34,7 +34,7 @@ def test_the_actors_report_exactly_the_declared_fields(status):
 def test_every_metric_has_samples_on_the_leader(status, metric):
     values = [value for _, value in metric.samples({**status, "version": "1.2", "disk_busy": False})]
     assert values
-    assert all(isinstance(value, dict if metric.kind == "histogram" else int) for value in values)
+    assert all(isinstance(value, dict if metric.kind == "histogram" else int | float) for value in values)
 
 
 def test_drop_counters_keep_their_released_names():

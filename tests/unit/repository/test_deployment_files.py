@@ -18,6 +18,7 @@ from zraft.actors.monitor.metrics import METRICS, process_metrics
 from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
 from zraft.config import load_config
 from zraft.diagnosis import CHECKS
+from zraft.diagnosis.checks import MAX_LAG_MS, QUOTA_WARNING_PERCENT
 from zraft.linux.memory import MIB, default_quota_bytes, memory_warning
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
@@ -53,6 +54,11 @@ def test_every_exported_problem_has_exactly_one_alert():
     [left_to_others] = re.findall(r'problem!~"(.*?)"', RULES.read_text())
     assert sorted(named) == sorted(left_to_others.split("|")), "ZraftProblem covers those without their own alert"
     assert set(named) <= {check.name for check in CHECKS if check.exported}
+
+
+def test_the_alerts_have_the_limits_of_the_diagnosis():
+    assert f"zraft_peer_lag_seconds > {MAX_LAG_MS / 1000:g}\n" in RULES.read_text()
+    assert f"(zraft_quota_bytes > 0)) >= {QUOTA_WARNING_PERCENT / 100:g}\n" in RULES.read_text()
 
 
 def test_the_manual_describes_every_problem_and_alert():

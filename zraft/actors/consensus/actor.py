@@ -15,6 +15,7 @@ from typing import Any
 
 from zraft.actors.consensus.addresses import AddressBook, Announcer
 from zraft.actors.consensus.applier_progress import ApplierProgress
+from zraft.actors.consensus.catch_up import CatchUp
 from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, ResponseBuffer, Transfers, Watchers
 from zraft.actors.consensus.reachability import Reachability
@@ -32,6 +33,7 @@ from zraft.messages import (
     Apply,
     Arm,
     ChangeMembers,
+    CommitNotice,
     CompactLog,
     DiskFull,
     Entry,
@@ -123,6 +125,7 @@ class Consensus(Actor):
         self.undecodable, self.reachability = 0, Reachability()
         self.round_trips = RoundTrips(context.now_ms)
         self.stalls = Stalls(context)
+        self.catch_up = CatchUp()
         self.handlers |= {
             Recovered: self.on_recovered,
             Applied: lambda _, message: self.applier.on_applied(message, self.raft),
@@ -241,6 +244,8 @@ class Consensus(Actor):
                     continue
                 if type(decoded) is StallNotice:
                     self.stalls.on_notice(self.raft, peer, decoded)
+                elif type(decoded) is CommitNotice:
+                    self.catch_up.on_notice(self.raft, peer, decoded)
                 elif type(decoded) is QuotaNotice:
                     self.raft.on_quota_notice(peer, decoded, store_id)
                 else:
@@ -331,6 +336,7 @@ class Consensus(Actor):
                 raft.unix_us = self.unix_us()
                 raft.tick(tick.now_ms)
                 self.reachability.check(raft)
+                self.catch_up.on_tick(raft)
                 self.round_trips.begin(raft, self.cache)
             output = raft.take_output()
             if output is not NOTHING:
@@ -400,4 +406,5 @@ class Consensus(Actor):
             "stalled_peers": self.stalls.report(),
             "round_trips": self.round_trips.report(),
         }
+        own |= self.catch_up.report(self.raft)
         return report_of(self.raft, self.announcer.cluster_id, self.announcer.store_id, self.addresses.of) | own

@@ -64,6 +64,7 @@ def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) ->
         "cluster_id": f"{cluster_id:016x}",
         "store_id": f"{store_id:016x}",
         "members": [member_report(raft, node, address(raft.membership, node)) for node in raft.membership.members],
+        "outgoing_voters": list(raft.membership.outgoing),
         "members_index": raft.config_index,
         "feature_level": raft.membership.level,
         # Only the leader hears from every member.

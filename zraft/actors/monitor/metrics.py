@@ -88,6 +88,8 @@ METRICS = (
     Metric("zraft_peer_lag_entries", "gauge", "Log entries not yet replicated to the peer (leader only).",
            lambda status: [({"peer": peer["id"]}, status["last_index"] - peer["match_index"])
                            for peer in peers(status) if peer["match_index"] is not None]),
+    Metric("zraft_peer_lag_seconds", "gauge", "Age of the oldest committed entry that the peer lacks (leader only).",
+           lambda status: [({"peer": peer}, lag_ms / 1000) for peer, lag_ms in status["peer_lag_ms"].items()]),
     Metric("zraft_peer_round_trip_seconds", "histogram", "Round-trip time of heartbeats to the peer (leader only).",
            lambda status: [({"peer": peer}, times) for peer, times in status["round_trips"].items()]),
     Metric("zraft_requests_total", "counter", "Completed client requests, by kind and outcome.",

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 
 import click
 
 from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_response
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.diagnosis import ClusterView, Report, diagnose
+from zraft.diagnosis import ClusterView, Report, diagnose, why_not_stop
+from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
 from zraft.errors import OutcomeUnknown, Unavailable
+
+POLL_SECONDS = 0.1
 
 
 def current_members(reports: Sequence[Report]) -> list[Report]:
@@ -23,18 +27,60 @@ def current_members(reports: Sequence[Report]) -> list[Report]:
 
 
 @click.command("health", cls=SessionCommand)
+@click.option("--can-stop", "node", metavar="NODE", help="Check only whether the quorum survives without NODE.")
 @click.pass_obj
-def health_command(session: CliSession) -> None:
+def health_command(session: CliSession, node: str | None) -> None:
     """Check the cluster's health and list any problems.
 
-    Performs a linearizable read and queries the status of every member, or with -e only of those nodes.
+    Performs a linearizable read and queries the status of every member, or with -e only of those nodes. Waits up to
+    5 s for each node to apply what the leader has committed.
 
     Exit status: 0 healthy; 1 available but degraded; 3 unavailable.
 
+    --can-stop always queries every member, and ignores problems that do not affect the quorum. Exit status: 0 NODE can
+    be stopped; 1 stopping it would block writes; 2 NODE is unknown; 3 there is no leader.
+
     Example: zraft-cli health || mail -s "zraft needs help" admin
     """
+    if node is None:
+        _check_health(session)
+    else:
+        _check_stop(session, node)
+
+
+def _survey(ask: Callable[[], Sequence[Report]], seconds: float) -> tuple[Sequence[Report], int]:
+    """Return the statuses and the leader's commit index, once the nodes have applied it or `seconds` have passed.
+
+    Unlike what a node says about itself, this comparison works with every version.
+    """
+    reports = ask()
+    committed = ClusterView(reports).leader.get("commit_index", 0)
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline and any(each.name == "behind" for each in diagnose(reports, committed)):
+        time.sleep(POLL_SECONDS)
+        reports = ask()
+    return reports, committed
+
+
+def _check_stop(session: CliSession, node: str) -> None:
     with session.connect() as client:
-        reports = session.status_of(client)
+        client.revision()  # until it can serve a read, a new leader's commit index may be too low
+        reports, committed = _survey(lambda: client.status(all_members=True), CAUGHT_UP_MS / 1000)
+    cluster = ClusterView(reports)
+    if not cluster.leader or not committed:
+        raise Failure(f"cannot tell whether {node} can be stopped: no leader responded", ExitStatus.UNAVAILABLE)
+    # Any node that is not a member could be stopped, but a misspelled name must not pass the check.
+    if node not in cluster.members and node not in (report["node"] for report in cluster.responding):
+        raise click.UsageError(f"{node} is not a member (members: {', '.join(cluster.members)})")
+    reason = why_not_stop(node, cluster, diagnose(reports, committed))
+    text = f"do not stop {node}: {reason}" if reason else f"{node} can be stopped"
+    session.print({"node": node, "can_stop": not reason, "reason": reason or None}, text)
+    click.get_current_context().exit(ExitStatus.FAILED if reason else ExitStatus.DONE)
+
+
+def _check_health(session: CliSession) -> None:
+    with session.connect() as client:
+        reports, committed = _survey(lambda: session.status_of(client), MAX_LAG_MS / 1000)
         if not session.as_json:
             require_response(reports)
         try:
@@ -45,7 +91,7 @@ def health_command(session: CliSession) -> None:
     if not session.endpoint:
         cluster = ClusterView(reports)
         reports = [report for report in reports if not cluster.is_former(report)]
-    problems = diagnose(reports)
+    problems = diagnose(reports, committed)
     outage = outage or next((str(problem) for problem in problems if problem.name == "read_only"), "")
     troubles = [str(problem) for problem in problems if str(problem) != outage]
     well = [] if outage or troubles else [f"all is well: {', '.join(report['node'] for report in reports)}"]

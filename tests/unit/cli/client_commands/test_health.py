@@ -1,6 +1,7 @@
 """The problems that zraft-cli status and health report."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,8 +13,11 @@ from zraft.errors import Unavailable
 
 
 @pytest.fixture
-def three(client):
-    """A healthy cluster of three."""
+def three(client, monkeypatch):
+    """A healthy cluster of three. Time passes only while the command sleeps."""
+    sleeps = []
+    clock = SimpleNamespace(monotonic=lambda: sum(sleeps), sleep=sleeps.append)
+    monkeypatch.setattr("zraft.cli.client_commands.health.time", clock)
     members = {"members": [member(1), member(2), member(3)], "cluster_id": "a" * 16}
     client.reports[:] = [report("n1", 1, role="leader", **members), *(report(f"n{n}", n, **members) for n in (2, 3))]
     return client
@@ -141,3 +145,104 @@ def test_the_connection_error_is_shown_if_no_node_responds(three, why):
     for report_ in three.reports:
         report_["error"] = f"status: {report_['endpoint']} {why}"
     assert_error(run("health"), 3, f"zraft-cli: no node responded ... tcp://127.0.0.1:7101 {why}\n")
+
+
+def at(reports, *indexes):
+    """Return copies of the statuses in which the nodes have committed and applied these indexes."""
+    pairs = zip(reports, indexes, strict=True)
+    return [{**report_, "commit_index": index, "last_applied": index} for report_, index in pairs]
+
+
+def test_a_follower_that_lacks_a_few_entries_for_long_is_behind(three):
+    """These nodes are as old as 0.3.0, and do not measure their lag."""
+    three.reports[:] = at(three.reports, 12, 12, 11)
+    result = run("health")
+    assert result.exit_code == 1 and mentions(result.stdout, "n3 ... 1 entry behind")
+
+
+def test_a_follower_that_trails_a_busy_leader_is_healthy(three):
+    three.script[:] = [at(three.reports, index, index, index - 500) for index in (1_000, 1_200, 1_600)]
+    assert run("health").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("leader", "follower", "words"),
+    [
+        ({}, {"caught_up": False}, "n2 ... 2 entries behind"),
+        ({"peer_lag_ms": {"n2": 6_000}}, {}, "n2 ... 2 entries behind"),
+        ({}, {"caught_up": False, "snapshots_unfinished": {"received": {}}}, "n2 ... receiving a snapshot"),
+    ],
+)
+def test_a_single_status_shows_the_lag_that_either_side_has_measured(three, leader, follower, words):
+    three.reports[:] = at(three.reports, 12, 10, 12)
+    assert status_problems() == ""
+    three.reports[0].update(leader)
+    three.reports[1].update(follower)
+    assert mentions(only_problem(), words)
+
+
+def can_stop(*nodes):
+    return [run("health", "--can-stop", node).exit_code for node in nodes]
+
+
+def test_any_node_of_a_healthy_cluster_can_be_stopped(three):
+    assert can_stop("n1", "n2", "n3") == [0, 0, 0]
+    result = run("-e", "tcp://127.0.0.1:7101", "health", "--can-stop", "n2", "-o", "json")
+    assert json.loads(result.stdout) == {"node": "n2", "can_stop": True, "reason": None}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        silent(3),
+        {"disk_full": True},
+        {"loading": True},
+        {"role": "damaged", "members": None, "leader": None},
+        {"actors": {"log_writer": {"stalled": True}}},
+        {"role": "pre-candidate", "leader": None},
+        {"commit_index": 11, "last_applied": 11},
+    ],
+)
+def test_only_the_unready_voter_can_be_stopped(three, changes):
+    three.reports[2].update(changes)
+    assert can_stop("n1", "n2", "n3") == [1, 1, 0]
+    assert mentions(run("health", "--can-stop", "n2").stdout, "not stop n2 ... 2 of ... only 1 ... n3 ")
+
+
+def test_a_node_of_another_cluster_does_not_count_for_its_namesake(three):
+    three.reports[2]["cluster_id"] = "b" * 16
+    assert can_stop("n2") == [1]
+
+
+def test_problems_that_do_not_affect_the_quorum_do_not_prevent_a_stop(three):
+    three.reports[0].update(store_bytes=100, quota_bytes=100)
+    three.reports[2].update(client_surplus=1, access={"fingerprint": "a", "trouble": "x"})
+    three.reports.append(silent(4))
+    assert (run("health").exit_code, can_stop("n2")) == (1, [0])
+
+
+def test_a_learner_does_not_count_for_the_quorum(three):
+    three.reports[0]["members"][2]["role"] = "learner"
+    assert can_stop("n1", "n2", "n3") == [1, 1, 0]
+
+
+def test_a_joint_configuration_needs_both_quorums(three):
+    three.reports[0]["change"] = {"target": ["n1", "n2", "n3"], "joint": True}
+    assert can_stop("n3") == [1], "an older leader does not say who the previous voters are"
+    three.reports[0]["outgoing_voters"] = ["n1", "n2"]
+    assert can_stop("n2", "n3") == [1, 0]
+    three.reports[0].update(outgoing_voters=["n1", "n2", "n3"], change={"target": ["n1", "n3"], "joint": True})
+    assert can_stop("n2", "n3") == [0, 1]
+
+
+def test_a_misspelled_name_does_not_pass_but_a_removed_node_does(three):
+    assert_error(run("health", "--can-stop", "n4"), 2, "zraft-cli: n4 ... not a member ... n1, n2, n3")
+    three.reports.append({**three.reports[2], "node": "n4", "role": "removed"})
+    assert can_stop("n4") == [0]
+
+
+def test_no_node_can_be_stopped_without_a_leader(three):
+    three.reports[0] = silent(1)
+    assert can_stop("n2") == [3]
+    three.error = Unavailable("no leader")
+    assert can_stop("n1") == [3]

@@ -1,0 +1,142 @@
+"""When a node counts as caught up with the leader."""
+
+import pytest
+
+from tests.unit.actors.consensus_scene import Scene, propose, stored
+from zraft.actors.consensus.catch_up import SAMPLE_INTERVAL_MS
+from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
+from zraft.levels import LEVEL_3, LEVEL_4
+from zraft.messages import (
+    AppendEntries,
+    AppendReply,
+    CommitNotice,
+    Entry,
+    EntryKind,
+    Heartbeat,
+    HeartbeatReply,
+    InstallSnapshot,
+)
+
+STEP_MS = 50
+
+
+class Follower(Scene):
+    """A restarted node with 5 entries, whose leader is n2."""
+
+    def __init__(self, leader_level=LEVEL_4):
+        super().__init__(recovered=stored(5))
+        self.raft.levels["n2"] = leader_level
+        self.wait(STEP_MS)
+
+    def wait(self, milliseconds):
+        for _ in range(milliseconds // STEP_MS):
+            self.tick(STEP_MS)
+            self.peers_say(("n2", Heartbeat(4, self.raft.log.last_index, 0)))
+            self.apply()
+
+    def notice(self, commit_index, lag_ms=0, sender="n2"):
+        self.peers_say((sender, CommitNotice(commit_index, lag_ms)))
+
+    def receive(self, through, leader_commit):
+        last = self.raft.log.last_index
+        entries = (Entry(4, 0, EntryKind.COMMAND, b"x"),) * (through - last)
+        self.peers_say(("n2", AppendEntries(4, last, self.raft.log.term(last), leader_commit, entries)))
+        self.sync()
+        self.apply()
+
+    @property
+    def caught_up(self):
+        return self.actor.status()["caught_up"]
+
+
+def test_heartbeats_do_not_prove_that_a_follower_has_caught_up():
+    follower = Follower()
+    follower.wait(2 * MAX_LAG_MS)
+    follower.notice(5, sender="n3")
+    assert not follower.caught_up
+    follower.notice(5)
+    assert follower.caught_up
+
+
+def test_a_restarted_follower_is_behind_until_it_has_the_last_of_a_few_entries():
+    follower = Follower()
+    follower.notice(7)
+    follower.receive(6, leader_commit=6)  # sent before the restart
+    assert (follower.caught_up, follower.actor.status()["leader_commit_index"]) == (False, 7)
+    follower.receive(7, leader_commit=7)
+    assert follower.caught_up
+
+
+def test_reaching_an_old_commit_index_is_not_enough():
+    follower = Follower()
+    follower.notice(6)
+    follower.wait(CAUGHT_UP_MS + STEP_MS)
+    follower.notice(9)
+    follower.receive(6, leader_commit=9)
+    assert not follower.caught_up
+
+
+def test_a_follower_under_load_stays_caught_up_until_it_stops_keeping_pace():
+    follower = Follower()
+    follower.notice(5)
+    for commit_index in range(6, 20):  # always 3 to 4 s late
+        follower.notice(commit_index)
+        follower.receive(max(5, commit_index - 4), commit_index)
+        follower.wait(1_000)
+        assert follower.caught_up
+    follower.wait(MAX_LAG_MS)
+    assert not follower.caught_up
+
+
+def test_a_delayed_notice_is_corrected_by_the_next():
+    follower = Follower()
+    follower.notice(5)
+    follower.notice(300, lag_ms=60_000)
+    assert not follower.caught_up
+
+
+def test_a_follower_must_catch_up_again_after_it_had_no_leader():
+    follower = Follower()
+    follower.notice(5)
+    for _ in range(20):
+        follower.tick(STEP_MS)
+    follower.wait(STEP_MS)
+    assert (follower.raft.leader_id, follower.caught_up) == ("n2", False)
+
+
+def test_an_older_leader_that_sends_no_entries_has_none_to_send():
+    follower = Follower(LEVEL_3)
+    follower.wait(MAX_LAG_MS - 2 * SAMPLE_INTERVAL_MS)
+    assert not follower.caught_up
+    follower.wait(4 * SAMPLE_INTERVAL_MS)
+    assert follower.caught_up
+
+
+@pytest.mark.parametrize("message", [AppendEntries(4, 5, 3, 9, ()), InstallSnapshot(4, 9, 4, 0, 100, b"x")])
+def test_an_older_leader_reveals_its_commit_index_when_it_replicates(message):
+    follower = Follower(LEVEL_3)
+    follower.peers_say(("n2", message))
+    follower.wait(2 * MAX_LAG_MS)
+    assert not follower.caught_up
+    follower.receive(9, leader_commit=9)
+    follower.wait(2 * SAMPLE_INTERVAL_MS)
+    assert follower.caught_up
+
+
+def test_the_leader_measures_every_member_but_notifies_only_those_that_understand_it():
+    scene = Scene().lead()
+    scene.raft.levels |= {"n2": LEVEL_4, "n3": LEVEL_3}
+    scene.peers_say(("n3", AppendReply(1, True, scene.raft.log.last_index, 0, 0)))
+    scene.say("frontend", propose(1))
+    scene.commit_all()
+    for _ in range(3_000 // STEP_MS):
+        scene.peers_say(("n2", HeartbeatReply(1, 0)))
+        scene.tick(STEP_MS)
+    status = scene.actor.status()
+    assert status["caught_up"]
+    assert status["peer_lag_ms"] == {
+        "n2": 0,
+        "n3": pytest.approx(3_000, abs=SAMPLE_INTERVAL_MS),
+    }
+    notices = {each for each in scene.to_peers() if type(each[1]) is CommitNotice}
+    assert notices == {("n2", CommitNotice(scene.raft.commit_index, 0))}

@@ -1,0 +1,135 @@
+"""Decides whether this node has caught up with the leader and, on the leader, how far each member lags.
+
+Lag is measured in time, because a count of entries says nothing about their size or the load. A follower's own commit
+index is no guide either: the leader caps it at what the follower has.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
+from zraft.levels import LEVEL_4
+from zraft.messages import CommitNotice
+from zraft.raft import Raft
+from zraft.raft.leader import Leader
+from zraft.status import ConsensusStatus
+
+SAMPLE_INTERVAL_MS = 250
+MAX_SAMPLES = 4 * MAX_LAG_MS // SAMPLE_INTERVAL_MS
+
+
+class Backlog:
+    """Samples of the leader's commit index that one node has not reached yet."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[int, int]] = deque(maxlen=MAX_SAMPLES)  # (commit index, time)
+        self._since_ms = 0  # the time of the oldest one, even if the deque has dropped it
+
+    def add(self, commit_index: int, now_ms: int) -> None:
+        if not self._samples:
+            self._since_ms = now_ms
+        if not self._samples or commit_index > self._samples[-1][0]:
+            self._samples.append((commit_index, now_ms))
+
+    def reach(self, index: int) -> int | None:
+        """Drop the samples up to `index`. Return the time of the newest of them, or None if there was none."""
+        sampled_ms = None
+        while self._samples and self._samples[0][0] <= index:
+            _, sampled_ms = self._samples.popleft()
+        if self._samples and sampled_ms is not None:
+            _, self._since_ms = self._samples[0]
+        return sampled_ms
+
+    def lag_ms(self, now_ms: int) -> int:
+        return now_ms - self._since_ms if self._samples else 0
+
+
+class CatchUp:
+    """A node has caught up once it reaches the leader's commit index within `CAUGHT_UP_MS`.
+
+    It stays so until it lags by more than `MAX_LAG_MS` or loses its leader. The gap between the two limits keeps a
+    follower under heavy load from flapping.
+    """
+
+    def __init__(self) -> None:
+        self._is_caught_up = False
+        self._own = Backlog()
+        self._peers: dict[str, Backlog] = {}  # only on the leader
+        self._lag_at_leader_ms = 0  # according to the last notice
+        self._follows_since_ms: int | None = None
+        self._next_sample_ms = 0
+
+    def on_tick(self, raft: Raft) -> None:
+        if raft.now_ms >= self._next_sample_ms:
+            self._next_sample_ms = raft.now_ms + SAMPLE_INTERVAL_MS
+            self._sample(raft)
+            self._send_notices(raft)
+
+    def on_notice(self, raft: Raft, peer: str, notice: CommitNotice) -> None:
+        if peer == raft.leader_id:
+            raft.leader_commit = max(raft.leader_commit, notice.commit_index)
+            self._lag_at_leader_ms = notice.lag_ms
+            self._own.add(raft.leader_commit, raft.now_ms)
+            self._judge(raft)
+
+    def report(self, raft: Raft) -> ConsensusStatus:
+        self._sample(raft)
+        return {
+            "caught_up": self._is_caught_up,
+            "leader_commit_index": max(raft.leader_commit, raft.commit_index),
+            "peer_lag_ms": {peer: backlog.lag_ms(raft.now_ms) for peer, backlog in self._peers.items()},
+        }
+
+    def _sample(self, raft: Raft) -> None:
+        if raft.leader is not None:
+            self._sample_as_leader(raft, raft.leader)
+        else:
+            self._peers = {}
+            self._sample_as_follower(raft)
+        self._judge(raft)
+
+    def _sample_as_leader(self, raft: Raft, leader: Leader) -> None:
+        self._lag_at_leader_ms = 0
+        if not leader.knows_commit_index:
+            return
+        self._own.add(raft.commit_index, raft.now_ms)
+        self._peers = {peer: self._peers.get(peer) or Backlog() for peer in leader.progress}
+        for peer, backlog in self._peers.items():
+            backlog.add(raft.commit_index, raft.now_ms)
+            backlog.reach(leader.progress[peer].match_index)
+
+    def _sample_as_follower(self, raft: Raft) -> None:
+        """Use the commit index in AppendEntries if the leader is too old to send notices.
+
+        Such a leader sends nothing but heartbeats to a follower that has everything. So the node first waits for
+        entries that may be on their way.
+        """
+        if raft.leader_id is None:
+            self._follows_since_ms = None
+            return
+        if self._follows_since_ms is None:
+            self._follows_since_ms = raft.now_ms
+        if not _has_notices(raft, raft.leader_id):
+            self._lag_at_leader_ms = 0
+            if self._is_caught_up or raft.now_ms - self._follows_since_ms >= MAX_LAG_MS:
+                self._own.add(max(raft.leader_commit, raft.commit_index), raft.now_ms)
+
+    def _judge(self, raft: Raft) -> None:
+        # The applier reports its progress only under load. Its backlog is small, because delivery waits for it.
+        sampled_ms = self._own.reach(raft.applying.delivered_index)
+        # The leader's view counts too, because a notice may have been delayed for as long as the entries were.
+        if raft.leader_id is None or max(self._own.lag_ms(raft.now_ms), self._lag_at_leader_ms) > MAX_LAG_MS:
+            self._is_caught_up = False
+        elif sampled_ms is not None and raft.now_ms - sampled_ms <= CAUGHT_UP_MS:
+            self._is_caught_up = True
+
+    def _send_notices(self, raft: Raft) -> None:
+        for peer, backlog in self._peers.items():
+            if _has_notices(raft, peer):
+                raft.output.messages.append((peer, CommitNotice(raft.commit_index, backlog.lag_ms(raft.now_ms))))
+
+
+def _has_notices(raft: Raft, peer: str) -> bool:
+    """Whether both this node and the peer know CommitNotice. Older nodes would log it as malformed."""
+    return min(raft.settings.level, raft.level_of(peer)) >= LEVEL_4
