@@ -175,6 +175,14 @@ class CommitNotice(NamedTuple):
     lag_ms: int  # how long the oldest committed entry that the member has not acknowledged has been waiting
 
 
+class SpeedNotice(NamedTuple):
+    """Follower -> leader: how long the follower waits for its disk and its CPU, or 0 if unknown. Sent every second."""
+
+    disk_ms: int
+    cpu_ms: int
+    declines: bool  # it was a slow leader recently, so it should not take over
+
+
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------
 
 
@@ -301,6 +309,7 @@ class Applied(NamedTuple):
     answers: int  # the number of Recover and RestoreSnapshot messages that this answers
     trimmable: int = 0  # entries up to this index are older than the last `snapshot.keep` commands before a snapshot
     lease_ends_ms: int = 0  # the log time of the next lease expiry, when the leader must append an entry; or 0
+    snapshot_index: int = 0  # of the snapshot that is being taken, or 0; a change is reported at once
 
 
 class RestoreSnapshot(NamedTuple):
@@ -625,6 +634,13 @@ class Tick(NamedTuple):
     now_ms: int
 
 
+class CpuSample(NamedTuple):
+    """election_timer -> consensus: how the process has run during the last second. Not repeated if lost."""
+
+    wait_ms: int  # how late it woke up, on average
+    busy_percent: int  # the CPU time that it used, as a share of one core
+
+
 # --- supervisor <-> the hosts (threads that run actors) --------------------------------------------------------
 
 
@@ -740,6 +756,7 @@ class HandedOver(NamedTuple):
 PEER_MESSAGES = (
     RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
     InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice,
+    SpeedNotice,
 )  # fmt: skip
 
 # Replies count only if they come from a member.
@@ -754,5 +771,5 @@ BUS_MESSAGES = (
     StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,
     StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
     HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
-    LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured,
+    LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured, CpuSample,
 )  # fmt: skip

@@ -63,6 +63,9 @@ class ConsensusStatus(TypedDict, total=False):
     feature_level: int
     available_feature_level: int | None  # None except on the leader
     change: MembershipChangeStatus | None
+    disk_wait_ms: int | None  # how long log writes have persistently taken; None without enough samples
+    cpu_wait_ms: int | None  # the same for the wait for a CPU
+    slow_leader_transfers: int
     peer_undecodable: int
     leader_changes: int
     caught_up: bool  # see `actors.consensus.catch_up`

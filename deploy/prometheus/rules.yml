@@ -36,7 +36,7 @@ groups:
       - alert: ZraftDiskSlow
         expr: |
           histogram_quantile(0.99, sum by (le, instance) (rate(zraft_fsync_duration_seconds_bucket[5m]))) > 0.1
-            or max by (instance) (zraft_disk_busy) == 1
+            or max by (instance) (zraft_disk_busy) == 1 or max by (instance) (zraft_problem{problem="disk_slow"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -80,7 +80,7 @@ groups:
         annotations:
           summary: "The store of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota."
       - alert: ZraftProblem
-        expr: zraft_problem{problem!~"no_leader|behind|disk_full|open_files|stalled|quota_nearly_full"} == 1
+        expr: zraft_problem{problem!~"no_leader|behind|disk_full|disk_slow|open_files|stalled|quota_nearly_full"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -10,6 +10,7 @@ any-round-acks: {profile: late-acks, invariant: a read sees what was committed}
 applies-own-command-early: {profile: slow-links, invariant: replicas match a serial replay}
 apply-undurable: {profile: lossy, invariant: applied <= committed and durable}
 believes-any-condition: {profile: stale-leader, invariant: a read sees what was committed}
+busy-counts-as-slow: {profile: slow-clusters, invariant: only a slow leader hands over}
 candidacy-before-durable: {profile: kills-in-writes, invariant: durable before sent}
 change-before-noop: {profile: early-changes, invariant: no change before the leader's own first entry}
 claims-what-is-taken: {profile: recipes, invariant: a queue item has one worker at a time}
@@ -25,7 +26,9 @@ epoch-from-the-backup: {profile: slow-links, invariant: a new history has new nu
 expiry-by-use: {profile: sessions, invariant: equal state}
 fence-of-anybody: {profile: recipes, invariant: no write with an older token follows one with a newer token}
 first-election-by-majority: {profile: elections, invariant: a wiped node does not participate}
+forgets-it-was-slow: {profile: limited-leaders, invariant: leadership does not return to a slow node}
 former-life-acks: {profile: rejoins, invariant: a leader counts what is durable}
+hands-over-to-equals: {profile: slow-clusters, invariant: only a slow leader hands over}
 ignores-the-level: {profile: old-level, invariant: applied once}
 index-outlives-state: {profile: actor-kills, invariant: no unexpected actor crash}
 item-goes-with-its-worker: {profile: recipes, invariant: no queue item is lost}
@@ -37,6 +40,7 @@ keeps-conflicting-log: {profile: conflicting-tail, invariant: committed entries 
 last-answer-only: {profile: retries, invariant: applied once}
 leader-counts-unsynced: {profile: lossy, invariant: committed is on a quorum}
 leads-on-stalled-disk: {profile: stalled-disks, invariant: a leader's disk works}
+leads-while-slow: {profile: slow-leaders, invariant: a slow leader hands over}
 learners-counted: {profile: interrupted-changes, invariant: liveness}
 lease-from-the-last-tick: {profile: leases, invariant: no lease expires early}
 lease-waits-for-a-write: {profile: leases, invariant: liveness}

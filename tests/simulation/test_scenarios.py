@@ -77,7 +77,7 @@ PATCHES: dict[str, tuple[Any, str, Any]] = {
         "maybe_send_timeout_now",
         lambda self: self.node.give_up_leadership("at once") if self.transferee else None,
     ),
-    "leadership_transfer_aborted": (Leader, "successors", lambda self: self.node.peers),
+    "leadership_transfer_aborted": (Leader, "up_to_date", lambda self: self.node.peers),
     "message_loss_and_reorder": (RaftLog, "has", lambda self, index, term: True),
     "one_way_link": (Leader, "silence", lambda self: ""),
     "partial_partition": (RaftState, "is_sticky", lambda self: False),

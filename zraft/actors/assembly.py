@@ -60,6 +60,8 @@ class NodeParts(NamedTuple):
     """The port for client traffic."""
     unix_us: Callable[[], int]
     """Reads the wall clock, in microseconds since 1970."""
+    cpu_ms: Callable[[], int] = lambda: 0
+    """Returns the CPU time that the process has used."""
     json: Mapping[str, Any] | None = None
     """The ports of the JSON lines gateway, or None if it is disabled."""
     json_endpoints: list[str] = []
@@ -110,7 +112,7 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
         ActorSpec("log_writer", lambda c: LogWriter(c, lambda: parts.open_log(_disk_step(c)))),
         ActorSpec("snapshot_writer", lambda c: SnapshotWriter(c, lambda: parts.open_snapshots(_disk_step(c)))),
         ActorSpec("applier", lambda c: classes.applier(c, parts.snapshot_policy, parts.history_bytes)),
-        ActorSpec("election_timer", ElectionTimer),
+        ActorSpec("election_timer", lambda c: ElectionTimer(c, parts.settings.sample_ms, parts.cpu_ms)),
         ActorSpec("transport", lambda c: classes.transport(c, node, parts.own), {"peers": parts.peers}),
         ActorSpec("consensus", make_consensus),
         ActorSpec("frontend", make_frontend, {"clients": parts.clients}),

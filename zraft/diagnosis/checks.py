@@ -20,6 +20,8 @@ MAX_LAG_MS = 5_000
 MAX_LAG_ENTRIES = 10_000
 """The limit for nodes up to 0.3.0, which do not measure their lag."""
 QUOTA_WARNING_PERCENT = 80
+SLOW_DISK_MS = 100
+SLOW_CPU_MS = 50
 _NO_CLUSTER_ID = "0" * 16
 
 Finding = tuple[str, str] | None
@@ -204,6 +206,22 @@ def _is_behind(node: Report, cluster: ClusterView) -> bool:
     if "caught_up" in node:
         return not node["caught_up"]
     return bool(cluster.best.get("commit_index", 0) - applied > MAX_LAG_ENTRIES)
+
+
+@check("node")
+def disk_slow(node: Report, _: ClusterView) -> Finding:
+    wait_ms = node.get("disk_wait_ms") or 0
+    if wait_ms < SLOW_DISK_MS:
+        return None
+    return f"has a slow disk ({wait_ms:,} ms per write)", "check the volume's limits, and what else uses it"
+
+
+@check("node")
+def cpu_starved(node: Report, _: ClusterView) -> Finding:
+    wait_ms = node.get("cpu_wait_ms") or 0
+    if wait_ms < SLOW_CPU_MS:
+        return None
+    return f"is short of CPU time (it waits {wait_ms:,} ms to run)", "raise its CPU limit, or move other programs away"
 
 
 @check("node")

@@ -229,6 +229,7 @@ class NodeRuntime:
             peers=devices.peer_port,
             clients=ports.clients,
             unix_us=lambda: time.time_ns() // 1000,
+            cpu_ms=lambda: time.process_time_ns() // 1_000_000,
             notify=self._notify or find_notifier(),
             keys=keys,
             zap=ports.zap,

@@ -25,6 +25,7 @@ class Applying:
         self.applied_index = self.delivered_index = applied or 0
         self.compactable_index = 0  # Overrides `snapshot_keep` for entries up to this index (`Applied.trimmable`).
         self.lease_ends_ms = 0  # The log time at which the next lease expires, or 0 if there are no leases.
+        self.snapshot_index = 0  # The index of the snapshot that the state machine is taking, or 0.
         self._runs: deque[int] = deque()  # The last index of each run that is delivered but not yet applied.
         self.is_reading = False  # Whether entries for the state machine are being read from disk.
         self._replay_until = log.last_index if log.last_index > self.applied_index else 0  # 0: the replay is over.
@@ -94,6 +95,7 @@ class Applying:
         """Resume delivery after `applied`, the index that the restarted state machine has reported."""
         output.restore = 0  # it loaded the snapshot at startup
         self.is_ready = True
+        self.snapshot_index = 0  # the next progress report has the current one
         self.applied_index = self.delivered_index = applied
         self._runs.clear()
         self.is_reading = False

@@ -37,6 +37,7 @@ class Leader:
         # old, and a log clock that ran ahead would expire leases early.
         self.log_clock_ahead_ms = self.log.last_time_ms - node.now_ms - node.settings.longest_tick_ms
         self.transferee: str | None = None  # The successor that leadership is being transferred to.
+        self.sampled_index = node.commit_index  # The commit index when the node last sampled its speed.
         self.transfer_deadline_ms = 0  # When an unfinished leadership transfer is aborted.
         # The last of the node's `configs`, once it requires no further step.
         self.settled_config: tuple[int, Membership] | None = None
@@ -234,7 +235,8 @@ class Leader:
             return "there is no other voting member"
         if node.applying.lease_ends_ms and not self.transferee:
             self.append(EntryKind.NOOP, [b""])  # hands over the clock by which leases expire
-        self.transferee = target or successors[0]
+        fast = [peer for peer in self.up_to_date() if not node.slowness.is_slow(peer)]
+        self.transferee = target or (fast or successors)[0]
         self.transfer_deadline_ms = node.now_ms + node.settings.election_timeout_ms[1]
         node.note(f"transferring leadership to {self.transferee}")
         self.maybe_send_timeout_now()
@@ -251,6 +253,22 @@ class Leader:
         # In a joint configuration, only the new voters are eligible.
         peers = [peer for peer in self.node.membership.voters if peer in self.progress]
         return sorted(peers, key=fitness, reverse=True)
+
+    def up_to_date(self) -> list[str]:
+        """Return the successors that respond, and have what was committed about a second ago."""
+        oldest_ms = self.node.now_ms - self.node.settings.election_timeout_ms[0]
+        responding = [peer for peer in self.successors() if self.progress[peer].last_contact_ms >= oldest_ms]
+        return [peer for peer in responding if self.progress[peer].match_index >= self.sampled_index]
+
+    def transfer_if_slow(self) -> None:
+        """Hand over if a quorum of followers is much faster (slow-leader-hands-over). Call this after each sample."""
+        node = self.node
+        if not self.transferee and (found := node.slowness.faster_successor(node.membership, self.up_to_date())):
+            successor, why = found
+            node.note(f"this leader is slow: {why}")
+            node.slowness.on_transfer()
+            self.transfer(successor)
+        self.sampled_index = node.commit_index
 
     def maybe_send_timeout_now(self) -> None:
         """Send TimeoutNow to the transferee once it has the entire log."""

@@ -8,11 +8,12 @@ from typing import Any
 
 from zraft.errors import NodeMustStop
 from zraft.levels import LEVEL_1, LEVEL_3
-from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, QuotaNotice
+from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, QuotaNotice, SpeedNotice
 from zraft.raft.applying import Applying
 from zraft.raft.interface import Durable, Output, Role, Settings, Write
 from zraft.raft.membership import Membership
 from zraft.raft.quotas import Quotas
+from zraft.raft.slowness import Slowness
 
 
 class RaftState:
@@ -49,6 +50,7 @@ class RaftState:
         self.configs: list[tuple[int, Membership]] = [(0, membership)]
         self.levels: dict[str, int] = {}  # The highest feature level that each peer has announced.
         self.quotas = Quotas(self.id, settings.quota_bytes)
+        self.slowness = Slowness()
         # The store ids seen in peers' requests, where they differ from the active configuration.
         self.unknown_stores: dict[str, int] = {}
         self.noted_peers: set[str] = set()  # Peers for which an identity mismatch has already been logged.
@@ -133,6 +135,10 @@ class RaftState:
     def on_quota_notice(self, peer: str, notice: QuotaNotice, store_id: int) -> None:
         if peer in self.membership.members and self.membership.is_store(peer, store_id):
             self.quotas.on_notice(peer, notice, self.now_ms)
+
+    def on_speed_notice(self, peer: str, notice: SpeedNotice, store_id: int) -> None:
+        if peer in self.membership.members and self.membership.is_store(peer, store_id):
+            self.slowness.on_notice(peer, notice)
 
     def adopt_config(self, index: int, membership: Membership) -> None:
         """Activate a newly appended configuration. Raises NodeMustStop if its feature level is unsupported."""

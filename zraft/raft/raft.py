@@ -41,7 +41,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from zraft.errors import NodeMustStop, impossible
-from zraft.levels import LEVEL_1
+from zraft.levels import LEVEL_1, LEVEL_4
 from zraft.messages import (
     VACANT,
     AppendEntries,
@@ -124,6 +124,15 @@ class Raft(RaftState):
         if self.leader is not None:
             self.leader.shift_deadlines(missed_ms)
 
+    def on_cpu_sample(self, wait_ms: int, busy_percent: int) -> None:
+        """Sample this node's speed. A leader compares it with its followers', and a follower reports it."""
+        self.slowness.sample(wait_ms, busy_percent, self.applying.snapshot_index > 0)
+        if self.leader is not None:
+            self.leader.transfer_if_slow()
+        elif self.leader_id is not None and self.is_voter and self.level_of(self.leader_id) >= LEVEL_4:
+            # An older leader would log the message as malformed.
+            self.output.messages.append((self.leader_id, self.slowness.notice()))
+
     # --- roles
 
     def is_fit_to_lead(self) -> bool:
@@ -198,6 +207,7 @@ class Raft(RaftState):
         self.election = None
         self.note(f"became leader of term {self.current_term}, elected by {', '.join(sorted(won.votes))}")
         leader = self.leader = Leader(self)
+        self.slowness.on_elected()
         if self.log.last_index == 0 or self.membership.is_provisional:
             initial = self.quotas.recorded_in(founding.first_config(self, won.votes), self.now_ms)
             self.adopt_config(leader.append(EntryKind.CONFIG, [initial.encode()]), initial)
@@ -447,10 +457,11 @@ class Raft(RaftState):
 
     # --- this node's state machine
 
-    def on_applied(self, index: int, compactable: int = 0, lease_ends_ms: int = 0) -> None:
+    def on_applied(self, index: int, compactable: int = 0, lease_ends_ms: int = 0, snapshot_index: int = 0) -> None:
         """Record that entries up to `index` are applied. `Applying` documents the other values."""
         self.applying.compactable_index = max(self.applying.compactable_index, compactable)
         self.applying.lease_ends_ms = lease_ends_ms
+        self.applying.snapshot_index = snapshot_index
         self.applying.on_applied(index, self.now_ms, self.output)
 
     def on_applier_lost(self) -> None:

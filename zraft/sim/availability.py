@@ -37,7 +37,8 @@ class NodeHealth:
         self.stalled_us: int | None = None  # when its disk stalled or filled up
         self.writes_us: int | None = None  # when consensus began to wait for a write
         self.is_full = False  # the disk rejects writes instead of stalling
-        self.disturbed_us = 0  # when it was last restarted, paused, killed or slow
+        self.disturbed_us = 0  # when it was last restarted, paused or killed
+        self.slow_disk_us = 0  # when its disk was last slow, stalled or full; that extends no grace period
         self.term: int | None = None  # its term when it was last checked while cut off
         self.raised = 0  # how often it has raised its term while cut off
 
@@ -232,11 +233,12 @@ class Availability:
     def _is_healthy(self, name: str) -> bool:
         machine, health, now_us = self._network.machines[name], self._health[name], self._shared.scheduler.now_us
         process, disk = machine.process, machine.disk
-        if process is None or raft_of(machine) is None or now_us - health.disturbed_us < POLL_US:
+        calm_us = now_us - max(health.disturbed_us, health.slow_disk_us)
+        if process is None or raft_of(machine) is None or calm_us < POLL_US:
             return False
         waits = process.slots["log_writer"].busy_until_us > now_us + LONG_WRITE_US
         if waits or disk.factor > 1 or disk.stalled_until_us > now_us or disk.full_until_us > now_us:
-            self.disturbed(name)
+            health.slow_disk_us = now_us
             return False
         return not process.is_paused() and machine.has_accurate_clock()
 

@@ -171,6 +171,7 @@ class SimCluster:
                 peers=SimPort(partial(self._from_transport, name), PEER_INBOX),
                 clients=SimPort(partial(self._from_frontend, name), CLIENT_INBOX),
                 unix_us=lambda: START_UNIX_US + self.scheduler.now_us,
+                cpu_ms=lambda: machine.cpu_us // 1000,
                 classes=self.classes,
             )
         )

@@ -16,6 +16,7 @@ from zraft.sim.member_faults import MemberFaults
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS
 from zraft.sim.options import FAULTS
+from zraft.sim.slow_faults import SlowFaults
 from zraft.sim.violation import Violation
 from zraft.wire import RequestKind, pack_requests
 
@@ -33,7 +34,7 @@ DAMAGE = ("corrupt", "version", "what lies between was damaged", "the disk lost 
 KILLABLE = ("frontend", "transport", "consensus", "log_writer", "snapshot_writer", "applier", "election_timer")
 
 
-class SimFaults(MemberFaults):
+class SimFaults(MemberFaults, SlowFaults):
     """The simulator's fault injector. `begin` starts the nodes and the schedule, and `end` heals all faults."""
 
     def __init__(self, *arguments: Any) -> None:

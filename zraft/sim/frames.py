@@ -14,6 +14,7 @@ from zraft.messages import (
     QuotaNotice,
     Removed,
     RequestVote,
+    SpeedNotice,
     StallNotice,
     VoteReply,
     WhoAreYou,
@@ -23,7 +24,7 @@ from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
 from zraft.wire.peers import peek_bodies, peek_peer
 
-_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice)
+_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice)
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
 

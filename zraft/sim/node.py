@@ -275,7 +275,7 @@ class SimProcess:
             self._on_control(control)
 
     def _start_actor(self, slot: SimSlot, message: StartActor) -> None:
-        now_ms = self.machine.now_ms
+        now_ms = self.machine.now_ms if slot.disk is None else partial(self._time_of_disk_owner_ms, slot)
         slot.context = SimContext(slot, self.slots, message, self.seed, self.deliver, self.watch_reads, now_ms)
         kill_at = self.machine.kill_at_start.pop(slot.name, None)
         if kill_at is not None:
@@ -292,6 +292,10 @@ class SimProcess:
         if slot.disk is not None:
             self._end_work(slot)
         self._reschedule(slot)
+
+    def _time_of_disk_owner_ms(self, slot: SimSlot) -> int:
+        """Return the machine's time, plus that of the disk operations in the current batch."""
+        return self.machine.now_ms() + (0 if slot.outbox is None else self.machine.disk.elapsed_us // 1000)
 
     def ask_kill(self, name: str, kill_points: int) -> None:
         """Ask an actor's host to kill it, as the supervisor does on a KillRequest."""
@@ -373,6 +377,7 @@ class SimMachine:
         self.disk = disk
         self.process: SimProcess | None = None
         self.processes = 0
+        self.cpu_us = 0  # the CPU time that faults have charged to the process; its handlers take none
         self.given_up = ""  # if not empty, the reason why the node cannot be restarted
         self.kill_at_start: dict[str, int] = {}  # actor -> kill point at which its next incarnation dies
         self._shared = shared

@@ -133,6 +133,7 @@ class Options(NamedTuple):
     max_events: int = 0  # end the faults early after this many events; 0: no limit
     election_timeout_ms: tuple[int, int] = (150, 300)
     heartbeat_ms: int = 50
+    sample_ms: int = 1_000  # how often a node samples its speed; at 100, even short faults make a slow leader
     # the network between nodes
     delay_us: tuple[int, int] = (50, 1_000)
     long_delay: float = 0.0  # probability that a frame takes up to 100 times as long
@@ -202,6 +203,7 @@ def draw_options(seed: int, nodes: int, faults_ms: int) -> Options:
         programs=rng_for("programs").choice([0, 0, 0, 0, 3]),
         former_ms=rng_for("former").choice([0, 0, 0, 0, 500]),
         bulk_bytes_per_second=bandwidth.choice([2_000, 10_000, 50_000]) if bandwidth.random() < 0.15 else 0,
+        sample_ms=rng_for("samples").choice([100, 1_000, 1_000]),
         large_bytes=rng_for("parts").choice([0, 0, 0, 0, 0, 0, 0, 0, 50, 200]),
     )
     if faults == LATE:

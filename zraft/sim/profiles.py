@@ -18,6 +18,10 @@ _READERS = _LIGHT._replace(
     faults=("leader-in-minority",), fault_interval_ms=1_000, clients=5, read_ratios=(1.0, 1.0, 0.5), think_ms=40
 )
 _SNAPSHOTS = _LIGHT._replace(think_ms=30, snapshot_entries=2, sync_us=3_000)
+_SLOW_NODES = _LIGHT._replace(
+    election_timeout_ms=(500, 800), sample_ms=100, read_ratios=(0.0,), think_ms=50, first_fault_ms=2_500,
+    fault_interval_ms=100,
+)  # fmt: skip
 _SLOW_LINKS = (1_000, 20_000)
 _PATIENT = (5_000, 10_000)  # client timeouts that outlast a failover, so that requests are retried
 
@@ -54,11 +58,15 @@ PROFILES = {
     # actors and disks
     "actor-kills": _BUSY._replace(faults=("kill-actor",), fault_interval_ms=100, sync_us=3_000),
     "kills-in-writes": _BUSY._replace(nodes=1, faults=("kill-in-write",), sync_us=3_000),
-    "stalled-disks": _LIGHT._replace(faults=("stalled-disk",), fault_interval_ms=500, delay_us=_SLOW_LINKS),
+    "stalled-disks": _LIGHT._replace(faults=("stalled-disk",), fault_interval_ms=500),
     "overwritten-writes": _LIGHT._replace(faults=("stall-and-cut", "slow-disk"), sync_us=3_000, client_window=3),
     "failing-syncs": _LIGHT._replace(faults=("failing-sync", "crash-power")),
     "corrupt-logs": _LIGHT._replace(faults=("bit-flip",), fault_interval_ms=1_000),
     "wiped-disks": _LIGHT._replace(faults=("wiped-disk", "transfer", "crash-process"), fault_interval_ms=500),
+    # slow nodes
+    "slow-leaders": _SLOW_NODES._replace(faults=("slow-leader",)),
+    "slow-clusters": _SLOW_NODES._replace(faults=("slow-cluster", "busy-leader")),
+    "limited-leaders": _SLOW_NODES._replace(faults=("slow-while-leading",)),
     # snapshots
     "snapshots": _SNAPSHOTS._replace(faults=("crash-in-snapshot", "crash-power"), fault_interval_ms=500, watchers=1),
     "installs": _SNAPSHOTS._replace(faults=("kill-actor", "slow-disk"), fault_interval_ms=200),

@@ -39,6 +39,7 @@ class Shared:
             options.snapshot_keep,
             bootstrap_level=options.bootstrap_level,
             quota_bytes=options.quota_bytes,
+            sample_ms=options.sample_ms,
         )
         self.invariants = Invariants(self.founding, self.counts)
         self.answers = ConditionalReadChecker()

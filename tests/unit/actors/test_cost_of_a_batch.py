@@ -13,7 +13,18 @@ import pytest
 from tests.unit.actors.simulated import NEVER_MS, OPTIONS, Scene, ScriptedClient
 from zraft.client import requests
 from zraft.client.protocol import term_check
-from zraft.messages import AppendEntries, AppendReply, Applied, Arm, Heartbeat, Inbound, Outbound, Probe, Tick
+from zraft.messages import (
+    AppendEntries,
+    AppendReply,
+    Applied,
+    Arm,
+    CpuSample,
+    Heartbeat,
+    Inbound,
+    Outbound,
+    Probe,
+    Tick,
+)
 from zraft.sim.availability import raft_of
 from zraft.sim.cluster import TinyStepApplier
 from zraft.sim.disk import SimDisk
@@ -95,7 +106,7 @@ def is_background_traffic(message: Any) -> bool:
         return not is_replication(tuple(body for *_, body in message.messages))
     if isinstance(message, Inbound):
         return not any(is_replication(bodies) for *_, bodies in message.frames)
-    return isinstance(message, Tick | Applied | Arm | Probe)
+    return isinstance(message, Tick | CpuSample | Applied | Arm | Probe)
 
 
 class Client:

@@ -2,7 +2,7 @@
 
 from tests.unit.fake_bus import Clock, FakeContext
 from zraft.actors.election_timer import ElectionTimer
-from zraft.messages import Arm, Tick
+from zraft.messages import Arm, CpuSample, Tick
 
 
 class Scene:
@@ -55,3 +55,16 @@ def test_an_unrelated_restart_keeps_the_timer_running():
     scene.actor.receive("consensus", Arm(12))
     scene.actor.on_neighbour_restarted("log_writer")
     assert scene.wake()
+
+
+def test_a_cpu_limit_shows_in_the_samples_even_if_every_tick_is_on_time():
+    scene = Scene()
+    scene.actor = ElectionTimer(scene.context, cpu_ms=lambda: scene.clock.now_ms // 10)
+    scene.actor.receive("consensus", Arm(100))
+    samples = []
+    while len(samples) < 20:
+        into_period_ms = scene.actor.wakeup_ms % 100  # the process runs for the first 10 ms of each 100
+        sent = scene.wake(late_ms=0 if into_period_ms < 10 else 100 - into_period_ms)
+        samples += [message for _, message in sent if type(message) is CpuSample]
+    assert 30 < sum(sample.wait_ms for sample in samples) / len(samples) < 55
+    assert {sample.busy_percent for sample in samples} <= {9, 10}

@@ -1,10 +1,14 @@
 """Which nodes the simulator's availability invariants count as healthy."""
 
+import pytest
+
 from zraft.raft import Role
-from zraft.sim.availability import raft_of
-from zraft.sim.cluster import SimCluster
+from zraft.sim.availability import leader_of, raft_of
+from zraft.sim.cluster import SLICE_US, SimCluster
+from zraft.sim.mutants import mutated
 from zraft.sim.options import Options
 from zraft.sim.transcript import Trace
+from zraft.sim.violation import Violation
 
 
 def test_wiped_member_does_not_count_as_healthy():
@@ -17,3 +21,16 @@ def test_wiped_member_does_not_count_as_healthy():
     assert wiped in cluster.availability._healthy_with(leader)
     cluster.invariants.disk_models[wiped].store_id += 1
     assert sorted(cluster.availability._healthy_with(leader)) == sorted(set(cluster.machines) - {wiped})
+
+
+def test_a_stalled_disk_does_not_extend_its_own_grace_period():
+    """On a fast network, where each poll also asks whether the leader is healthy."""
+    with mutated("leads-on-stalled-disk"):
+        cluster = SimCluster(1, Options(clients=1, faults=("kill-actor",), fault_interval_ms=10**9), Trace())
+        cluster.begin()
+        for _ in range(30):
+            cluster.advance(SLICE_US)
+        cluster.machines[leader_of(cluster.machines.values()).id].disk.stalled_until_us = 10**9
+        with pytest.raises(Violation, match="disk stall"):
+            for _ in range(200):
+                cluster.advance(SLICE_US)

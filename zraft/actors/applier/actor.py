@@ -85,6 +85,7 @@ class Applier(Actor):
         self.unanswered = 0  # outstanding Recover and RestoreSnapshot requests
         self.unannounced_runs = 0  # Apply messages since the last progress report
         self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
+        self.announced_snapshot = 0  # the snapshot in progress that was last reported to consensus, or 0
         self.handlers |= {
             Recover: self.on_recover,
             Apply: self.on_apply,
@@ -160,7 +161,8 @@ class Applier(Actor):
         self.unannounced_runs = 0
         machine = self.machine
         lease_ms = self.announced_lease_ms = machine.next_lease_expiry_ms or 0
-        applied = Applied(machine.last_applied, machine.log_time_ms, answers, self.taker.trimmable, lease_ms)
+        snapshot = self.announced_snapshot = self.taker.taking_index
+        applied = Applied(machine.last_applied, machine.log_time_ms, answers, self.taker.trimmable, lease_ms, snapshot)
         self.context.send("consensus", applied)
 
     @property
@@ -273,9 +275,9 @@ class Applier(Actor):
         if self.watches_deferred:
             self.answer_watches()
         if is_complete and self.config and self.taker.is_due(machine):
-            has_begun = self.taker.begin(machine, SnapshotHeader(machine.last_applied, self.term, self.config))
-            if has_begun:
-                self.announce(0)  # consensus must know how far it may compact the log before the snapshot is saved
+            self.taker.begin(machine, SnapshotHeader(machine.last_applied, self.term, self.config))
+        if is_complete and self.taker.taking_index != self.announced_snapshot:
+            self.announce(0)  # consensus must also know how far it may compact the log before the snapshot is saved
         if self.replies:
             replies = tuple(self.replies)
             self.replies.clear()

@@ -55,6 +55,11 @@ class SnapshotTaker:
         self.retry_index = self.retry_commands = 0
 
     @property
+    def taking_index(self) -> int:
+        """The index of the snapshot in progress, or 0."""
+        return 0 if self.taking is None else self.taking.index
+
+    @property
     def next_ms(self) -> int | None:
         """When to call `on_wakeup`. At the end of a cooldown a snapshot may be due, even if nothing is applied."""
         taking = self.taking
@@ -109,14 +114,14 @@ class SnapshotTaker:
 
     # --- writing
 
-    def begin(self, machine: StateMachine, header: SnapshotHeader) -> bool:
+    def begin(self, machine: StateMachine, header: SnapshotHeader) -> None:
         """Start a snapshot of the current state, which is written in slices between batches (dissertation 5.1).
 
-        Return False if the newest snapshot is already up to date.
+        Do nothing if the newest snapshot is already up to date.
         """
         if machine.last_applied == self.snapshot_index:
             self.answer_requests(machine.revision)
-            return False
+            return
         # All nodes apply the same entries, so without jitter all disks would be busy at the same time.
         self.jitter = 1 - self.context.rng.random() / 4
         kept_from = machine.commands - self.policy.keep
@@ -127,7 +132,6 @@ class SnapshotTaker:
         self.taking = SnapshotWriteJob(
             machine.freeze(), header, machine.revision, machine.commands, self.log_bytes, now_ms
         )
-        return True
 
     def stop(self, reason: str) -> None:
         """Release the snapshot in progress, if any, and log `reason` as the cause of the abort.

@@ -35,6 +35,7 @@ from zraft.messages import (
     ChangeMembers,
     CommitNotice,
     CompactLog,
+    CpuSample,
     DiskFull,
     Entry,
     EntryKind,
@@ -57,6 +58,7 @@ from zraft.messages import (
     SnapshotRead,
     SnapshotSaved,
     SnapshotWritten,
+    SpeedNotice,
     Stalled,
     StallNotice,
     TermRequest,
@@ -147,6 +149,7 @@ class Consensus(Actor):
             TransferLeadership: lambda _, message: self.transfers.begin(self.raft, *message),
             Stalled: lambda _, message: self.stalls.on_stalled(self.raft, message),
             Tick: self.on_tick,
+            CpuSample: self.on_cpu_sample,
             HandOver: lambda _, message: self.hand_over.begin(self.raft),
         }
 
@@ -248,6 +251,8 @@ class Consensus(Actor):
                     self.catch_up.on_notice(self.raft, peer, decoded)
                 elif type(decoded) is QuotaNotice:
                     self.raft.on_quota_notice(peer, decoded, store_id)
+                elif type(decoded) is SpeedNotice:
+                    self.raft.on_speed_notice(peer, decoded, store_id)
                 else:
                     self.raft.step(peer, decoded, store_id, meant_for)
 
@@ -255,9 +260,14 @@ class Consensus(Actor):
         """Record the tick, which `end_batch` processes after all other messages."""
         self.last_tick = message
 
+    def on_cpu_sample(self, sender: str, message: CpuSample) -> None:
+        if self.raft is not None:
+            self.raft.on_cpu_sample(*message)
+
     def on_appended(self, sender: str, message: Appended) -> None:
         if self.raft is not None:
             self.raft.on_appended(message.sequence)
+            self.raft.slowness.on_write(message.took_ms)
 
     def on_disk_full(self, sender: str, message: DiskFull) -> None:
         if self.raft is not None:

@@ -36,7 +36,7 @@ class ApplierProgress:
         self.unanswered -= message.answers
         if not message.answers:
             if raft is not None and self.is_known:
-                raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms)
+                raft.on_applied(message.last_applied, message.trimmable, message.lease_ends_ms, message.snapshot_index)
         elif not self.unanswered:
             self.answer = message
             if raft is not None and not raft.output.restore:  # a pending restore makes this response stale

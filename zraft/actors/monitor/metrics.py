@@ -82,6 +82,8 @@ METRICS = (
     Metric("zraft_term", "gauge", "The current Raft term, which increases with each election.",
            single(lambda status: status["term"])),
     Metric("zraft_members", "gauge", "Number of cluster members.", single(lambda status: len(status["members"]))),
+    Metric("zraft_slow_leader_transfers_total", "counter", "Leadership transfers that the node began for being slow.",
+           single(lambda status: status["slow_leader_transfers"])),
     Metric("zraft_peer_active", "gauge", "1 if the peer has responded recently, else 0 (leader only).",
            lambda status: [({"peer": peer["id"]}, peer["active"])
                            for peer in peers(status) if peer["active"] is not None]),

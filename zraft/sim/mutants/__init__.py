@@ -3,10 +3,20 @@
 They are monkeypatched in for the duration of a `with` block, so production code has no hooks for them.
 """
 
-from zraft.sim.mutants import consensus, histories, membership, recipes, replicated, snapshots, transactions, watches
+from zraft.sim.mutants import (
+    consensus,
+    histories,
+    membership,
+    recipes,
+    replicated,
+    slowness,
+    snapshots,
+    transactions,
+    watches,
+)
 from zraft.sim.mutants.mutant import MUTANTS, mutated
 
 __all__ = [
     "MUTANTS", "consensus", "histories",
-    "membership", "mutated", "recipes", "replicated", "snapshots", "transactions", "watches",
+    "membership", "mutated", "recipes", "replicated", "slowness", "snapshots", "transactions", "watches",
 ]  # fmt: skip

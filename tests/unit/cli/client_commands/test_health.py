@@ -46,6 +46,8 @@ def test_a_healthy_cluster_has_no_problems(three):
     [
         ({"disk_full": True}, "n2 ... full disk"),
         ({"role": "damaged", "members": None, "leader": None}, "n2 ... damaged"),
+        ({"disk_wait_ms": 400}, "n2 ... slow disk ... 400 ms"),
+        ({"cpu_wait_ms": 80}, "n2 ... CPU ... 80 ms"),
         ({"client_surplus": 3}, "n2 ... open file limit"),
         ({"loading": True}, "n2 ... loading"),
         ({"role": "recovering", "members": None}, "n2 ... loading"),
