@@ -36,6 +36,7 @@ class MemberStatus(TypedDict):
     match_index: int | None  # the last entry known to be durable on the member
     active: bool | None  # the member responded within an election timeout
     feature_level: int
+    admitted: bool | None  # false until a restored cluster has admitted it; None until that cluster is founded
 
 
 class MembershipChangeStatus(TypedDict):
@@ -68,6 +69,7 @@ class ConsensusStatus(TypedDict, total=False):
     slow_leader_transfers: int
     peer_undecodable: int
     leader_changes: int
+    restore_blocked_by: list[str] | None  # peers with another cluster's data; None unless restored and not admitted
     caught_up: bool  # see `actors.consensus.catch_up`
     leader_commit_index: int  # as far as this node knows
     peer_lag_ms: dict[str, int]  # by member; empty except on the leader

@@ -29,6 +29,7 @@ first-election-by-majority: {profile: elections, invariant: a wiped node does no
 forgets-it-was-slow: {profile: limited-leaders, invariant: leadership does not return to a slow node}
 former-life-acks: {profile: rejoins, invariant: a leader counts what is durable}
 hands-over-to-equals: {profile: slow-clusters, invariant: only a slow leader hands over}
+founds-beside-a-cluster: {profile: elections, invariant: no cluster is founded beside a running one}
 ignores-the-level: {profile: old-level, invariant: applied once}
 index-outlives-state: {profile: actor-kills, invariant: no unexpected actor crash}
 item-goes-with-its-worker: {profile: recipes, invariant: no queue item is lost}

@@ -174,8 +174,8 @@ class Transport(Actor):
                 if frame.receiver_store_id == identity.store_id:
                     return ""
                 return (
-                    f"it belongs to cluster {frame.cluster_id:016x}, and this node was restored for a new one: restore "
-                    "the same backup with the same members on all nodes"
+                    f"it belongs to cluster {frame.cluster_id:016x}, and this node was restored for a new one: keep "
+                    "the sender's data, and see 'A restored node waits' in OPERATIONS.md"
                 )
             return f"it belongs to cluster {frame.cluster_id:016x}, this node to {identity.cluster_id:016x}"
         if frame.sender in identity.peers:

@@ -129,6 +129,8 @@ def unreachable(report: Report, cluster: ClusterView) -> Finding:
     if actors := cluster.best.get("stalled_peers", {}).get(cluster.name_of(report)):
         return _stall(actors)
     why = describe_error(report)
+    if why == NO_RESPONSE and cluster.members.get(cluster.name_of(report), {}).get("admitted") is False:
+        return f"is not admitted yet, and {why}", "restore the same backup there, and start it"
     return why, "start it, or check its log and the network" if why == NO_RESPONSE else ""
 
 
@@ -164,6 +166,22 @@ def joining(node: Report, cluster: ClusterView) -> Finding:
     if node.get("leader") or node["node"] in cluster.members:
         return "is joining the cluster and has not caught up yet", ""
     return "is waiting to be added to a cluster", "run `zraft-cli members add`"
+
+
+@check("node", unready=True)
+def not_admitted(node: Report, cluster: ClusterView) -> Finding:
+    see = "see 'A restored node waits' in OPERATIONS.md"
+    is_vacant = cluster.members.get(node["node"], {}).get("admitted") is False
+    if blockers := node.get("restore_blocked_by"):
+        return (
+            f"was restored, but is not admitted to the cluster of {', '.join(blockers)}",
+            f"keep their data, and {see}",
+        )
+    if blockers is not None:
+        return "was restored, and is not admitted yet", "start the other restored nodes"
+    return (
+        ("is not admitted, and does not have the restored data", see) if is_vacant and not node.get("leader") else None
+    )
 
 
 @check("node", unready=True)

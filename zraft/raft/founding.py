@@ -50,6 +50,15 @@ def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:
     return initial._replace(cluster_id=cluster_id, stores=stores, level=level, epoch=epoch)
 
 
+def could_found(node: RaftState, message: Any, meant_for: int) -> bool:
+    """Whether a message belongs to an election among restored nodes, whose winner would found a cluster.
+
+    A node that ignores these still requests votes, which applies for its seat, and votes in a cluster that admitted it.
+    """
+    kind = type(message)
+    return (kind is VoteReply or kind is RequestVote and meant_for == VACANT) and node.membership.is_provisional
+
+
 def on_arrival(leader: Leader, peer: str, message: Any, store_id: int) -> None:
     """Handle a message from a node whose seat is vacant. Its vote, or its request for votes, applies for the seat."""
     node, kind = leader.node, type(message)

@@ -72,6 +72,7 @@ class Raft(RaftState):
     election: Election | None = None  # None unless this node is a candidate or pre-candidate.
     leader: Leader | None = None  # None unless this node leads.
     is_stalled = False  # See `on_stalled`.
+    may_found = False  # Whether a restored node has found no other cluster among its peers (no-second-founding).
 
     # --- time
 
@@ -259,6 +260,8 @@ class Raft(RaftState):
         """
         if self.leader is not None and self.membership.stores.get(sender) == VACANT:
             founding.on_arrival(self.leader, sender, message, store_id)
+            return
+        if not self.may_found and founding.could_found(self, message, meant_for):
             return
         if not identity.admits(self, sender, message, store_id, meant_for):
             return

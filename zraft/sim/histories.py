@@ -2,7 +2,8 @@
 
 Each one starts a new history under faults, while some nodes are restored late and others still run the previous
 history. A history must contain exactly its acknowledged writes, and must reject the IDs and revisions of every other
-(new-history-new-numbers, restores-do-not-mix).
+(new-history-new-numbers, restores-do-not-mix). Restored nodes must wait while they can see another cluster
+(no-second-founding).
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from contextlib import suppress
 from random import Random
 from typing import NamedTuple
 
+from zraft.actors.consensus.restore_guard import MIN_PATIENCE_MS
 from zraft.client import leases, requests, txn
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
@@ -89,7 +91,7 @@ class Histories:
             self._start(self._restore_majority(backup))
             site.advance(rng.randrange(3_000))
         self._tokens = dict(backup.tokens)
-        self._start_history(self._restore_majority(backup))
+        self._start_history(self._restore_majority(backup), restarts_others=True)
         for name in sorted(set(self._names) - set(self._members)):
             site.machines[name].crash(power=False)
             site.advance(1_000_000)
@@ -109,13 +111,37 @@ class Histories:
             self.site.wipe(name)
         for name in names:
             self.site.restore(name, backup.state)
+        self._stop_other_clusters(names)
         return names
 
-    def _start_history(self, members: list[str]) -> None:
+    def _stop_other_clusters(self, restored: list[str]) -> None:
+        """Check that the restored nodes wait for those that run another cluster. Then stop both, as an operator would.
+
+        A survivor that is still founding a cluster from the same backup cannot be told apart, and keeps running.
+        """
+        site = self.site
+        others = [name for name in self._names if name not in restored and raft_of(site.machines[name])]
+        others = [name for name in others if site.actor(name, "transport").identity.cluster_id != site.provisional_id]
+        if any(map(site.cluster_id, others)):
+            site.shared.counts["blocked-restores"] += 1
+            for name in restored:
+                site.machines[name].start()
+            site.advance(MIN_PATIENCE_MS * 1_000 + 1_000_000)
+            for name in filter(site.cluster_id, restored):
+                self._check_new("cluster", site.cluster_id(name))
+                raise Violation("no cluster is founded beside a running one", f"{name} ignored {', '.join(others)}")
+        for name in others + restored:
+            site.machines[name].crash(power=False)
+        site.advance(1_000_000 if others else 0)  # a delayed response would block the restarted nodes again
+
+    def _start_history(self, members: list[str], restarts_others: bool = False) -> None:
         self._members = members
         self._start(members)
         self._inject_faults()
         self._check_new("cluster", self.site.cluster_id(members[0]))
+        for machine in self.site.machines.values():
+            if restarts_others and machine.process is None and self._rng.random() < 0.5:
+                machine.start()
         self._run_workload()
         self._converge()
 

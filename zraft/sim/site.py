@@ -46,6 +46,7 @@ class Site:
         self.shared = shared
         self.scheduler = shared.scheduler
         self.clock_error_us = 0
+        self.provisional_id = 0  # of the latest restore
         self.network = SimNetwork(shared, self._deliver_response, lambda: None)
         self.machines = self.network.machines
         self._clients: dict[str, ClientCore] = {}
@@ -98,7 +99,9 @@ class Site:
 
     def restore(self, name: str, backup: State) -> None:
         digest, members = backup.machine.state_hash.encode(), self.shared.founding.voters
-        self._write(name, *restored_state(deepcopy(backup), digest, name, members, self.shared.disk_rng))
+        state, term = restored_state(deepcopy(backup), digest, name, members, self.shared.disk_rng)
+        self.provisional_id = state.members.provisional_id
+        self._write(name, state, term)
 
     def force_new_cluster(self, name: str) -> None:
         old, address = self.read_state(name), self.shared.addresses[name]

@@ -54,7 +54,7 @@ class Scene(Site):
         return leader_of(self.machines.values())
 
     def settled_ids(self):
-        self.advance(3 * SECOND_US)
+        self.advance(4 * SECOND_US)
         return [self.cluster_id(name) for name in ALL]
 
 
@@ -83,13 +83,69 @@ def test_restores_do_not_mix__a_survivor_stays_out_until_it_is_restored(scene, c
     scene.wipe("n1")
     scene.restore_on("n2")
     assert scene.settled_ids() == [0, 0, old_id]
-    assert "this node was restored for a new one: restore the same backup" in caplog.text
-    scene.restore_on("n1")
+    assert "this node was restored for a new one" in caplog.text
+    scene.machines["n3"].crash(power=False)
+    scene.restore_on("n1", "n2")
+    scene.write()
+    scene.start("n3")
     new_id, *others = scene.settled_ids()
     assert others == [new_id, old_id] and new_id not in (0, old_id)
     scene.restore_on("n3")
     assert scene.settled_ids() == [new_id] * 3
     assert scene.write() > old_token
+
+
+def restore_a_founder_again(scene):
+    """n1 has the only copy of a write, and the other two could be a quorum. Return the ID of n1's cluster."""
+    scene.restore_on("n1", "n2")
+    scene.write()
+    first_id = scene.settled_ids()[0]
+    scene.restore_on("n2", "n3")
+    return first_id
+
+
+def test_no_second_founding__a_member_that_is_restored_again_waits(scene, caplog):
+    first_id = restore_a_founder_again(scene)
+    assert scene.settled_ids() == [first_id, 0, 0]
+    assert scene.actor("n3", "consensus").status()["restore_blocked_by"] == ["n1"]
+    assert [member["admitted"] for member in scene.actor("n1", "consensus").status()["members"]] == [True, True, False]
+    assert f"n1 has the data of cluster {first_id:016x}" in caplog.text
+    assert "restore the same backup" not in caplog.text
+
+
+def test_no_second_founding__while_the_last_copy_is_being_recovered(scene):
+    restore_a_founder_again(scene)
+    scene.settled_ids()
+    scene.force_new_cluster("n1")
+    assert scene.settled_ids() == [0, 0, 0]
+    scene.start("n1")
+    new_id, *others = scene.settled_ids()
+    assert new_id and others == [0, 0]
+
+
+@pytest.mark.parametrize("blind", ["n2", "n3"])
+def test_no_second_founding__one_witness_is_enough(scene, blind):
+    scene.network.cut_link("n1", blind, hold=False)
+    scene.restore_on("n1", *{"n2", "n3"} - {blind})
+    scene.write()
+    first_id = scene.settled_ids()[0]
+    scene.restore_on("n2", "n3")
+    assert scene.settled_ids() == [first_id, 0, 0]
+
+
+def test_a_deliberate_second_restore_may_go_node_by_node(scene):
+    first_id = restore_a_founder_again(scene)
+    scene.settled_ids()
+    scene.restore_on("n1")
+    (second_id,) = set(scene.settled_ids())
+    assert second_id not in (0, first_id)
+
+
+def test_a_complete_restore_does_not_wait_for_silent_peers(scene):
+    scene.restore_on(*ALL)
+    started_us = scene.scheduler.now_us
+    scene.leader()
+    assert scene.scheduler.now_us - started_us < SECOND_US
 
 
 def test_restores_do_not_mix__a_paused_leader_gets_no_new_quorum(scene):
@@ -151,6 +207,7 @@ def test_a_member_that_was_never_restored_is_replaced_like_a_dead_one(scene):
     scene.restore_on("n1", "n2")
     token = scene.write()
     scene.call("client", requests.remove_member("n3"))
+    scene.wait("n3 is removed", lambda: "n3" not in scene.leader().membership.members)
     scene.machines["n3"].joins = True
     scene.start("n3")
     address = scene.shared.addresses["n3"]

@@ -20,6 +20,7 @@ from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, ResponseBuffer, Transfers, Watchers
 from zraft.actors.consensus.reachability import Reachability
 from zraft.actors.consensus.recovery import durable_from, log_from, unpack_batches
+from zraft.actors.consensus.restore_guard import RestoreGuard
 from zraft.actors.consensus.round_trips import RoundTrips
 from zraft.actors.consensus.stalls import Stalls
 from zraft.actors.consensus.status import report_of
@@ -127,6 +128,7 @@ class Consensus(Actor):
         self.undecodable, self.reachability = 0, Reachability()
         self.round_trips = RoundTrips(context.now_ms)
         self.stalls = Stalls(context)
+        self.restore_guard = RestoreGuard(context, self.addresses)
         self.catch_up = CatchUp()
         self.handlers |= {
             Recovered: self.on_recovered,
@@ -331,6 +333,7 @@ class Consensus(Actor):
     def on_node_found(self, sender: str, message: NodeFound) -> None:
         if self.raft is not None:
             self.changes.on_found(self.raft, self.announcer.cluster_id, message)
+            self.restore_guard.on_found(self.raft, message)
 
     # --- outputs
 
@@ -346,6 +349,7 @@ class Consensus(Actor):
                 raft.unix_us = self.unix_us()
                 raft.tick(tick.now_ms)
                 self.reachability.check(raft)
+                self.restore_guard.on_tick(raft)
                 self.catch_up.on_tick(raft)
                 self.round_trips.begin(raft, self.cache)
             output = raft.take_output()
@@ -416,5 +420,5 @@ class Consensus(Actor):
             "stalled_peers": self.stalls.report(),
             "round_trips": self.round_trips.report(),
         }
-        own |= self.catch_up.report(self.raft)
+        own |= self.catch_up.report(self.raft) | self.restore_guard.report(self.raft)
         return report_of(self.raft, self.announcer.cluster_id, self.announcer.store_id, self.addresses.of) | own

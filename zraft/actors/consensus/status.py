@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from zraft.messages import VACANT
 from zraft.raft import Address, Membership, Raft, Role
 from zraft.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
 
@@ -39,6 +40,7 @@ def member_report(raft: Raft, node: str, address: Address) -> MemberStatus:
         "match_index": match_index,
         "active": active,
         "feature_level": raft.level_of(node),
+        "admitted": None if membership.is_provisional else membership.stores.get(node) != VACANT,
     }
 
 

@@ -294,6 +294,8 @@ def _role(member: Mapping[str, Any]) -> str:
     message = str(member["role"])
     if member.get("outgoing"):
         message += ", leaves"
-    if member.get("active") is False:
+    if member.get("admitted") is False:
+        message += ", not admitted"
+    elif member.get("active") is False:
         message += ", silent"
     return message

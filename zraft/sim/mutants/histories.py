@@ -17,3 +17,8 @@ def _epoch_from_the_backup(patch: Any) -> None:
 @mutant("restore-repeats-store-ids", "restores-do-not-mix", scenario="histories")
 def _restore_repeats_store_ids(patch: Any) -> None:
     patch(backups, "new_store_id", lambda rng: 1)
+
+
+@mutant("founds-beside-a-cluster", "no-second-founding", scenario="histories")
+def _founds_beside_a_cluster(patch: Any) -> None:
+    patch(founding, "could_found", lambda node, message, meant_for: False)
