@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
+from zraft.etcd import rounding
 from zraft.etcd.errors import HTTP_STATUS, EtcdError, invalid
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
@@ -30,9 +31,7 @@ def read_all(text: str, schema: type[SomeMessage]) -> Iterator[SomeMessage]:
         if not isinstance(fields, dict):
             raise invalid(f"expected a JSON object, not {json.dumps(fields)[:60]}")
         message = schema()
-        for encoded in _bytes_in(fields, message.DESCRIPTOR):
-            if not _BASE64.fullmatch(encoded):  # protobuf would silently skip invalid characters
-                raise invalid(f"keys and values must be base64, not {encoded[:60]!r}")
+        _check_values(fields, message.DESCRIPTOR)
         try:
             ParseDict(fields, message, ignore_unknown_fields=True)
         except Exception as error:  # ParseDict does not wrap all underlying exceptions
@@ -43,17 +42,19 @@ def read_all(text: str, schema: type[SomeMessage]) -> Iterator[SomeMessage]:
             return
 
 
-def _bytes_in(fields: dict[str, Any], schema: Any) -> Iterator[str]:
-    """Yield the values of all bytes fields, recursively. `schema` is the message descriptor."""
+def _check_values(fields: dict[str, Any], schema: Any) -> None:
+    """Reject or correct, at any depth, the values that protobuf would silently misread. `schema` is the descriptor."""
     for name, value in fields.items():
         field = schema.fields_by_name.get(name) or schema.fields_by_camelcase_name.get(name)
+        if field is None:
+            continue
+        if field.type == field.TYPE_INT64:
+            fields[name] = rounding.checked(field.name, value)
         for part in value if isinstance(value, list) else [value]:
-            if field is None:
-                continue
-            if field.type == field.TYPE_BYTES and isinstance(part, str):
-                yield part
-            elif field.type == field.TYPE_MESSAGE and isinstance(part, dict):
-                yield from _bytes_in(part, field.message_type)
+            if field.type == field.TYPE_BYTES and isinstance(part, str) and not _BASE64.fullmatch(part):
+                raise invalid(f"keys and values must be base64, not {part[:60]!r}")
+            if field.type == field.TYPE_MESSAGE and isinstance(part, dict):
+                _check_values(part, field.message_type)
 
 
 def _skip_space(text: str, position: int) -> int:
@@ -69,7 +70,7 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_reject_duplicates)
+_DECODER = json.JSONDecoder(object_pairs_hook=_reject_duplicates, parse_float=rounding.Literal)
 
 
 def write(message: Message) -> dict[str, Any]:
