@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from tests.unit.cli.programs import run_cli
-from zraft.config import load_config
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 from zraft.testing import Cluster
@@ -42,18 +41,6 @@ def export(url: str, *options: str) -> bytes:
 
 
 def migrate(etcd: str, cluster: Cluster) -> None:
-    """Raise the revision of a running, empty cluster with a restore, then import all of etcd's keys."""
-    config, backup = cluster.nodes["n1"].config_path, cluster.folder / "empty.bak"
-    _zraft_cli(config, "backup", backup)
-    for node in cluster.nodes.values():
-        node.stop()
-    for node in cluster.nodes.values():
-        shutil.rmtree(load_config(node.config_path).data_dir)
-        _zraft_cli(node.config_path, "restore", backup)
-    cluster.start()
-    _zraft_cli(config, "import", stdin=export(etcd))
-
-
-def _zraft_cli(config: Path, *arguments: object, stdin: bytes | None = None) -> None:
-    result = run_cli("-c", config, *arguments, stdin=stdin)
+    """Import all of etcd's keys into a running cluster."""
+    result = run_cli("-c", cluster.nodes["n1"].config_path, "import", "--continue-revisions", stdin=export(etcd))
     assert result.exit_code == 0, result.output

@@ -35,5 +35,6 @@ def test_keys_are_migrated_and_revisions_never_go_backwards(tmp_path: Path) -> N
             entries = client.range("")
             assert dict(entries) == {**DATA, b"empty": b""}
             assert min(entry.create_revision for entry in entries) > last_revision
+            assert entries.revision < 10**14, "Lua clients would round it"
             with pytest.raises(Compacted):
                 next(iter(client.watch("app/", prefix=True, since=last_revision)))

@@ -138,6 +138,7 @@ class AsyncClient:
     promote_member = awaited(Operations.promote_member)
     set_members = awaited(Operations.set_members)
     finalize_upgrade = awaited(Operations.finalize_upgrade)
+    advance_revision = awaited(Operations.advance_revision)
     transfer_leadership = awaited(Operations.transfer_leadership)
     inject_fault = awaited(Operations.inject_fault)
     snapshot = awaited(Operations.snapshot)

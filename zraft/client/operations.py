@@ -624,6 +624,28 @@ class Operations:
                 raise
             raise Unsupported("finalize upgrade: the leader runs an older version: upgrade all members first") from None
 
+    def advance_revision(self, revision: int, *, timeout: Duration | None = None) -> Steps[None]:
+        """Make the store's revision at least `revision`, to continue the numbering of another system.
+
+        If the revision jumps, the history is discarded, so watches raise `Compacted`. Keys keep their revisions. The
+        call is idempotent, and requires the admin role.
+
+        Args:
+            revision: The revision to continue from, at most 2^52.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: The revision is out of range, or the cluster is below feature level 4.
+        """
+        if type(revision) is not int:
+            raise InvalidRequest(f"advance revision: revision must be an integer, not {type(revision).__name__}")
+        try:
+            yield requests.advance_revision(revision)
+        except InvalidRequest as error:
+            if "that this version knows" not in str(error):
+                raise
+            raise Unsupported("advance revision: the leader runs an older version: upgrade all members first") from None
+
     # ---- one node ------------------------------------------------------------------------------------------------
 
     def inject_fault(self, endpoint: str, fault: Mapping[str, Any], *, timeout: Duration | None = None) -> Steps[None]:

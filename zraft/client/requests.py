@@ -314,6 +314,12 @@ def finalize_upgrade() -> Request:
     return Request("finalize upgrade", int(RequestKind.MEMBERS), _to_level, body)
 
 
+def advance_revision(revision: int) -> Request:
+    """Make the store's revision at least `revision`; the response is the index of a log entry that does so."""
+    body = json.dumps({"op": "advance-revision", "revision": revision}).encode()
+    return Request("advance revision", int(RequestKind.MEMBERS), _to_index, body)
+
+
 def _to_level(result: tuple[Any, ...]) -> int:
     return int(json.loads(result[1])["feature_level"])
 

@@ -136,6 +136,7 @@ class Client:
     promote_member = blocking(Operations.promote_member)
     set_members = blocking(Operations.set_members)
     finalize_upgrade = blocking(Operations.finalize_upgrade)
+    advance_revision = blocking(Operations.advance_revision)
     transfer_leadership = blocking(Operations.transfer_leadership)
     inject_fault = blocking(Operations.inject_fault)
     snapshot = blocking(Operations.snapshot)

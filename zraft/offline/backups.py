@@ -96,10 +96,12 @@ def restore(
     members: Mapping[str, Address],
     on_progress: Progress,
     replace: bool = False,
+    small_revisions: bool | None = None,
 ) -> Restored:
     """Create the data directory of `node` from a backup, for a new cluster of `members`.
 
-    Nodes restored with the same backup and members bootstrap one cluster when they start.
+    Nodes restored with the same backup, members and kind of revisions bootstrap one cluster when they start.
+    `small_revisions` defaults to the kind in the backup.
 
     Files left by an interrupted restore are removed. With `replace`, a node's data moves into a subdirectory. Raises
     StorageError if the directory is in use or the restore fails, and ConfigError if `node` is not in `members`.
@@ -109,21 +111,29 @@ def restore(
     require_unused(data_dir, replace)
     try:
         state, digest = read_backup(backup, on_progress)
+        state, term = restored_state(state, digest, node, members, SystemRandom(), small_revisions)
     except StorageError as error:
         raise type(error)(f"{error}; nothing was restored") from error
-    state, term = restored_state(state, digest, node, members, SystemRandom())
     write_store(data_dir, node, state, term, replace)
     machine = state.machine
     return Restored(machine.last_applied, state.term, machine.revision, machine.key_count, state.members.cluster_id)
 
 
 def restored_state(
-    backup: State, digest: bytes, node: str, members: Mapping[str, Address], rng: Random
+    backup: State,
+    digest: bytes,
+    node: str,
+    members: Mapping[str, Address],
+    rng: Random,
+    small_revisions: bool | None = None,
 ) -> tuple[State, int]:
     """Return the provisional state and the term with which `node` starts. Modifies `backup.machine` in place."""
     machine = backup.machine
-    detach(machine)
+    is_small = backup.has_small_revisions if small_revisions is None else small_revisions
+    detach(machine, is_small)
     named = Membership(0, dict(sorted(members.items())), level=machine.level, epoch=machine.highest_number)
+    if is_small:  # this changes the provisional id, so that nodes restored with the other kind stay apart
+        named = named._replace(base_revision=max(1, machine.revision))
     shared_id = int.from_bytes(blake2b(digest + named.encode(), digest_size=8).digest(), "big") >> 2 | 1
     stores = dict.fromkeys(named.voters, VACANT) | {node: new_store_id(rng)}
     provisional = named._replace(cluster_id=shared_id, provisional_id=shared_id, stores=stores)

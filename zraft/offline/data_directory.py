@@ -13,8 +13,9 @@ from random import Random
 from typing import NamedTuple
 
 from zraft.errors import StorageError
-from zraft.levels import LEVEL_3
+from zraft.levels import LEVEL_3, LEVEL_4
 from zraft.raft import Membership
+from zraft.raft.founding import MAX_SMALL_REVISION
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage import (
@@ -60,6 +61,11 @@ class State(NamedTuple):
     term: int
     members: Membership
 
+    @property
+    def has_small_revisions(self) -> bool:
+        """Whether the cluster was restored with small revisions, or continues those of etcd."""
+        return bool(self.members.base_revision) and self.machine.revision <= MAX_SMALL_REVISION
+
 
 class Restored(NamedTuple):
     """A summary of the state in a new data directory. After `restore`, `cluster_id` is provisional."""
@@ -101,7 +107,7 @@ def members_in(header: SnapshotHeader) -> Membership:
         raise CorruptSnapshot("its membership is malformed") from error
     addresses = [*members.voters.values(), *members.learners.values(), *members.outgoing.values()]
     texts = [*members.target, *members.stores, *members.quotas, *(text for at in addresses for text in at)]
-    numbers = [members.cluster_id, members.level, members.epoch, members.provisional_id]
+    numbers = [members.cluster_id, members.level, members.epoch, members.provisional_id, members.base_revision]
     numbers += [*members.stores.values(), *members.quotas.values()]
     if any(type(text) is not str for text in texts) or any(type(number) is not int for number in numbers):
         raise CorruptSnapshot("its membership is malformed")
@@ -128,14 +134,19 @@ def new_store_id(rng: Random) -> int:
     return rng.randrange(1, 1 << 63)
 
 
-def detach(machine: StateMachine) -> None:
+def detach(machine: StateMachine, small_revisions: bool = False) -> None:
     """Detach a state from the log of its old cluster. Raises StorageError if there is no state.
 
-    A new history needs an epoch, and so feature level 3. Raising the level any further would end rollback needlessly.
+    An epoch needs feature level 3, and small revisions need level 4. A higher level would end rollback needlessly.
     """
     if machine.last_applied < 1:
         raise StorageError("there is no state to start a cluster from: no entry was ever applied")
-    machine.jump(machine.last_applied + INDEX_JUMP, LEVEL_3)
+    if small_revisions and machine.revision > MAX_SMALL_REVISION:
+        raise StorageError(
+            f"the data is at revision {machine.revision}, and revisions cannot go back: omit --small-revisions, or "
+            "renumber the keys in a new, empty cluster with `zraft-cli export --backup FILE | zraft-cli import`"
+        )
+    machine.jump(machine.last_applied + INDEX_JUMP, LEVEL_4 if small_revisions else LEVEL_3)
 
 
 def write_store(data_dir: Path, node: str, state: State, term: int, replace: bool = False) -> None:

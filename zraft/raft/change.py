@@ -15,6 +15,7 @@ from zraft.errors import ZraftError
 from zraft.raft.membership import Address, Addresses, Membership
 
 MAX_MEMBERS = 64
+MAX_BASE_REVISION = 1 << 52  # leaves half of the integers that JSON parsers keep exact
 FIELDS = {"add": {"id", "peer", "client", "learner"}, "remove": {"id"}, "promote": {"id"}, "set": {"voters", "nodes"}}
 """The fields that a request of each `op` may have."""
 
@@ -38,6 +39,20 @@ def is_finalize_upgrade(data: bytes) -> bool:
         return bool(json.loads(data) == {"op": "finalize-upgrade"})
     except (ValueError, RecursionError):
         return False
+
+
+def requested_revision(data: bytes) -> int | None:
+    """Return the revision if a request asks to advance to it, or None. Raises ChangeRefused if it is invalid."""
+    try:
+        fields = json.loads(data)
+    except (ValueError, RecursionError):
+        return None
+    if type(fields) is not dict or fields.get("op") != "advance-revision":
+        return None
+    revision = fields.get("revision")
+    if len(fields) != 2 or type(revision) is not int or not 0 < revision <= MAX_BASE_REVISION:
+        raise ChangeRefused(f"advance-revision takes only `revision`, an integer from 1 to {MAX_BASE_REVISION}")
+    return revision
 
 
 def parse_change(members: Membership, data: bytes) -> MembershipChange:

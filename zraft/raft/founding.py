@@ -2,6 +2,7 @@
 
 The epoch is the wall clock in microseconds. Session and lease ids count up from it, and so do the revisions of a
 cluster that starts with existing data. Histories cannot see each other, so only the clock can order their numbers.
+With *small revisions*, they count from a base revision instead: the same clock in a coarser unit, from a later start.
 
 Nodes are restored independently, and the same backup may be restored again. So `restore` writes a *provisional*
 configuration: its id only says which nodes may found a cluster together, and the seats of all other members are
@@ -26,6 +27,10 @@ MIN_CLOCK_US = 1_700_000_000_000_000  # November 2023; a clock before that was n
 MAX_CLOCK_US = 1 << 52  # the year 2112; leaves half of the integers that JSON parsers keep exact
 FALLBACK_GAP = 1_000_000_000
 
+SMALL_UNIT_US = 50  # MAX_CLOCK_US is then revision 5.6e13
+MAX_SMALL_REVISION = 9 * 10**13
+"""The highest revision from which small revisions continue. Lua writes numbers exactly only below 10^14."""
+
 
 def choose_epoch(unix_us: int, used: int, cluster_id: int, warn: Callable[[str], None]) -> int:
     """Return the epoch of a history whose initial state has revisions and ids up to `used`."""
@@ -39,6 +44,17 @@ def choose_epoch(unix_us: int, used: int, cluster_id: int, warn: Callable[[str],
     return used + FALLBACK_GAP + cluster_id % FALLBACK_GAP  # the id is random, so a collision is still unlikely
 
 
+def choose_base_revision(unix_us: int, used: int, cluster_id: int, warn: Callable[[str], None]) -> int:
+    """Like `choose_epoch`, for the small revisions of a history whose initial state is at revision `used`."""
+    from_clock = (unix_us - MIN_CLOCK_US) // SMALL_UNIT_US
+    if used < from_clock and unix_us < MAX_CLOCK_US:
+        return from_clock
+    warn(
+        f"the clock gives no small revision above {used}: fencing tokens may be lower than those of an earlier history"
+    )
+    return used + FALLBACK_GAP + cluster_id % FALLBACK_GAP
+
+
 def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:
     """Return the cluster's first configuration. `votes` maps the leader's voters to their store ids."""
     initial = node.membership
@@ -46,8 +62,9 @@ def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:
     level = initial.level if initial.is_provisional else min(node.settings.bootstrap_level, node.supported_level)
     cluster_id = node.rng.getrandbits(62) + 1
     epoch = choose_epoch(node.unix_us, initial.epoch, cluster_id, node.note) if level >= LEVEL_3 else 0
+    base = initial.base_revision and choose_base_revision(node.unix_us, initial.base_revision, cluster_id, node.note)
     stores = dict(sorted({**initial.stores, **votes}.items()))
-    return initial._replace(cluster_id=cluster_id, stores=stores, level=level, epoch=epoch)
+    return initial._replace(cluster_id=cluster_id, stores=stores, level=level, epoch=epoch, base_revision=base)
 
 
 def could_found(node: RaftState, message: Any, meant_for: int) -> bool:

@@ -53,6 +53,10 @@ class Membership(NamedTuple):
     quotas: Mapping[str, int] = {}
     """The storage quota of each member that has announced one, from feature level 3 on (see `quotas`)."""
 
+    base_revision: int = 0
+    """From feature level 4 on: the revision from which this history counts instead of `epoch`, or 0 (see `founding`).
+    In a provisional configuration: the backup's revision, but at least 1."""
+
     @property
     def quota_bytes(self) -> int:
         """The cluster's quota, which is the smallest among the voters, or 0 if there is none."""
@@ -118,7 +122,7 @@ class Membership(NamedTuple):
             fields["stores"] = dict(self.stores)
         if self.level > LEVEL_1:
             fields["level"] = self.level
-        for name in ("epoch", "provisional_id", "quotas"):
+        for name in ("epoch", "provisional_id", "quotas", "base_revision"):
             if getattr(self, name):
                 fields[name] = getattr(self, name)
         return json.dumps(fields, sort_keys=True).encode()
@@ -133,7 +137,8 @@ class Membership(NamedTuple):
         level = fields.get("level", LEVEL_1)
         epoch, provisional_id = fields.get("epoch", 0), fields.get("provisional_id", 0)
         quotas = dict(fields.get("quotas", {}))
-        return cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id, quotas)
+        membership = cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id, quotas)
+        return membership._replace(base_revision=fields.get("base_revision", 0))
 
 
 def level_of(config: bytes) -> int:
@@ -144,6 +149,11 @@ def level_of(config: bytes) -> int:
 def epoch_of(config: bytes) -> int:
     """Return the epoch in the data of a CONFIG entry; 0 if the cluster was founded below feature level 3."""
     return int(json.loads(config).get("epoch", 0)) if b'"epoch"' in config else 0
+
+
+def base_revision_of(config: bytes) -> int:
+    """Return the base revision in the data of a CONFIG entry, or 0 if it has none."""
+    return int(json.loads(config).get("base_revision", 0)) if b'"base_revision"' in config else 0
 
 
 def quota_of(config: bytes) -> int:

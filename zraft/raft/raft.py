@@ -389,6 +389,12 @@ class Raft(RaftState):
             return None
         return self.config_index
 
+    def advance_revision(self, revision: int) -> int | None:
+        """Make the store's revision at least `revision`. The result and errors are as for `finalize_upgrade`."""
+        if self.leader is None or not reconfiguration.advance_revision(self.leader, revision):
+            return None
+        return self.config_index
+
     # --- this node's disk
 
     def on_appended(self, sequence: int) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from zraft.levels import LEVEL_4
 from zraft.messages import EntryKind
 from zraft.raft.change import ChangeRefused, MembershipChange, first_step, next_step
 from zraft.raft.leader import Leader
@@ -129,3 +130,18 @@ def finalize_upgrade(leader: Leader) -> bool:
     if silent:
         raise ChangeRefused(f"no response from {', '.join(silent)}: every member must be running, or be removed first")
     return all(map(leader.has_heard, leader.progress)) and raise_level(leader, node.settings.level)
+
+
+def advance_revision(leader: Leader, revision: int) -> bool:
+    """Append a configuration with this base revision, unless it is reached. Return False if the caller should retry.
+
+    Raises ChangeRefused below feature level 4.
+    """
+    membership = leader.node.membership
+    if membership.level < LEVEL_4:
+        raise ChangeRefused("this needs feature level 4: run `zraft-cli finalize-upgrade`")
+    if revision > membership.base_revision:
+        if why_no_change(leader):
+            return False
+        append_config(leader, membership._replace(base_revision=revision))
+    return True

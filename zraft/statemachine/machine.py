@@ -210,14 +210,14 @@ class StateMachine:
         self.on_progress()
         return results
 
-    def skip(self, index: int, time_ms: int, level: int = LEVEL_1, epoch: int = 0) -> None:
+    def skip(self, index: int, time_ms: int, level: int = LEVEL_1, epoch: int = 0, base_revision: int = 0) -> None:
         """Advance past a committed entry that is not a command, such as a leader's no-op.
 
-        Log time still advances. The feature level rises to `level` if it is lower. For `epoch`, see `start_epoch`.
+        Log time still advances. The feature level rises to `level` if it is lower. For the rest, see `start_epoch`.
         """
         if index != self.last_applied + 1:
             raise impossible("an entry was skipped out of order", index=index, last_applied=self.last_applied)
-        self.start_epoch(epoch)
+        self.start_epoch(epoch, base_revision)
         self._advance(index, max(self.log_time_ms, time_ms), MAX_EXPIRED_BY_NO_OP)
         if level > self._store.level:
             self._store.raise_level(level)
@@ -230,16 +230,19 @@ class StateMachine:
             store.excess_bytes = quota_bytes and max(0, store.used_bytes - quota_bytes)
             self._sessions.max_cached_bytes = result_cache_bytes(quota_bytes)
 
-    def start_epoch(self, epoch: int) -> None:
+    def start_epoch(self, epoch: int, base_revision: int = 0) -> None:
         """Assign future session and lease ids above `epoch`, unless they have already reached it.
 
         State restored from another cluster also jumps to revision `epoch`, so that fencing tokens keep increasing and
-        watch positions from the old cluster are rejected.
+        watch positions from the old cluster are rejected. With a `base_revision` (feature level 4), any state that has
+        not reached that revision jumps to it instead.
         """
         if epoch > self._store.last_id:
             self._store.last_id = epoch
-            if self.last_applied:
+            if self.last_applied and not base_revision:
                 self._store.restart_history(epoch)
+        if base_revision > self._store.revision:
+            self._store.restart_history(base_revision)
 
     def jump(self, index: int, level: int) -> None:
         """Make the current state the base of a new log that continues after `index` at feature level `level`.

@@ -98,6 +98,16 @@ def test_session_opened_after_the_backup_is_unknown_in_the_new_cluster(tmp_path,
     assert machine.revision == revision + 1, "a session in the backup stays valid"
 
 
+def test_small_revisions_are_refused_for_a_backup_whose_revisions_are_large(tmp_path, backup):
+    machine = state_at(LAST_INDEX)
+    machine.jump(LAST_INDEX, level=3)
+    machine.start_epoch(1_800_000_000_000_000)
+    backup.write_bytes(encoded(machine))
+    new = tmp_path / "new"
+    text = error_message(new, lambda: offline.restore(backup, new, "n1", MEMBERS, quiet, small_revisions=True))
+    assert mentions(text, "1800000000000000 ... export --backup ... nothing was restored")
+
+
 def test_restore_rejects_a_non_member(tmp_path, backup):
     with pytest.raises(ConfigError, match=facts("n9 ... members ... n1, n2, n3")):
         restore(backup, tmp_path / "new", "n9")

@@ -18,7 +18,7 @@ from tests.unit.raft.membership_scenes import (
 )
 from tests.wording import mentions
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
-from zraft.raft.change import ChangeRefused
+from zraft.raft.change import ChangeRefused, requested_revision
 
 
 def announce(cluster, level=2, *names):
@@ -274,3 +274,29 @@ def test_an_idle_cluster_without_leases_writes_nothing(cluster):
     last = cluster["n1"].raft.log.last_index
     cluster.run(5_000)
     assert cluster["n1"].raft.log.last_index == last
+
+
+# ---- advancing the revision
+
+
+def advance(cluster, revision):
+    return cluster.input(cluster.leader(), lambda raft: raft.advance_revision(revision))
+
+
+def test_the_revision_advances_only_at_level_4_and_one_change_at_a_time(cluster):
+    announce(cluster, 4)
+    with pytest.raises(ChangeRefused, match="finalize-upgrade"):
+        advance(cluster, 50)
+    finalize(cluster)
+    assert advance(cluster, 50) is None
+    cluster.settle()
+    index = advance(cluster, 50)
+    cluster.settle()
+    assert advance(cluster, 40) == index
+    assert [config.base_revision for config in config_entries(cluster["n3"])] == [0, 0, 50]
+
+
+@pytest.mark.parametrize("rest", ['"revision": 0', '"revision": true', f'"revision": {2**52 + 1}', '"to": 5'])
+def test_an_invalid_revision_is_refused(rest):
+    with pytest.raises(ChangeRefused, match="`revision`"):
+        requested_revision(f'{{"op": "advance-revision", {rest}}}'.encode())

@@ -36,7 +36,7 @@ from zraft.messages import (
     Watch,
 )
 from zraft.raft.applying import MAX_APPLYING_RUNS
-from zraft.raft.membership import epoch_of, level_of, quota_of
+from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
 from zraft.status import ApplierStatus
@@ -206,7 +206,7 @@ class Applier(Actor):
         """Apply an entry that is not a command."""
         machine = self.machine
         if kind == _CONFIG:
-            machine.skip(machine.last_applied + 1, time_ms, level_of(data), epoch_of(data))
+            machine.skip(machine.last_applied + 1, time_ms, level_of(data), epoch_of(data), base_revision_of(data))
             machine.set_quota(quota_of(data))
             self.config = data
         else:

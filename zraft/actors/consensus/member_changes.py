@@ -10,7 +10,7 @@ from zraft.actors.consensus.pending_requests import ResponseBuffer
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
 from zraft.raft import Raft
-from zraft.raft.change import ChangeRefused, first_step, is_finalize_upgrade, parse_change
+from zraft.raft.change import ChangeRefused, first_step, is_finalize_upgrade, parse_change, requested_revision
 from zraft.wire import ReplyStatus
 
 
@@ -41,6 +41,9 @@ class MemberChanges:
             self._finalize_upgrade(raft, message.token)
             return
         try:
+            if revision := requested_revision(message.change):
+                self._await_commit(raft, raft.advance_revision(revision), message.token)
+                return
             change = parse_change(raft.membership, message.change)
             first_step(raft.membership, change, {})
         except ChangeRefused as refusal:
@@ -54,11 +57,15 @@ class MemberChanges:
             index = raft.finalize_upgrade()
         except ChangeRefused as refusal:
             self._refuse(token, refusal)
-            return
+        else:
+            self._await_commit(raft, index, token, raft.membership.level)
+
+    def _await_commit(self, raft: Raft, index: int | None, token: int, level: int = 0) -> None:
+        """Respond once the entry at `index` is committed. If there is none yet, make the client retry."""
         if index is None:
             self.answers.refuse(raft, [token])
         else:
-            self.waiting.append(ProposedChange(index, raft.current_term, token, raft.membership.level))
+            self.waiting.append(ProposedChange(index, raft.current_term, token, level))
 
     def on_found(self, raft: Raft, cluster_id: int, found: NodeFound) -> None:
         """Validate a joining node's response against each pending change."""

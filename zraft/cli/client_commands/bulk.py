@@ -27,6 +27,8 @@ PAGE_KEYS = 4096
 MAX_PUTS = 128
 MAX_BYTES = 1024 * 1024
 """The size limit of one import transaction. A larger value gets a transaction of its own."""
+REVISION_MARGIN = 1_000_000
+"""How far beyond etcd's revision a migration continues. Expiring leases advance etcd even after the export."""
 
 
 # --- export
@@ -130,10 +132,16 @@ def inspect_command(session: CliSession, file: Path) -> None:
 @fence_option
 @click.option("--format", "format_name", type=click.Choice(list(DECODERS)), help="Input format. Default: detect it.")
 @click.option("--allow-empty-values", is_flag=True, help="Accept an etcd export in which no key has a value.")
+@click.option("--continue-revisions", is_flag=True, help="First advance the revision beyond that of an etcd export.")
 @click.argument("file", type=FILE, default="-")
 @click.pass_obj
 def import_command(
-    session: CliSession, fence: Holder | None, format_name: str | None, allow_empty_values: bool, file: Path
+    session: CliSession,
+    fence: Holder | None,
+    format_name: str | None,
+    allow_empty_values: bool,
+    continue_revisions: bool,
+    file: Path,
 ) -> None:
     """Import keys from FILE, or from stdin.
 
@@ -141,7 +149,8 @@ def import_command(
     {"a": "1", "b": "2"} also works, unless it has a field named "key" or "value".
 
     The output of `etcdctl get --prefix "" -w json` and `consul kv export` is recognized, and its base64 is decoded.
-    Records that were extracted from it, for example with jq, need --format.
+    Records that were extracted from it, for example with jq, need --format. To migrate from etcd, add
+    --continue-revisions, which requires the admin role and ends running watches.
 
     The whole input is validated first, but a large import is not atomic. Other keys are left unchanged. Keys that were
     attached to a lease are skipped; their owners must set them again.
@@ -156,8 +165,18 @@ def import_command(
             output.echo(f"validating {source}", err=True)
         records = ImportFile(path, source, format_name, allow_empty_values)
         total, warnings = records.check()
+        if continue_revisions and not records.etcd_revision:
+            text = "--continue-revisions needs the header of `etcdctl get -w json`; nothing was imported"
+            raise Failure(f"{source}: {text}", ExitStatus.USAGE)
         done = 0
         with session.connect() as client, progress_bar(f"{total} keys") as show:
+            if continue_revisions:
+                client.advance_revision(records.etcd_revision + REVISION_MARGIN)
+            elif total and records.etcd_revision and client.revision() < records.etcd_revision:
+                warnings.append(
+                    f"the keys got revisions below etcd's ({records.etcd_revision}), so clients that resume from one "
+                    "would miss changes: to migrate such clients, repeat the import with --continue-revisions"
+                )
             try:
                 for puts in _batches(records.puts()):
                     client.txn([], [put(key, value) for key, value in puts.items()], **given(fence=fence))

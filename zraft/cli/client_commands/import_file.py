@@ -10,7 +10,14 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-from zraft.cli.client_commands.import_formats import DECODERS, Base64Detector, format_of, is_etcd_response, kvs_in
+from zraft.cli.client_commands.import_formats import (
+    DECODERS,
+    Base64Detector,
+    format_of,
+    is_etcd_response,
+    kvs_in,
+    revision_in,
+)
 from zraft.cli.client_commands.json_input import InputError, checked_at, input_errors_in, parse, shown
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.config.lenient import encoding_of
@@ -29,6 +36,8 @@ class ImportFile:
         self._source = source
         self._format = format_name
         self._allow_empty_values = allow_empty_values
+        self.etcd_revision = 0
+        """After `check`, the highest revision in the headers of an etcd export; otherwise 0."""
 
     def check(self) -> tuple[int, list[str]]:
         """Return the number of keys to import, and warnings. Raises Failure for invalid or ambiguous input."""
@@ -82,6 +91,7 @@ class ImportFile:
                 if format_name != "etcd":
                     raise InputError(location, "this is an etcd export; import it separately, with --format etcd")
                 kvs = kvs_in(data, location)
+                self.etcd_revision = max(self.etcd_revision, revision_in(data))
                 if not any("value" in kv for kv in kvs) and not all("lease" in kv for kv in kvs):
                     self._reject_keys_only()
                 yield from (("etcd", f"{location}: kvs[{index}]", kv) for index, kv in enumerate(kvs))

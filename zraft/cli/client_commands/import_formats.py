@@ -54,6 +54,13 @@ def kvs_in(response: dict[str, Any], location: str) -> list[dict[str, Any]]:
     return kvs
 
 
+def revision_in(response: dict[str, Any]) -> int:
+    """Return etcd's revision at the time of a response, or 0 if the response has no valid one."""
+    header = response.get("header")
+    text = str(header.get("revision")) if isinstance(header, dict) else ""  # the HTTP API writes it as a string
+    return int(text) if text.isdecimal() and len(text) < 20 else 0
+
+
 def _zraft_record(data: object) -> Record:
     fields = _checked(data, FIELDS, "key", "value")
     lease = to_integer(fields.get("lease", 0), "lease")

@@ -41,6 +41,11 @@ def _member(text: str) -> tuple[str, tuple[str, str]]:
     help="Take the members from the backup, or from the configuration even if the two differ.",
 )
 @click.option("--replace", is_flag=True, help="Restore over a stopped node's data, which moves into a subdirectory.")
+@click.option(
+    "--small-revisions/--large-revisions",
+    default=None,
+    help="Keep revisions below 10^14, as Lua clients require. Default: small only if the backup's cluster used that.",
+)
 @click.pass_obj
 def restore_command(
     session: CliSession,
@@ -50,11 +55,12 @@ def restore_command(
     members: tuple[tuple[str, tuple[str, str]], ...],
     source: str | None,
     replace: bool,
+    small_revisions: bool | None,
 ) -> None:
     """Create one node's data directory for a new cluster from the backup FILE (- for stdin).
 
-    Stop the nodes, then run this for each node with the same backup and the same members. Every run prints the same
-    provisional cluster ID; the nodes agree on the final ID once a quorum has started.
+    Stop the nodes, then run this for each node with the same backup, members and options. Every run prints the
+    same provisional cluster ID; the nodes agree on the final ID once a quorum has started.
 
     `zraft-cli -c CONFIG restore FILE` reads the data directory, node ID and members from the node's configuration. If
     the membership has changed since that file was written, --members is required. Without a configuration, list the
@@ -86,7 +92,7 @@ def restore_command(
         named = named or _members_for(config, node, path, source)
         with progress_bar(f"{file.name} -> {data_dir}") as show:
             at = {name: Address(*pair) for name, pair in named.items()}
-            made = offline.restore(path, data_dir, node, at, show, replace)
+            made = offline.restore(path, data_dir, node, at, show, replace, small_revisions)
     cluster_id = f"{made.cluster_id:016x}"
     old = replaced_data(data_dir)
     paths = {"data_dir": str(data_dir), "old_data_dir": old and str(old)}

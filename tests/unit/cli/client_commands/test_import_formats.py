@@ -119,3 +119,20 @@ def test_an_export_of_base64_keys_needs_no_option(stored, capsys, encoding):
     result = run_cli("import", stdin=capsys.readouterr().out.encode(encoding))
     assert (result.exit_code, stored) == (0, puts(("Zm9v", "YmFy")))
     assert "stored unchanged" in result.stderr and "--format etcd" in result.stderr
+
+
+def test_continue_revisions_advances_beyond_etcd_before_the_first_put(stored, client):
+    client.advance_revision = lambda _self, revision: stored.append(revision)
+    export = lines(response(COLOR, header={"revision": "900"}), response(EMPTY, COLOR))
+    assert outcome(run_cli("import", "--continue-revisions", stdin=export)) == (0, "imported 3 keys\n", "")
+    assert stored[0] == 1_000_900
+
+
+def test_continue_revisions_needs_a_header(stored):
+    result = run_cli("import", "--continue-revisions", "--format", "etcd", stdin=lines(COLOR))
+    assert (result.exit_code, stored) == (2, []) and mentions(result.stderr, "--continue-revisions ... header")
+
+
+def test_an_import_below_the_revision_of_etcd_warns(stored):
+    result = run_cli("import", stdin=lines(response(COLOR, header={"revision": 900})))
+    assert result.exit_code == 0 and mentions(result.stderr, "900 ... --continue-revisions")
