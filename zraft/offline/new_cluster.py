@@ -25,7 +25,7 @@ from zraft.offline.data_directory import (
     write_store,
 )
 from zraft.raft import Address, Membership
-from zraft.raft.founding import choose_epoch
+from zraft.raft.founding import choose_base_revision, choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage import CorruptSnapshot, RealDisk, SnapshotHeader, SnapshotStore, WriteAheadLog
@@ -113,19 +113,22 @@ def force_new_cluster(survivor: Survivor, address: Address) -> tuple[Restored, P
     return summary, old
 
 
-def forced_state(old: State, node: str, address: Address, unix_us: int, rng: Random) -> State:
+def forced_state(
+    old: State, node: str, address: Address, unix_us: int, rng: Random, small_revisions: bool = False
+) -> State:
     """Return the state of a new cluster whose only member is `node`. Modifies `old.machine` in place.
 
-    With no peers to agree with, the node chooses the cluster id and epoch itself.
+    With no peers to agree with, the node chooses the cluster id and epoch itself. Small revisions stay small.
     """
     machine, cluster_id = old.machine, rng.getrandbits(62) + 1
-    detach(machine)
+    is_small = small_revisions or old.has_small_revisions
+    detach(machine, is_small)
     epoch = choose_epoch(unix_us, machine.highest_number, cluster_id, log.warning)
-    machine.start_epoch(epoch)
+    base = choose_base_revision(unix_us, machine.revision, cluster_id, log.warning) if is_small else 0
+    machine.start_epoch(epoch, base)
     stores = {node: new_store_id(rng)}
-    return old._replace(
-        members=Membership(cluster_id, {node: address}, stores=stores, level=machine.level, epoch=epoch)
-    )
+    members = Membership(cluster_id, {node: address}, stores=stores, level=machine.level, epoch=epoch)
+    return old._replace(members=members._replace(base_revision=base))
 
 
 def settle(data_dir: Path) -> None:
@@ -233,7 +236,7 @@ def _replay(state: State, write_ahead_log: WriteAheadLog) -> State:
                     machine.apply(index, entry.time_ms, entry.data)
                 elif entry.kind == EntryKind.CONFIG:
                     members = Membership.decode(entry.data)
-                    machine.skip(index, entry.time_ms, members.level, members.epoch)
+                    machine.skip(index, entry.time_ms, members.level, members.epoch, members.base_revision)
                     machine.set_quota(members.quota_bytes)
                 else:
                     machine.skip(index, entry.time_ms)

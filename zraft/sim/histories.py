@@ -56,6 +56,7 @@ class Histories:
         self._members = self._names
         self._backups: list[Backup] = []
         self._tokens: dict[bytes, int] = {}  # fencing tokens of the locks that the current history must contain
+        self._is_small = seed % 3 == 2  # whether every restore and forced cluster asks for small revisions
         self._last_token = 0  # since the last bootstrap
         self._ids: set[tuple[str, int]] = set()
 
@@ -79,7 +80,7 @@ class Histories:
     def _force(self) -> None:
         self.site.shared.counts["forced-clusters"] += 1
         name = self._rng.choice(self._members)
-        self.site.force_new_cluster(name)
+        self.site.force_new_cluster(name, self._is_small)
         self._start_history([name])
 
     def _restore(self) -> None:
@@ -99,7 +100,7 @@ class Histories:
             rafts = [raft_of(site.machines[member]) for member in self._members]
             if all(raft and raft.membership.stores[name] == VACANT for raft in rafts):
                 site.shared.counts["late-restores"] += 1
-                site.restore(name, backup.state)
+                site.restore(name, backup.state, self._is_small)
             self._members = [*self._members, name]
             self._start([name])
             self._inject_faults()
@@ -110,7 +111,7 @@ class Histories:
         for name in names:
             self.site.wipe(name)
         for name in names:
-            self.site.restore(name, backup.state)
+            self.site.restore(name, backup.state, self._is_small)
         self._stop_other_clusters(names)
         return names
 
@@ -225,7 +226,8 @@ class Histories:
         self._check_new("lease", lease)
         key = b"lock/%x" % lease
         token = self.site.call(client, txn.transaction(txn.txn([], [txn.put(key, b"", lease=lease)]))).revision
-        if not (self._last_token < token < 1 << 53 if self._last_token else token == 1):
+        limit = 10**14 if self._is_small else 1 << 53
+        if not (self._last_token < token < limit if self._last_token else token == 1):
             raise Violation(NEW_NUMBERS, f"the fencing token {token} follows {self._last_token}")
         self._last_token = self._tokens[key] = token
         self.locks.append((key, token))

@@ -97,15 +97,16 @@ class Site:
         ):
             return newest_state(Path(DATA_DIR), snapshots, log)
 
-    def restore(self, name: str, backup: State) -> None:
+    def restore(self, name: str, backup: State, small_revisions: bool | None = None) -> None:
         digest, members = backup.machine.state_hash.encode(), self.shared.founding.voters
-        state, term = restored_state(deepcopy(backup), digest, name, members, self.shared.disk_rng)
+        state, term = restored_state(deepcopy(backup), digest, name, members, self.shared.disk_rng, small_revisions)
         self.provisional_id = state.members.provisional_id
         self._write(name, state, term)
 
-    def force_new_cluster(self, name: str) -> None:
+    def force_new_cluster(self, name: str, small_revisions: bool = False) -> None:
         old, address = self.read_state(name), self.shared.addresses[name]
-        self._write(name, forced_state(old, name, address, self.unix_us(), self.shared.disk_rng), old.term + 1)
+        state = forced_state(old, name, address, self.unix_us(), self.shared.disk_rng, small_revisions)
+        self._write(name, state, old.term + 1)
 
     def _write(self, name: str, state: State, term: int) -> None:
         self.shared.trace.event(self.scheduler.now_us, f"{name} gets the data of {state.members.cluster_id:016x}")

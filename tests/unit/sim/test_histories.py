@@ -6,7 +6,10 @@ import time
 import pytest
 
 from tests.sampling import sampled
-from zraft.client import requests
+from zraft.client import leases, requests
+from zraft.client.watch import WatchPosition
+from zraft.errors import Compacted
+from zraft.levels import LEVEL_3, LEVEL_4
 from zraft.messages import VACANT
 from zraft.offline import backups
 from zraft.sim.availability import leader_of, raft_of
@@ -39,11 +42,11 @@ class Scene(Site):
         for name in names:
             self.machines[name].start()
 
-    def restore_on(self, *names):
+    def restore_on(self, *names, small=None):
         for name in names:
             self.wipe(name)
         for name in names:
-            self.restore(name, self.backup)
+            self.restore(name, self.backup, small)
         self.start(*names)
 
     def write(self):
@@ -229,6 +232,74 @@ def test_with_a_wrong_clock_revisions_still_differ_and_exceed_those_of_the_backu
         tokens.add(scene.write())
     assert len(tokens) == 2 and all(in_backup < token < 2**53 for token in tokens)
     assert "fencing tokens may be lower" in caplog.text
+
+
+LUA_LIMIT = 10**14
+
+
+def test_small_revisions_rise_and_stay_small_through_restores_and_recoveries(scene):
+    scene.restore_on(*ALL, small=True)
+    tokens = [scene.write()]
+    assert scene.call("client", leases.grant(60, 0)).id > LUA_LIMIT, "ids keep their epoch"
+    scene.restore_on(*ALL, small=True)
+    tokens.append(scene.write())
+    scene.backup = scene.read_state(scene.leader().id)
+    scene.restore_on(*ALL)
+    tokens.append(scene.write())
+    survivor = scene.leader().id
+    for name in set(ALL) - {survivor}:
+        scene.wipe(name)
+    scene.force_new_cluster(survivor)
+    scene.start(survivor)
+    tokens.append(scene.write())
+    assert tokens == sorted(set(tokens)) and tokens[-1] < LUA_LIMIT
+    scene.restore_on(*ALL, small=False)
+    assert scene.write() > LUA_LIMIT
+
+
+@pytest.mark.parametrize("error_years", [-57, 500])
+def test_small_revisions_stay_small_with_a_wrong_clock(scene, caplog, error_years):
+    scene.clock_error_us = error_years * YEAR_US
+    scene.restore_on(*ALL, small=True)
+    assert 1_000_000_000 < scene.write() < LUA_LIMIT
+    assert "no small revision" in caplog.text
+
+
+def test_nodes_with_small_and_large_revisions_do_not_mix(scene):
+    scene.restore_on("n1", small=True)
+    scene.restore_on("n2", small=False)
+    assert scene.settled_ids() == [0, 0, 0]
+    scene.restore_on("n2", small=True)
+    assert scene.write() < LUA_LIMIT
+    scene.restore_on("n3", small=False)
+    assert scene.settled_ids()[2] == 0
+
+
+@pytest.mark.parametrize(("small", "level"), [(None, LEVEL_3), (True, LEVEL_4)])
+def test_a_restore_raises_the_level_only_as_far_as_necessary(scene, small, level):
+    scene.backup.machine._store.level = LEVEL_3
+    scene.restore_on(*ALL, small=small)
+    scene.write()
+    assert scene.leader().membership.level == level
+
+
+def test_an_advanced_revision_is_replicated_and_survives_restarts_and_restores(scene):
+    scene.start(*ALL)
+    before = scene.write()
+    for revision in (5_000, 5_000, 70):
+        scene.call("client", requests.advance_revision(revision))
+    assert scene.write() == 5_001
+    with pytest.raises(Compacted):
+        scene.call("client", WatchPosition(b"", True, before).next_request())
+    scene.call("client", requests.advance_revision(5_001))
+    for name in ALL:
+        scene.machines[name].crash(power=True)
+    scene.start(*ALL)
+    assert scene.write() == 5_002
+    scene.backup = scene.read_state(scene.leader().id)
+    assert scene.backup.machine.revision == 5_002
+    scene.restore_on(*ALL)
+    assert 5_002 < scene.write() < LUA_LIMIT
 
 
 @pytest.mark.parametrize(
