@@ -116,6 +116,7 @@ def test_no_second_founding__a_member_that_is_restored_again_waits(scene, caplog
     assert "restore the same backup" not in caplog.text
 
 
+@pytest.mark.thorough
 def test_no_second_founding__while_the_last_copy_is_being_recovered(scene):
     restore_a_founder_again(scene)
     scene.settled_ids()
@@ -127,6 +128,7 @@ def test_no_second_founding__while_the_last_copy_is_being_recovered(scene):
 
 
 @pytest.mark.parametrize("blind", ["n2", "n3"])
+@pytest.mark.thorough
 def test_no_second_founding__one_witness_is_enough(scene, blind):
     scene.network.cut_link("n1", blind, hold=False)
     scene.restore_on("n1", *{"n2", "n3"} - {blind})
@@ -136,6 +138,7 @@ def test_no_second_founding__one_witness_is_enough(scene, blind):
     assert scene.settled_ids() == [first_id, 0, 0]
 
 
+@pytest.mark.thorough
 def test_a_deliberate_second_restore_may_go_node_by_node(scene):
     first_id = restore_a_founder_again(scene)
     scene.settled_ids()
@@ -144,6 +147,7 @@ def test_a_deliberate_second_restore_may_go_node_by_node(scene):
     assert second_id not in (0, first_id)
 
 
+@pytest.mark.thorough
 def test_a_complete_restore_does_not_wait_for_silent_peers(scene):
     scene.restore_on(*ALL)
     started_us = scene.scheduler.now_us
@@ -258,6 +262,7 @@ def test_small_revisions_rise_and_stay_small_through_restores_and_recoveries(sce
 
 
 @pytest.mark.parametrize("error_years", [-57, 500])
+@pytest.mark.thorough
 def test_small_revisions_stay_small_with_a_wrong_clock(scene, caplog, error_years):
     scene.clock_error_us = error_years * YEAR_US
     scene.restore_on(*ALL, small=True)
@@ -276,6 +281,7 @@ def test_nodes_with_small_and_large_revisions_do_not_mix(scene):
 
 
 @pytest.mark.parametrize(("small", "level"), [(None, LEVEL_3), (True, LEVEL_4)])
+@pytest.mark.thorough
 def test_a_restore_raises_the_level_only_as_far_as_necessary(scene, small, level):
     scene.backup.machine._store.level = LEVEL_3
     scene.restore_on(*ALL, small=small)
