@@ -183,6 +183,18 @@ class SpeedNotice(NamedTuple):
     declines: bool  # it was a slow leader recently, so it should not take over
 
 
+class MoveNotice(NamedTuple):
+    """consensus -> a peer's consensus: the sender has moved, by an entry that the peer may lack.
+
+    Without it, the peer would send its votes and acknowledgments to the old address, and so never get that entry.
+    Repeated while the peer may need it.
+    """
+
+    client: str
+    peer: str
+    former: str  # the sender's earlier addresses, one per line
+
+
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------
 
 
@@ -757,6 +769,7 @@ PEER_MESSAGES = (
     RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
     InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice,
     SpeedNotice,
+    MoveNotice,
 )  # fmt: skip
 
 # Replies count only if they come from a member.

@@ -134,6 +134,7 @@ class AsyncClient:
     status = awaited(Operations.status)
     members = awaited(Operations.members)
     add_member = awaited(Operations.add_member)
+    move_member = awaited(Operations.move_member)
     remove_member = awaited(Operations.remove_member)
     promote_member = awaited(Operations.promote_member)
     set_members = awaited(Operations.set_members)

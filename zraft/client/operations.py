@@ -534,6 +534,28 @@ class Operations:
         """
         return (yield from _change_members(requests.add_member(node, peer, client, learner), {node: client}))
 
+    def move_member(self, node: str, peer: str, client: str, *, timeout: Duration | None = None) -> Steps[int]:
+        """Change the addresses of a member. It must already be running at the new ones, with its data.
+
+        The other nodes need no restart, and ignore the old addresses in their configuration files. Running clients
+        follow. This requires feature level 4.
+
+        Args:
+            node: The id of the member.
+            peer: The endpoint at which other nodes now reach it.
+            client: The endpoint at which clients now reach it.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node is not a member, already has these addresses, does not respond at both with its
+                data, or is still running at its old address.
+        """
+        request = requests.move_member(node, peer, client)
+        return (yield from _change_members(request, {node: client}, "its data directory"))
+
     def remove_member(self, node: str, *, timeout: Duration | None = None) -> Steps[int]:
         """Remove a member from the cluster. A leader that is removed transfers its leadership.
 
@@ -704,14 +726,14 @@ def _at(endpoint: str, request: Request) -> At:
     return At(address, request)
 
 
-def _change_members(request: Request, new_nodes: Mapping[str, str]) -> Steps[int]:
+def _change_members(request: Request, new_nodes: Mapping[str, str], needs: str = requests.JOIN_SETTING) -> Steps[int]:
     """Verify the identity of each new node at its client endpoint, then request the membership change."""
     for node, client in new_nodes.items():
         try:
             report = yield At(client, requests.status(), requests.NEW_MEMBER_SECONDS)
         except Unavailable:
             report = None
-        requests.check_new_member(node, client, report)
+        requests.check_new_member(node, client, report, needs)
     return int((yield request))
 
 

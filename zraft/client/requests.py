@@ -278,6 +278,7 @@ def transfer_leadership(to: str | None) -> Request:
 
 # The timeout for verifying the identity of a node that is about to be added.
 NEW_MEMBER_SECONDS = 2.0
+JOIN_SETTING = "`join: true` in its configuration"
 
 
 def add_member(node: str, peer: str, client: str, learner: bool) -> Request:
@@ -287,6 +288,12 @@ def add_member(node: str, peer: str, client: str, learner: bool) -> Request:
     """
     change = {"op": "add", "id": node, **_addresses(node, {"peer": peer, "client": client}), "learner": learner}
     return _change_members("members add", change)
+
+
+def move_member(node: str, peer: str, client: str) -> Request:
+    """Change the addresses of the member `node`; the response is the index of the change's log entry."""
+    change = {"op": "move", "id": node, **_addresses(node, {"peer": peer, "client": client})}
+    return _change_members("members move", change)
 
 
 def remove_member(node: str) -> Request:
@@ -324,14 +331,15 @@ def _to_level(result: tuple[Any, ...]) -> int:
     return int(json.loads(result[1])["feature_level"])
 
 
-def check_new_member(node: str, client: str, report: Mapping[str, Any] | None) -> None:
+def check_new_member(node: str, client: str, report: Mapping[str, Any] | None, needs: str = JOIN_SETTING) -> None:
     """Raise `InvalidRequest` unless `node` responded at its client endpoint, to catch typos before any change.
 
-    `report` is the status returned from that endpoint, or None if there was no response.
+    `report` is the status returned from that endpoint, or None if there was no response. `needs` says what the node
+    must be started with.
     """
     if report is None:
         raise InvalidRequest(
-            f"members: no node answers at {client}: start {node} there first (with `join: true` in its configuration), "
+            f"members: no node answers at {client}: start {node} there first (with {needs}), "
             "or correct the address; nothing was changed"
         )
     if report.get("node") != node:

@@ -132,6 +132,7 @@ class Client:
     status = blocking(Operations.status)
     members = blocking(Operations.members)
     add_member = blocking(Operations.add_member)
+    move_member = blocking(Operations.move_member)
     remove_member = blocking(Operations.remove_member)
     promote_member = blocking(Operations.promote_member)
     set_members = blocking(Operations.set_members)

@@ -12,11 +12,18 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from zraft.errors import ZraftError
+from zraft.levels import LEVEL_4
 from zraft.raft.membership import Address, Addresses, Membership
 
 MAX_MEMBERS = 64
 MAX_BASE_REVISION = 1 << 52  # leaves half of the integers that JSON parsers keep exact
-FIELDS = {"add": {"id", "peer", "client", "learner"}, "remove": {"id"}, "promote": {"id"}, "set": {"voters", "nodes"}}
+FIELDS = {
+    "add": {"id", "peer", "client", "learner"},
+    "remove": {"id"},
+    "promote": {"id"},
+    "move": {"id", "peer", "client"},
+    "set": {"voters", "nodes"},
+}
 """The fields that a request of each `op` may have."""
 
 
@@ -31,6 +38,7 @@ class MembershipChange(NamedTuple):
     learners: tuple[str, ...]
     joining: Addresses  # nodes that are not members yet
     cancels: bool = False  # whether this cancels a change that is waiting for a learner or for a quorum
+    moving: Addresses = {}  # a member that keeps its data, with its new addresses
 
 
 def is_finalize_upgrade(data: bytes) -> bool:
@@ -61,6 +69,7 @@ def parse_change(members: Membership, data: bytes) -> MembershipChange:
     The accepted forms are:
 
         {"op": "add", "id", "peer", "client", "learner": bool}
+        {"op": "move", "id", "peer", "client"}
         {"op": "remove", "id"}
         {"op": "promote", "id"}
         {"op": "set", "voters": [id, ...], "nodes": {id: {"peer", "client"}}}
@@ -74,6 +83,8 @@ def parse_change(members: Membership, data: bytes) -> MembershipChange:
         if op == "add":
             at = Address(_text(fields["client"]), _text(fields["peer"]))
             return _add(members, _text(fields["id"]), at, _flag(fields.get("learner", False)))
+        if op == "move":
+            return _move(members, _text(fields["id"]), Address(_text(fields["client"]), _text(fields["peer"])))
         if op == "remove":
             return _remove(members, _text(fields["id"]))
         if op == "promote":
@@ -113,6 +124,20 @@ def _add(members: Membership, node: str, at: Address, learner: bool) -> Membersh
     return MembershipChange(voters, (*members.learners, node) if learner else tuple(members.learners), {node: at})
 
 
+def _move(members: Membership, node: str, at: Address) -> MembershipChange:
+    if node not in members.members:
+        raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)})")
+    if members.members[node] == at:
+        raise ChangeRefused(f"{node} already has these addresses")
+    if members.level < LEVEL_4:
+        raise ChangeRefused(
+            f"moving a member needs feature level {LEVEL_4}: return {node} to its address and run `zraft-cli "
+            "finalize-upgrade`, or correct `cluster` in every node's configuration and restart them"
+        )
+    _check_addresses({**members.members, node: at})
+    return MembershipChange(tuple(members.voters), tuple(members.learners), {}, moving={node: at})
+
+
 def _remove(members: Membership, node: str) -> MembershipChange:
     if node not in members.members:
         raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)})")
@@ -140,7 +165,7 @@ def _set(members: Membership, wanted: list[str], nodes: Addresses) -> Membership
         raise ChangeRefused(f"addresses given for nodes that are not among the new voters: {_listed(surplus)}")
     known = [node for node in nodes if node in members.members]
     if known:
-        raise ChangeRefused(f"cannot change the addresses of {_listed(known)}: remove the node and add it again")
+        raise ChangeRefused(f"cannot change the addresses of {_listed(known)}: move the node in a separate change")
     learners = tuple(node for node in members.learners if node not in voters)
     cancels = bool(members.target) and not members.outgoing and set(voters) == set(members.voters)
     return MembershipChange(voters, learners, nodes, cancels)
@@ -152,6 +177,12 @@ def first_step(members: Membership, change: MembershipChange, stores: Mapping[st
     `stores` has the store ids of the joining nodes. Raises ChangeRefused if another change is in progress
     (one-change-at-a-time), nothing would change, or no voter would remain.
     """
+    if change.moving:  # no quorum changes, so it need not wait for another change, which may be waiting for it
+        voters, learners, outgoing = (
+            {node: change.moving.get(node, at) for node, at in nodes.items()}
+            for nodes in (members.voters, members.learners, members.outgoing)
+        )
+        return members._replace(voters=voters, learners=learners, outgoing=outgoing)
     if not change.voters:
         raise ChangeRefused("no voting member would be left")
     if members.is_changing and not change.cancels:

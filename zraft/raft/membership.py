@@ -10,8 +10,10 @@ import json
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from zraft.levels import LEVEL_1
+from zraft.levels import LEVEL_1, LEVEL_4
 from zraft.raft.quorum import is_quorum, quorum_index
+
+MAX_FORMER_ADDRESSES = 128
 
 
 class Address(NamedTuple):
@@ -57,6 +59,10 @@ class Membership(NamedTuple):
     """From feature level 4 on: the revision from which this history counts instead of `epoch`, or 0 (see `founding`).
     In a provisional configuration: the backup's revision, but at least 1."""
 
+    former: tuple[tuple[str, str], ...] = ()
+    """The (node id, address) pairs that are no longer valid, oldest first, from feature level 4 on. They tell outdated
+    entries in configuration files from those that name a proxy."""
+
     @property
     def quota_bytes(self) -> int:
         """The cluster's quota, which is the smallest among the voters, or 0 if there is none."""
@@ -96,6 +102,22 @@ class Membership(NamedTuple):
         known = self.stores.get(node, 0)
         return not known or not store_id or known == store_id
 
+    def former_addresses(self, node: str) -> set[str]:
+        """Return the client and peer addresses that this name had earlier."""
+        return {address for name, address in self.former if name == node}
+
+    def succeeding(self, previous: Membership) -> Membership:
+        """Return this configuration with the addresses that only `previous` has recorded as former ones."""
+        if self.level < LEVEL_4:
+            return self
+        members = self.members
+        pairs = [*previous.former, *((node, address) for node, at in previous.members.items() for address in at)]
+        former = [(node, address) for node, address in pairs if address not in members.get(node, ())]
+        while len(former) > MAX_FORMER_ADDRESSES:
+            # Configuration files most likely have a member's first or its latest addresses.
+            former.remove(next((pair for pair in former if pair[0] not in members), former[len(former) // 2]))
+        return self._replace(former=tuple(former))
+
     def describe(self) -> str:
         """Return a one-line summary for log messages."""
         text = ", ".join(self.voters) or "none"
@@ -122,7 +144,7 @@ class Membership(NamedTuple):
             fields["stores"] = dict(self.stores)
         if self.level > LEVEL_1:
             fields["level"] = self.level
-        for name in ("epoch", "provisional_id", "quotas", "base_revision"):
+        for name in ("epoch", "provisional_id", "quotas", "base_revision", "former"):
             if getattr(self, name):
                 fields[name] = getattr(self, name)
         return json.dumps(fields, sort_keys=True).encode()
@@ -137,8 +159,9 @@ class Membership(NamedTuple):
         level = fields.get("level", LEVEL_1)
         epoch, provisional_id = fields.get("epoch", 0), fields.get("provisional_id", 0)
         quotas = dict(fields.get("quotas", {}))
+        former = tuple((node, address) for node, address in fields.get("former", ()))
         membership = cls(cluster_id, voters, learners, outgoing, target, stores, level, epoch, provisional_id, quotas)
-        return membership._replace(base_revision=fields.get("base_revision", 0))
+        return membership._replace(base_revision=fields.get("base_revision", 0), former=former)
 
 
 def level_of(config: bytes) -> int:

@@ -210,6 +210,11 @@ class RaftState:
             return False
         return self.now_ms - self.last_leader_contact_ms < self.settings.election_timeout_ms[0]
 
+    def has_live_leader(self) -> bool:
+        """Whether this node leads or has heard from its leader. One that cannot campaign never clears `leader_id`."""
+        is_heard = self.now_ms - (self.last_leader_contact_ms or 0) <= self.settings.election_timeout_ms[1]
+        return self.role is Role.LEADER or (self.leader_id is not None and is_heard)
+
     # --- messages and the disk
 
     @property

@@ -37,7 +37,7 @@ def change_members(leader: Leader, change: MembershipChange, stores: Mapping[str
         raise ChangeRefused(refusal)
     step = first_step(leader.node.membership, change, stores)
     silent = missing_for_quorum(leader, step.target, change.joining)
-    if silent:
+    if silent and not change.moving:
         raise ChangeRefused(
             f"the new configuration ({', '.join(step.target)}) would have no quorum: no response from "
             f"{', '.join(silent)}. Start those nodes first, or choose other voters"
@@ -83,6 +83,7 @@ def caught_up_learners(leader: Leader) -> set[str]:
 def append_config(leader: Leader, membership: Membership) -> int:
     """Append a configuration, which is active from then on. Returns its index."""
     membership = leader.node.quotas.recorded_in(membership, leader.node.now_ms)
+    membership = membership.succeeding(leader.node.membership)
     leader.set_members(membership)
     index = leader.append(EntryKind.CONFIG, [membership.encode()])
     leader.node.adopt_config(index, membership)

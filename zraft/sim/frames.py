@@ -11,6 +11,7 @@ from zraft.messages import (
     CommitNotice,
     Heartbeat,
     IAm,
+    MoveNotice,
     QuotaNotice,
     Removed,
     RequestVote,
@@ -24,7 +25,7 @@ from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
 from zraft.wire.peers import peek_bodies, peek_peer
 
-_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice)
+_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice, MoveNotice)
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
 

@@ -1,5 +1,7 @@
 """A harness for the consensus actor, in which the test plays all other actors."""
 
+import json
+
 from tests.unit.fake_bus import Clock, FakeContext
 from zraft.actors.consensus.actor import Consensus
 from zraft.messages import (
@@ -8,8 +10,10 @@ from zraft.messages import (
     AppendReply,
     Applied,
     Apply,
+    ChangeMembers,
     Entry,
     EntryKind,
+    FindNode,
     Inbound,
     Outbound,
     Propose,
@@ -143,6 +147,20 @@ class Scene:
 
 def propose(*tokens):
     return Propose(tuple((token, b"command %d" % token) for token in tokens))
+
+
+def ask(scene, change, token=1):
+    scene.say("frontend", ChangeMembers(token, json.dumps(change).encode()))
+
+
+def asked(scene):
+    return [message for message in scene.context.taken_for("transport") if type(message) is FindNode]
+
+
+def refusal(scene):
+    [(token, status, body)] = scene.replies()
+    assert (token, status) == (1, REFUSED)
+    return body.decode()
 
 
 def stored(last, term=4, voted_for="n1", cluster_id=9):

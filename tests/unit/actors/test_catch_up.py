@@ -104,6 +104,15 @@ def test_a_follower_must_catch_up_again_after_it_had_no_leader():
     assert (follower.raft.leader_id, follower.caught_up) == ("n2", False)
 
 
+def test_a_node_that_cannot_campaign_notices_the_loss_of_its_leader():
+    follower = Follower()
+    follower.notice(5)
+    follower.raft.on_stalled(["frontend"])
+    for _ in range(20):
+        follower.tick(STEP_MS)
+    assert (follower.raft.leader_id, follower.caught_up) == ("n2", False)
+
+
 def test_an_older_leader_that_sends_no_entries_has_none_to_send():
     follower = Follower(LEVEL_3)
     follower.wait(MAX_LAG_MS - 2 * SAMPLE_INTERVAL_MS)

@@ -4,13 +4,24 @@ import json
 
 import pytest
 
-from tests.unit.actors.consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNKNOWN, Scene, members, stored
+from tests.unit.actors.consensus_scene import (
+    BUSY,
+    NOT_LEADER,
+    OK,
+    REFUSED,
+    UNKNOWN,
+    Scene,
+    ask,
+    asked,
+    members,
+    refusal,
+    stored,
+)
 from tests.wording import mentions
 from zraft.actors.consensus.admission import ADMISSION_TIMEOUT_MS
 from zraft.messages import (
     AppendEntries,
     AppendReply,
-    ChangeMembers,
     Endpoints,
     Entry,
     EntryKind,
@@ -30,20 +41,6 @@ from zraft.raft.reconfiguration import raise_level
 
 ADD = {"op": "add", "id": "n4", "client": "client 4", "peer": "peer 4"}
 FOUND = NodeFound("peer 4", "n4", 44, 0, True, "client 4")
-
-
-def ask(scene, change, token=1):
-    scene.say("frontend", ChangeMembers(token, json.dumps(change).encode()))
-
-
-def asked(scene):
-    return [message for message in scene.context.taken_for("transport") if type(message) is FindNode]
-
-
-def refusal(scene):
-    [(token, status, body)] = scene.replies()
-    assert (token, status) == (1, REFUSED)
-    return body.decode()
 
 
 def adding(scene):

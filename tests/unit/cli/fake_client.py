@@ -121,6 +121,9 @@ class FakeClient:
     def remove_member(self, node):
         return self._change("remove", node)
 
+    def move_member(self, node, peer, client):
+        return self._change("move", node, peer, client)
+
     def promote_member(self, node):
         return self._change("promote", node)
 

@@ -53,11 +53,13 @@ def test_every_key_of_the_configuration_is_explained():
     assert explained == {*reader._REQUIRED, *reader._OPTIONAL}
 
 
-def test_the_configuration_of_three_machines_is_valid(tmp_path):
-    [text] = re.findall(r"^ *```yaml\n(.*?)^ *```", OPERATIONS, re.DOTALL | re.MULTILINE)
-    file = tmp_path / "node.yaml"
-    file.write_text(re.sub(r"^   ", "", text, flags=re.MULTILINE))
-    assert list(load_config(file).cluster) == ["n1", "n2", "n3"]
+def test_the_configurations_of_three_machines_and_of_a_fourth_are_valid(tmp_path):
+    members = []
+    for text in re.findall(r"^ *```yaml\n(.*?)^ *```", OPERATIONS, re.DOTALL | re.MULTILINE):
+        file = tmp_path / "node.yaml"
+        file.write_text(re.sub(r"^   ", "", text, flags=re.MULTILINE))
+        members.append(list(load_config(file).cluster))
+    assert members == [["n1", "n2", "n3"], ["n4"]]
 
 
 def messages():

@@ -43,6 +43,7 @@ from zraft.messages import (
     HandOver,
     Inbound,
     LogRead,
+    MoveNotice,
     NodeFound,
     Outbound,
     Propose,
@@ -249,6 +250,8 @@ class Consensus(Actor):
                     continue
                 if type(decoded) is StallNotice:
                     self.stalls.on_notice(self.raft, peer, decoded)
+                elif type(decoded) is MoveNotice:
+                    self.announcer.on_move_notice(self.raft, peer, store_id, decoded)
                 elif type(decoded) is CommitNotice:
                     self.catch_up.on_notice(self.raft, peer, decoded)
                 elif type(decoded) is QuotaNotice:
@@ -351,6 +354,7 @@ class Consensus(Actor):
                 self.reachability.check(raft)
                 self.restore_guard.on_tick(raft)
                 self.catch_up.on_tick(raft)
+                self.addresses.send_notices(raft)
                 self.round_trips.begin(raft, self.cache)
             output = raft.take_output()
             if output is not NOTHING:

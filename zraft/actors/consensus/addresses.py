@@ -6,33 +6,73 @@ import logging
 from collections.abc import Mapping
 
 from zraft.bus.actor import Context
-from zraft.messages import Endpoints, Identity, SaveClusterId
+from zraft.messages import Endpoints, Identity, MoveNotice, SaveClusterId
 from zraft.raft import Address, Membership, Raft
+
+NOTICE_INTERVAL_MS = 250
 
 log = logging.getLogger(__name__)
 
 
 class AddressBook:
-    """Resolves member addresses. `overrides` take precedence over the log, to support proxies and NAT."""
+    """Resolves member addresses.
+
+    `overrides` come from the configuration file, and take precedence over the log to support proxies and NAT. One that
+    names a member's former address is merely outdated, and is ignored.
+    """
 
     def __init__(self, overrides: Mapping[str, Address]) -> None:
         self.overrides = overrides
         self.compared: set[tuple[str, Address]] = set()
+        self.moves: dict[str, tuple[Address, set[str]]] = {}  # not in this node's log yet: (address, former addresses)
+        self.next_notice_ms = 0
 
     def of(self, membership: Membership, node: str) -> Address:
         """Return the address that this node uses to reach a member."""
-        return self.overrides.get(node) or membership.members[node]
+        logged, former = membership.members[node], membership.former_addresses(node)
+        if node in self.moves and not self.moves[node][1].isdisjoint(logged):
+            logged, former = self.moves[node]
+        pairs = zip(self.overrides.get(node, logged), logged, strict=True)
+        return Address._make(current if override in former else override for override, current in pairs)
 
     def compare(self, membership: Membership) -> None:
-        """Warn once about each override that differs from the log, because the member may have moved."""
-        for node, address in membership.members.items():
-            override = self.overrides.get(node, address)
-            if override != address and (node, address) not in self.compared:
-                self.compared.add((node, address))
+        """Log each override that differs from the log, once."""
+        for node, logged in membership.members.items():
+            override = self.overrides.get(node, logged)
+            if override == logged or (node, logged) in self.compared:
+                continue
+            self.compared.add((node, logged))
+            if self.of(membership, node) == logged:
+                log.info("%s has moved to %s: ignoring its old address in the configuration", node, logged.peer)
+            else:
                 log.warning(
-                    "the configuration has %s at %s, which overrides %s from the log: update it if %s has moved",
-                    *(node, override.peer, address.peer, node),
+                    "the configuration has %s at %s, which overrides %s from the log: if %s has moved, run `zraft-cli "
+                    "members move`, or correct the configuration",
+                    *(node, override.peer, logged.peer, node),
                 )
+
+    def send_notices(self, raft: Raft) -> None:
+        """If this node has moved, tell the members that may not know. Only a leader knows which those are."""
+        membership, leader = raft.membership, raft.leader
+        if not membership.former or raft.now_ms < self.next_notice_ms or raft.id not in membership.members:
+            return
+        self.next_notice_ms = raft.now_ms + NOTICE_INTERVAL_MS
+        own = self.overrides.get(raft.id) or membership.members[raft.id]  # where it listens, whatever the log says
+        former = membership.former_addresses(raft.id).difference(own)
+        if not former or (leader is None and raft.has_live_leader()):
+            return
+        notice = MoveNotice(own.client, own.peer, "\n".join(sorted(former)))
+        for peer in membership.members:
+            if peer != raft.id and (leader is None or leader.progress[peer].match_index < raft.config_index):
+                raft.output.messages.append((peer, notice))
+
+    def on_notice(self, membership: Membership, peer: str, store_id: int, notice: MoveNotice) -> bool:
+        """Record where a member says it is, and return whether that changes its address."""
+        if peer not in membership.members or not membership.is_store(peer, store_id):
+            return False
+        before = self.of(membership, peer)
+        self.moves[peer] = Address(notice.client, notice.peer), set(notice.former.splitlines())
+        return self.of(membership, peer) != before
 
     def of_leader(self, raft: Raft | None) -> str:
         """Return the leader's client endpoint, or "" if it is unknown."""
@@ -73,6 +113,8 @@ class Announcer:
         node's responses to commit it.
         """
         membership = raft.membership
+        if membership is not self.membership:
+            self.addresses.moves.clear()  # the log may have overtaken them; any that are still needed are repeated
         if not self.cluster_id and membership.cluster_id and self.is_id_certain(raft):
             self.cluster_id, self.membership = membership.cluster_id, None  # forces an update of the frontend
             self.context.send("log_writer", SaveClusterId(self.cluster_id))
@@ -86,6 +128,11 @@ class Announcer:
             self.context.send("transport", identity)
         if membership is not self.membership:
             self.update_frontend(membership)
+
+    def on_move_notice(self, raft: Raft, peer: str, store_id: int, notice: MoveNotice) -> None:
+        if self.addresses.on_notice(raft.membership, peer, store_id, notice):
+            self.update_frontend(raft.membership)
+            self.announce(raft)
 
     def is_id_certain(self, raft: Raft) -> bool:
         """Return whether the entry with the cluster ID is committed. A joining node only ever sees a committed ID."""

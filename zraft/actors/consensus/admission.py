@@ -1,12 +1,17 @@
-"""Validates joining nodes before a membership change is logged: each must be reachable and have no data."""
+"""Validates joining nodes before a membership change is logged: each must be reachable and have no data.
+
+A member that moves must be reachable too, but with its data.
+"""
 
 from __future__ import annotations
 
 from zraft.messages import NodeFound
+from zraft.raft import Membership
 from zraft.raft.change import ChangeRefused, MembershipChange
 
 ADMISSION_TIMEOUT_MS = 3_000  # the timeout for joining nodes to respond
 PROBE_INTERVAL_MS = 50
+OLD_ADDRESS_MS = 500  # how long the old address of a moving member must stay silent
 
 
 class JoinCheck:
@@ -64,3 +69,43 @@ class JoinCheck:
             raise ChangeRefused(f"{node}: it runs an older version, which cannot read this cluster's log: upgrade it")
         del self._missing[found.address]
         self.stores[node] = found.store_id
+
+
+class MoveCheck(JoinCheck):
+    """A move that is waiting for the member to respond at its new address.
+
+    The old address is probed too. If the data directory was copied and the original still runs, two processes could
+    vote as one member.
+    """
+
+    def __init__(self, token: int, data: bytes, change: MembershipChange, members: Membership, now_ms: int) -> None:
+        super().__init__(token, data, change._replace(joining=change.moving), now_ms)
+        [(self._node, self._new)] = change.moving.items()
+        self._members = members
+        self._old_peer = members.members[self._node].peer
+        self._old_until_ms = now_ms + (OLD_ADDRESS_MS if self._old_peer != self._new.peer else 0)
+        self._has_waited = False
+
+    def due_probes(self, now_ms: int) -> list[str]:
+        addresses = super().due_probes(now_ms)
+        self._has_waited = now_ms >= self._old_until_ms
+        return addresses if self._has_waited or not addresses else [*addresses, self._old_peer]
+
+    def on_found(self, cluster_id: int, level: int, found: NodeFound) -> None:
+        node, new = self._node, self._new
+        is_member = found.node == node and not found.waiting and self._members.is_store(node, found.store_id)
+        is_elsewhere = found.client not in ("", new.client)
+        if found.address != new.peer:
+            if found.address == self._old_peer and is_member and is_elsewhere:
+                raise ChangeRefused(f"{node}: it is still running at {found.address}: stop it there first")
+        elif found.node != node:
+            raise ChangeRefused(f"{node}: the node at {found.address} is {found.node}, not {node}")
+        elif not is_member:
+            raise ChangeRefused(
+                f"{node}: the node at {found.address} does not have the data of this member: start it with {node}'s "
+                "data directory or, if that is lost, replace the member"
+            )
+        elif is_elsewhere:
+            raise ChangeRefused(f"{node}: its config advertises the client address {found.client}, not {new.client}")
+        elif self._has_waited:
+            self._missing.clear()

@@ -105,7 +105,7 @@ class CatchUp:
         Such a leader sends nothing but heartbeats to a follower that has everything. So the node first waits for
         entries that may be on their way.
         """
-        if raft.leader_id is None:
+        if raft.leader_id is None or not raft.has_live_leader():
             self._follows_since_ms = None
             return
         if self._follows_since_ms is None:
@@ -119,7 +119,7 @@ class CatchUp:
         # The applier reports its progress only under load. Its backlog is small, because delivery waits for it.
         sampled_ms = self._own.reach(raft.applying.delivered_index)
         # The leader's view counts too, because a notice may have been delayed for as long as the entries were.
-        if raft.leader_id is None or max(self._own.lag_ms(raft.now_ms), self._lag_at_leader_ms) > MAX_LAG_MS:
+        if not raft.has_live_leader() or max(self._own.lag_ms(raft.now_ms), self._lag_at_leader_ms) > MAX_LAG_MS:
             self._is_caught_up = False
         elif sampled_ms is not None and raft.now_ms - sampled_ms <= CAUGHT_UP_MS:
             self._is_caught_up = True

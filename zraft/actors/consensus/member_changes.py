@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from zraft.actors.consensus.admission import JoinCheck
+from zraft.actors.consensus.admission import JoinCheck, MoveCheck
 from zraft.actors.consensus.pending_requests import ResponseBuffer
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
@@ -48,6 +48,9 @@ class MemberChanges:
             first_step(raft.membership, change, {})
         except ChangeRefused as refusal:
             self._refuse(message.token, refusal)
+            return
+        if change.moving:
+            self.waiting.append(MoveCheck(message.token, message.change, change, raft.membership, raft.now_ms))
         else:
             self.waiting.append(JoinCheck(message.token, message.change, change, raft.now_ms))
             self._begin_complete(raft)

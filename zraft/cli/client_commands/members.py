@@ -95,6 +95,33 @@ def add_command(session: CliSession, node: str, peer: str, client: str, learner:
     )
 
 
+@members_group.command("move")
+@click.argument("node", metavar="ID", type=NODE_ID)
+@click.option("--peer", required=True, type=ADDRESS, help="New peer address of the member.")
+@click.option("--client", required=True, type=ADDRESS, help="New client address of the member.")
+@click.pass_obj
+def move_command(session: CliSession, node: str, peer: str, client: str) -> None:
+    """Change the addresses of the member ID, and wait until the leader reaches it there.
+
+    The node must already be running at the new addresses, with its data. Otherwise nothing is changed. The other nodes
+    need no restart, and ignore the old addresses in their configuration files.
+    """
+    with session.connect() as cluster:
+        index = cluster.move_member(node, peer, client)
+        deadline = time.monotonic() + session.timeout
+        while True:
+            best = _best(cluster.status(all_members=True, timeout=STATUS_SECONDS))
+            member: Report = next((each for each in (best or {}).get("members", ()) if each["id"] == node), {})
+            if member.get("active"):
+                break
+            if time.monotonic() >= deadline:
+                is_overridden = member.get("peer", peer) != peer
+                why = _overridden(best, member) if is_overridden else "see `zraft-cli health`"
+                raise Failure(f"{node} was moved, but no leader reaches it: {why}", ExitStatus.UNAVAILABLE)
+            time.sleep(POLL_SECONDS)
+    session.print({"index": index, "members": _with_leader(best)}, f"{node} has moved")
+
+
 @members_group.command("remove")
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.pass_obj
@@ -255,10 +282,7 @@ def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) ->
     for member in best["members"]:
         node, at = member["id"], member["peer"]
         if node in late and peers.get(node, at) != at:
-            return (
-                f"{what}: {best['node']} is configured to reach {node} at {at}. Correct `cluster` in every node's "
-                "configuration, then do a rolling restart"
-            )
+            return f"{what}: {_overridden(best, member)}"
     if late:
         who = f"{', '.join(late)} is not responding to the leader"
         return f"{what}: {who}. The change waits for it; `members remove {late[0]}` cancels it"
@@ -269,6 +293,13 @@ def _why_stuck(best: Report | None, timeout: float, peers: Mapping[str, str]) ->
             "`members set` with the current voters"
         )
     return f"{what}; the change is still in progress: see `members list`"
+
+
+def _overridden(leader: Report, member: Report) -> str:
+    return (
+        f"{leader['node']} is configured to reach {member['id']} at {member['peer']}. Point that proxy at the node, or "
+        "correct `cluster` in the configurations and restart each node that `health --can-stop` allows"
+    )
 
 
 # --- formatting

@@ -243,3 +243,17 @@ def test_on_a_terminal_the_progress_is_one_line(client, terminal):
         "n4 has 50 of 100 log entries",
         "",  # an empty line, as click writes the escapes that clear it only to terminals
     ]
+
+
+MOVE = ("members", "move", "n2", "--peer", "tcp://127.0.0.1:7209", "--client", "tcp://127.0.0.1:7109")
+
+
+def test_move_waits_until_the_leader_reaches_the_member(client):
+    client.script[:] = [view(one(1), one(2, active=active)) for active in (False, False, True)]
+    assert (run(*MOVE).exit_code, client.script) == (0, [])
+    assert client.changes == [("move", "n2", "tcp://127.0.0.1:7209", "tcp://127.0.0.1:7109")]
+
+
+def test_move_names_an_override_that_no_longer_leads_to_the_member(client):
+    client.reports[:] = view(one(1), one(2, active=False))
+    assert_error(run("--timeout", "0.01", *MOVE), 3, "zraft-cli: n2 was moved ... n1 ... n2 at tcp://127.0.0.1:7202")

@@ -1,0 +1,112 @@
+"""Members change their addresses while the other nodes keep running with outdated configuration files."""
+
+import shutil
+
+import pytest
+
+from tests.cluster.cluster import eventually
+from tests.cluster.recorded_load import RecordedLoad
+from zraft import InvalidRequest
+from zraft.local.ports import PortReservation
+from zraft.testing import Cluster
+
+SETTINGS = {"election_timeout_ms": [1000, 2000], "heartbeat_ms": 100, "snapshot": {"entries": 40, "keep": 5}}
+
+
+@pytest.fixture
+def address():
+    ports = PortReservation()
+    yield lambda: f"tcp://127.0.0.1:{ports.take()}"
+    ports.close()
+
+
+def start_elsewhere(cluster, name, address, **settings):
+    """Start a node at new addresses. Only its own configuration knows them."""
+    config = cluster.nodes[name].config
+    members = {**config["cluster"], name: {"client": address(), "peer": address()}}
+    node = cluster.nodes[name] = cluster.make_node({**config, "cluster": members, **settings})
+    if cluster._client is not None:  # it knows only the old endpoints
+        cluster._client.close()
+        cluster._client = None
+    node.start()
+    eventually(f"{name} is running", lambda: cluster.statuses([node]).get(name, {}).get("members") is not None)
+    return node
+
+
+def test_every_member_moves_and_running_clients_follow(make_cluster, address):
+    cluster = make_cluster(**SETTINGS)
+    cluster.expected_complaints += ["which overrides", "unreachable", "no leader", "no quorum"]
+    with RecordedLoad(cluster.endpoints, clients=2) as load:
+        for name in [cluster.leader().name, *(node.name for node in cluster.followers())]:
+            cluster.run("zraft-cli", "health", "--can-stop", name)
+            cluster.nodes[name].stop()
+            node = start_elsewhere(cluster, name, address)
+            cluster.run("zraft-cli", "members", "move", name, "--peer", node.peer, "--client", node.endpoint)
+            cluster.run("zraft-cli", "--timeout", "20", "leader", "transfer", name)
+            load.wait_for(100)
+            cluster.run("zraft-cli", "health")
+    load.check(cluster)
+
+    assert all(status["compacted_index"] > 1 for status in cluster.statuses().values())
+    for node in cluster.nodes.values():
+        node.kill()
+    cluster.start()
+    cluster.wait_converged()
+
+
+def test_a_member_that_missed_a_move_forms_a_quorum_with_the_moved_one(address):
+    """It has to send its vote and its acknowledgments to an address that neither its file nor its log has."""
+    with Cluster(auth=True, **SETTINGS) as cluster, cluster.client(30) as client:
+        cluster.start()
+        leader, (moving, absent) = cluster.leader(), cluster.followers()
+        moving.stop()
+        moved = start_elsewhere(cluster, moving.name, address)
+        client.set("k", "before")
+        cluster.one_way(leader.name, absent.name)
+        client.move_member(moved.name, moved.peer, moved.endpoint)
+        absent.kill()
+        for number in range(150):  # the entry of the move is compacted
+            client.set("k", str(number))
+        leader.kill()
+        absent.start()
+        client.set("k", "after")
+        assert cluster.leader() is moved
+        assert moved.peer in [member["peer"] for member in cluster.statuses()[absent.name]["members"]]
+
+
+def test_the_only_member_moves(make_cluster, address):
+    cluster = make_cluster(1, **SETTINGS)
+    cluster.expected_complaints.append("which overrides")
+    cluster.nodes["n1"].stop()
+    node = start_elsewhere(cluster, "n1", address)
+    cluster.run("zraft-cli", "--timeout", "20", "members", "move", "n1", "--peer", node.peer, "--client", node.endpoint)
+
+
+def test_a_copy_of_a_running_member_is_refused(address, tmp_path):
+    with Cluster(**SETTINGS) as cluster, cluster.client(30) as client:
+        cluster.start()
+        original = cluster.followers()[0]
+        cluster.wait_converged()
+        shutil.copytree(original.config["data_dir"], tmp_path / "copy")
+        try:
+            ports = {"json": address(), "http": address()}
+            copy = start_elsewhere(cluster, original.name, address, data_dir=str(tmp_path / "copy"), **ports)
+            with pytest.raises(InvalidRequest, match=f"still running at {original.peer}"):
+                client.move_member(copy.name, copy.peer, copy.endpoint)
+        finally:
+            original.kill()
+
+
+def test_a_replacement_reuses_a_name_at_a_new_address(make_cluster):
+    cluster = make_cluster(**SETTINGS)
+    cluster.expected_complaints += ["unreachable", "waiting to be added"]
+    dead, other = cluster.followers()
+    dead.kill()
+    cluster.run("zraft-cli", "members", "remove", dead.name)
+    shutil.rmtree(cluster.nodes.pop(dead.name).config["data_dir"])
+    node = cluster.start_joining(dead.name)
+    cluster.run("zraft-cli", "members", "add", node.name, "--peer", node.peer, "--client", node.endpoint)
+    cluster.run("zraft-cli", "leader", "transfer", other.name)
+    with cluster.client(20) as client:
+        client.set("k", "v")
+    cluster.wait_converged()
