@@ -52,6 +52,7 @@ class ConsensusStatus(TypedDict, total=False):
     leader: str | None
     commit_index: int
     last_index: int
+    last_term: int  # of the entry at `last_index`, even if it has been compacted
     durable_index: int
     snapshot_index: int
     compacted_index: int

@@ -282,7 +282,7 @@ def test_force_new_cluster_recovers_the_last_surviving_node(make_cluster):
     eventually("it leads", lambda: leads(cluster, survivor))
     assert contents(survivor.endpoint) == before
     assert [member["id"] for member in survivor.status()["members"]] == ["n1"]
-    assert (cluster.folder / "n1.old-1" / "meta").exists()
+    assert (cluster.folder / "n1" / "before-recovery-1" / "meta").exists()
     with Client(survivor.endpoint) as client:
         client.set("k1", "of the new cluster")
     for node in others:

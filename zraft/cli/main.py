@@ -34,6 +34,7 @@ COMMANDS = {
     "locks": "locks:locks_command",
     "members": "members:members_group",
     "range": "key_values:range_command",
+    "recover": "recover:recover_command",
     "restore": "restore:restore_command",
     "set": "key_values:set_command",
     "snapshot": "backup:snapshot_command",

@@ -2,7 +2,6 @@
 
 import os
 import time
-from pathlib import Path
 from zlib import crc32
 
 import pytest
@@ -19,6 +18,7 @@ from tests.unit.offline.old_cluster import (
     force,
     in_new_cluster,
     make_node,
+    names,
     quiet,
     restore,
     state_at,
@@ -205,23 +205,61 @@ def test_force_new_cluster_keeps_the_state_and_the_old_data(tmp_path):
     assert list(found.state.members.voters) == ["n1"]
     assert found.cluster_id == made.cluster_id not in (0, OLD_CLUSTER)
     assert found.hard_state == HardState(5, None)
-    assert (old, RecoveredNode(old).is_old) == (tmp_path / "n1.old-1", True)
-    assert force(data_dir)[1] == tmp_path / "n1.old-2", "older data is never overwritten"
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["n1", "n1.old-1", "n1.old-2"]
+    assert (old, RecoveredNode(old).is_old) == (data_dir / "before-recovery-1", True)
+    assert force(data_dir)[1] == data_dir / "before-recovery-2"
+    assert RecoveredNode(old).is_old, "older data is never overwritten"
+    assert RecoveredNode(data_dir / "before-recovery-2").cluster_id == made.cluster_id
+    assert names(tmp_path) == ["n1"]
+
+
+def test_recovery_does_not_raise_the_feature_level_beyond_3(tmp_path):
+    """Otherwise it would end rollback to 0.3.0."""
+    force(make_node(tmp_path / "n1"))
+    state = RecoveredNode(tmp_path / "n1").state
+    assert (state.members.level, state.machine.level) == (3, 3)
 
 
 def test_symlinked_data_directory_stays_on_its_disk(tmp_path):
     make_node(tmp_path / "disk" / "n1")
     (tmp_path / "link").symlink_to(tmp_path / "disk" / "n1")
     _, old = force(tmp_path / "link")
-    assert old == (tmp_path / "disk" / "n1.old-1").resolve()
+    assert old.resolve() == (tmp_path / "disk" / "n1" / "before-recovery-1").resolve()
     assert (tmp_path / "link").is_symlink() and not RecoveredNode(tmp_path / "link").is_old
 
 
-def test_a_mounted_directory_is_rejected(tmp_path, monkeypatch):
-    data_dir = make_node(tmp_path / "n1")
-    monkeypatch.setattr(Path, "is_mount", lambda self: self == data_dir)
-    assert "mount point" in error_message(tmp_path, lambda: force(data_dir))
+def test_recovery_on_a_mount_point_as_an_ordinary_user(tmp_path):
+    data_dir = make_node(tmp_path / "mounts" / "n1")
+    (data_dir / "lost+found").mkdir(mode=0)
+    data_dir.parent.chmod(0o500)
+    try:
+        if os.access(data_dir.parent, os.W_OK):
+            pytest.skip("requires a user who is subject to file permissions")
+        _, old = force(data_dir)
+    finally:
+        data_dir.parent.chmod(0o700)
+        (data_dir / "lost+found").rmdir()
+    assert RecoveredNode(old).is_old and not RecoveredNode(data_dir).is_old
+
+
+def test_a_directory_that_cannot_be_opened_is_kept_for_salvage(tmp_path):
+    corrupt, waiting = make_node(tmp_path / "corrupt"), make_node(tmp_path / "waiting")
+    (corrupt / "meta").write_text("{")
+    (waiting / "repair").touch()
+    for data_dir in (corrupt, waiting):
+        text = error_message(data_dir, lambda data_dir=data_dir: force(data_dir))
+        assert mentions(text, f"another member ... `zraft-cli salvage {data_dir} FILE`") and "delete" not in text
+
+
+def test_only_a_recovered_cluster_counts_as_recovered(tmp_path, backup):
+    def was_recovered(data_dir):
+        with offline.stopped_node(data_dir, "n1") as survivor:
+            return survivor.was_recovered
+
+    restore(backup, tmp_path / "restored")
+    for data_dir in (make_node(tmp_path / "n1"), tmp_path / "restored"):
+        assert not was_recovered(data_dir)
+        force(data_dir)
+        assert was_recovered(data_dir)
 
 
 def test_corrupt_newest_snapshot_falls_back_to_the_older_one(tmp_path):

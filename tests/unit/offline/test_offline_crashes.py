@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 
@@ -18,11 +19,11 @@ from tests.unit.offline.old_cluster import (
     replace,
     restore,
 )
-from tests.wording import facts, mentions
+from tests.wording import mentions
 from zraft import offline
 from zraft.errors import StorageError
-from zraft.offline import MARK_NAME, data_directory, new_cluster
-from zraft.storage import RealDisk
+from zraft.offline import MARK_NAME, data_directory, new_cluster, replacement
+from zraft.storage import CorruptLog, RealDisk, WriteAheadLog
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +39,7 @@ class Interposed(RealDisk):
 
     def __init__(self):
         super().__init__()
-        for name in ("sync", "sync_directory", "create", "write", "rename", "unlink", "lock"):
+        for name in ("sync", "sync_directory", "create", "write", "rename", "unlink", "lock", "make_directory"):
             setattr(self, name, self._interposed(getattr(self, name)))
 
     def _interposed(self, operation):
@@ -51,7 +52,7 @@ class Interposed(RealDisk):
 
 
 def use_disk(monkeypatch, disk):
-    for module in (data_directory, new_cluster):
+    for module in (data_directory, new_cluster, replacement):
         monkeypatch.setattr(module, "RealDisk", disk)
 
 
@@ -102,26 +103,70 @@ def test_a_crash_anywhere_in_a_restore(tmp_path, backup, monkeypatch, stride):
     assert not crashed and refused > 15 // stride
 
 
+def is_old_or_recovered(data_dir):
+    """Start on the directory, assert that it holds either all of the old data or all of the new, and return which."""
+    found = RecoveredNode(data_dir)
+    assert not (data_dir / replacement.STAGING_NAME).exists()
+    assert offline.is_option_used(data_dir) != found.is_old
+    if not found.is_old:
+        assert found.hash == in_new_cluster(found.state.members.epoch)
+        assert RecoveredNode(data_dir / "before-recovery-1").is_old
+    return found.is_old
+
+
 @STRIDES
 def test_a_crash_anywhere_in_force_new_cluster(tmp_path, monkeypatch, stride):
-    """A node that starts afterwards finds either all of the old data or all of the new, never nothing."""
     outcomes = set()
     for at in range(1, 500, stride):
-        directory = tmp_path / f"died-{at}"
-        data_dir = make_node(directory / "n1")
+        data_dir = make_node(tmp_path / f"died-{at}", snapshots=(30, 60))
         crashed = crashes(monkeypatch, lambda data_dir=data_dir: force(data_dir), at)
-        found = RecoveredNode(data_dir)
-        assert found.is_old or found.hash == in_new_cluster(found.state.members.epoch)
-        outcomes.add(found.is_old)
-        kept = directory / "n1.old-1"
-        assert found.is_old or RecoveredNode(kept).is_old
-        force(data_dir)
-        assert not RecoveredNode(data_dir).is_old
-        assert names(directory) == ["n1", "n1.old-1", "n1.old-2"][: 2 if found.is_old else 3]
-        shutil.rmtree(directory)
+        is_old = is_old_or_recovered(data_dir)
+        outcomes.add(is_old)
+        assert force(data_dir)[1].name == ("before-recovery-1" if is_old else "before-recovery-2")
+        assert RecoveredNode(data_dir / "before-recovery-1").is_old and not RecoveredNode(data_dir).is_old
+        shutil.rmtree(data_dir)
         if not crashed:
             break
     assert not crashed and outcomes == {True, False}
+
+
+def crash_at_the_commit(monkeypatch, data_dir, commits):
+    """Interrupt a recovery just before or just after the new `meta` moves into place."""
+
+    class Disk(RealDisk):
+        def rename(self, source, target):
+            is_commit = target == str(data_dir / "meta")
+            if commits or not is_commit:
+                super().rename(source, target)
+            if is_commit:
+                raise KeyboardInterrupt
+
+    use_disk(monkeypatch, Disk)
+    with pytest.raises(KeyboardInterrupt):
+        force(data_dir)
+    use_disk(monkeypatch, RealDisk)
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("stride", sampled([1, 7], [7]))
+def test_a_second_crash_while_settling(tmp_path, monkeypatch, commits, stride):
+    for at in range(1, 500, stride):
+        data_dir = make_node(tmp_path / f"died-{at}")
+        crash_at_the_commit(monkeypatch, data_dir, commits)
+        crashed = crashes(monkeypatch, lambda data_dir=data_dir: offline.settle(data_dir), at)
+        assert is_old_or_recovered(data_dir) != commits
+        if not crashed:
+            break
+    assert not crashed and at > 1
+
+
+def test_a_half_replaced_directory_cannot_be_opened_without_settling(tmp_path, monkeypatch):
+    """This is what an older version would try."""
+    data_dir = make_node(tmp_path / "n1")
+    crash_at_the_commit(monkeypatch, data_dir, True)
+    with pytest.raises(CorruptLog):
+        WriteAheadLog.open(RealDisk(), str(data_dir), "n1", new_store_id=6)
+    assert not is_old_or_recovered(data_dir)
 
 
 @pytest.mark.parametrize("failure", sampled([errno.ENOSPC, errno.EIO, errno.EROFS], [errno.ENOSPC]))
@@ -158,18 +203,36 @@ def test_disk_error_at_any_step_preserves_the_data(tmp_path, backup, monkeypatch
             break
 
 
-def test_old_data_is_moved_back_if_the_second_rename_fails(tmp_path, monkeypatch):
-    class Disk(RealDisk):
-        def rename(self, source, target):
-            if source.endswith(".new-cluster"):
-                raise OSError(errno.EIO, os.strerror(errno.EIO))
-            super().rename(source, target)
+@pytest.mark.parametrize("stride", sampled([1, 11], [11]))
+def test_a_single_disk_error_anywhere_in_force_new_cluster(tmp_path, monkeypatch, stride):
+    """Unlike above, the cleanup after the error works, and must not remove what a commit needs."""
+    outcomes = set()
+    for at in range(1, 500, stride):
 
-    data_dir = make_node(tmp_path / "n1")
-    use_disk(monkeypatch, Disk)
-    with pytest.raises(StorageError, match=facts("cannot replace ... new-cluster: Input/output error")):
-        force(data_dir)
-    assert names(tmp_path) == ["n1"] and RecoveredNode(data_dir).is_old
+        def fail(number, at=at):
+            if number == at:
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+        data_dir = make_node(tmp_path / f"failed-{at}")
+        disk = interpose(monkeypatch, fail)
+        with suppress(StorageError):
+            force(data_dir)
+        use_disk(monkeypatch, RealDisk)
+        outcomes.add(is_old_or_recovered(data_dir))
+        if disk.operations < at:
+            break
+    assert outcomes == {True, False}
+
+
+@pytest.mark.parametrize("was_moved_away", [False, True])
+def test_an_interrupted_recovery_by_an_older_version_is_settled(tmp_path, was_moved_away):
+    """Those versions staged the new directory beside the old one, and then renamed both."""
+    force(make_node(tmp_path / "n1.new-cluster"))
+    shutil.rmtree(tmp_path / "n1.new-cluster" / "before-recovery-1")
+    (tmp_path / "n1.new-cluster" / replacement.OPTION_USED_NAME).unlink()
+    old = make_node(tmp_path / ("n1.old-1" if was_moved_away else "n1"))
+    assert RecoveredNode(tmp_path / "n1").is_old != was_moved_away
+    assert RecoveredNode(old).is_old and not (tmp_path / "n1.new-cluster").exists()
 
 
 def assert_repeatable(backup, data_dir):
@@ -233,10 +296,12 @@ def test_concurrent_restore_into_the_same_directory_is_rejected(tmp_path, backup
     restore(backup, tmp_path / "new")
 
 
-def test_starting_node_does_not_disturb_a_running_force_new_cluster(tmp_path):
+@pytest.mark.parametrize("staging", ["n1.new-cluster", f"n1/{replacement.STAGING_NAME}"])
+def test_starting_node_does_not_disturb_a_running_force_new_cluster(tmp_path, staging):
     data_dir = make_node(tmp_path / "n1")
     with offline.stopped_node(data_dir, "n1"):
-        (tmp_path / "n1.new-cluster").mkdir()
+        (tmp_path / staging).mkdir()
         assert "in use by process" in error_message(tmp_path, lambda: offline.settle(data_dir))
+        assert (tmp_path / staging).exists()
     offline.settle(data_dir)
-    assert not (tmp_path / "n1.new-cluster").exists()
+    assert not (tmp_path / staging).exists()

@@ -59,6 +59,7 @@ def report_of(raft: Raft, cluster_id: int, store_id: int, address: AddressOf) ->
         "leader": raft.leader_id,
         "commit_index": raft.commit_index,
         "last_index": raft.log.last_index,
+        "last_term": raft.log.last_term,
         "durable_index": raft.log.durable_index,
         "snapshot_index": raft.snapshot.index,
         "compacted_index": raft.log.base_index,

@@ -1,4 +1,4 @@
-"""zraft-cli restore and zraft-node --force-new-cluster: prompts, output and errors."""
+"""zraft-cli restore: options, output and errors."""
 
 import gzip
 import json
@@ -74,22 +74,6 @@ def config(tmp_path):
     path = tmp_path / "n1.yaml"
     path.write_text(CONFIG.format(node="n1"))
     return path
-
-
-@pytest.fixture
-def started(monkeypatch):
-    """The nodes that would have been started."""
-    nodes = []
-    module = ModuleType("zraft.node.process")
-    module.run = lambda config, log_level: nodes.append(config.node) or 0
-    monkeypatch.setitem(sys.modules, "zraft.node.process", module)
-    return nodes
-
-
-force = partial(run_node, "--force-new-cluster")
-
-
-# --- restore
 
 
 def test_restore_by_options(tmp_path, backup):
@@ -208,104 +192,3 @@ def test_restore_rejects_a_truncated_or_missing_backup(tmp_path, backup, config)
         assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (1, "", 1)
         assert result.stderr.startswith(f"zraft-cli: {file}: {words}")
     assert not (tmp_path / "data").exists()
-
-
-# --- --force-new-cluster
-
-
-def test_force_explains_the_risks_and_prompts(tmp_path, backup, config, started):
-    run("-c", config, "restore", backup)
-    result = force(config, stdin="n1\n")
-    assert result.exit_code == 0 and started == ["n1"]
-    assert mentions(result.stderr, f"n1 ... 0 keys ... revision 0 ... entry {30 + offline.INDEX_JUMP} ... term 2")
-    assert "members: n1, n2" in result.stderr and "are lost" in result.stderr and "take effect" in result.stderr
-    assert mentions(result.stderr, f"n1 alone ... old data ... {tmp_path / 'data.old-1'}\n")
-    assert result.stdout == ""
-
-
-@pytest.mark.parametrize("answer", ["", "\n", "y\n", "n2\n"])
-def test_any_other_answer_changes_nothing(tmp_path, backup, config, started, answer):
-    run("-c", config, "restore", backup)
-    result = force(config, stdin=answer)
-    assert (result.exit_code, started) == (1, [])
-    assert result.stderr.endswith("zraft-node: nothing was changed\n")
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "data", "n1.yaml"]
-
-
-def test_force_is_idempotent(tmp_path, backup, config, started):
-    """A service manager may restart the node with the same command line."""
-    run("-c", config, "restore", backup)
-    assert force(config, "--yes").exit_code == 0
-    again = force(config, "--yes")
-    assert (again.exit_code, again.stderr.count("\n")) == (0, 1)
-    assert mentions(again.stderr, "n1 ... only member ... starting")
-    assert started == ["n1", "n1"] and not (tmp_path / "data.old-2").exists()
-
-
-def log_of(data_dir, node, members):
-    """Write the data of a node whose log has only an entry with its members."""
-    log = WriteAheadLog.open(RealDisk(), str(data_dir), node, new_store_id=5)
-    entry = Entry(1, 0, int(EntryKind.CONFIG), members.encode())
-    log.append([Batch(1, 1, 1, pack_entries([entry]), True)], HardState(1, None))
-    log.close()
-
-
-def test_force_proceeds_if_a_joint_configuration_needs_lost_voters(tmp_path, config, started):
-    """Quorum was lost during `members set n1`, while the old voters were still required."""
-    both = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2)}
-    alone = {"n1": both["n1"]}
-    log_of(tmp_path / "data", "n1", Membership(5, alone, {}, both, ("n1",)))
-    result = force(config, "--yes")
-    assert result.exit_code == 0 and started == ["n1"]
-    assert "members: n1; outgoing voters: n1, n2" in result.stderr and "new cluster" in result.stderr
-
-
-def test_force_does_nothing_for_a_sole_voter_with_learners(tmp_path, config, started):
-    at = Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")
-    log_of(tmp_path / "data", "n1", Membership(5, {"n1": at}, {"n4": Address("tcp://n4:1", "tcp://n4:2")}))
-    result = force(config, "--yes")
-    assert (result.exit_code, started) == (0, ["n1"])
-    assert result.stderr.count("\n") == 1 and mentions(result.stderr, "n1 ... only voting member ... starting")
-
-
-def test_force_finds_the_address_of_a_learner(tmp_path, started):
-    path = tmp_path / "n4.yaml"
-    bind = "bind: {client: 'tcp://127.0.0.1:7104', peer: 'tcp://127.0.0.1:7204'}\njoin: true\n"
-    path.write_text(CONFIG.format(node="n4") + bind)
-    voters = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2)}
-    log_of(tmp_path / "data", "n4", Membership(5, voters, {"n4": Address("tcp://n4:1", "tcp://n4:2")}))
-    result = force(path, "--yes")
-    assert result.exit_code == 0 and started == ["n4"] and "of n4 alone" in result.stderr
-
-
-def test_an_interrupted_force_is_completed(tmp_path, backup, config, started):
-    run("-c", config, "restore", backup)
-    force(config, "--yes")
-    os.rename(tmp_path / "data", tmp_path / "data.new-cluster")
-    again = force(config, "--yes")
-    assert again.exit_code == 0 and "starting normally" in again.stderr
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "data", "data.old-1", "n1.yaml"]
-
-
-def test_damaged_snapshots_are_named(tmp_path, backup, config, started):
-    run("-c", config, "restore", backup)
-    bad = tmp_path / "data" / "9999999999999999.snapshot"
-    bad.write_bytes(b"x")
-    assert f"{bad}: " in force(config, "--yes").stderr
-
-
-def test_yes_requires_force_new_cluster(config, started):
-    result = run_node("--yes", config)
-    assert (result.exit_code, started) == (2, [])
-    assert "--yes requires --force-new-cluster" in result.stderr
-
-
-def test_ctrl_c_at_the_prompt_changes_nothing(tmp_path, backup, config, started, monkeypatch):
-    def interrupt(*_arguments, **_options):
-        raise click.Abort
-
-    run("-c", config, "restore", backup)
-    monkeypatch.setattr(click, "prompt", interrupt)
-    result = force(config)
-    assert (result.exit_code, started) == (1, [])
-    assert result.stderr.endswith("zraft-node: nothing was changed\n")

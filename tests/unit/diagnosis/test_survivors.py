@@ -1,0 +1,81 @@
+"""The choice of the best survivor after a loss of quorum."""
+
+import pytest
+
+from tests.unit.diagnosis.survivor_reports import address, down, member, survivor
+from tests.wording import mentions
+from zraft.diagnosis import diagnose
+
+LOST = [down("n3"), down("n4"), down("n5")]
+
+
+def advice(*reports):
+    return next((str(problem) for problem in diagnose(reports) if problem.name == "quorum_lost"), "")
+
+
+def older_version(report, **fields):
+    return {name: value for name, value in report.items() if name != "last_term"} | fields
+
+
+def test_recovery_keeps_the_newest_log__the_last_term_counts_before_the_index():
+    text = advice(survivor("n1", 64, 1), survivor("n2", 47, 2), *LOST)
+    assert mentions(text, "best survivor is n2 (entry 47 of term 2); n3, n4, n5 ... could hold more ... recover")
+    assert "survivor is n1" in advice(survivor("n1", 48, 2), survivor("n2", 47, 2, term=99), *LOST)
+
+
+def test_a_learner_can_be_the_best_survivor_but_adds_nothing_to_a_quorum():
+    members = [member("n1"), member("n2", "learner"), member("n3"), member("n4")]
+    reports = survivor("n1", 5, 2, members=members), survivor("n2", 6, 2, members=members, role="learner")
+    assert "survivor is n2" in advice(*reports, down("n3"), down("n4"))
+
+
+def test_nodes_of_0_3_0_are_compared_by_their_log_terms():
+    longer = older_version(survivor("n1", 64, 1), log_terms=[[1, 64, 1]])
+    newer = older_version(survivor("n2", 47, 2), log_terms=[[1, 44, 1], [45, 47, 2]])
+    assert mentions(advice(longer, newer, *LOST), "survivor is n2 (entry 47 of term 2); n3")
+
+
+def test_a_log_of_unknown_term_could_hold_more_unless_the_best_has_committed_as_far():
+    compacted = older_version(survivor("n1", 40, 3), log_terms=[])
+    assert mentions(advice(compacted, survivor("n2", 47, 2), *LOST), "survivor is n2 ... n1 could hold more")
+    assert "n1" not in advice(compacted, survivor("n2", 47, 3, commit_index=40), *LOST)
+    assert mentions(advice(compacted, survivor("n2", 9, 2), *LOST), "survivor is n1 (entry 40) ... n2 could hold more")
+
+
+@pytest.mark.parametrize(
+    "useless",
+    [
+        {"node": "n3", "endpoint": address("n3").client, "role": "damaged"},
+        survivor("n3", 0, 0, role="joining", cluster_id="0" * 16, members=[]),
+        survivor("n3", 999, 9, cluster_id="f" * 16, term=1),
+    ],
+)
+def test_a_node_without_this_clusters_data_is_neither_a_survivor_nor_part_of_a_quorum(useless):
+    text = advice(survivor("n1", 5, 2), survivor("n2", 4, 2), useless, down("n4"), down("n5"))
+    assert mentions(text, "survivor is n1 (entry 5 of term 2); n4, n5 did not")
+
+
+@pytest.mark.parametrize(
+    "others",
+    [
+        pytest.param([survivor("n3", 5, 2), *LOST[1:]], id="an election is under way"),
+        pytest.param([down("n3", "rejected these credentials"), *LOST[1:]], id="a member rejects the client"),
+        pytest.param([{"node": "n3", "endpoint": "", "role": "recovering"}, *LOST[1:]], id="a member is starting"),
+        pytest.param([], id="the other members were not queried"),
+    ],
+)
+def test_recovery_is_not_suggested_while_a_quorum_may_be_running(others):
+    assert not advice(survivor("n1", 5, 2), survivor("n2", 5, 2), *others)
+
+
+def test_recovery_is_not_suggested_if_a_survivor_has_a_leader_that_this_client_cannot_reach():
+    assert not advice(survivor("n1", 5, 2, leader="n3"), survivor("n2", 5, 2), *LOST)
+
+
+def test_recovery_is_not_suggested_before_the_first_election():
+    assert not advice(survivor("n1", 0, 0, cluster_id="0" * 16), down("n2"), *LOST)
+
+
+def test_a_joint_configuration_needs_the_outgoing_voters_too():
+    members = [member("n1"), member("n2", outgoing=True), member("n3", outgoing=True)]
+    assert "survivor is n1" in advice(survivor("n1", 5, 2, members=members), down("n2"), down("n3"))
