@@ -60,6 +60,7 @@ queries-without-the-head: {profile: slow-links, invariant: no query is stale}
 range-keeps-a-key: {profile: transactions, invariant: the sum of all accounts stays the same}
 read-before-noop: {profile: slow-links, invariant: a read sees what was committed}
 read-without-round: {profile: stale-leader, invariant: a read sees what was committed}
+recover-the-longest-log: {profile: elections, invariant: a history holds its own writes}
 removed-campaigns: {profile: members, invariant: a non-voter starts no election}
 removed-leader-counts-itself: {profile: members, invariant: committed is on a quorum}
 removed-leader-leads-on: {profile: members, invariant: a removed leader steps down}

@@ -29,7 +29,11 @@ PROGRAM = "zraft-node"
     help="Recover from permanent loss of quorum like `zraft-cli recover`, and then run the node. "
     "Later starts with this option ignore it.",
 )
-@click.option("--yes", is_flag=True, help="With --force-new-cluster: skip the confirmation, and start normally if the recovery is refused.")
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="With --force-new-cluster: skip the confirmation, and start normally if the recovery is refused.",
+)
 @version_option(PROGRAM)
 def cli(config: Path, log_level: str, force_new_cluster: bool, yes: bool) -> None:
     """Run the node described by the configuration file CONFIG, in the foreground.

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from zraft.diagnosis.divergence import describe_divergence
+from zraft.diagnosis.survivors import NO_CLUSTER_ID, describe_choice, survivors_of_lost_quorum
 from zraft.diagnosis.view import NO_RESPONSE, ClusterView, Report, describe_error
 
 CAUGHT_UP_MS = 2_000
@@ -22,7 +23,6 @@ MAX_LAG_ENTRIES = 10_000
 QUOTA_WARNING_PERCENT = 80
 SLOW_DISK_MS = 100
 SLOW_CPU_MS = 50
-_NO_CLUSTER_ID = "0" * 16
 
 Finding = tuple[str, str] | None
 """A message and a remedy, which may be "". The message of a node check is a phrase that follows the node's name."""
@@ -74,7 +74,7 @@ def diverged(_: Report, cluster: ClusterView) -> Finding:
 def several_clusters(_: Report, cluster: ClusterView) -> Finding:
     nodes: dict[str, list[str]] = {}
     for report in cluster.responding:
-        if report.get("cluster_id") not in (None, "", _NO_CLUSTER_ID):
+        if report.get("cluster_id") not in (None, "", NO_CLUSTER_ID):
             nodes.setdefault(report["cluster_id"], []).append(report["node"])
     if len(nodes) < 2:
         return None
@@ -97,6 +97,16 @@ def no_leader(_: Report, cluster: ClusterView) -> Finding:
     is_new = not any(report.get("last_index") for report in started)
     needed = "all members are up, which the first election requires" if is_new else "a quorum is available"
     return f"no leader: reads and writes fail until {needed}", ""
+
+
+@check("cluster", exported=False)
+def quorum_lost(_: Report, cluster: ClusterView) -> Finding:
+    if not (survivors := survivors_of_lost_quorum(cluster)):
+        return None
+    return (
+        f"no quorum is running; {describe_choice(cluster, survivors)}",
+        "start the missing members or, only if they are permanently lost, run `zraft-cli recover` on that survivor",
+    )
 
 
 @check("cluster", exported=False)

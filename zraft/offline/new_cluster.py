@@ -63,7 +63,7 @@ class Survivor(NamedTuple):
         by 0.2.0 and earlier left none, so they count as recoveries.
         """
         machine, _, members = self.state
-        has_skipped = machine.last_applied > INDEX_JUMP and machine.revision >= members.epoch
+        has_skipped = machine.last_applied > INDEX_JUMP and machine.revision >= (members.base_revision or members.epoch)
         return has_skipped and not members.provisional_id
 
 
@@ -137,7 +137,9 @@ def forced_state(
 # --- reading
 
 
-def newest_state(data_dir: Path, snapshots: SnapshotStore, write_ahead_log: WriteAheadLog, on_progress: Progress = ignore_progress) -> State:
+def newest_state(
+    data_dir: Path, snapshots: SnapshotStore, write_ahead_log: WriteAheadLog, on_progress: Progress = ignore_progress
+) -> State:
     """Return the state of the newest snapshot with the log applied to it."""
     newest = snapshots.newest
     state = State(StateMachine(), 0, Membership(0, {})) if newest is None else _load(data_dir, snapshots, newest.header)

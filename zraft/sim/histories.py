@@ -3,7 +3,7 @@
 Each one starts a new history under faults, while some nodes are restored late and others still run the previous
 history. A history must contain exactly its acknowledged writes, and must reject the IDs and revisions of every other
 (new-history-new-numbers, restores-do-not-mix). Restored nodes must wait while they can see another cluster
-(no-second-founding).
+(no-second-founding), and a recovery must choose a node that has every write (recovery-keeps-the-newest-log).
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from typing import NamedTuple
 from zraft.actors.consensus.restore_guard import MIN_PATIENCE_MS
 from zraft.client import leases, requests, txn
 from zraft.client.watch import WatchPosition
+from zraft.diagnosis.survivors import best_survivor
 from zraft.errors import Compacted
-from zraft.messages import VACANT
+from zraft.messages import VACANT, EntryKind
 from zraft.offline import State
 from zraft.sim.availability import raft_of
 from zraft.sim.options import NO_SNAPSHOTS, Options
@@ -28,6 +29,7 @@ from zraft.sim.violation import Violation
 HISTORIES = 6
 VETERAN = "veteran"  # the client that lives through all histories
 LEASE_SECONDS = 3_600
+STRAY_ENTRIES = 20
 KILLED_ACTORS = ("consensus", "log_writer", "applier", "transport")
 NEW_NUMBERS = "a new history has new numbers"
 
@@ -79,9 +81,31 @@ class Histories:
 
     def _force(self) -> None:
         self.site.shared.counts["forced-clusters"] += 1
-        name = self._rng.choice(self._members)
+        for name in self._members:
+            if self.site.machines[name].process is None:  # stopped for a backup
+                self.site.machines[name].start()
+        self._converge()
+        if len(self._members) >= 3:
+            self._let_logs_diverge()
+        statuses = [{"node": name, **self.site.actor(name, "consensus").status()} for name in self._members]
+        self._rng.shuffle(statuses)
+        name = best_survivor(statuses)["node"]
         self.site.force_new_cluster(name, self._is_small)
+        self.site.network.heal()
         self._start_history([name])
+
+    def _let_logs_diverge(self) -> None:
+        """Give an isolated leader the longest log, while the others acknowledge a write without it."""
+        site = self.site
+        leader = next(raft.leader for name in self._members if (raft := raft_of(site.machines[name])) and raft.leader)
+        strangers = [name for name in self._names if name not in self._members]
+        for name in self._names:
+            site.network.cut_link(leader.node.id, name, hold=False)
+            site.network.cut_link(name, leader.node.id, hold=False)
+        for name in (leader.node.id, *strangers):
+            site.network.cut_link(VETERAN, name, hold=False)
+        leader.append(EntryKind.NOOP, [b""] * STRAY_ENTRIES)
+        self._lock(VETERAN)
 
     def _restore(self) -> None:
         site, rng = self.site, self._rng

@@ -15,6 +15,7 @@ def _fast_disk(monkeypatch):
     monkeypatch.setattr("zraft.storage.disk.sync_data", lambda handle: None)
     monkeypatch.setattr(os, "fsync", lambda handle: None)
     monkeypatch.setattr(WriteAheadLog, "open", partial(WriteAheadLog.open, segment_bytes=64 * 1024))
+    monkeypatch.setattr("zraft.offline.data_directory.SEGMENT_BYTES", 64 * 1024)
 
 
 @pytest.fixture

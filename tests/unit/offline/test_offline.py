@@ -256,7 +256,8 @@ def test_only_a_recovered_cluster_counts_as_recovered(tmp_path, backup):
             return survivor.was_recovered
 
     restore(backup, tmp_path / "restored")
-    for data_dir in (make_node(tmp_path / "n1"), tmp_path / "restored"):
+    offline.restore(backup, tmp_path / "small", "n1", MEMBERS, quiet, small_revisions=True)
+    for data_dir in (make_node(tmp_path / "n1"), tmp_path / "restored", tmp_path / "small"):
         assert not was_recovered(data_dir)
         force(data_dir)
         assert was_recovered(data_dir)

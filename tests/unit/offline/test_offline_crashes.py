@@ -15,11 +15,10 @@ from tests.unit.offline.old_cluster import (
     force,
     in_new_cluster,
     make_node,
-    names,
     replace,
     restore,
 )
-from tests.wording import mentions
+from tests.wording import facts, mentions
 from zraft import offline
 from zraft.errors import StorageError
 from zraft.offline import MARK_NAME, data_directory, new_cluster, replacement

@@ -44,6 +44,16 @@ def known_names():
     return {metric.name for metric in METRICS} | {metric.name for metric, _ in process_metrics()}
 
 
+def test_the_maintenance_pod_sees_what_a_node_sees():
+    pod = yaml.safe_load((DEPLOY / "kubernetes-maintenance.yaml").read_text())["spec"]
+    [container], [node] = pod["containers"], POD["containers"]
+    for field in ("image", "volumeMounts", "securityContext"):
+        assert container[field] == node[field]
+    assert container["resources"]["limits"] == node["resources"]["limits"]
+    claim = {"name": "data", "persistentVolumeClaim": {"claimName": "data-NODE"}}
+    assert (pod["securityContext"], pod["volumes"]) == (POD["securityContext"], [claim, *POD["volumes"]])
+
+
 def test_alerts_use_metrics_that_nodes_have():
     rules = [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
     assert {name for rule in rules for name in names_in(rule["expr"])} <= known_names()

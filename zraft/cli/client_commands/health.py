@@ -11,6 +11,7 @@ from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_res
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.diagnosis import ClusterView, Report, diagnose, why_not_stop
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
+from zraft.diagnosis.survivors import best_survivor, survivors_of_lost_quorum
 from zraft.errors import OutcomeUnknown, Unavailable
 
 POLL_SECONDS = 0.1
@@ -95,12 +96,14 @@ def _check_health(session: CliSession) -> None:
     outage = outage or next((str(problem) for problem in problems if problem.name == "read_only"), "")
     troubles = [str(problem) for problem in problems if str(problem) != outage]
     well = [] if outage or troubles else [f"all is well: {', '.join(report['node'] for report in reports)}"]
+    survivors = survivors_of_lost_quorum(ClusterView(reports))
     result = {
         "serves": not outage,
         "healthy": bool(well),
         "troubles": troubles,
         "problems": [problem._asdict() for problem in problems],
         "leader": (leader_in(reports) or {}).get("node"),
+        "best_survivor": best_survivor(survivors)["node"] if survivors else None,
     }
     session.print(result, "\n".join(troubles + well) or None)
     if outage:

@@ -49,4 +49,4 @@ def recover_command(session: CliSession, yes: bool, ignore_warnings: bool) -> No
         f"new cluster {cluster_id} of {config.node} alone, with {made.keys} keys; the old data is in {old}",
     )
     if not session.as_json:
-        echo(f"next, stop the other survivors and move their data aside; then start {config.node} and add them", err=True)
+        echo(f"next, stop the other nodes and move their data aside; then start {config.node} and add them", err=True)

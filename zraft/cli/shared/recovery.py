@@ -82,7 +82,9 @@ def _check(node: str, findings: Findings, accepted: Sequence[str]) -> None:
     """Raise Refused if there is a quorum, or a warning that the operator has not accepted."""
     if findings.quorum:
         others = ", ".join(name for name in findings.quorum if name != node)
-        raise Refused(f"the cluster has a quorum once {node} runs again (running now: {others}), so it needs no recovery")
+        raise Refused(
+            f"the cluster has a quorum once {node} runs again (running now: {others}), so it needs no recovery"
+        )
     if warnings := [warning for warning in findings.warnings if warning not in accepted]:
         raise Refused(
             f"{'; '.join(warnings)}: recover the best survivor that `zraft-cli status` names, or accept the risk with "
@@ -151,7 +153,7 @@ def _attempt(config: Config, yes: bool) -> str:
         if survivor.was_recovered:
             return "it acts only once, and this cluster was created by a recovery"
         if yes and survivor.state.members.is_provisional:
-            # A restore empties the directory, and with it the record of an earlier use.
+            # The backup may have been restored into a new directory, which has no record of an earlier use.
             return f"{config.node} was restored, and its new cluster has not started yet"
         made, old = recover(config, survivor, yes=yes)
     echo(f"new cluster {made.cluster_id:016x} of {config.node} alone; the old data is in {old}", err=True)

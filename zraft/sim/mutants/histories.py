@@ -1,9 +1,10 @@
-"""Deliberate bugs in bootstrap and restore. The `histories` scenario detects them."""
+"""Deliberate bugs in bootstrap, restore and recovery. The `histories` scenario detects them."""
 
 from __future__ import annotations
 
 from typing import Any
 
+from zraft.diagnosis import survivors
 from zraft.offline import backups
 from zraft.raft import founding
 from zraft.sim.mutants.mutant import mutant
@@ -22,3 +23,8 @@ def _restore_repeats_store_ids(patch: Any) -> None:
 @mutant("founds-beside-a-cluster", "no-second-founding", scenario="histories")
 def _founds_beside_a_cluster(patch: Any) -> None:
     patch(founding, "could_found", lambda node, message, meant_for: False)
+
+
+@mutant("recover-the-longest-log", "recovery-keeps-the-newest-log", scenario="histories")
+def _recover_the_longest_log(patch: Any) -> None:
+    patch(survivors, "last_term", lambda report: 0)

@@ -1,6 +1,7 @@
 """zraft-cli recover and zraft-node --force-new-cluster: guards, prompts and repetition, against scripted members."""
 
 import json
+import os
 import shutil
 import sys
 from contextlib import nullcontext
@@ -82,7 +83,10 @@ class Machine:
 
 @pytest.fixture
 def n1(tmp_path, monkeypatch):
+    monkeypatch.setattr("zraft.storage.disk.sync_data", lambda handle: None)
+    monkeypatch.setattr(os, "fsync", lambda handle: None)
     monkeypatch.setattr(WriteAheadLog, "open", partial(WriteAheadLog.open, segment_bytes=64 * 1024))
+    monkeypatch.setattr("zraft.offline.data_directory.SEGMENT_BYTES", 64 * 1024)
     machine = Machine(tmp_path)
     monkeypatch.setattr(probe, "_statuses", machine.statuses)
     monkeypatch.setattr(probe, "_listening", lambda members: set(machine.listening))

@@ -4,24 +4,19 @@ import gzip
 import json
 import os
 import shutil
-import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from types import ModuleType
 
-import click
 import pytest
 
-from tests.unit.cli.programs import assert_error, run_node
+from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
 from zraft import offline
-from zraft.messages import Entry, EntryKind
 from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
-from zraft.storage import Batch, HardState, RealDisk, SnapshotEncoder, SnapshotHeader, WriteAheadLog
-from zraft.wire.peers import pack_entries
+from zraft.storage import SnapshotEncoder, SnapshotHeader, WriteAheadLog
 
 pytestmark = pytest.mark.slow
 

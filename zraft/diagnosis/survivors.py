@@ -1,0 +1,103 @@
+"""Chooses the node from which to recover a cluster that has lost its quorum (recovery-keeps-the-newest-log).
+
+Logs are compared as in an election: by the term of the last entry, and then by its index. The newest log contains every
+committed entry that any of the others does. A node's current term says nothing, because survivors exchange it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from zraft.diagnosis.view import ClusterView, Report
+
+NO_CLUSTER_ID = "0" * 16
+
+
+def last_term(report: Report) -> int | None:
+    """Return the term of a node's last entry, or None if an older version does not report it."""
+    if "last_term" in report:
+        return int(report["last_term"])
+    return int(report["log_terms"][-1][2]) if report.get("log_terms") else None
+
+
+def describe_log(report: Report) -> str:
+    term = last_term(report)
+    return f"entry {report['last_index']}" + ("" if term is None else f" of term {term}")
+
+
+def survivors_in(reports: Sequence[Report], cluster_id: str | None) -> list[Report]:
+    """Return the nodes that report a log of this cluster, whether they vote or not."""
+    ids = (cluster_id, NO_CLUSTER_ID)  # a node learns the id only after the first entry has committed
+    return [r for r in reports if r.get("last_index") and r.get("cluster_id") in ids and r.get("role") != "damaged"]
+
+
+def best_survivor(survivors: Sequence[Report]) -> Report:
+    """Return the node with the newest log. Among equals, the first is chosen."""
+    known = [report for report in survivors if last_term(report) is not None]
+    candidates = [max(known, key=_log_end)] if known else []
+    candidates += [report for report in survivors if last_term(report) is None]
+    return max(candidates, key=lambda report: report["last_index"])
+
+
+def is_comparable(one: Report, other: Report) -> bool:
+    return last_term(one) is not None and last_term(other) is not None
+
+
+def may_hold_more(other: Report, chosen: Report) -> bool:
+    """Return whether `other` may hold a committed entry that `chosen` lacks."""
+    if is_comparable(other, chosen):
+        return _log_end(other) > _log_end(chosen)
+    return bool(other["last_index"] > chosen.get("commit_index", 0))
+
+
+def _log_end(report: Report) -> tuple[int, int]:
+    return last_term(report) or 0, report["last_index"]
+
+
+def is_running(report: Report, cluster_id: str | None) -> bool:
+    """Return whether a node could be part of this cluster's quorum, now or once it has loaded its data."""
+    if report.get("error"):
+        # Only these two errors mean that nothing is listening. A node that rejects the credentials is running.
+        _, _, why = str(report["error"]).partition(f"{report['endpoint']} ")
+        return bool(why) and not why.startswith(("cannot be reached", "cannot be resolved"))
+    if report.get("role") in ("damaged", "removed"):
+        return False
+    return report.get("cluster_id", cluster_id) == cluster_id
+
+
+def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
+    """Return whether these nodes are a quorum.
+
+    A status does not list the old voters of a joint configuration, so all voters together stand in for them.
+    """
+    voters = [member for member in cluster.members.values() if member["role"] == "voter"]
+    groups = voters, [member for member in voters if not member.get("outgoing")]
+    return all(2 * sum(member["id"] in running for member in group) > len(group) for group in groups)
+
+
+def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:
+    """Return the survivors if there is no leader, all members were queried, and no quorum is running. Otherwise []."""
+    cluster_id = cluster.best.get("cluster_id")
+    if any(report.get("leader") for report in cluster.responding):
+        return []
+    if not cluster.members.keys() <= {cluster.name_of(report) for report in cluster.reports}:
+        return []
+    running = {cluster.name_of(report) for report in cluster.reports if is_running(report, cluster_id)}
+    return [] if is_quorum(cluster, running) else survivors_in(cluster.responding, cluster_id)
+
+
+def without_log(cluster: ClusterView, members: Collection[str]) -> list[str]:
+    """Return the members whose log is unknown, because they did not respond or are still loading it."""
+    told = [r["node"] for r in cluster.responding if "last_index" in r or r.get("role") == "damaged"]
+    return [name for name in members if name not in told]
+
+
+def describe_choice(cluster: ClusterView, survivors: Sequence[Report]) -> str:
+    """Name the best survivor, and the members that could hold more."""
+    best = best_survivor(survivors)
+    parts = [f"the best survivor is {best['node']} ({describe_log(best)})"]
+    if silent := without_log(cluster, cluster.members):
+        parts.append(f"{', '.join(silent)} did not report a log and could hold more")
+    if older := [other["node"] for other in survivors if other is not best and may_hold_more(other, best)]:
+        parts.append(f"{', '.join(older)} could hold more, which a version without `last_term` cannot rule out")
+    return "; ".join(parts)
