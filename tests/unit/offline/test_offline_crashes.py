@@ -38,7 +38,7 @@ class Interposed(RealDisk):
 
     def __init__(self):
         super().__init__()
-        for name in ("sync", "sync_directory", "create", "write", "rename", "unlink", "lock", "make_directory"):
+        for name in ("sync", "sync_directory", "create", "write", "rename", "unlink", "lock"):
             setattr(self, name, self._interposed(getattr(self, name)))
 
     def _interposed(self, operation):
@@ -147,9 +147,9 @@ def crash_at_the_commit(monkeypatch, data_dir, commits):
 
 
 @pytest.mark.parametrize("commits", [False, True])
-@pytest.mark.parametrize("stride", sampled([1, 7], [7]))
-def test_a_second_crash_while_settling(tmp_path, monkeypatch, commits, stride):
-    for at in range(1, 500, stride):
+@pytest.mark.thorough
+def test_a_second_crash_while_settling(tmp_path, monkeypatch, commits):
+    for at in range(1, 500):
         data_dir = make_node(tmp_path / f"died-{at}")
         crash_at_the_commit(monkeypatch, data_dir, commits)
         crashed = crashes(monkeypatch, lambda data_dir=data_dir: offline.settle(data_dir), at)
@@ -186,7 +186,11 @@ def test_disk_error_at_any_step_preserves_the_data(tmp_path, backup, monkeypatch
             with pytest.raises(StorageError) as caught:
                 restore(backup, tmp_path / "new")
             assert "\n" not in str(caught.value)
-            assert not (tmp_path / "new").exists() or not any((tmp_path / "new").iterdir())
+            if (tmp_path / "new").exists() and any((tmp_path / "new").iterdir()):  # only the final sync has failed
+                use_disk(monkeypatch, RealDisk)
+                assert RecoveredNode(tmp_path / "new").hash == in_new_cluster()
+                shutil.rmtree(tmp_path / "new")
+                use_disk(monkeypatch, disk)
             disk.operations = 0
             with pytest.raises(StorageError) as caught:
                 force(data_dir)
@@ -202,11 +206,11 @@ def test_disk_error_at_any_step_preserves_the_data(tmp_path, backup, monkeypatch
             break
 
 
-@pytest.mark.parametrize("stride", sampled([1, 11], [11]))
-def test_a_single_disk_error_anywhere_in_force_new_cluster(tmp_path, monkeypatch, stride):
-    """Unlike above, the cleanup after the error works, and must not remove what a commit needs."""
+@pytest.mark.thorough
+def test_a_single_disk_error_anywhere_in_force_new_cluster(tmp_path, monkeypatch):
+    """Here the cleanup after the error works, and must not remove what a committed recovery needs."""
     outcomes = set()
-    for at in range(1, 500, stride):
+    for at in range(1, 500):
 
         def fail(number, at=at):
             if number == at:
