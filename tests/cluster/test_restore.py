@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.cli.programs import run_cli
 from tests.wording import mentions
-from zraft import Compacted
+from zraft import Client, Compacted
 from zraft.local.cluster import eventually
 from zraft.testing import Cluster
 
@@ -22,7 +22,7 @@ def cli(cluster: Cluster, node: str, *arguments: object, stdin: str | None = Non
     return result.stdout + result.stderr
 
 
-def test_a_member_that_is_restored_again_waits_until_all_are(tmp_path: Path) -> None:
+def test_a_member_that_is_restored_again_waits_for_a_recovery_or_a_complete_restore(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Cluster(**PATIENT) as cluster, cluster.client(timeout=40) as client:
         n1, n2, n3 = cluster.nodes.values()
@@ -48,13 +48,35 @@ def test_a_member_that_is_restored_again_waits_until_all_are(tmp_path: Path) -> 
         restore("n2", "n3")
         eventually("n2 and n3 wait", lambda: all("founds no cluster" in node.log() for node in (n2, n3)), 40)
         assert mentions(cli(cluster, "n1", "status"), "n2 was restored ... n1 ... keep their data")
+        assert "the best survivor is n1" in cli(cluster, "n1", "status")
         assert all(status["leader"] is None for status in cluster.statuses().values())
+
+        assert "unreachable" not in n2.log().rpartition("starting in term")[2]
+
+        n1.kill()
+        cli(cluster, "n1", "recover", "--yes")
+        n1.start()
+        with Client(n1.endpoint, timeout=40) as survivor:
+            assert survivor.get("order") == b"paid"
+            assert token < (token := survivor.set("order", "shipped")) < 10**14
 
         restore("n1")
         with cluster.client(timeout=40) as second:
             assert second.get("order") == b"placed"
             assert token < second.set("order", "placed again") < 10**14
         assert len(cluster.wait_converged()) == 3
+
+
+def test_a_recovery_can_choose_small_revisions() -> None:
+    with Cluster(2, **PATIENT) as cluster, cluster.client(timeout=40) as client:
+        cluster.start()
+        token = client.set("key", "")
+        for node in cluster.nodes.values():
+            node.kill()
+        cli(cluster, "n1", "--timeout", "1", "recover", "--yes", "--small-revisions")
+        cluster.nodes["n1"].start()
+        with Client(cluster.nodes["n1"].endpoint, timeout=40) as survivor:
+            assert token < survivor.set("key", "") < 10**14
 
 
 def test_an_import_continues_the_revisions_of_etcd_and_ends_running_watches() -> None:

@@ -103,7 +103,7 @@ def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progr
         yield Survivor(data_dir, node, state, max(term, state.term), snapshots.damaged)
 
 
-def force_new_cluster(survivor: Survivor, address: Address) -> tuple[Restored, Path]:
+def force_new_cluster(survivor: Survivor, address: Address, small_revisions: bool = False) -> tuple[Restored, Path]:
     """Make the node the only member of a new cluster that starts from its state.
 
     Returns a summary and the directory with the old data. After a crash, either the old data is still in place or
@@ -111,7 +111,8 @@ def force_new_cluster(survivor: Survivor, address: Address) -> tuple[Restored, P
     """
     machine, term = survivor.state.machine, survivor.term + 1
     revision = machine.revision
-    state = forced_state(survivor.state, survivor.node, address, time.time_ns() // 1000, SystemRandom())
+    unix_us = time.time_ns() // 1000
+    state = forced_state(survivor.state, survivor.node, address, unix_us, SystemRandom(), small_revisions)
     old = replace_store(survivor.data_dir, survivor.node, state, term)
     return Restored(machine.last_applied, term, revision, machine.key_count, state.members.cluster_id), old
 

@@ -351,7 +351,8 @@ class Consensus(Actor):
             if tick is not None:
                 raft.unix_us = self.unix_us()
                 raft.tick(tick.now_ms)
-                self.reachability.check(raft)
+                if not self.restore_guard.is_blocking(raft):  # the peers ignore this node, but are reachable
+                    self.reachability.check(raft)
                 self.restore_guard.on_tick(raft)
                 self.catch_up.on_tick(raft)
                 self.addresses.send_notices(raft)

@@ -39,6 +39,9 @@ class RestoreGuard:
         """The peers that had the data of another cluster when they last responded."""
         return sorted(peer for peer, cluster_id in self.clusters.items() if cluster_id)
 
+    def is_blocking(self, raft: Raft) -> bool:
+        return _is_waiting(raft) and bool(self.blockers)
+
     def on_tick(self, raft: Raft) -> None:
         """Probe the peers if that is due."""
         if not _is_waiting(raft) or raft.now_ms - self.probed_ms < _interval_ms(raft):

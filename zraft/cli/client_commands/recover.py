@@ -14,8 +14,9 @@ from zraft.platforms import require_unix
 @click.command("recover", cls=SessionCommand, short_help="Recover from permanent loss of quorum.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation. The command then fails if there is a warning.")
 @click.option("--ignore-warnings", is_flag=True, help="With --yes: proceed even if a running member may hold more.")
+@click.option("--small-revisions", is_flag=True, help="Keep revisions below 10^14, as Lua clients require.")
 @click.pass_obj
-def recover_command(session: CliSession, yes: bool, ignore_warnings: bool) -> None:
+def recover_command(session: CliSession, yes: bool, ignore_warnings: bool, small_revisions: bool) -> None:
     """Make a stopped node the only member of a new cluster, after a majority of the members is permanently lost.
 
     Run `zraft-cli -c CONFIG recover` on the best survivor, which `zraft-cli status` names, as the node's user. Leave
@@ -41,7 +42,13 @@ def recover_command(session: CliSession, yes: bool, ignore_warnings: bool) -> No
             session.print({**result, "recovered": False, "cluster_id": cluster_id}, f"{note}: start it")
             return
         made, old = recovery.recover(
-            config, survivor, yes=yes, ignore_warnings=ignore_warnings, endpoints=endpoints, seconds=session.timeout
+            config,
+            survivor,
+            yes=yes,
+            ignore_warnings=ignore_warnings,
+            endpoints=endpoints,
+            seconds=session.timeout,
+            small_revisions=small_revisions,
         )
     cluster_id = f"{made.cluster_id:016x}"
     session.print(

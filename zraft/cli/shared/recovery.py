@@ -56,6 +56,7 @@ def recover(
     ignore_warnings: bool = False,
     endpoints: Sequence[str] = (),
     seconds: float = PROBE_SECONDS,
+    small_revisions: bool = False,
 ) -> tuple[Restored, Path]:
     """Make the survivor the only member of a new cluster. Return a summary and the directory with the old data.
 
@@ -75,7 +76,7 @@ def recover(
                 raise Failure("nothing was changed", ExitStatus.FAILED)
             # Members may have returned while the prompt was open.
             _check(node, probe(config, survivor, endpoints, seconds), accepted=findings.warnings)
-        return offline.force_new_cluster(survivor, address)
+        return offline.force_new_cluster(survivor, address, small_revisions)
 
 
 def _check(node: str, findings: Findings, accepted: Sequence[str]) -> None:
