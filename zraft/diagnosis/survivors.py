@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from zraft.diagnosis.view import ClusterView, Report
+from zraft.diagnosis.view import ClusterView, Report, holds_only_a_backup
 
 NO_CLUSTER_ID = "0" * 16
 
@@ -28,6 +28,7 @@ def describe_log(report: Report) -> str:
 def survivors_in(reports: Sequence[Report], cluster_id: str | None) -> list[Report]:
     """Return the nodes that report a log of this cluster, whether they vote or not."""
     ids = (cluster_id, NO_CLUSTER_ID)  # a node learns the id only after the first entry has committed
+    reports = [report for report in reports if not holds_only_a_backup(report)]
     return [r for r in reports if r.get("last_index") and r.get("cluster_id") in ids and r.get("role") != "damaged"]
 
 
@@ -45,6 +46,8 @@ def is_comparable(one: Report, other: Report) -> bool:
 
 def may_hold_more(other: Report, chosen: Report) -> bool:
     """Return whether `other` may hold a committed entry that `chosen` lacks."""
+    if holds_only_a_backup(other):
+        return False
     if is_comparable(other, chosen):
         return _log_end(other) > _log_end(chosen)
     return bool(other["last_index"] > chosen.get("commit_index", 0))

@@ -44,12 +44,19 @@ class ClusterView:
         return bool(report.get("error") and self.members and not self.name_at(report["endpoint"]))
 
 
+def holds_only_a_backup(report: Report) -> bool:
+    """Return whether a node was restored and is not admitted yet. Its log index says nothing about the others'."""
+    return report.get("restore_blocked_by") is not None
+
+
 def most_authoritative(reports: Sequence[Report]) -> Report | None:
     """Return the most authoritative report of the membership, or None if no report has one.
 
-    Leaders come first, then the highest term, then the highest commit index.
+    Leaders come first, then the highest term, then the highest commit index. Restored nodes that are not admitted yet
+    come last, because their terms are random.
     """
     candidates = [report for report in reports if report.get("members")]
+    candidates = [report for report in candidates if not holds_only_a_backup(report)] or candidates
     leaders = [report for report in candidates if report["role"] == "leader"]
     return max(leaders or candidates, key=lambda report: (report["term"], report["commit_index"]), default=None)
 

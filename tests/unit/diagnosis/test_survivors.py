@@ -5,6 +5,7 @@ import pytest
 from tests.unit.diagnosis.survivor_reports import address, down, member, survivor
 from tests.wording import mentions
 from zraft.diagnosis import diagnose
+from zraft.diagnosis.survivors import may_hold_more
 
 LOST = [down("n3"), down("n4"), down("n5")]
 
@@ -79,3 +80,11 @@ def test_recovery_is_not_suggested_before_the_first_election():
 def test_a_joint_configuration_needs_the_outgoing_voters_too():
     members = [member("n1"), member("n2", outgoing=True), member("n3", outgoing=True)]
     assert "survivor is n1" in advice(survivor("n1", 5, 2, members=members), down("n2"), down("n3"))
+
+
+def test_restored_nodes_never_outrank_the_survivor_despite_their_terms_and_indexes():
+    fields = {"term": 900, "cluster_id": "0" * 16, "restore_blocked_by": ["n1"]}
+    restored = [survivor(name, 1_000_000_003, 2, **fields) for name in ("n2", "n3", "n4")]
+    text = advice(*restored, survivor("n1", 5, 2), down("n5"))
+    assert mentions(text, "survivor is n1 (entry 5 of term 2); n5 did not")
+    assert not may_hold_more(restored[0], survivor("n1", 5, 2))

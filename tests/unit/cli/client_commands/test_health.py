@@ -54,6 +54,8 @@ def test_a_healthy_cluster_has_no_problems(three):
         ({"faults": {"disk": {"full": True}}}, "n2 ... faults ... zraft-chaos"),
         ({"last_applied": 5, "commit_index": 5}, "n2 ... 19,995 entries behind"),
         ({"node": "n4"}, "n4 ... not a member"),
+        ({"restore_blocked_by": []}, "n2 ... restored ... not admitted"),
+        ({"restore_blocked_by": ["n1"]}, "n2 ... restored ... not admitted ... n1 ... keep their data"),
         ({"role": "pre-candidate", "leader": None}, "n2 ... no ... connection ... leader"),
         ({"access": {"fingerprint": "a", "trouble": "x"}}, "n2 ... cannot load ... access list ... log"),
     ],
