@@ -135,6 +135,7 @@ class FrontendStatus(TypedDict, total=False):
     client_surplus: int  # connections beyond the open file limit
     requests: dict[str, dict[str, LatencyHistogram]]  # by request kind, then by outcome
     refusals: dict[str, int]  # by reason
+    backup_age_seconds: int | None  # None if no backup was reported since the frontend started
     profile: dict[str, Any]  # only with `profile: N` in the config
 
 

@@ -79,6 +79,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The store of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota."
+      # A node forgets the last backup when it restarts, so this searches the history of all nodes. The first line
+      # gives a new cluster time for its first backup.
+      - alert: ZraftBackupMissing
+        expr: |
+          max by (job) (max_over_time(up{job="zraft"}[1h] offset 26h)) unless max by (job) (
+            max_over_time((timestamp(zraft_backup_age_seconds) - zraft_backup_age_seconds)[26h:1m])
+          ) > time() - 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of {{ $labels.job }} has succeeded for 26 hours."
       - alert: ZraftProblem
         expr: zraft_problem{problem!~"no_leader|behind|disk_full|disk_slow|open_files|stalled|quota_nearly_full"} == 1
         for: 5m

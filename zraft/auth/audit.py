@@ -15,6 +15,7 @@ _OPERATIONS: dict[int, str] = {
     RequestKind.CHAOS: "fault injection",
     RequestKind.COMPACT: "a snapshot",
     RequestKind.SNAPSHOT: "a backup",
+    RequestKind.BACKUP_SAVED: "a reset of the backup age",
     RequestKind.MEMBERS: "a configuration change",
 }
 _SHOWN_BYTES = 500

@@ -144,6 +144,7 @@ class AsyncClient:
     inject_fault = awaited(Operations.inject_fault)
     snapshot = awaited(Operations.snapshot)
     read_snapshot = awaited(Operations.read_snapshot)
+    record_backup = awaited(Operations.record_backup)
 
     # Aliases: the names in 0.1.0 and 0.2.0.
     compact = snapshot

@@ -717,6 +717,15 @@ class Operations:
         chunk: tuple[bytes, int] = yield _at(endpoint, requests.read_snapshot(index, offset))
         return chunk
 
+    def record_backup(self, endpoint: str, *, timeout: Duration | None = None) -> Steps[None]:
+        """Tell one node that a backup has just been stored. This resets its metric `zraft_backup_age_seconds`.
+
+        Args:
+            endpoint: The client endpoint of the node.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+        """
+        yield _at(endpoint, requests.record_backup())
+
 
 OPERATIONS = Operations()
 

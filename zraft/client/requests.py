@@ -400,6 +400,11 @@ def read_snapshot(index: int, offset: int) -> Request:
     return Request("backup", int(RequestKind.SNAPSHOT), _to_chunk, body)
 
 
+def record_backup() -> Request:
+    """Tell one node that a backup has just been stored; the response is None."""
+    return Request("backup", int(RequestKind.BACKUP_SAVED), _nothing, b"")
+
+
 def _to_chunk(result: tuple[Any, ...]) -> tuple[bytes, int]:
     _, _, size, data = unpack_chunk(result[1])
     return data, size

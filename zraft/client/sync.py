@@ -142,6 +142,7 @@ class Client:
     inject_fault = blocking(Operations.inject_fault)
     snapshot = blocking(Operations.snapshot)
     read_snapshot = blocking(Operations.read_snapshot)
+    record_backup = blocking(Operations.record_backup)
 
     # Aliases: the names in 0.1.0 and 0.2.0.
     compact = snapshot

@@ -38,6 +38,7 @@ class RequestKind(IntEnum):
     CLUSTER = 14  # body: cluster_text; the rest of this frame is for that cluster alone; not answered
     COMMAND = 15  # body: a command as in WRITE, but one that may need feature level 2
     READ_HERE = 16  # body: as in READ; served immediately from this node's state, which may be stale
+    BACKUP_SAVED = 17  # body: empty; a backup has just been stored, which this node reports in its status
 
 
 KINDS_WITH_RESULT = frozenset(

@@ -6,7 +6,7 @@ from zraft.faults.state import parse_fault
 from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
- CLUSTER, COMMAND, READ_HERE) = RequestKind  # fmt: skip
+ CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = RequestKind  # fmt: skip
 OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN = ReplyStatus
 REASONS = (
     "not_leader",

@@ -420,6 +420,7 @@ def test_status_counts_requests_and_dropped_frames(scene):
         "client_surplus": 0,
         "requests": {},
         "refusals": dict.fromkeys(REASONS, 0) | {"invalid": 1},
+        "backup_age_seconds": None,
     }
 
 

@@ -38,7 +38,7 @@ def test_every_kind_of_request_has_a_role():
     assert kinds == {
         Role.READ: {"READ", "READ_IN_TERM", "READ_HERE", "TERM", "WATCH", "PING", "ENDPOINTS", "STATUS", "CLUSTER"},
         Role.WRITE: {"WRITE", "COMMAND"},
-        Role.ADMIN: {"TRANSFER", "CHAOS", "COMPACT", "SNAPSHOT", "MEMBERS"},
+        Role.ADMIN: {"TRANSFER", "CHAOS", "COMPACT", "SNAPSHOT", "MEMBERS", "BACKUP_SAVED"},
     }
 
 

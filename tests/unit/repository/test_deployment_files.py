@@ -205,6 +205,15 @@ def test_kubernetes_waits_for_the_answer_of_a_slow_node():
         assert container[probe]["timeoutSeconds"] * 1000 > STATUS_TIMEOUT_MS + CATCH_UP_MS
 
 
+def test_the_backup_job_reaches_the_nodes_without_counting_as_one():
+    _, job = yaml.safe_load_all((DEPLOY / "kubernetes-backup.yaml").read_text())
+    template = job["spec"]["jobTemplate"]["spec"]["template"]
+    assert not KUBERNETES["Service"]["spec"]["selector"].items() <= template["metadata"]["labels"].items()
+    members = yaml.safe_load(KUBERNETES["ConfigMap"]["data"]["node.yaml"])["cluster"].values()
+    endpoints = ",".join(f"tcp://{member['client']}" for member in members)
+    assert {"name": "ZRAFT_ENDPOINTS", "value": endpoints} in template["spec"]["containers"][0]["env"]
+
+
 def bytes_in(quantity):
     return int(quantity[:-2]) * {"Mi": MIB, "Gi": GIB}[quantity[-2:]]
 

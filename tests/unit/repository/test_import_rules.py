@@ -92,6 +92,7 @@ RULES = {
             "zraft/client/thread.py",
             "zraft/recipes/",
             "zraft/cli/sim.py",
+            "zraft/cli/client_commands/backup_download.py",
         ),
     ),
     "the simulator is deterministic": Forbidden(

@@ -62,7 +62,7 @@ TOO_MANY_CLIENTS = b"too many clients for its limit of open files"
 OVERLOADED = b"too many requests or bytes in flight"
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
- CLUSTER, COMMAND, READ_HERE) = map(int, RequestKind)  # fmt: skip
+ CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = map(int, RequestKind)  # fmt: skip
 WRITES, READS = (WRITE, COMMAND), (READ, READ_IN_TERM, READ_HERE, TERM)
 _OK = int(ReplyStatus.OK)
 
@@ -120,6 +120,7 @@ class Frontend(Actor):
             "client_requests": 0,
             "client_refused": 0,
         }
+        self.backup_ms: int | None = None  # when a client last reported a stored backup
         self.handlers |= {
             Replies: self.on_replies,
             Endpoints: self.on_endpoints,
@@ -304,6 +305,11 @@ class Frontend(Actor):
                 f"{self.node} has no such snapshot; a newer one may have replaced it".encode(),
             )
 
+    def on_backup_saved(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
+        """Note the time for monitoring. It need not be durable, because the alert uses the metric's history."""
+        self.backup_ms = self.context.now_ms()
+        self.responses.add(connection, request_id, ReplyStatus.OK, b"")
+
     # --- status
 
     def on_status(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
@@ -421,6 +427,7 @@ class Frontend(Actor):
             "client_surplus": len(self.port.surplus_connections),
             "requests": self.pending.report_times(),
             "refusals": {**self.pending.report_refusals(), "no_key": self.port.auth_failures},
+            "backup_age_seconds": None if self.backup_ms is None else (self.context.now_ms() - self.backup_ms) // 1000,
         }
 
 
@@ -456,6 +463,7 @@ class RequestRoute(NamedTuple):
 KINDS: dict[int, RequestRoute] = {
     PING: RequestRoute(Frontend.on_ping),
     ENDPOINTS: RequestRoute(Frontend.on_endpoints_request),
+    BACKUP_SAVED: RequestRoute(Frontend.on_backup_saved),
     WRITE: RequestRoute(Frontend.gather, ("consensus", "applier")),
     COMMAND: RequestRoute(Frontend.gather, ("consensus", "applier")),
     READ: RequestRoute(Frontend.gather, ("consensus", "applier")),

@@ -124,6 +124,8 @@ METRICS = (
            single(lambda status: status["snapshot_bytes"])),
     Metric("zraft_snapshot_age_seconds", "gauge", "Seconds since the node last saved a snapshot or started.",
            single(lambda status: status["snapshot_age_seconds"])),
+    Metric("zraft_backup_age_seconds", "gauge", "Seconds since the last backup. Absent if none since the node started.",
+           lambda status: [] if (age := status["backup_age_seconds"]) is None else [({}, age)]),
     Metric("zraft_keys", "gauge", "Number of keys in the store.", single(lambda status: status["keys"])),
     Metric("zraft_store_bytes", "gauge", "Size of all keys, values and leases, as counted against the quota.",
            single(lambda status: status["store_bytes"])),

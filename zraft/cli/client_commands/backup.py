@@ -2,41 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import os
+from contextlib import suppress
+from datetime import datetime, timezone
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared import output
-from zraft.cli.shared.files import Show, buffered_stdout, new_file, progress_bar
-from zraft.cli.shared.program import FILE, ExitStatus, Failure, hidden_alias
+from zraft.cli.shared.cleanup import cleanup_on_signals
+from zraft.cli.shared.files import buffered_stdout, new_file
+from zraft.cli.shared.program import ExitStatus, Failure, WholeNumber, hidden_alias
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
+from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable, ZraftError
 
 if TYPE_CHECKING:
     from zraft.client.requests import SavedSnapshot
-    from zraft.client.sync import Client
 
 SNAPSHOT_SECONDS = 600.0
 """How long a node may take to write a snapshot."""
-MAX_ATTEMPTS = 5
-"""The limit on backup attempts. A backup starts over if its snapshot is replaced during the copy."""
-
-
-def _backup_sources(status: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Return the members that responded, best backup source first. Raises Failure if none responded.
-
-    Prefers nodes that have finished loading, then followers (which are less busy than the leader), then the highest
-    applied index.
-    """
-
-    def rank(node: Mapping[str, Any]) -> tuple[bool, bool, int]:
-        loading = bool(node.get("loading")) or node.get("last_applied") is None
-        return loading, node.get("role") == "leader", -int(node.get("last_applied") or 0)
-
-    return sorted(current_members(status), key=rank)
+RECORD_SECONDS = 1.0
 
 
 # --- snapshot
@@ -54,7 +41,7 @@ def snapshot_command(session: CliSession, nodes: tuple[str, ...]) -> None:
     saved: dict[str, SavedSnapshot] = {}
     failures: list[Failure] = []
     with session.connect() as client:
-        endpoints = {report["node"]: report["endpoint"] for report in _backup_sources(session.status_of(client))}
+        endpoints = {report["node"]: report["endpoint"] for report in current_members(session.status_of(client))}
         for name in nodes:
             if name not in endpoints:
                 names = ", ".join(sorted(endpoints))
@@ -83,67 +70,71 @@ compact_alias = hidden_alias(snapshot_command, "compact")
 
 
 @click.command("backup", cls=SessionCommand, short_help="Copy all keys to a new file.")
-@click.argument("file", type=FILE)
+@click.argument("file", type=click.Path(readable=False, allow_dash=True))
 @click.option("--stale", is_flag=True, help="Back up one node without a quorum. Recent writes may be missing.")
+@click.option(
+    "--keep",
+    type=WholeNumber(1),
+    metavar="N",
+    help="If FILE is a directory, keep only this cluster's N newest backups.",
+)
 @click.pass_obj
-def backup_command(session: CliSession, file: Path, stale: bool) -> None:
+def backup_command(session: CliSession, file: str, stale: bool, keep: int | None) -> None:
     """Write a consistent backup of all keys to the new file FILE, or to stdout if FILE is -.
 
     The backup contains every write acknowledged before the command started. It is a snapshot of one node, which keeps
-    serving requests. Use `restore` to create a new cluster from it. With authentication, this requires the admin role.
+    serving requests. If that node fails, or makes no progress for twice the --timeout, another one is used. Use
+    `restore` to create a new cluster from the backup. With authentication, this requires the admin role.
+
+    If FILE is a directory, the backup gets a timestamped name in it. --keep then deletes older backups, but only after
+    a success, and only those of the same cluster that still have their generated names.
     """
-    to_stdout = str(file) == "-"
-    with buffered_stdout() if to_stdout else new_file(file) as target, session.connect() as client:
-        revision = 0 if stale else client.revision()
-        report = _backup_sources(session.status_of(client))[0]
-        with progress_bar(f"{report['node']} -> {file.name}") as show:
-            index, size = _copy(client, report, revision, target, show)
+    # Imported here, because --help and usage errors do not need the storage formats.
+    from zraft.cli.client_commands.backup_directory import unused_path
+    from zraft.cli.client_commands.backup_download import Download
+    from zraft.offline.backup_stamp import Stamp
+
+    to_stdout = file == "-"
+    to_directory = not to_stdout and os.path.isdir(file)
+    if not to_directory and (keep or file.endswith(("/", os.sep))):
+        # It is not created, because a missing directory may be a volume that is not mounted.
+        raise click.UsageError(f"{file} is not a directory{', which --keep requires' if keep else ''}")
+    if keep and stale:
+        raise click.UsageError("--keep and --stale are mutually exclusive: a stale backup must not displace others")
+    now = datetime.now(timezone.utc).replace(microsecond=0)
+    path = unused_path(Path(file), now) if to_directory else Path(file)
+    with cleanup_on_signals(), session.connect() as client:  # a scheduler ends a late job with SIGTERM
+        with buffered_stdout() if to_stdout else new_file(path) as target:
+            download = Download(session, client, 0 if stale else client.revision(), target)
+            node, index = download.run(Stamp(now, "", stale, path.name if to_directory else ""))
+            size = target.tell()
+        # Every node is told, so that the metric outlives any one of them. Older nodes reject the request.
+        for report in () if stale else download.responding:
+            with suppress(ZraftError):
+                client.record_backup(report["endpoint"], timeout=RECORD_SECONDS)
+    deleted, warnings = _rotate(path, keep) if keep else ([], [])
     if session.as_json:
-        output.print_json({"file": str(file), "node": report["node"], "index": index, "bytes": size}, err=to_stdout)
+        result = {"file": str(path), "node": node, "index": index, "bytes": size, "time": now.isoformat()}
+        failures = {name: str(failure) for name, failure in download.failures.items()}
+        output.print_json({**result, "failures": failures, "deleted": deleted}, err=to_stdout)
     else:
-        name = "stdout" if to_stdout else file
-        output.echo(f"{name}: {size} bytes, the state of {report['node']} after log entry {index}", err=to_stdout)
+        name = "stdout" if to_stdout else path
+        output.echo(f"{name}: {size} bytes, the state of {node} after log entry {index}", err=to_stdout)
+        for each in deleted:
+            output.echo(f"deleted {each}")
+    for warning in warnings:
+        output.echo(f"warning: {warning}", err=True)
 
 
-def _copy(client: Client, report: Mapping[str, Any], revision: int, target: IO[bytes], show: Show) -> tuple[int, int]:
-    """Have the node take a snapshot, and copy it. Return its index and size."""
-    node, endpoint = report["node"], report["endpoint"]
-    for _ in range(MAX_ATTEMPTS):
+def _rotate(new: Path, keep: int) -> tuple[list[str], list[str]]:
+    """Delete the backups that `new` displaces. Return their paths, and warnings."""
+    from zraft.cli.client_commands.backup_directory import plan_rotation
+
+    obsolete, warnings = plan_rotation(new, keep)
+    for path in obsolete:
         try:
-            saved = client.snapshot(endpoint, revision, timeout=SNAPSHOT_SECONDS)
-        except PermissionDenied as error:
-            raise Failure(
-                "permission denied: backup requires credentials with the admin role", ExitStatus.FAILED
-            ) from error
-        except InvalidRequest as error:
-            reason = str(error).removeprefix("snapshot: ")  # the user ran `backup`, not `snapshot`
-            raise Failure(f"{node}: {reason}", ExitStatus.FAILED) from error
-        except OutcomeUnknown:
-            continue  # an actor of the node was restarted
-        target.seek(0)
-        target.truncate()
-        try:
-            _copy_snapshot(client, endpoint, saved, target, show)
-        except (InvalidRequest, OutcomeUnknown):
-            continue  # the snapshot was replaced by a newer one
-        except StorageError as error:
-            raise Failure(f"{node} sent a corrupt or incomplete snapshot: {error}", ExitStatus.FAILED) from error
-        return saved
-    raise Unavailable(f"{node} kept replacing its snapshot during the copy: try again later")
-
-
-def _copy_snapshot(client: Client, endpoint: str, saved: SavedSnapshot, target: IO[bytes], show: Show) -> None:
-    """Copy a snapshot, verifying it on the fly. Raises StorageError if it is corrupt."""
-    from zraft.storage import CorruptSnapshot, SnapshotParser
-
-    parser, offset = SnapshotParser(), 0
-    while offset < saved.size:
-        data, _ = client.read_snapshot(endpoint, saved.index, offset)
-        if not data:
-            break
-        parser.feed(data)
-        target.write(data)
-        offset += len(data)
-        show(offset, saved.size)
-    if not parser.complete:
-        raise CorruptSnapshot(f"truncated after {offset} bytes")
+            path.unlink(missing_ok=True)
+        except OSError as error:
+            text = f"{new} was written, but {path} cannot be deleted: {error.strerror}"
+            raise Failure(text, ExitStatus.FAILED) from error
+    return [str(path) for path in obsolete], warnings

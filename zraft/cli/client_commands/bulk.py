@@ -102,10 +102,15 @@ def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
 def inspect_command(session: CliSession, file: Path) -> None:
     """Verify the backup FILE and print a summary. Use `export --backup FILE` to print its keys."""
     from zraft import offline
+    from zraft.offline.backup_stamp import read_header, stamp_in
 
     with seekable_input(file) as path, progress_bar(f"reading {file.name}") as show:
         state, _ = offline.read_backup(path, show)
         size = path.stat().st_size
+        stamp = stamp_in(read_header(path))
+    when = "not recorded"
+    if stamp is not None:
+        when = f"{stamp.time.isoformat(' ')}, from {stamp.node}{' with --stale' if stamp.stale else ''}"
     machine, term, members = state
     names = {name: {"client": at.client, "peer": at.peer} for name, at in members.members.items()}
     fields = {
@@ -116,12 +121,16 @@ def inspect_command(session: CliSession, file: Path) -> None:
         "term": term,
         "cluster_id": f"{members.cluster_id:016x}",
         "bytes": size,
+        "time": stamp and stamp.time.isoformat(),
+        "node": stamp and stamp.node,
+        "stale": stamp and stamp.stale,
     }
     session.print(
         {"file": str(file), **fields, "members": names},
         f"{name_of(file)}: whole; {size} bytes, {machine.key_count} keys at revision {machine.revision}\n"
         f"taken after log entry {machine.last_applied} of cluster {members.cluster_id:016x}\n"
-        f"members: {members.describe()}",
+        f"members: {members.describe()}\n"
+        f"time: {when}",
     )
 
 
