@@ -82,6 +82,13 @@ class Actor:
     def on_stop(self) -> None:
         """Called when the node stops: release files and connections."""
 
+    def on_death(self) -> None:
+        """Called last after a crash, even one in `on_start`: break all reference cycles. It must not send or raise.
+
+        A node runs no full garbage collections, so anything that a cycle keeps alive would leak.
+        """
+        vars(self).clear()
+
     def status(self) -> Mapping[str, object]:
         """Return this actor's part of the node's status."""
         return {}

@@ -105,7 +105,7 @@ class Slot:
         if not death.killed and not death.fatal:
             log.error("%s died:\n%s", self.spec.name, "".join(traceback.format_exception(error)))
         if self.actor is not None:
-            self.actor.handlers.clear()  # breaks the reference cycle, so that its memory is freed at once
+            self.actor.on_death()
         self.actor = self.context = None
         self._unregister()
         self._host.on_death(death)
@@ -143,7 +143,7 @@ class Slot:
         if actor.wakeup_ms is not None and (now_ms := monotonic_ms()) >= actor.wakeup_ms:
             actor.wakeup_ms = None
             self._run_batch(partial(actor.on_wakeup, now_ms))
-        return actor.wakeup_ms
+        return None if self.actor is None else actor.wakeup_ms
 
     def _run_batch(self, handle_input: Callable[[], None]) -> None:
         """Run one batch. An exception ends only this actor."""

@@ -318,7 +318,7 @@ def run(config: Config, log_level: str = "info", notify: Callable[[str], None] |
         raise
     # A full garbage collection visits every entry and key in memory while all threads wait: 150 ms for 100,000 objects
     # on a busy machine, which is longer than a heartbeat. Objects here are freed by reference counting; cycles are rare
-    # and young.
+    # and young, except in an actor that dies (see `Actor.on_death`).
     gc.freeze()
     gc.set_threshold(10_000, 10, 1_000_000_000)
 

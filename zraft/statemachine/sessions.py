@@ -9,7 +9,7 @@ log (expiry-follows-the-log).
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterator
+from collections.abc import Generator
 from copy import copy
 from hashlib import blake2b
 from struct import Struct
@@ -225,6 +225,8 @@ class Sessions:
 
     def unfreeze(self) -> None:
         """Stop preserving sessions for the view returned by `freeze`."""
+        if self._frozen is not None:
+            self._frozen.close()
         self._frozen = None
 
     def load(self, session: Session) -> None:
@@ -295,7 +297,11 @@ class FrozenSessions:
             self._next_row = next(self._rows, None)
         return page
 
-    def _all_rows(self) -> Iterator[SessionRow | AnswerRow]:
+    def close(self) -> None:
+        """End the generator, which forms a reference cycle with this object until it is exhausted."""
+        self._rows.close()
+
+    def _all_rows(self) -> Generator[SessionRow | AnswerRow, None, None]:
         for session_id in self._ids:
             session = self._kept.pop(session_id, None) or self._by_use[session_id]
             answers = sorted(session.answers.items())

@@ -104,6 +104,10 @@ class Applier(Actor):
         """Load the newest snapshot, if there is one."""
         self.loader.begin()
 
+    def on_death(self) -> None:
+        self.taker.stop("")  # an unfinished snapshot holds the sessions in a cycle
+        super().on_death()
+
     # --- replacing the state
 
     def use_machine(self, machine: StateMachine) -> None:

@@ -156,6 +156,11 @@ class Consensus(Actor):
             HandOver: lambda _, message: self.hand_over.begin(self.raft),
         }
 
+    def on_death(self) -> None:
+        if self.raft is not None:
+            self.raft.leader = self.raft.election = None  # they refer back to it, and it holds the tail of the log
+        super().on_death()
+
     # --- starting
 
     def on_start(self) -> None:
