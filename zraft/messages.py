@@ -389,7 +389,10 @@ class MeasureVolume(NamedTuple):
 
 
 class VolumeMeasured(NamedTuple):
-    """snapshot_writer -> consensus, applier: the size and the free space of the file system, or 0 if unknown."""
+    """snapshot_writer -> consensus, applier: the size and the free space of the file system, if it reports a size.
+
+    It also precedes the response to Recover.
+    """
 
     size_bytes: int
     free_bytes: int

@@ -65,6 +65,7 @@ class ConsensusStatus(TypedDict, total=False):
     feature_level: int
     available_feature_level: int | None  # None except on the leader
     change: MembershipChangeStatus | None
+    volume_quota_bytes: int | None  # this node's default quota, if the size of its volume determines that
     disk_wait_ms: int | None  # how long log writes have persistently taken; None without enough samples
     cpu_wait_ms: int | None  # the same for the wait for a CPU
     slow_leader_transfers: int

@@ -18,6 +18,8 @@ BASE_BYTES = 50 * MIB
 QUOTA_DIVISOR = 10
 INTERVAL_DIVISOR = 16
 SEGMENT_DIVISOR = 64
+HISTORY_DIVISOR = 128
+MIN_HISTORY_BYTES = 2 * MIB
 MIN_SEGMENT_BYTES = MIB // 4
 MAX_MARGIN_BYTES = 512 * MIB  # a tenth of a large shared volume would be far more than a node needs
 UNLIMITED_BYTES = 1 << 62
@@ -42,6 +44,11 @@ class Volume(NamedTuple):
     def retained_bytes(self) -> int:
         """How much of the log may be retained for followers. Two snapshot intervals are on the disk anyway."""
         return 2 * self.interval_bytes
+
+    @property
+    def history_bytes(self) -> int:
+        """How much of the change history a snapshot may include. Only large values reach this limit."""
+        return max(MIN_HISTORY_BYTES, self.size_bytes // HISTORY_DIVISOR) if self.size_bytes else UNLIMITED_BYTES
 
     def segment_bytes(self, usual_bytes: int) -> int:
         """Return the size of new log segments. The log is compacted in whole segments."""

@@ -33,6 +33,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full: it stores nothing and cannot lead."
+      - alert: ZraftDiskSpaceLow
+        expr: |
+          max without (problem) (zraft_problem{problem="disk_space_low"}
+            or zraft_problem{problem="snapshot_failed"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is low on disk space, or could not save a snapshot."
       - alert: ZraftDiskSlow
         expr: |
           histogram_quantile(0.99, sum by (le, instance) (rate(zraft_fsync_duration_seconds_bucket[5m]))) > 0.1
@@ -90,7 +98,7 @@ groups:
         annotations:
           summary: "No backup of {{ $labels.job }} has succeeded for 26 hours."
       - alert: ZraftProblem
-        expr: zraft_problem{problem!~"no_leader|behind|disk_full|disk_slow|open_files|stalled|quota_nearly_full"} == 1
+        expr: zraft_problem{problem!~"no_leader|behind|disk_full|disk_slow|disk_space_low|snapshot_failed|open_files|stalled|quota_nearly_full"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

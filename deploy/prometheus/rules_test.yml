@@ -92,6 +92,27 @@ tests:
           - exp_labels: {severity: critical, job: zraft, instance: n1}
             exp_annotations:
               summary: "The disk of n1 is full: it stores nothing and cannot lead."
+  - name: one disk is nearly full, and a snapshot failed on another
+    interval: 15s
+    input_series:
+      - series: 'zraft_problem{job="zraft", instance="n1", problem="disk_space_low"}'
+        values: '1x20'
+      - series: 'zraft_problem{job="zraft", instance="n2", problem="disk_space_low"}'
+        values: '0x20'
+      - series: 'zraft_problem{job="zraft", instance="n2", problem="snapshot_failed"}'
+        values: '1x20'
+      - series: 'zraft_problem{job="zraft", instance="n3", problem="disk_space_low"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ZraftDiskSpaceLow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1}
+            exp_annotations:
+              summary: "n1 is low on disk space, or could not save a snapshot."
+          - exp_labels: {severity: warning, job: zraft, instance: n2}
+            exp_annotations:
+              summary: "n2 is low on disk space, or could not save a snapshot."
   - name: the disk has room
     interval: 5s
     input_series:

@@ -47,7 +47,7 @@ class SnapshotWriter(Actor):
         self.failures = 0
         self.error = ""  # why the latest snapshot could not be saved
         self.handlers |= {
-            MeasureVolume: self.on_measure_volume,
+            MeasureVolume: lambda _, message: self.report_volume(),
             Recover: self.on_recover,
             WriteSnapshot: self.on_write_snapshot,
             ReadSnapshot: self.on_read_snapshot,
@@ -59,12 +59,18 @@ class SnapshotWriter(Actor):
             log.error("%s", line)
 
     def on_recover(self, sender: str, message: Recover) -> None:
+        self.report_volume()  # first, so that consensus never announces a quota without knowing the volume
         self.context.send(sender, self.saved(""))
 
-    def on_measure_volume(self, sender: str, message: MeasureVolume) -> None:
-        measured = VolumeMeasured(self.store.volume_bytes, self.store.free_bytes)
-        for name in ("consensus", "applier"):
-            self.context.send(name, measured)
+    def on_neighbour_restarted(self, name: str) -> None:
+        if name == "applier":
+            self.report_volume()
+
+    def report_volume(self) -> None:
+        if size_bytes := self.store.volume_bytes:
+            measured = VolumeMeasured(size_bytes, self.store.free_bytes)
+            for name in ("consensus", "applier"):
+                self.context.send(name, measured)
 
     def saved(self, source: str) -> SnapshotSaved:
         newest, older = self.store.newest, self.store.older

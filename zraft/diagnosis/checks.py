@@ -20,6 +20,7 @@ MAX_LAG_MS = 5_000
 """A node that had caught up is behind again once it needs longer than this."""
 MAX_LAG_ENTRIES = 10_000
 """The limit for nodes up to 0.3.0, which do not measure their lag."""
+MIB = 1024 * 1024
 QUOTA_WARNING_PERCENT = 80
 SLOW_DISK_MS = 100
 SLOW_CPU_MS = 50
@@ -121,14 +122,15 @@ def read_only(_: Report, cluster: ClusterView) -> Finding:
 
 
 @check("cluster")
-def quota_nearly_full(best: Report, _: ClusterView) -> Finding:
+def quota_nearly_full(best: Report, cluster: ClusterView) -> Finding:
     used, quota = best.get("store_bytes", 0), best.get("quota_bytes")
     if not quota or 100 * used < QUOTA_WARNING_PERCENT * quota:
         return None
     consequence = ", so writes that grow it fail" if used >= quota else ""
+    limiting = [report["node"] for report in cluster.responding if report.get("volume_quota_bytes") == quota]
     return (
         f"the store uses {100 * used // quota}% of its quota ({used:,} of {quota:,} bytes){consequence}",
-        "delete keys, or raise `quota_bytes`",
+        "delete keys, or " + (f"enlarge the volume of {', '.join(limiting)}" if limiting else "raise `quota_bytes`"),
     )
 
 
@@ -234,6 +236,38 @@ def _is_behind(node: Report, cluster: ClusterView) -> bool:
     if "caught_up" in node:
         return not node["caught_up"]
     return bool(cluster.best.get("commit_index", 0) - applied > MAX_LAG_ENTRIES)
+
+
+@check("node")
+def disk_space_low(node: Report, _: ClusterView) -> Finding:
+    free, needed = node.get("disk_free_bytes") or 0, node.get("disk_needed_bytes") or 0
+    if free >= needed or node.get("disk_full"):
+        return None
+    return (
+        f"is low on disk space ({free // MIB:,} MiB free, but snapshots and the log need {-(-needed // MIB):,} MiB)",
+        "free some space, or enlarge the volume",
+    )
+
+
+@check("node")
+def snapshot_failed(node: Report, _: ClusterView) -> Finding:
+    if not node.get("snapshot_error"):
+        return None
+    return "could not save a snapshot, so it cannot compact its log", "see its log, and check its free disk space"
+
+
+@check("node")
+def volume_too_small(node: Report, cluster: ClusterView) -> Finding:
+    """Warn before a node's quota becomes the cluster's: until an upgrade is finalized, or while it is a learner."""
+    own = node.get("volume_quota_bytes")
+    used, quota = cluster.best.get("store_bytes", 0), cluster.best.get("quota_bytes")
+    if not own or 100 * used < QUOTA_WARNING_PERCENT * own or (quota and quota <= own):
+        return None
+    when = "once it votes" if node.get("role") in ("learner", "joining") else "after `finalize-upgrade`"
+    return (
+        f"has a volume that will lower the quota to {own:,} bytes {when}, and the store uses {used:,}",
+        "enlarge the volume, or set its `quota_bytes`",
+    )
 
 
 @check("node")

@@ -32,6 +32,7 @@ class Settings(NamedTuple):
     level: int = HIGHEST_LEVEL  # the highest feature level that this node supports
     bootstrap_level: int = HIGHEST_LEVEL  # caps a new cluster's level, to simulate upgraded clusters
     quota_bytes: int = 0  # how much this node can store; 0 means no limit
+    is_default_quota: bool = False  # whether the size of the volume may lower `quota_bytes`
     sample_ms: int = 1_000  # how often a node samples its speed (`slowness`); only the simulator changes it
 
     @property

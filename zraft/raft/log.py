@@ -74,7 +74,7 @@ class RaftLog:
         self.unsent_index = last_index + 1  # The first entry not yet submitted to the disk.
         self.reset_unsent = False  # Whether a reset to this base has yet to be submitted to the disk.
         self._writes: deque[list[int]] = deque()  # [sequence, last index that its completion proves durable]
-        self._marks: list[int] = []  # Ascending indexes, at least MARK_BYTES apart.
+        self._marks: list[int] = []  # Ascending indexes, one for every MARK_BYTES, so a large append repeats one.
         self._unmarked_bytes = 0  # of the entries after the last mark
         self._run_cache: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())  # The last result of `slice`.
 
@@ -166,8 +166,8 @@ class RaftLog:
             self.last_time_ms = max(self.last_time_ms, entries[-1].time_ms)
             self._unmarked_bytes += self.tail_bytes - before
             if self._unmarked_bytes >= MARK_BYTES:
-                self._marks.append(index)
-                self._unmarked_bytes = 0
+                marks, self._unmarked_bytes = divmod(self._unmarked_bytes, MARK_BYTES)
+                self._marks += [index] * marks
 
     def truncate(self, first: int) -> None:
         """Remove the entries from `first` on.

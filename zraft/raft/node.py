@@ -14,6 +14,10 @@ from zraft.raft.interface import Durable, Output, Role, Settings, Write
 from zraft.raft.membership import Membership
 from zraft.raft.quotas import Quotas
 from zraft.raft.slowness import Slowness
+from zraft.volume import Volume
+
+MAX_SNAPSHOT_WAIT_MS = 3_000
+"""How long one snapshot may hold up new entries. Waiting longer would let leases expire, or never end if it hangs."""
 
 
 class RaftState:
@@ -51,6 +55,8 @@ class RaftState:
         self.levels: dict[str, int] = {}  # The highest feature level that each peer has announced.
         self.quotas = Quotas(self.id, settings.quota_bytes)
         self.slowness = Slowness()
+        self.volume = Volume()  # The file system of the data directory.
+        self._snapshot_wait = (0, 0)  # The last snapshot that held up new entries, and when it began to.
         # The store ids seen in peers' requests, where they differ from the active configuration.
         self.unknown_stores: dict[str, int] = {}
         self.noted_peers: set[str] = set()  # Peers for which an identity mismatch has already been logged.
@@ -127,10 +133,11 @@ class RaftState:
 
     def announce_quota(self, peer: str) -> None:
         """Tell a peer this node's quota, unless the configuration has it."""
-        if self.membership.quotas.get(self.id, 0) == self.settings.quota_bytes or self.level_of(peer) < LEVEL_3:
+        quota_bytes = self.quotas.own_in(self.membership)
+        if self.membership.quotas.get(self.id, 0) == quota_bytes or self.level_of(peer) < LEVEL_3:
             return
         if self.quotas.is_notice_due(peer, self.now_ms):
-            self.output.messages.append((peer, QuotaNotice(self.settings.quota_bytes)))
+            self.output.messages.append((peer, QuotaNotice(quota_bytes)))
 
     def on_quota_notice(self, peer: str, notice: QuotaNotice, store_id: int) -> None:
         if peer in self.membership.members and self.membership.is_store(peer, store_id):
@@ -271,6 +278,27 @@ class RaftState:
             self.oldest_write_ms = self.now_ms
         replies, self._replies = self._replies, []
         return Write(self.sequence, hard_state, runs, replies, reset, self.membership.level)
+
+    def on_volume_measured(self, size_bytes: int) -> None:
+        """Adopt the size of the volume, and the default quota that follows from it."""
+        self.volume = self.volume.grown_to(size_bytes)
+        if self.settings.is_default_quota:
+            self.quotas.limit_to(self.volume.quota_bytes)
+
+    def must_wait_for_snapshot(self) -> bool:
+        """Whether new entries must wait, because the log has outgrown its share of the volume during a snapshot.
+
+        Only a finished snapshot allows compaction, and writes can be much faster than a snapshot.
+        """
+        index = self.applying.snapshot_index
+        if not index:
+            return False
+        allowed_bytes = max(self.volume.interval_bytes, self.snapshot.size // 2)
+        if self.log.index_before(self.log.last_index, allowed_bytes) <= index:
+            return False
+        if self._snapshot_wait[0] != index:
+            self._snapshot_wait = index, self.now_ms
+        return self.now_ms - self._snapshot_wait[1] < MAX_SNAPSHOT_WAIT_MS
 
     def disk_stalled(self) -> bool:
         """Whether the disk is full, or has completed no write for too long (no-leader-without-disk)."""

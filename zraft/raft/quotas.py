@@ -7,7 +7,7 @@ bootstrap and joins need no additional entry.
 
 from __future__ import annotations
 
-from zraft.levels import LEVEL_3
+from zraft.levels import LEVEL_3, LEVEL_4
 from zraft.messages import QuotaNotice
 from zraft.raft.membership import Membership
 
@@ -22,8 +22,22 @@ class Quotas:
     def __init__(self, node: str, own_bytes: int) -> None:
         self._node = node
         self._own_bytes = own_bytes
+        self.volume_bytes = 0  # a lower quota that the size of the volume calls for, or 0
         self._announced: dict[str, tuple[int, int]] = {}  # peer -> (quota, expiry time)
         self._next_notice_ms: dict[str, int] = {}
+
+    def limit_to(self, volume_quota_bytes: int) -> None:
+        """Lower a default quota to what the volume allows."""
+        self.volume_bytes = volume_quota_bytes if volume_quota_bytes < self._own_bytes else 0
+
+    def own_in(self, membership: Membership) -> int:
+        """Return the quota that this node wants a configuration to record.
+
+        The volume counts only from level 4 on. Otherwise upgrading the first node of a cluster with more data would
+        make writes fail. A node that has no cluster yet expects the highest level.
+        """
+        follows_volume = membership.level >= LEVEL_4 or not membership.cluster_id
+        return self.volume_bytes if self.volume_bytes and follows_volume else self._own_bytes
 
     def is_notice_due(self, peer: str, now_ms: int) -> bool:
         """Return True at most once in `REPEAT_MS` for each peer."""
@@ -45,5 +59,5 @@ class Quotas:
         if membership.level < LEVEL_3:
             return membership
         announced = {peer: quota for peer, (quota, expiry_ms) in self._announced.items() if now_ms < expiry_ms}
-        known = {**membership.quotas, **announced, self._node: self._own_bytes}
+        known = {**membership.quotas, **announced, self._node: self.own_in(membership)}
         return membership._replace(quotas={node: known[node] for node in membership.members if known.get(node)})

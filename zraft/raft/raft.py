@@ -353,7 +353,7 @@ class Raft(RaftState):
             ChangeRefused: A member does not support `level`.
         """
         leader = self.leader
-        if leader is None or leader.transferee or self.log.tail_bytes > MAX_TAIL_BYTES:
+        if leader is None or leader.transferee or self.log.tail_bytes > MAX_TAIL_BYTES or self.must_wait_for_snapshot():
             return None
         if level > self.membership.level and not reconfiguration.raise_level(leader, level):
             return None

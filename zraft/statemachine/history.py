@@ -400,12 +400,14 @@ class History:
             keys += run.keys
         return keys
 
-    def saved(self) -> deque[Run]:
+    def saved(self, max_bytes: int | None = None) -> deque[Run]:
         """Return the runs to include in a snapshot, oldest first.
 
         These are the most recent runs up to a total weight of `SAVED_WEIGHT`, split into parts of at most
-        `MAX_CHUNK_ROWS` changes. Only the newest `SAVED_REPLACED_BYTES` of replaced records are included.
+        `MAX_CHUNK_ROWS` changes. Only the newest `SAVED_REPLACED_BYTES` of replaced records are included. With
+        `max_bytes`, they also end once they have that size, which large values can reach long before the weight.
         """
+        size_bytes = 0
         left, left_replaced = SAVED_WEIGHT, SAVED_REPLACED_BYTES
         newest: deque[Run] = deque()
         for run in self._from_newest():
@@ -413,6 +415,9 @@ class History:
                 break
             if run.last in self._bulk and not run.keys:  # a snapshot cannot express a gap
                 break
+            if max_bytes is not None and size_bytes >= max_bytes:
+                break
+            size_bytes += run.size_bytes
             left -= run.weight
             left_replaced -= run.replaced_bytes
             if left_replaced < 0:

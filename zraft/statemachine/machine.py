@@ -283,14 +283,15 @@ class StateMachine:
         """The history of recent key changes."""
         return self._store.history
 
-    def freeze(self) -> StateEncoder:
+    def freeze(self, history_bytes: int | None = None) -> StateEncoder:
         """Start a snapshot of the current state, which can be encoded in chunks while more entries are applied.
 
-        Takes O(sessions) and copies no keys. Raises `ImpossibleState` if another snapshot is in progress.
+        Takes O(sessions) and copies no keys. `history_bytes` further limits the history in the snapshot. Raises
+        `ImpossibleState` if another snapshot is in progress.
         """
         if self._frozen is not None and not self._frozen.is_over:
             raise impossible("the state was frozen twice", last_applied=self.last_applied)
-        self._frozen = StateEncoder(self._store, self._sessions, self.last_applied, self.log_time_ms)
+        self._frozen = StateEncoder(self._store, self._sessions, self.last_applied, self.log_time_ms, history_bytes)
         return self._frozen
 
     def discard_slice(self, count: int) -> bool:

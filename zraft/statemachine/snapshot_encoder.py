@@ -1,7 +1,8 @@
 """Encodes a point-in-time snapshot in chunks while the state machine keeps applying entries.
 
-The chunks are a pure function of the state: equal machines at the same index produce identical bytes, regardless of
-what they apply in the meantime. `snapshot_decoder` reads them. Keys and ids ascend across chunks.
+The chunks are a pure function of the state and the limit on its history: equal machines at the same index produce
+identical bytes, regardless of what they apply in the meantime. `snapshot_decoder` reads them. Keys and ids ascend
+across chunks.
 
     head      [1, format, last_applied, log_time_ms, revision, key count, session count, revision before the history]
                             feature level 2 adds the lease count, the level and the compaction revision;
@@ -74,12 +75,14 @@ class StateEncoder:
     any data that it changes before it has been encoded.
     """
 
-    def __init__(self, store: Store, sessions: Sessions, last_applied: int, log_time_ms: int) -> None:
+    def __init__(
+        self, store: Store, sessions: Sessions, last_applied: int, log_time_ms: int, history_bytes: int | None
+    ) -> None:
         self._store = store
         self._sessions = sessions
         self._keys = store.freeze()
         self._rows = sessions.freeze()
-        runs = self._runs = store.history.saved()
+        runs = self._runs = store.history.saved(history_bytes)
         # Sessions are hashed as they are encoded, because hashing them all here would block too long.
         self._hashed_numbers = hashed_numbers(store, log_time_ms)
         self._history_begin = runs[0].first - 1 if runs else store.revision

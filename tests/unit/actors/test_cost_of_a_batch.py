@@ -21,6 +21,7 @@ from zraft.messages import (
     CpuSample,
     Heartbeat,
     Inbound,
+    MeasureVolume,
     Outbound,
     Probe,
     Tick,
@@ -106,7 +107,7 @@ def is_background_traffic(message: Any) -> bool:
         return not is_replication(tuple(body for *_, body in message.messages))
     if isinstance(message, Inbound):
         return not any(is_replication(bodies) for *_, bodies in message.frames)
-    return isinstance(message, Tick | CpuSample | Applied | Arm | Probe)
+    return isinstance(message, Tick | CpuSample | MeasureVolume | Applied | Arm | Probe)
 
 
 class Client:

@@ -12,6 +12,8 @@ from zraft.status import AuthenticatorStatus, JsonGatewayStatus, NodeStatus, Pro
 def status():
     """The leader's status as a client receives it."""
     scene = Scene(1).begin()
+    for machine in scene.machines.values():
+        machine.disk.capacity_bytes = 1 << 40
     scene.run_for(300)  # long enough to measure heartbeat round trips
     asker = ScriptedClient(scene.cluster)
     asker.ask(requests.status(), node=scene.pick("leader").name)

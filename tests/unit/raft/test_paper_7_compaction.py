@@ -7,6 +7,8 @@ from tests.unit.raft.snapshot_cases import follower, grow, left_behind
 from tests.wording import facts, mentions
 from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries
+from zraft.raft.node import MAX_SNAPSHOT_WAIT_MS
+from zraft.volume import MIB
 
 
 def test_compaction_keeps_entries_after_the_older_snapshot():
@@ -58,14 +60,14 @@ def test_compaction_waits_for_a_restarted_applier():
 
 
 def test_log_retention_is_also_limited_in_bytes(monkeypatch):
-    monkeypatch.setattr("zraft.raft.log.MARK_BYTES", 1)  # each append has a mark
+    monkeypatch.setattr("zraft.raft.log.MARK_BYTES", 1)
     for name, settings in (("MAX_KEPT_BYTES", SETTINGS._replace(snapshot_keep=100)), ("MAX_HELD_BYTES", SETTINGS)):
         cluster = elected_cluster()
         raft = cluster["n1"].raft
         raft.settings = settings
         if name == "MAX_HELD_BYTES":
             cluster.drop = lambda packet: packet.receiver == "n3" and type(packet.message) is AppendEntries
-        for size_bytes, has_gone in ((1000, False), (2, True)):
+        for size_bytes, has_gone in ((100_000, False), (2, True)):
             monkeypatch.setattr(f"zraft.raft.snapshots.{name}", size_bytes)
             for _ in range(3):
                 grow(cluster, "n1")
@@ -160,3 +162,18 @@ def test_long_replay_logs_its_progress():
         raft.on_applied(index)
     assert [note for note in raft.output.notes if "replaying" in note] == ["replaying the log: entry 60 of 100"]
     assert not raft.applying._replay_until
+
+
+@pytest.mark.parametrize("has_ended", [True, False], ids=["ends", "hangs"])
+def test_entries_wait_for_a_snapshot_that_the_log_has_outgrown_but_not_for_long(has_ended):
+    cluster = elected_cluster(1)
+    node = cluster["n1"]
+    node.raft.on_volume_measured(32 * MIB)
+    node.raft.on_applied(1, snapshot_index=1)
+    assert cluster.propose(node, bytes(MIB)) and cluster.propose(node, bytes(3 * MIB))
+    assert not cluster.propose(node, b"waits")
+    if has_ended:
+        node.raft.on_applied(1, snapshot_index=0)
+    else:
+        cluster.run(MAX_SNAPSHOT_WAIT_MS + 100)
+    assert cluster.propose(node, b"continues")

@@ -33,6 +33,7 @@ from zraft.messages import (
     SnapshotSaved,
     SnapshotWritten,
     TakeSnapshot,
+    VolumeMeasured,
     Watch,
 )
 from zraft.raft.applying import MAX_APPLYING_RUNS
@@ -97,6 +98,7 @@ class Applier(Actor):
             SnapshotWritten: lambda _, message: self.taker.on_written(message),
             SnapshotSaved: lambda _, message: self.taker.on_saved(message),
             SnapshotFailed: lambda _, message: self.taker.on_failed(message, self.machine),
+            VolumeMeasured: lambda _, message: self.taker.on_volume_measured(message, self.machine),
             TakeSnapshot: lambda _, message: self.taker.request(message),
         }
 

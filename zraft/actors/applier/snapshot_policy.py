@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from zraft.volume import Volume
+
 SMALL_SNAPSHOT_BYTES = 1024 * 1024  # snapshots up to this size are cheap
 MIN_LOG_BYTES = 12 * 1024 * 1024  # the minimum log growth after a snapshot that is not small
 LARGE_SNAPSHOT_BYTES = 64 * 1024 * 1024  # a snapshot of this size takes seconds of CPU time
@@ -28,6 +30,10 @@ class SnapshotPolicy(NamedTuple):
     entries: int = 10_000
     bytes: int = 64 * 1024 * 1024
     keep: int = 5_000
+
+    def on(self, volume: Volume) -> SnapshotPolicy:
+        """Return the policy for a volume. A small one has no room for the usual amount of log."""
+        return self._replace(bytes=min(self.bytes, volume.interval_bytes))
 
     def is_due(
         self,

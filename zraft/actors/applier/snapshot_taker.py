@@ -10,9 +10,10 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.state_transfer import SnapshotWriteJob
 from zraft.bus.actor import Context, earliest
 from zraft.errors import impossible
-from zraft.messages import SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot
+from zraft.messages import SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot, VolumeMeasured
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
+from zraft.volume import Volume
 from zraft.wire import ReplyStatus
 
 SLICE_PAUSE_MS = 2
@@ -40,7 +41,8 @@ class SnapshotTaker:
 
     def __init__(self, context: Context, policy: SnapshotPolicy, replies: list[tuple[int, int, bytes]]) -> None:
         self.context = context
-        self.policy = policy
+        self.policy = self.configured_policy = policy
+        self.volume = Volume()
         self.replies = replies
         self.taking: SnapshotWriteJob | None = None
         self.requests: list[tuple[int, int]] = []  # (token, minimum revision)
@@ -52,7 +54,9 @@ class SnapshotTaker:
         self.jitter = 1.0  # see SnapshotPolicy
         self.cooldown_until_ms = 0  # 0 unless a cooldown is active; see SnapshotPolicy
         # After a failure, the next attempt waits until one of these thresholds is reached.
-        self.retry_index = self.retry_commands = 0
+        self.retry_index = self.retry_commands = self.retry_log_bytes = 0
+        self.has_failed = False  # whether the last attempt failed
+        self.is_retry_due = False  # whether there is room for it now
 
     @property
     def taking_index(self) -> int:
@@ -87,6 +91,13 @@ class SnapshotTaker:
         if not counts or machine.commands - counts[-1][1] > self.policy.keep // (APPLIED_COUNTS // 2):
             counts.append((machine.last_applied, machine.commands))
 
+    def on_volume_measured(self, message: VolumeMeasured, machine: StateMachine) -> None:
+        """Fit the policy to the volume, and retry a failed snapshot once there is room, even if nothing is written."""
+        volume = self.volume = Volume(message.size_bytes)
+        self.policy = self.configured_policy.on(volume)
+        has_room = message.free_bytes >= volume.needed_bytes(machine.store_bytes)
+        self.is_retry_due = self.has_failed and has_room
+
     def on_loaded(self, machine: StateMachine, size: int, began_ms: int, free_bytes: int) -> None:
         """Reset the counters after loading a snapshot. The cooldown keeps a new snapshot from slowing log replay."""
         self.snapshot_index, self.snapshot_bytes, self.log_bytes = machine.last_applied, size, 0
@@ -104,9 +115,10 @@ class SnapshotTaker:
         """Return whether the policy or a pending client request calls for a snapshot now."""
         if self.taking is not None:
             return False
-        if self.requests and any(revision <= machine.revision for _, revision in self.requests):
+        if self.is_retry_due or (self.requests and any(revision <= machine.revision for _, revision in self.requests)):
             return True
-        if machine.last_applied < self.retry_index and machine.commands < self.retry_commands:
+        is_waiting = machine.last_applied < self.retry_index and machine.commands < self.retry_commands
+        if is_waiting and self.log_bytes < self.retry_log_bytes:
             return False
         entries = max(machine.last_applied - self.snapshot_index, machine.commands - self.snapshot_commands)
         is_cooling_down = self.cooldown_until_ms > 0
@@ -119,6 +131,7 @@ class SnapshotTaker:
 
         Do nothing if the newest snapshot is already up to date.
         """
+        self.has_failed = self.is_retry_due = False
         if machine.last_applied == self.snapshot_index:
             self.answer_requests(machine.revision)
             return
@@ -130,7 +143,12 @@ class SnapshotTaker:
         )
         now_ms = self.context.now_ms()
         self.taking = SnapshotWriteJob(
-            machine.freeze(), header, machine.revision, machine.commands, self.log_bytes, now_ms
+            machine.freeze(self.volume.history_bytes),
+            header,
+            machine.revision,
+            machine.commands,
+            self.log_bytes,
+            now_ms,
         )
 
     def stop(self, reason: str) -> None:
@@ -167,11 +185,13 @@ class SnapshotTaker:
         self.answer_requests(taking.revision)  # a newer snapshot serves them as well
 
     def on_failed(self, message: SnapshotFailed, machine: StateMachine) -> None:
-        """Handle a full disk: reject the pending requests, and retry after more entries have been applied."""
+        """Handle a full disk: reject the pending requests, and retry after more entries or with more space."""
         self.stop(message.reason)
+        self.has_failed = True
         self.cooldown_until_ms = 0  # it relied on free space
         wait = max(1, self.policy.entries // 10)
         self.retry_index, self.retry_commands = machine.last_applied + wait, machine.commands + wait
+        self.retry_log_bytes = self.log_bytes + self.policy.bytes // 4
         text = f"no snapshot was taken: {message.reason}".encode()
         self.replies += [(token, _REFUSED, text) for token, _ in self.requests]
         self.requests.clear()

@@ -43,6 +43,7 @@ from zraft.messages import (
     HandOver,
     Inbound,
     LogRead,
+    MeasureVolume,
     MoveNotice,
     NodeFound,
     Outbound,
@@ -66,6 +67,7 @@ from zraft.messages import (
     TermRequest,
     Tick,
     TransferLeadership,
+    VolumeMeasured,
     Watch,
     WriteSnapshot,
 )
@@ -76,6 +78,8 @@ from zraft.wire import ReplyStatus, WireError
 from zraft.wire.peers import EntriesCache, unpack_peer
 
 log = logging.getLogger(__name__)
+
+VOLUME_SAMPLES = 5  # the volume is measured with every fifth CpuSample, because it may be enlarged at any time
 
 _CONFIG = int(EntryKind.CONFIG)
 _kind = itemgetter(Entry._fields.index("kind"))
@@ -111,6 +115,7 @@ class Consensus(Actor):
         self.raft: Raft | None = None  # None until log_writer and snapshot_writer have answered
         self.recovered: Recovered | None = None
         self.snapshot: SavedSnapshot | None = None
+        self.volume_bytes = 0  # as last measured
         self.last_tick: Tick | None = None
         self.tick_ms = 0  # the interval last sent to election_timer
         self.cache = EntriesCache()
@@ -140,6 +145,7 @@ class Consensus(Actor):
             SnapshotWritten: self.on_snapshot_written,
             SnapshotRead: self.on_snapshot_read,
             SnapshotFailed: self.on_snapshot_failed,
+            VolumeMeasured: self.on_volume_measured,
             DiskFull: self.on_disk_full,
             Inbound: self.on_inbound,
             Propose: self.on_propose,
@@ -195,6 +201,7 @@ class Consensus(Actor):
         self.announcer.store_id, self.announcer.cluster_id = recovered.store_id, recovered.cluster_id
         durable = durable_from(recovered, snapshot)
         raft = self.raft = Raft(self.node, self.founding, durable, self.settings, self.context.rng)
+        raft.on_volume_measured(self.volume_bytes)
         self.recovered = self.snapshot = None
         last = raft.log.last_index
         text = "starting in term %d with a snapshot of the first %d entries and %d in the log, up to entry %d"
@@ -273,6 +280,13 @@ class Consensus(Actor):
     def on_cpu_sample(self, sender: str, message: CpuSample) -> None:
         if self.raft is not None:
             self.raft.on_cpu_sample(*message)
+            if self.raft.slowness.count % VOLUME_SAMPLES == 1 and self.context.has_credit("snapshot_writer"):
+                self.context.send("snapshot_writer", MeasureVolume())
+
+    def on_volume_measured(self, sender: str, message: VolumeMeasured) -> None:
+        self.volume_bytes = message.size_bytes
+        if self.raft is not None:
+            self.raft.on_volume_measured(message.size_bytes)
 
     def on_appended(self, sender: str, message: Appended) -> None:
         if self.raft is not None:

@@ -35,6 +35,11 @@ def single(value_of: Callable[[NodeStatus], float | LatencyHistogram]) -> Sample
     return lambda status: [({}, value_of(status))]
 
 
+def if_known(value_of: Callable[[NodeStatus], int | None]) -> Sampler:
+    """Like `single`, but without a sample while the value is None."""
+    return lambda status: [] if (value := value_of(status)) is None else [({}, value)]
+
+
 def per_actor(value_of: Callable[[ActorStatus], float]) -> Sampler:
     return lambda status: [({"actor": name}, value_of(actor)) for name, actor in status["actors"].items()]
 
@@ -116,6 +121,12 @@ METRICS = (
            single(lambda status: status["disk_busy"])),
     Metric("zraft_disk_full", "gauge", "1 if the log's disk is full, else 0.",
            single(lambda status: status["disk_full"])),
+    Metric("zraft_disk_size_bytes", "gauge", "Size of the data directory's file system, if it reports one.",
+           if_known(lambda status: status["disk_size_bytes"])),
+    Metric("zraft_disk_free_bytes", "gauge", "Free space on that file system.",
+           if_known(lambda status: status["disk_free_bytes"])),
+    Metric("zraft_disk_needed_bytes", "gauge", "Free space that the next snapshot and the log need.",
+           if_known(lambda status: status["disk_needed_bytes"])),
     Metric("zraft_uncommitted_entries", "gauge", "Entries in the node's log that are not known to be committed.",
            single(lambda status: status["last_index"] - status["commit_index"])),
     Metric("zraft_unapplied_entries", "gauge", "Committed entries that are not applied yet.", single(unapplied)),
@@ -125,7 +136,9 @@ METRICS = (
     Metric("zraft_snapshot_age_seconds", "gauge", "Seconds since the node last saved a snapshot or started.",
            single(lambda status: status["snapshot_age_seconds"])),
     Metric("zraft_backup_age_seconds", "gauge", "Seconds since the last backup. Absent if none since the node started.",
-           lambda status: [] if (age := status["backup_age_seconds"]) is None else [({}, age)]),
+           if_known(lambda status: status["backup_age_seconds"])),
+    Metric("zraft_snapshot_failures_total", "counter", "Snapshots that could not be saved.",
+           single(lambda status: status["snapshot_failures"])),
     Metric("zraft_keys", "gauge", "Number of keys in the store.", single(lambda status: status["keys"])),
     Metric("zraft_store_bytes", "gauge", "Size of all keys, values and leases, as counted against the quota.",
            single(lambda status: status["store_bytes"])),

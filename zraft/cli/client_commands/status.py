@@ -90,7 +90,7 @@ def finalize_upgrade_command(session: CliSession) -> None:
         with suppress(Unavailable, OutcomeUnknown):  # the level is raised regardless
             client.revision()  # waits until the leader has applied the quota
             for problem in diagnose(client.status(all_members=True)):
-                if problem.name == "quota_nearly_full":
+                if problem.name in ("quota_nearly_full", "volume_too_small"):
                     output.echo(f"warning: {problem}", err=True)
     session.print({"feature_level": level}, f"the cluster is at feature level {level}")
 

@@ -46,6 +46,8 @@ def test_a_healthy_cluster_has_no_problems(three):
     [
         ({"disk_full": True}, "n2 ... full disk"),
         ({"role": "damaged", "members": None, "leader": None}, "n2 ... damaged"),
+        ({"disk_free_bytes": 3 << 20, "disk_needed_bytes": 9 << 20}, "n2 ... disk space ... 3 MiB ... 9 MiB"),
+        ({"snapshot_error": "no space"}, "n2 ... snapshot ... log"),
         ({"disk_wait_ms": 400}, "n2 ... slow disk ... 400 ms"),
         ({"cpu_wait_ms": 80}, "n2 ... CPU ... 80 ms"),
         ({"client_surplus": 3}, "n2 ... open file limit"),
