@@ -10,6 +10,7 @@ from zraft.storage.errors import (
     CorruptLog,
     CorruptSnapshot,
     DirectoryInUse,
+    DirectoryLost,
     DiskFull,
     SyncFailed,
     UnsupportedVersion,

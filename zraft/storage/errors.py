@@ -6,7 +6,12 @@ import errno
 
 from zraft.errors import StorageError
 
+MISSING = "the file is missing"
+TRUNCATED = "the file was truncated"
+RECORD_DAMAGED = "a durable record is damaged or missing"
+
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
+_UNREADABLE = frozenset({errno.EIO, errno.EBADMSG})  # a bad sector, or a checksum error of the file system
 
 
 class DirectoryInUse(StorageError):
@@ -14,7 +19,12 @@ class DirectoryInUse(StorageError):
 
 
 class CorruptLog(StorageError):
-    """Durable log data is missing or corrupt. The files were left untouched."""
+    """Durable log data is missing or corrupt. The files were left untouched. The message has no remedy, because that
+    depends on the rest of the cluster."""
+
+
+class DirectoryLost(StorageError):
+    """The data directory of a running node was deleted, emptied or unmounted."""
 
 
 class CorruptSnapshot(StorageError):
@@ -54,9 +64,11 @@ def is_full(error: OSError) -> bool:
     return error.errno in _FULL
 
 
+def is_unreadable(error: OSError) -> bool:
+    """Return whether a failed read means that the data is damaged."""
+    return error.errno in _UNREADABLE
+
+
 def corrupt(path: str, offset: int, what: str) -> CorruptLog:
     """Build the error for corrupt durable data, as in ``raise corrupt(path, 8192, "bad checksum")``."""
-    return CorruptLog(
-        f"{path}: corrupt at byte {offset}: {what}; refusing to start, because acknowledged data may be lost: "
-        "check the disk, then remove this node from the cluster, delete its data directory and add it again"
-    )
+    return CorruptLog(f"{path}: corrupt at byte {offset}: {what}")

@@ -1,14 +1,15 @@
 """Encodes and decodes the log's segment files, format version 1. This module does no I/O.
 
-A segment is a header block, an unused block, records, an end marker, and zeros up to the file's preallocated size. All
-numbers are little endian.
+A segment is a header block, a checkpoint block, records, and zeros up to the file's preallocated size. All numbers are
+little endian.
 
-    0     header   written and synced before the file gets its name, and never changed:
-                   magic, version, CRC32 of the rest of the block; number of the segment, store id, cluster id,
-                   offset at which the previous segment ends, CRC of its last record, the hard state at that point;
-                   in the last 8 bytes the minimum file size (0 if unknown)
-    4096  unused   kept for compatibility; an end marker here would add a page to each fsync
-    8192  records  each begins at a multiple of 8
+    0     header      written and synced before the file gets its name, and never changed:
+                      magic, version, CRC32 of the rest of the block; number of the segment, store id, cluster id,
+                      offset at which the previous segment ends, CRC of its last record, the hard state at that point;
+                      in the last 9 bytes whether the segment began with a checkpoint, and the minimum file size
+    4096  checkpoint  magic, CRC32 of the rest; durable offset, CRC of the record before it, index and term of the last
+                      entry, whether the segment has a successor, the hard state. Versions before 0.4.0 ignore it
+    8192  records     each begins at a multiple of 8
 
 A record is a header of 32 bytes and a body:
 
@@ -22,9 +23,10 @@ A record is a header of 32 bytes and a body:
     attempt 4   counts appends that failed on a full disk, so that their partial writes never continue the chain
     kind    1   and 3 bytes of zeros
 
-After each fsync the end marker is written where the next record will be; it is not synced itself. It is the header of a
-record that is too long to exist, and its `durable` is its own offset. Without it, damage in the last record would look
-like a torn tail. The next append overwrites it, and its records carry the same `durable` offset.
+The checkpoint is rewritten after each fsync, and becomes durable with the next one. Without it, lost records at the end
+of the log would look like a torn tail. It has its own block, although that adds a page to each fsync, because a block
+that is lost must not take the evidence with it. Versions before 0.4.0 instead leave an end marker after the last
+record: the header of a record that is too long to exist, whose `durable` is its own offset.
 
 Body of a batch: first index 8, term 8, count 4, flags 4 (bit 0: marked; bits 1-3: feature levels 2-4), payload.
 Body of a hard state: term 8, length of the vote 2 (0xFFFF: none), vote in UTF-8. Body of a reset: index 8, term 8. A
@@ -37,6 +39,7 @@ its predecessors, and its first valid entry becomes the base (see `BatchIndex`).
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 from zlib import crc32
@@ -47,17 +50,21 @@ from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
 
 VERSION = 1
 HEADER_BYTES = 4096
+CHECKPOINT_START = 4096
 DATA_START = 8192
 MAX_PAYLOAD_BYTES = 8 * 1024 * 1024
 MAX_NODE_ID_BYTES = 1024
 
 _SEGMENT_MAGIC = b"zraftwal"
 _RECORD_MAGIC = b"zRec"
+_CHECKPOINT_MAGIC = b"zEnd"
 _NO_VOTE = 0xFFFF
-_NO_LENGTH = 0xFFFF_FFFF
 
 _PREAMBLE = struct.Struct("<8sII")
 _HEADER = struct.Struct("<QQQQIBQH")
+_HEADER_END = struct.Struct("<?Q")
+_CHECKPOINT_CHECK = struct.Struct("<4sI")
+_CHECKPOINT = struct.Struct("<QIQQ??QH")
 _OFFSET = struct.Struct("<Q")
 _CHECKS = struct.Struct("<4sII")
 _RECORD = struct.Struct("<4sIIIQIB3x")
@@ -73,7 +80,6 @@ _ZEROS = bytes(64 * 1024)
 _PADDING = (b"", b"\0" * 7, b"\0" * 6, b"\0" * 5, b"\0" * 4, b"\0" * 3, b"\0" * 2, b"\0")
 
 RECORD_HEADER_BYTES = _RECORD.size
-MARK_BYTES = _RECORD.size
 BATCH_BODY_BYTES = _BATCH.size
 
 
@@ -113,7 +119,7 @@ class SegmentHeader(NamedTuple):
     """The decoded header block of a segment.
 
     `previous_end` and `seed` are the end offset and last CRC of the previous segment; `previous_end` is 0 in the first
-    one. `file_bytes` is the minimum file size, or 0 in headers written by older versions.
+    one. `file_bytes` is the minimum file size. It is 0, and `has_checkpoint` is false, if an older version wrote it.
     """
 
     number: int
@@ -123,6 +129,21 @@ class SegmentHeader(NamedTuple):
     seed: int
     hard_state: HardState | None
     file_bytes: int = 0
+    has_checkpoint: bool = False
+
+
+class Checkpoint(NamedTuple):
+    """The state of the log at offset `end` of a segment, up to which it is durable.
+
+    `crc` is that of the record before `end`, and `last` is the (index, term) of the last entry. A segment is sealed
+    once its successor is durable.
+    """
+
+    end: int
+    crc: int
+    last: tuple[int, int]
+    hard_state: HardState | None
+    is_sealed: bool = False
 
 
 class Record(NamedTuple):
@@ -137,7 +158,7 @@ class Record(NamedTuple):
 
 
 class UnknownVersion(Exception):
-    """A segment has an unsupported format version, record kind or flag."""
+    """A segment has an unsupported record kind or flag."""
 
     def __init__(self, version: int) -> None:
         super().__init__(version)
@@ -155,43 +176,56 @@ def first_seed(store_id: int) -> int:
 
 
 def encode_header(header: SegmentHeader) -> bytes:
-    number, store_id, cluster_id, previous_end, seed, hard_state, file_bytes = header
+    number, store_id, cluster_id, previous_end, seed, hard_state, file_bytes, has_checkpoint = header
     term, vote_length, vote = (0, _NO_VOTE, b"") if hard_state is None else _split_hard_state(hard_state)
     known = hard_state is not None
     fields = _HEADER.pack(number, store_id, cluster_id, previous_end, seed, known, term, vote_length) + vote
-    rest = fields.ljust(HEADER_BYTES - _PREAMBLE.size - _OFFSET.size, b"\0") + _OFFSET.pack(file_bytes)
+    rest = fields.ljust(HEADER_BYTES - _PREAMBLE.size - _HEADER_END.size, b"\0")
+    rest += _HEADER_END.pack(has_checkpoint, file_bytes)
     return _PREAMBLE.pack(_SEGMENT_MAGIC, VERSION, crc32(rest)) + rest
 
 
 def decode_header(block: bytes) -> SegmentHeader | None:
-    """Decode a segment header, or return None if it is corrupt. Raises `UnknownVersion` for other formats."""
+    """Decode a segment header, or return None if it is corrupt.
+
+    Another version number counts as corruption too, because `meta` has the format of all segments.
+    """
     if len(block) != HEADER_BYTES:
         return None
     magic, version, checksum = _PREAMBLE.unpack_from(block)
-    if magic != _SEGMENT_MAGIC:
-        return None
-    if version != VERSION:
-        raise UnknownVersion(version)
-    if crc32(block[_PREAMBLE.size :]) != checksum:
+    if (magic, version, checksum) != (_SEGMENT_MAGIC, VERSION, crc32(block[_PREAMBLE.size :])):
         return None
     number, store_id, cluster_id, previous_end, seed, known, term, vote_length = _HEADER.unpack_from(
         block, _PREAMBLE.size
     )
-    hard_state = None
-    if known:
-        begin = _PREAMBLE.size + _HEADER.size
-        hard_state = _join_hard_state(term, vote_length, block[begin:])
-    (file_bytes,) = _OFFSET.unpack_from(block, HEADER_BYTES - _OFFSET.size)
-    return SegmentHeader(number, store_id, cluster_id, previous_end, seed, hard_state, file_bytes)
+    try:
+        hard_state = _join_hard_state(term, vote_length, block[_PREAMBLE.size + _HEADER.size :]) if known else None
+    except UnicodeDecodeError:
+        return None
+    has_checkpoint, file_bytes = _HEADER_END.unpack_from(block, HEADER_BYTES - _HEADER_END.size)
+    return SegmentHeader(number, store_id, cluster_id, previous_end, seed, hard_state, file_bytes, has_checkpoint)
 
 
-def encode_mark(durable: int, identity: int) -> bytes:
-    """Encode the end marker, which declares everything before offset `durable` to be on disk.
+def encode_checkpoint(checkpoint: Checkpoint, identity: int) -> bytes:
+    end, crc, last, hard_state, is_sealed = checkpoint
+    term, vote_length, vote = (0, _NO_VOTE, b"") if hard_state is None else _split_hard_state(hard_state)
+    fields = _CHECKPOINT.pack(end, crc, *last, is_sealed, hard_state is not None, term, vote_length) + vote
+    return _CHECKPOINT_CHECK.pack(_CHECKPOINT_MAGIC, crc32(fields, identity)) + fields
 
-    `durable_claim` recognizes the marker, but `record_at` does not accept it as a record.
-    """
-    tail = _TAIL.pack(_NO_LENGTH, durable, 0, 0)
-    return _CHECKS.pack(_RECORD_MAGIC, crc32(tail, identity), 0) + tail
+
+def decode_checkpoint(block: bytes, identity: int) -> Checkpoint | None:
+    """Decode the checkpoint at the start of `block`, or return None if it is absent or corrupt."""
+    vote_start = _CHECKPOINT_CHECK.size + _CHECKPOINT.size
+    if len(block) < vote_start:
+        return None
+    end, crc, index, last_term, is_sealed, known, term, vote_length = _CHECKPOINT.unpack_from(
+        block, _CHECKPOINT_CHECK.size
+    )
+    fields = block[_CHECKPOINT_CHECK.size : vote_start + (0 if vote_length == _NO_VOTE else vote_length)]
+    if _CHECKPOINT_CHECK.unpack_from(block) != (_CHECKPOINT_MAGIC, crc32(fields, identity)):
+        return None
+    hard_state = _join_hard_state(term, vote_length, block[vote_start:]) if known else None
+    return Checkpoint(end, crc, (index, last_term), hard_state, is_sealed)
 
 
 def batch_record_bytes(payload_bytes: int) -> int:
@@ -277,17 +311,13 @@ def content_end(data: bytes, begin: int) -> int:
     return begin + len(data[begin:end].rstrip(b"\0"))
 
 
-def durable_claim(data: bytes, begin: int, end: int, identity: int) -> int:
-    """Return the highest `durable` offset in any record header in `data[begin:end]`, or 0 if there is none."""
-    claim = 0
+def record_headers(data: bytes, begin: int, end: int, identity: int) -> Iterator[Record]:
+    """Yield the records with a valid header in `data[begin:end]`, whether or not they continue the chain."""
     position = data.find(_RECORD_MAGIC, begin, end)
     while position >= 0:
-        if position % 8 == 0:
-            record = record_header_at(data, position, identity)
-            if record is not None:
-                claim = max(claim, record.durable)
+        if position % 8 == 0 and (record := record_header_at(data, position, identity)) is not None:
+            yield record
         position = data.find(_RECORD_MAGIC, position + 1, end)
-    return claim
 
 
 def batch_fields(data: bytes, record: Record) -> tuple[int, int, int, bool]:

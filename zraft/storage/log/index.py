@@ -34,7 +34,7 @@ class BatchIndex:
     """
 
     def __init__(self) -> None:
-        self.last_index = 0
+        self.last_index = self.last_term = 0
         self.base = (0, 0)
         self._base_segment = 0
         self._first_indexes = array("Q")
@@ -79,7 +79,7 @@ class BatchIndex:
         """Empty the index and set its base to (index, term). `segment` contains the reset record."""
         self._keep(0)
         self.base = (index, term)
-        self.last_index = index
+        self.last_index, self.last_term = index, term
         self._base_segment = segment
 
     def segment_of(self, index: int) -> int:
@@ -90,6 +90,11 @@ class BatchIndex:
         if index <= self.base[0]:
             return self._base_segment
         return self._segments[self.position_of(index)]
+
+    def first_index_after(self, segment: int) -> int:
+        """Return the index of the first entry in a later segment, or the last index if there is none."""
+        position = bisect_right(self._segments, segment)
+        return self._first_indexes[position] if position < len(self) else self.last_index
 
     def drop_through(self, segment: int) -> None:
         """Drop the batches up to and including `segment`, moving the base to the oldest remaining entry if needed."""
@@ -159,7 +164,7 @@ class BatchIndex:
         self._payload_bytes.append(payload_bytes)
         self._seeds.append(seed)
         self._marks.append(marked)
-        self.last_index = first_index + count - 1
+        self.last_index, self.last_term = first_index + count - 1, term
 
     def _keep(self, count: int) -> None:
         """Drop the batches from position `count` on. The next batch that is added also shortens the last one kept."""

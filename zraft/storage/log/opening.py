@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 import os
+from typing import NamedTuple
 
 from zraft.storage.disk import Disk
-from zraft.storage.errors import DirectoryInUse, WrongNode, corrupt
+from zraft.storage.errors import CorruptLog, DirectoryInUse, WrongNode, corrupt
 from zraft.storage.log import format as layout
 from zraft.storage.log import meta as meta_file
 from zraft.storage.log import spare as spare_file
-from zraft.storage.log.format import DATA_START, SegmentHeader
+from zraft.storage.log.format import DATA_START, Checkpoint, SegmentHeader
 from zraft.storage.log.meta import Meta
-from zraft.storage.log.recovery import read_header
+from zraft.storage.log.scan import read_header
 from zraft.storage.log.segment import segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
+from zraft.storage.marker import Marker, Stage, load_marker, save_marker, set_aside
 
 LOCK_NAME = "lock"
+
+
+class Opened(NamedTuple):
+    """A data directory's identity and repair marker. `has_meta` is false if the `meta` file must be written again."""
+
+    meta: Meta
+    marker: Marker | None
+    has_meta: bool
 
 
 def take_lock(disk: Disk, directory: str) -> int:
@@ -35,49 +45,87 @@ def take_lock(disk: Disk, directory: str) -> int:
         ) from error
 
 
-def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, segment_bytes: int) -> Meta:
-    """Remove leftover temporary files and return the directory's `Meta`, initializing the directory if it is new.
+def load_or_create(disk: Disk, directory: str, node_id: str, new_store_id: int, segment_bytes: int) -> Opened:
+    """Identify the directory's store. Create one if it has none, or if a repair has been approved.
 
     Raises `WrongNode`, `CorruptLog`, `UnsupportedVersion`, `OSError`.
     """
-    names = disk.list_directory(directory)
-    for name in (meta_file.UNFINISHED_NAME, spare_file.NAME):
-        if name in names:
-            disk.unlink(os.path.join(directory, name))
-    meta = meta_file.load_meta(disk, directory)
+    for name in sorted({meta_file.UNFINISHED_NAME, spare_file.NAME}.intersection(disk.list_directory(directory))):
+        disk.unlink(os.path.join(directory, name))
+    marker = load_marker(disk, directory)
+    if marker is not None and marker.stage is Stage.APPROVED:
+        disk.sync_directory(directory)  # after a process crash, the approval may not be durable yet
+        set_aside(disk, directory)
+        marker = save_marker(disk, directory, marker._replace(stage=Stage.MOVED))
+    is_replacing = marker is not None and marker.stage is Stage.MOVED
+    if _is_new(disk, directory):
+        disk.sync_directory(directory)
+        store_id = marker.new_store_id if marker is not None and is_replacing else new_store_id
+        _create_store(disk, directory, Meta(node_id, store_id, 0), segment_bytes)
+    if marker is not None and is_replacing:
+        # From now on the id is in use, so that a store that is lost later is not created again with it.
+        marker = save_marker(disk, directory, marker._replace(stage=Stage.DONE))
+    meta = identify(disk, directory, node_id)
     if meta is None:
-        meta = Meta(node_id, new_store_id, 0)
-        _create_store(disk, directory, meta, segment_numbers(names), segment_bytes)
+        raise corrupt(os.path.join(directory, meta_file.NAME), 0, "the file is missing or damaged")
     if meta.node_id != node_id:
         raise WrongNode(
             f"{directory}: belongs to node {meta.node_id[:80]!r}, not {node_id!r}: "
             "check `node` and `data_dir` in the configuration, or use an empty directory"
         )
-    return meta
+    if marker is not None and marker.stage is Stage.LOST and marker.store_id == meta.store_id:
+        raise CorruptLog(marker.reason)
+    return Opened(meta, marker, intact_meta(disk, directory) is not None)
 
 
-def _create_store(disk: Disk, directory: str, meta: Meta, numbers: list[int], segment_bytes: int) -> None:
+def intact_meta(disk: Disk, directory: str) -> Meta | None:
+    """Read the `meta` file, or return None if it is missing or damaged. Raises `UnsupportedVersion`, `OSError`."""
+    try:
+        return meta_file.load_meta(disk, directory)
+    except CorruptLog:
+        return None
+
+
+def identify(disk: Disk, directory: str, node_id: str) -> Meta | None:
+    """Return the directory's identity from `meta`, or else from the segment headers, or None if nothing has it.
+
+    Headers lack the node's name, so `node_id` is assumed. That is safe, because peers check the store id.
+    Raises `UnsupportedVersion`, `OSError`.
+    """
+    if (meta := intact_meta(disk, directory)) is not None:
+        return meta
+    paths = [segment_path(directory, number) for number in segment_numbers(disk.list_directory(directory))]
+    headers = [header for path in paths if (header := read_header(disk, path)) is not None]
+    if len({header.store_id for header in headers}) != 1:
+        return None
+    return Meta(node_id, headers[-1].store_id, headers[-1].cluster_id)
+
+
+def _is_new(disk: Disk, directory: str) -> bool:
+    """Whether there is no store, or only the empty first segment of an interrupted initialization."""
+    names = disk.list_directory(directory)
+    numbers = segment_numbers(names)
+    if meta_file.NAME in names or numbers not in ([], [1]):
+        return False
+    if not numbers:
+        return True
+    handle = disk.open(segment_path(directory, 1))
+    try:
+        data = disk.read(handle, 0, disk.size(handle))
+    finally:
+        disk.close(handle)
+    header = layout.decode_header(data[: layout.HEADER_BYTES])
+    return header is not None and header.number == 1 and not data[DATA_START:].strip(b"\0")
+
+
+def _create_store(disk: Disk, directory: str, meta: Meta, segment_bytes: int) -> None:
     """Create the first segment before `meta`, so that `meta` without a segment always indicates data loss."""
-    if numbers:
-        _check_unfinished_segment(disk, directory, numbers)
     header = SegmentHeader(1, meta.store_id, meta.cluster_id, 0, layout.first_seed(meta.store_id), None)
     spare = Spare(disk, directory, segment_bytes)
     try:
-        disk.close(spare.take(segment_path(directory, 1), segment_bytes, header))
+        checkpoint = Checkpoint(DATA_START, header.seed, (0, 0), None)
+        disk.close(spare.take(segment_path(directory, 1), segment_bytes, header, checkpoint))
     finally:
         spare.close()
     disk.sync_directory(directory)
     meta_file.save_meta(disk, directory, meta)
-
-
-def _check_unfinished_segment(disk: Disk, directory: str, numbers: list[int]) -> None:
-    """Reject segments that have no `meta`, except the single empty one left by an interrupted initialization."""
-    path = segment_path(directory, numbers[0])
-    header = read_header(disk, path)
-    handle = disk.open(path)
-    try:
-        records = disk.read(handle, DATA_START, disk.size(handle))
-    finally:
-        disk.close(handle)
-    if numbers != [1] or header.number != 1 or records.strip(b"\0"):
-        raise corrupt(os.path.join(directory, meta_file.NAME), 0, "the file is missing, but there are segments")

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from zraft.storage.checksums import read_readable
 from zraft.storage.disk import Disk
-from zraft.storage.errors import corrupt
+from zraft.storage.errors import MISSING, RECORD_DAMAGED, corrupt
 from zraft.storage.log import format as layout
 from zraft.storage.log.format import Batch
 from zraft.storage.log.index import BatchLocation
@@ -22,17 +23,15 @@ class Reader:
 
     def read(self, place: BatchLocation, tail: Tail) -> Batch:
         """Read the batch at `place`. Raises `CorruptLog` if it fails verification."""
-        if place.segment == tail.number:
-            handle = tail.handle
-        else:
-            if place.segment != self._number:
-                self._switch_to(place.segment)
-            handle = self._handle
-        data = self._disk.read(handle, place.offset, layout.batch_record_bytes(place.payload_bytes))
+        try:
+            handle = tail.handle if place.segment == tail.number else self._handle_of(place.segment)
+        except FileNotFoundError:
+            raise corrupt(segment_path(self._directory, place.segment), 0, MISSING) from None
+        data = read_readable(self._disk, handle, place.offset, layout.batch_record_bytes(place.payload_bytes))
         record = layout.record_at(data, 0, layout.identity_of(self._store_id, place.segment), place.seed)
         if record is None:
             path = segment_path(self._directory, place.segment)
-            raise corrupt(path, place.offset, "a durable record is damaged or missing")
+            raise corrupt(path, place.offset, RECORD_DAMAGED)
         payload = data[record.body + layout.BATCH_BODY_BYTES : record.body + record.length]
         return Batch(place.first_index, place.count, place.term, payload, place.marked)
 
@@ -46,7 +45,9 @@ class Reader:
             self._number = 0
             self._disk.close(self._handle)
 
-    def _switch_to(self, number: int) -> None:
-        self.close()
-        self._handle = self._disk.open(segment_path(self._directory, number))
-        self._number = number
+    def _handle_of(self, number: int) -> int:
+        if number != self._number:
+            self.close()
+            self._handle = self._disk.open(segment_path(self._directory, number))
+            self._number = number
+        return self._handle

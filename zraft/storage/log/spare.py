@@ -10,7 +10,7 @@ import os
 
 from zraft.storage.disk import Disk
 from zraft.storage.errors import is_full
-from zraft.storage.log.format import SegmentHeader, encode_header
+from zraft.storage.log.format import Checkpoint, SegmentHeader, encode_checkpoint, encode_header, identity_of
 
 NAME = "spare"
 SLICE_BYTES = 256 * 1024
@@ -44,7 +44,7 @@ class Spare:
             return False
         return True
 
-    def take(self, path: str, minimum_bytes: int, header: SegmentHeader) -> int:
+    def take(self, path: str, minimum_bytes: int, header: SegmentHeader, checkpoint: Checkpoint) -> int:
         """Make the file at least `minimum_bytes` long, rename it to `path`, and return its handle.
 
         The header is synced before the rename, so a bad header always indicates corruption, never a crash. The caller
@@ -54,7 +54,9 @@ class Spare:
         while self.prepared_bytes < size:
             self._extend(min(self.prepared_bytes + SLICE_BYTES, size))
         handle = self._open()
-        self._disk.write(handle, 0, [encode_header(header._replace(file_bytes=size))])
+        header_block = encode_header(header._replace(file_bytes=size, has_checkpoint=True))
+        identity = identity_of(header.store_id, header.number)
+        self._disk.write(handle, 0, [header_block, encode_checkpoint(checkpoint, identity)])
         self._sync(handle)
         self._disk.rename(self.path, path)
         self._handle = None

@@ -6,23 +6,37 @@ It is not thread-safe. It handles only bytes and indexes, and contains no Raft l
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from zraft.errors import StorageError, impossible
 from zraft.levels import LEVEL_1
+from zraft.storage.checksums import BlockChecksums
 from zraft.storage.disk import Disk
-from zraft.storage.errors import DiskFull, WrongCluster, corrupt, is_full
+from zraft.storage.errors import MISSING, CorruptLog, DirectoryLost, DiskFull, WrongCluster, corrupt, is_full
 from zraft.storage.guard import DiskErrorGuard
 from zraft.storage.log import format as layout
 from zraft.storage.log import meta as meta_file
-from zraft.storage.log.format import DATA_START, Batch, BatchFields, Encoder, HardState, SegmentHeader
+from zraft.storage.log.format import (
+    CHECKPOINT_START,
+    DATA_START,
+    Batch,
+    BatchFields,
+    Checkpoint,
+    Encoder,
+    HardState,
+    SegmentHeader,
+    encode_checkpoint,
+)
 from zraft.storage.log.index import BatchLocation
-from zraft.storage.log.meta import Meta
-from zraft.storage.log.opening import load_or_create, take_lock
+from zraft.storage.log.opening import LOCK_NAME, Opened, intact_meta, load_or_create, take_lock
 from zraft.storage.log.reader import Reader
-from zraft.storage.log.recovery import Progress, RecoveredLog, Recovery
+from zraft.storage.log.recovery import recover_tail
+from zraft.storage.log.scan import Progress, Scan
 from zraft.storage.log.segment import Tail, segment_numbers, segment_path
 from zraft.storage.log.spare import Spare
+from zraft.storage.log.verify import verify_slice
+from zraft.storage.scrub import STEP_BYTES
 
 SEGMENT_BYTES = 16 * 1024 * 1024
 _NOTHING_APPENDED = "nothing was appended"
@@ -32,20 +46,29 @@ class WriteAheadLog:
     """A write-ahead log in one directory. Create it with `open`. After `SyncFailed`, every call raises it again.
 
     The attributes `hard_state` (None until first written), `store_id`, `cluster_id`, `base` and `last_index` always
-    reflect durable state.
+    reflect durable state. `marker` describes the directory's last repair, if there was one.
+
+    An open log outlives damage to its files, because the node still knows what they held. `damage` describes the latest
+    one, until compaction has removed all damaged segments.
     """
 
     def __init__(
-        self, disk: Disk, directory: str, lock: int, meta: Meta, recovered: RecoveredLog, segment_bytes: int
+        self, disk: Disk, directory: str, lock: int, opened: Opened, scan: Scan, tail: Tail, segment_bytes: int
     ) -> None:
-        self.hard_state = recovered.hard_state
+        meta = opened.meta
+        self.hard_state = scan.hard_state
+        self.marker = opened.marker
+        self.damage = str(scan.damage[-1]) if scan.damage else ""
+        self._damaged_through = scan.damaged_through
         self._disk = disk
         self._directory = directory
         self._lock: int | None = lock
         self._meta = meta
-        self._index = recovered.batches
-        self._tail = recovered.tail
-        self._oldest = recovered.oldest
+        self._index = scan.stretches[-1]
+        self._checksums = scan.checksums
+        self._tail = tail
+        self._seal = scan.seal  # the last checkpoint of the previous segment, until it is durable
+        self._oldest = min(scan.checksums)
         self._spare = Spare(disk, directory, segment_bytes)
         self._reader = Reader(disk, directory, meta.store_id)
         self._attempt = 0
@@ -68,6 +91,8 @@ class WriteAheadLog:
         `new_store_id` is a random number of up to 63 bits, used only for a new store. `segment_bytes` is the size of
         new segment files. `on_progress(done, total)` counts segments. Raises `DirectoryInUse`, `WrongNode`,
         `CorruptLog`, `UnsupportedVersion`, `DiskFull` or another `StorageError`.
+
+        If only earlier entries are damaged, the log opens with its `base` after them.
         """
         if segment_bytes <= DATA_START or not 0 < new_store_id < 1 << 63:
             raise impossible("invalid parameters", segment_bytes=segment_bytes, new_store_id=new_store_id)
@@ -75,11 +100,12 @@ class WriteAheadLog:
             disk.make_directory(directory)
             lock = take_lock(disk, directory)
             try:
-                meta = load_or_create(disk, directory, node_id, new_store_id, segment_bytes)
+                opened = load_or_create(disk, directory, node_id, new_store_id, segment_bytes)
                 numbers = segment_numbers(disk.list_directory(directory))
                 if not numbers:
-                    raise corrupt(segment_path(directory, 1), 0, "the segment's file is missing")
-                recovered = Recovery(disk, directory, meta, numbers).run(on_progress)
+                    raise corrupt(segment_path(directory, 1), 0, MISSING)
+                scan = Scan(disk, directory, opened.meta, numbers).run(on_progress)
+                tail = recover_tail(disk, directory, opened.meta.store_id, scan)
             except BaseException:
                 disk.close(lock)
                 raise
@@ -87,7 +113,17 @@ class WriteAheadLog:
             if is_full(error):
                 raise DiskFull(f"{directory}: no space to open the log ({error}): free some space") from error
             raise StorageError(f"{directory}: cannot open the log: {error}: check path, owner and disk") from error
-        return cls(disk, directory, lock, meta, recovered, segment_bytes)
+        log = cls(disk, directory, lock, opened, scan, tail, segment_bytes)
+        try:
+            log._write_checkpoint()
+            with suppress(DiskFull):  # a full disk must not prevent startup; both are tried again
+                log._seal_previous()
+                if not opened.has_meta:
+                    log._save_meta(opened.meta)
+        except BaseException:
+            log.close()
+            raise
+        return log
 
     @property
     def store_id(self) -> int:
@@ -133,7 +169,9 @@ class WriteAheadLog:
                 f"{self._directory}: belongs to cluster {self.cluster_id:x}, not {cluster_id:x}: "
                 "use the data directory of this cluster, or an empty one"
             )
-        meta = self._meta._replace(cluster_id=cluster_id)
+        self._save_meta(self._meta._replace(cluster_id=cluster_id))
+
+    def _save_meta(self, meta: meta_file.Meta) -> None:
         with self._guard("writing", os.path.join(self._directory, meta_file.NAME), "it was not changed"):
             meta_file.save_meta(self._disk, self._directory, meta)
         self._meta = meta
@@ -162,8 +200,10 @@ class WriteAheadLog:
         with self._appending:
             if self._spare.prepared_bytes < self._tail.end - DATA_START:
                 self._keep_spare_in_step()
-            if self._tail.end + size > self._tail.capacity:
+            if self._tail.end + size > self._tail.capacity or self._damaged_through == self._tail.number:
                 self._start_segment(DATA_START + size)
+            if self._seal is not None:
+                self._seal_previous()
             self._write(batches, hard_state, reset, level)
 
     def compact(self, through: int) -> bool:
@@ -175,6 +215,9 @@ class WriteAheadLog:
         self._guard.check()
         if not 0 <= through <= self.last_index:
             raise impossible("compaction past the log's end", through=through, last=self.last_index)
+        if through == self.last_index and 0 < self._index.segment_of(through) <= self._damaged_through:
+            with suppress(DiskFull):  # no later entry may come, so let a reset carry the base out of the damage
+                self.append([], None, (through, self._index.last_term))
         needed = self._index.segment_of(through)
         number = self._oldest
         if number >= needed:
@@ -182,10 +225,14 @@ class WriteAheadLog:
         path = segment_path(self._directory, number)
         with self._guard("removing", path):
             self._reader.evict(number)
-            self._disk.unlink(path)
+            with suppress(FileNotFoundError):
+                self._disk.unlink(path)
             self._disk.sync_directory(self._directory)
         self._index.drop_through(number)
+        self._checksums.pop(number, None)
         self._oldest = number + 1
+        if number == self._damaged_through:
+            self._damaged_through, self.damage = 0, ""
         return self._oldest < needed
 
     def prepare_ahead(self) -> None:
@@ -214,7 +261,7 @@ class WriteAheadLog:
                 place = self._index.place(position)
                 if batches and place.payload_bytes > room:
                     break
-                batches.append(self._reader.read(place, self._tail))
+                batches.append(self._read(place))
                 room -= place.payload_bytes
                 position += 1
         return batches
@@ -223,11 +270,82 @@ class WriteAheadLog:
         """Return the marked batches after the base, in order. Raises `CorruptLog` or `SyncFailed` on failure."""
         self._guard.check()
         with self._guard("reading", self._directory):
-            return [self._reader.read(place, self._tail) for place in self._index.marked()]
+            return [self._read(place) for place in self._index.marked()]
 
     def term_runs(self) -> list[tuple[int, int]]:
         """Return (first index, term) for each term among the entries after the base, in order."""
         return self._index.term_runs()
+
+    # --- damage
+
+    @property
+    def healing_index(self) -> int:
+        """The index through which the log must be compacted to remove all damaged segments."""
+        return max(self.base[0], self._index.first_index_after(self._damaged_through))
+
+    def scrub(self) -> Iterator[None]:
+        """Verify all segments, one slice per step, and set `damage`. Each step may raise `SyncFailed`."""
+        for number, checksums in list(self._checksums.items()):
+            path, identity = segment_path(self._directory, number), layout.identity_of(self.store_id, number)
+            offset = DATA_START
+            while offset <= checksums.end and number >= self._oldest and number > self._damaged_through:
+                self._guard.check()
+                try:
+                    with self._guard("verifying", path):
+                        verify_slice(self._disk, path, identity, checksums, offset)
+                except CorruptLog as error:
+                    self._on_damage(number, error)
+                offset += STEP_BYTES
+                yield
+
+    def check_files(self) -> list[str]:
+        """Check that all files exist, and set `damage`. Rewrite `meta` and `lock` if needed, and return their paths.
+
+        If the active segment is damaged, start a new one, whose header saves the term and the vote. Raises
+        `DirectoryLost`, `DirectoryInUse` or `SyncFailed`.
+        """
+        self._guard.check()
+        rewritten = []
+        with suppress(DiskFull), self._guard("checking", self._directory, "it is checked again"):
+            names = self._names()
+            meta = intact_meta(self._disk, self._directory)
+            if meta is not None and meta.store_id != self.store_id:
+                raise DirectoryLost(f"{self._directory}: another node's data has replaced that of the running node")
+            for number in sorted(self._checksums.keys() - segment_numbers(names)):
+                self._on_damage(number, corrupt(segment_path(self._directory, number), 0, MISSING))
+            if LOCK_NAME not in names and self._lock is not None:
+                old_lock, self._lock = self._lock, take_lock(self._disk, self._directory)
+                self._disk.close(old_lock)
+                rewritten.append(LOCK_NAME)
+            if meta != self._meta:
+                self._save_meta(self._meta)
+                rewritten.append(meta_file.NAME)
+            if self._damaged_through == self._tail.number:
+                self._start_segment(DATA_START)
+                self._seal_previous()
+        return [os.path.join(self._directory, name) for name in rewritten]
+
+    def _names(self) -> list[str]:
+        """Return the names in the directory. Raises `DirectoryLost` if neither `meta` nor a segment is left."""
+        with suppress(FileNotFoundError, NotADirectoryError):
+            names = self._disk.list_directory(self._directory)
+            if meta_file.NAME in names or segment_numbers(names):
+                return names
+        raise DirectoryLost(
+            f"{self._directory}: the data directory was deleted, emptied or unmounted while the node was running: if "
+            f"its files cannot be brought back, start the node and run `zraft-cli members replace {self._meta.node_id}`"
+        )
+
+    def _on_damage(self, number: int, error: CorruptLog) -> None:
+        if number > self._damaged_through:
+            self._damaged_through, self.damage = number, str(error)
+
+    def _read(self, place: BatchLocation) -> Batch:
+        try:
+            return self._reader.read(place, self._tail)
+        except CorruptLog as error:
+            self._on_damage(place.segment, error)
+            raise
 
     def close(self) -> None:
         """Close the files and release the lock. This is idempotent, and needs no sync."""
@@ -243,8 +361,8 @@ class WriteAheadLog:
     def _check(
         self, batches: Sequence[BatchFields], hard_state: HardState | None, reset: tuple[int, int] | None
     ) -> int:
-        """Validate an append and return its size, including the end marker. Raises `ImpossibleState` if invalid."""
-        size = layout.MARK_BYTES
+        """Validate an append and return its size. Raises `ImpossibleState` if invalid."""
+        size = layout.RECORD_HEADER_BYTES  # after a rollback, an older version needs room for its end marker
         if hard_state is not None:
             size += layout.hard_state_record_bytes(hard_state)
         base, last_index = self._index.base[0], self._index.last_index
@@ -266,10 +384,10 @@ class WriteAheadLog:
     def _write(
         self, batches: Sequence[BatchFields], hard_state: HardState | None, reset: tuple[int, int] | None, level: int
     ) -> None:
-        """Write all records at once, sync, and write the end marker.
+        """Write all records at once, sync, and write the checkpoint.
 
         The hard state comes first, so that a torn tail never has the entries without it. `O_DIRECT` would save 35 to
-        50 µs per sync, but would turn the end marker into a second disk write.
+        50 µs per sync, but would turn the checkpoint into a second disk write.
         """
         tail = self._tail
         encoder = Encoder(tail.crc, tail.end, self._attempt, tail.identity)
@@ -284,9 +402,10 @@ class WriteAheadLog:
                 BatchLocation(first_index, count, term, tail.number, encoder.end, len(payload), encoder.crc, marked)
             )
             encoder.add_batch(batch, level)
+        data = b"".join(encoder.parts)
         # This is the hot path, and `with self._guard(...)` would cost five extra calls.
         try:
-            self._disk.write(tail.handle, tail.end, encoder.parts)
+            self._disk.write(tail.handle, tail.end, [data])
         except OSError as error:
             self._attempt += 1
             raise self._guard.failure(error, "writing", tail.path, _NOTHING_APPENDED) from error
@@ -296,25 +415,42 @@ class WriteAheadLog:
             raise self._guard.failure(error, "syncing", tail.path) from error
         tail.end = encoder.end
         tail.crc = encoder.crc
+        self._checksums[tail.number].add(data)
         if hard_state is not None:
             self.hard_state = hard_state
         if reset is not None:
             self._index.reset(*reset, tail.number)
         for place in places:
             self._index.add(place)
-        self._write_mark()
+        self._write_checkpoint()
 
-    def _write_mark(self) -> None:
-        """Write the end marker, which records how much of the segment is durable.
+    def _checkpoint(self) -> Checkpoint:
+        tail, index = self._tail, self._index
+        return Checkpoint(tail.end, tail.crc, (index.last_index, index.last_term), self.hard_state)
 
-        Recovery works without it, so a full disk is not an error here.
-        """
+    def _write_checkpoint(self) -> None:
+        """Record how much of the segment is durable. Recovery works without it, so a full disk is not an error."""
         tail = self._tail
         try:
-            self._disk.write(tail.handle, tail.end, [layout.encode_mark(tail.end, tail.identity)])
+            self._disk.write(tail.handle, CHECKPOINT_START, [encode_checkpoint(self._checkpoint(), tail.identity)])
         except OSError as error:
             if not is_full(error):
                 raise self._guard.failure(error, "writing", tail.path) from error
+
+    def _seal_previous(self) -> None:
+        """Record in the previous segment that it has a successor, before anything is acknowledged from that one."""
+        number = self._tail.number - 1
+        path = segment_path(self._directory, number)
+        with self._guard("sealing", path, _NOTHING_APPENDED), suppress(FileNotFoundError):  # it may be compacted
+            if self._seal is not None:
+                handle = self._disk.open(path)
+                try:
+                    identity = layout.identity_of(self.store_id, number)
+                    self._disk.write(handle, CHECKPOINT_START, [encode_checkpoint(self._seal, identity)])
+                    self._disk.sync(handle)
+                finally:
+                    self._disk.close(handle)
+        self._seal = None
 
     def _keep_spare_in_step(self) -> None:
         """Keep preallocation level with the active segment, in case `prepare_ahead` is not being called."""
@@ -331,8 +467,9 @@ class WriteAheadLog:
         old = self._tail
         path = segment_path(self._directory, old.number + 1)
         header = SegmentHeader(old.number + 1, self.store_id, self.cluster_id, old.end, old.crc, self.hard_state)
+        checkpoint = self._checkpoint()
         with self._guard("preparing", path, _NOTHING_APPENDED):
-            handle = self._spare.take(path, minimum_bytes, header)
+            handle = self._spare.take(path, minimum_bytes, header, checkpoint._replace(end=DATA_START))
         try:
             with self._guard("syncing", self._directory):
                 self._disk.sync_directory(self._directory)
@@ -341,5 +478,7 @@ class WriteAheadLog:
             self._disk.close(handle)
             raise
         self._tail = Tail(self._directory, self.store_id, header.number, handle, capacity, old.crc)
+        self._checksums[header.number] = BlockChecksums(DATA_START)
+        self._seal = checkpoint._replace(is_sealed=True)
         self._disk.uncache(old.handle)
         self._disk.close(old.handle)

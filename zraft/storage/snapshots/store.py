@@ -4,7 +4,8 @@ Each is written under a temporary name, verified, synced and renamed. The two ne
 
 Snapshots are written on a different thread than the log, so that their long fsyncs do not delay appends. Data from a
 peer is verified before it is written. For local chunks, whose checksums were just computed, only the framing is
-checked. A file is verified in full at startup, when it is restored, and when a peer receives it.
+checked. A file is verified in full at startup. From then on every read is verified against checksums in memory, so
+damaged data never leaves the store.
 
 Local snapshots are evicted from the page cache. Otherwise a large one would waste memory and touch long-unused pages,
 which a virtual machine may first have to get back from its host.
@@ -19,9 +20,11 @@ from contextlib import contextmanager, suppress
 from typing import Literal, NamedTuple
 
 from zraft.errors import StorageError, impossible
+from zraft.storage.checksums import BlockChecksums, read_readable
 from zraft.storage.disk import Disk
-from zraft.storage.errors import CorruptSnapshot, DiskFull, UnsupportedVersion
+from zraft.storage.errors import MISSING, CorruptSnapshot, DiskFull, UnsupportedVersion
 from zraft.storage.guard import DiskErrorGuard
+from zraft.storage.scrub import STEP_BYTES
 from zraft.storage.snapshots.format import SnapshotHeader, SnapshotParser
 
 Kind = Literal["local", "received"]
@@ -46,13 +49,14 @@ class SnapshotInfo(NamedTuple):
 class _Unfinished:
     """A snapshot file being written, and the parser that verifies it. `unsynced` counts bytes since the last sync."""
 
-    __slots__ = ("handle", "index", "parser", "path", "size", "unsynced")
+    __slots__ = ("checksums", "handle", "index", "parser", "path", "size", "unsynced")
 
     def __init__(self, kind: Kind, path: str, index: int, handle: int) -> None:
         self.path = path
         self.index = index
         self.handle = handle
         self.parser = SnapshotParser(trusts_chunks=kind == "local")
+        self.checksums = BlockChecksums()
         self.size = 0
         self.unsynced = 0
 
@@ -64,24 +68,27 @@ class _Unfinished:
 class _OpenFile:
     """A snapshot file open for reading. `used` is true if it has been read since the last snapshot was finished."""
 
-    __slots__ = ("handle", "size", "used")
+    __slots__ = ("checksums", "handle", "used")
 
-    def __init__(self, handle: int, size: int) -> None:
+    def __init__(self, handle: int, checksums: BlockChecksums) -> None:
         self.handle = handle
-        self.size = size
+        self.checksums = checksums
         self.used = True
 
 
 class SnapshotStore:
     """The snapshots in a node's data directory. Create it with `open` while the log holds the directory lock.
 
-    `damaged` has an error message for each corrupt file found. After `SyncFailed`, every call raises it again.
+    `damaged` has an error message for each corrupt file found, and `damaged_index` is the highest index of one that no
+    intact snapshot has replaced yet, or 0. After `SyncFailed`, every call raises it again.
     """
 
     def __init__(self, disk: Disk, directory: str, indexes: list[int]) -> None:
         self.damaged: list[str] = []
+        self.damaged_index = 0
         self._disk = disk
         self._directory = directory
+        self._checksums: dict[int, BlockChecksums] = {}  # of the valid files
         self._unchecked = indexes  # files not yet verified, in ascending order
         self._valid: dict[int, SnapshotInfo] = {}
         self._unfinished: dict[Kind, _Unfinished] = {}
@@ -156,6 +163,7 @@ class SnapshotStore:
             if header is not None and header.index != unfinished.index:
                 raise CorruptSnapshot(f"the snapshot has index {header.index}, not {unfinished.index} as announced")
             self._disk.write(unfinished.handle, unfinished.size, [data])
+            unfinished.checksums.add(data)
             unfinished.size += len(data)
             unfinished.unsynced += len(data)
             if unfinished.unsynced >= SYNC_EVERY_BYTES:
@@ -178,12 +186,12 @@ class SnapshotStore:
         self._disk.close(unfinished.handle)
         with self._guard("finishing", path):
             self._disk.sync_directory(self._directory)
-            self._register(info)
+            self._register(info, unfinished.checksums)
             self._prune()
         return info
 
     def read(self, index: int, offset: int, max_bytes: int) -> tuple[bytes, int]:
-        """Return up to `max_bytes` at `offset` and the file size, or (b"", 0) if the snapshot does not exist.
+        """Return up to `max_bytes` at `offset` and the file size, or (b"", 0) if the snapshot is gone or damaged.
 
         Index 0 selects the newest snapshot. A transfer in progress can continue after its file has been removed. Raises
         `SyncFailed` on a disk error.
@@ -196,9 +204,31 @@ class SnapshotStore:
                 return b"", 0
             self._open_files[index] = file
             file.used = True
-            if offset >= file.size:  # an offset sent by a client may be too large for the operating system
-                return b"", file.size
-            return self._disk.read(file.handle, offset, max_bytes), file.size
+            size = file.checksums.end
+            if offset >= size:  # an offset sent by a client may be too large for the operating system
+                return b"", size
+            data = file.checksums.read(self._disk, file.handle, offset, max_bytes)
+            if data is None:
+                self._discard(index, f"checksum mismatch after byte {offset}")
+            return (b"", 0) if data is None else (data, size)
+
+    def scrub(self) -> Iterator[None]:
+        """Verify the valid snapshots, one slice per step. Each step may raise `SyncFailed`."""
+        for index, checksums in sorted(self._checksums.items(), reverse=True):
+            for offset in range(0, checksums.end, STEP_BYTES):
+                if self._checksums.get(index) is not checksums:
+                    break
+                self._guard.check()
+                with self._guard("verifying", self._path(index)):
+                    self._verify_slice(index, offset)
+                yield
+
+    def remove_damaged(self) -> None:
+        """Remove the damaged files if an intact snapshot is at least as new. Raises `SyncFailed`."""
+        if 0 < self.damaged_index <= max(self._valid, default=0):
+            self._guard.check()
+            with self._guard("removing", self._directory):
+                self._prune()
 
     def close(self) -> None:
         """Close the files. Unfinished ones are removed at the next start. This is idempotent."""
@@ -229,34 +259,66 @@ class SnapshotStore:
             try:
                 self._valid[index] = self._check(index, on_progress)
             except CorruptSnapshot as error:
-                self.damaged.append(f"{self._path(index)}: {error}: ignoring this file")
+                self._discard(index, str(error))
+            except FileNotFoundError:
+                self._discard(index, MISSING)
             except UnsupportedVersion as error:
                 raise UnsupportedVersion(f"{self._path(index)}: {error}") from error
             self._unchecked.pop()
 
+    def _verify_slice(self, index: int, offset: int) -> None:
+        """Verify part of a file, which is opened by its name, as the next start will do. Raises `OSError`."""
+        try:
+            handle = self._disk.open(self._path(index))
+        except FileNotFoundError:
+            self._discard(index, MISSING)
+            return
+        try:
+            checksums = self._checksums[index]
+            self._disk.uncache(handle)
+            if self._disk.size(handle) != checksums.end:
+                self._discard(index, f"the file no longer has {checksums.end} bytes")
+            elif checksums.read(self._disk, handle, offset, STEP_BYTES) is None:
+                self._discard(index, f"checksum mismatch after byte {offset}")
+        finally:
+            self._disk.close(handle)
+
+    def _discard(self, index: int, what: str) -> None:
+        """Stop using a damaged file. It stays on the disk until an intact snapshot replaces it."""
+        self.damaged.append(f"{self._path(index)}: {what}")
+        self.damaged_index = max(self.damaged_index, index)
+        self._valid.pop(index, None)
+        self._checksums.pop(index, None)
+        if (file := self._open_files.pop(index, None)) is not None:
+            self._disk.close(file.handle)
+
     def _check(self, index: int, on_progress: Progress | None) -> SnapshotInfo:
         """Read and verify a whole file. Raises `CorruptSnapshot`, `UnsupportedVersion`, `OSError`."""
-        parser = SnapshotParser()
+        parser, checksums = SnapshotParser(), BlockChecksums()
         handle = self._disk.open(self._path(index))
         try:
             size = self._disk.size(handle)
             for offset in range(0, size, VERIFY_BYTES):
                 if on_progress is not None:
                     on_progress(offset, size)
-                parser.feed(self._disk.read(handle, offset, VERIFY_BYTES))
+                data = read_readable(self._disk, handle, offset, VERIFY_BYTES)
+                parser.feed(data)
+                checksums.add(data)
         finally:
             self._disk.close(handle)
         if on_progress is not None:
             on_progress(size, size)
-        return _complete_info(parser, index, size)
+        info = _complete_info(parser, index, size)
+        self._checksums[index] = checksums
+        return info
 
-    def _register(self, info: SnapshotInfo) -> None:
+    def _register(self, info: SnapshotInfo, checksums: BlockChecksums) -> None:
         """Register a snapshot that has been renamed to its final name.
 
         If it replaces a file being read, readers continue in the new one, because equal states have identical bytes.
         """
         index = info.header.index
-        self._valid[index] = info
+        self._valid[index], self._checksums[index] = info, checksums
         with suppress(ValueError):
             self._unchecked.remove(index)
         replaced = self._open_files.pop(index, None)
@@ -271,7 +333,10 @@ class SnapshotStore:
             if _NAME.fullmatch(name) and int(name[:16]) not in kept:
                 self._disk.unlink(os.path.join(self._directory, name))
         self._valid = {index: self._valid[index] for index in kept}
+        self._checksums = {index: self._checksums[index] for index in kept}
         self._unchecked = []
+        if self.damaged_index <= kept[0]:
+            self.damaged_index = 0
         idle = [index for index, file in self._open_files.items() if not file.used]
         removed = [index for index in self._open_files if index not in kept and index not in idle]
         for index in idle + removed[:-KEPT_SNAPSHOTS]:
@@ -282,8 +347,13 @@ class SnapshotStore:
     def _open_file(self, index: int) -> _OpenFile | None:
         if index in self._unchecked:
             self._check_until(KEPT_SNAPSHOTS, None)
-        info = self._valid.get(index)
-        return None if info is None else _OpenFile(self._disk.open(self._path(index)), info.size)
+        try:
+            return (
+                _OpenFile(self._disk.open(self._path(index)), self._checksums[index]) if index in self._valid else None
+            )
+        except FileNotFoundError:
+            self._discard(index, MISSING)
+            return None
 
     # --- unfinished files
 

@@ -1,0 +1,51 @@
+"""Small JSON files with a checksum, which are replaced atomically."""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Any
+from zlib import crc32
+
+from zraft.storage.checksums import read_readable
+from zraft.storage.disk import Disk
+from zraft.storage.errors import corrupt
+
+_MAX_BYTES = 64 * 1024
+
+
+def load_document(disk: Disk, path: str) -> dict[str, Any] | None:
+    """Return the fields of a file, or None if it is missing. Raises `CorruptLog` or `OSError`."""
+    try:
+        handle = disk.open(path)
+    except FileNotFoundError:
+        return None
+    try:
+        data = read_readable(disk, handle, 0, _MAX_BYTES)
+    finally:
+        disk.close(handle)
+    try:
+        fields: dict[str, Any] = json.loads(data)
+        is_intact = fields.pop("crc32") == _checksum(fields)
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        raise corrupt(path, 0, "invalid JSON or missing fields") from error
+    if not is_intact:
+        raise corrupt(path, 0, "checksum mismatch")
+    return fields
+
+
+def save_document(disk: Disk, path: str, fields: dict[str, Any]) -> None:
+    """Replace a file atomically and durably. Raises `OSError` on failure."""
+    unfinished = f"{path}.unfinished"
+    handle = disk.create(unfinished)
+    try:
+        disk.write(handle, 0, [json.dumps({**fields, "crc32": _checksum(fields)}, indent=1).encode() + b"\n"])
+        disk.sync(handle)
+    finally:
+        disk.close(handle)
+    disk.rename(unfinished, path)
+    disk.sync_directory(os.path.dirname(path))
+
+
+def _checksum(fields: dict[str, Any]) -> int:
+    return crc32(json.dumps(fields, sort_keys=True).encode())
