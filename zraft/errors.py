@@ -145,6 +145,14 @@ class NodeMustStop(ZraftError):
     """The node stops because continuing could produce wrong results. An operator must repair it."""
 
 
+class DataDamaged(NodeMustStop):
+    """The node's files are damaged, so it leaves the cluster's quorums and is repaired from its peers."""
+
+
+class DataLost(DataDamaged):
+    """The files look intact, but hold less than the node has acknowledged."""
+
+
 # Aliases: the names in 0.1.0 and 0.2.0.
 Forgotten = Compacted
 RevisionForgotten = RevisionCompacted

@@ -193,6 +193,18 @@ class MoveNotice(NamedTuple):
     client: str
     peer: str
     former: str  # the sender's earlier addresses, one per line
+class RepairRequest(NamedTuple):
+    """A node with damaged data -> the leader, in response to its messages: replace my store with the one on this frame.
+
+    Response: RepairApproved, once a configuration with the new store id is committed.
+    """
+
+    store_id: int  # of the damaged store, or 0 if unknown
+    is_automatic: bool  # otherwise the node waits for `members replace`
+
+
+class RepairApproved(NamedTuple):
+    """Leader -> a node with damaged data: the store that this frame is addressed to is a committed member."""
 
 
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------
@@ -204,7 +216,7 @@ class Recover(NamedTuple):
     It also fences log_writer, which discards the unsynced writes of earlier consensus incarnations and their replies.
     Otherwise a dead incarnation's vote could be sent after its successor has loaded an older term.
 
-    Response: Recovered, Applied or SnapshotSaved, respectively.
+    Response: Recovered or Damaged, Applied, and SnapshotSaved, respectively.
     """
 
 
@@ -224,6 +236,58 @@ class Recovered(NamedTuple):
     tail: tuple[tuple[int, int, int, bytes, bool], ...]  # the last batches of the log
     cluster_id: int
     store_id: int
+    is_replacement: bool = False  # a repair created this store, so it must not bootstrap a cluster
+    successor_id: int = 0  # the store id that this node asked for when it was last found damaged, or 0
+
+
+class Damaged(NamedTuple):
+    """log_writer -> consensus: there is no usable log, and the node waits to be repaired from its peers."""
+
+    reason: str
+    why_manual: str  # why an operator must approve the repair, or ""
+    cluster_id: int
+    store_id: int  # 0 if unknown
+    new_store_id: int
+    configs: tuple[tuple[int, int, int, bytes, bool], ...]  # the last readable batch with a CONFIG entry, if any
+
+
+class LogDamaged(NamedTuple):
+    """log_writer -> consensus: the open log has damaged files, which compaction up to `through` would remove.
+
+    Repeated every second until they are gone.
+    """
+
+    through: int
+
+
+class NeedSnapshot(NamedTuple):
+    """consensus, snapshot_writer -> applier: take a snapshot at or after `index`, to replace damaged files.
+
+    Repeated every second until they are gone.
+    """
+
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+
+
+class MarkDamaged(NamedTuple):
+    """supervisor -> log_writer: close the log, and record durably that the node needs a repair.
+
+    Response: StoreChanged. Sent again if log_writer restarts.
+    """
+
+    reason: str
+    is_lost: bool  # as in errors.DataLost
+
+
+class ReplaceStore(NamedTuple):
+    """consensus -> supervisor -> log_writer: set the damaged files aside, and create the store that the cluster has
+    committed. Response and loss are as for MarkDamaged."""
+
+    store_id: int
+
+
+class StoreChanged(NamedTuple):
+    """log_writer -> supervisor: the change is durable, so the actors that were stopped for it can start."""
 
 
 class Append(NamedTuple):
@@ -265,6 +329,7 @@ class LogRead(NamedTuple):
     reader: str
     first_index: int
     batches: tuple[tuple[int, int, int, bytes, bool], ...]  # as in Append; the first may begin earlier
+    damage: str = ""  # why the entries could not be read
 
 
 class CompactLog(NamedTuple):
@@ -617,6 +682,7 @@ class Identity(NamedTuple):
     waiting: bool  # as in IAm
     peers: dict[str, tuple[str, int]]  # id -> (address, store id or 0)
     provisional_id: int = 0  # of a restored cluster; it is also `cluster_id` until the final one is committed
+    damaged_store_id: int = 0  # during a repair: the store that peers still address
 
 
 class FindNode(NamedTuple):
@@ -682,6 +748,8 @@ class ActorDied(NamedTuple):
     reason: str
     killed: bool  # on request, so it does not count against the restart limit
     fatal: bool  # the node must stop
+    is_damaged: bool = False  # instead, the node must be repaired (errors.DataDamaged)
+    is_lost: bool = False  # as in errors.DataLost
 
 
 class ActorRestarted(NamedTuple):
@@ -771,8 +839,7 @@ class HandedOver(NamedTuple):
 PEER_MESSAGES = (
     RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
     InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice,
-    SpeedNotice,
-    MoveNotice,
+    SpeedNotice, MoveNotice, RepairRequest, RepairApproved,
 )  # fmt: skip
 
 # Replies count only if they come from a member.
@@ -787,5 +854,6 @@ BUS_MESSAGES = (
     StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,
     StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
     HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
-    LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured, CpuSample,
+    LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured, CpuSample, Damaged, LogDamaged, NeedSnapshot,
+    MarkDamaged, ReplaceStore, StoreChanged,
 )  # fmt: skip

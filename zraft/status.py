@@ -31,6 +31,7 @@ class MemberStatus(TypedDict):
     id: str
     client: str
     peer: str
+    store_id: str  # of the data directory with which it is a member
     role: str  # "voter" or "learner"
     outgoing: bool  # the member votes only until the current membership change completes
     match_index: int | None  # the last entry known to be durable on the member
@@ -44,10 +45,16 @@ class MembershipChangeStatus(TypedDict):
     joint: bool  # the cluster is in joint consensus
 
 
+class RepairStatus(TypedDict):
+    reason: str  # what is damaged
+    waiting: str  # what the repair is waiting for, and what to do
+
+
 class ConsensusStatus(TypedDict, total=False):
-    """The Raft state. While the role is "recovering" or "stalled", all other fields are absent."""
+    """The Raft state. While the role is "recovering", "damaged" or "stalled", the Raft fields are absent."""
 
     role: str
+    repair: RepairStatus  # only with the role "damaged"
     term: int
     leader: str | None
     commit_index: int
@@ -100,6 +107,10 @@ class LogWriterStatus(TypedDict, total=False):
     log_write_times: LatencyHistogram
     log_bytes: int
     disk_full: bool
+    log_damage: str  # damage that compaction has yet to remove, or ""
+    log_damage_found: int
+    recent_repairs: int  # repairs from peers in the last 24 hours
+    last_damage: str  # the reason for the last one, or ""
 
 
 class SnapshotProgress(TypedDict):
@@ -113,6 +124,8 @@ class SnapshotWriterStatus(TypedDict, total=False):
     disk_needed_bytes: int | None  # the free space that the next snapshot and the log need
     snapshot_failures: int
     snapshot_error: str  # why the latest snapshot could not be saved, or ""
+    snapshot_damage: str  # a damaged file that has not been replaced yet, or ""
+    snapshot_damage_found: int
     snapshot_bytes: int
     snapshot_age_seconds: int
     snapshots_unfinished: dict[str, SnapshotProgress]  # by origin: "local" or "received"

@@ -9,6 +9,7 @@ any-partner: {profile: stale-minority, invariant: a read sees what was committed
 any-round-acks: {profile: late-acks, invariant: a read sees what was committed}
 applies-own-command-early: {profile: slow-links, invariant: replicas match a serial replay}
 apply-undurable: {profile: lossy, invariant: applied <= committed and durable}
+approves-at-once: {profile: repairs, invariant: files are kept until the replacement is committed}
 believes-any-condition: {profile: stale-leader, invariant: a read sees what was committed}
 busy-counts-as-slow: {profile: slow-clusters, invariant: only a slow leader hands over}
 candidacy-before-durable: {profile: kills-in-writes, invariant: durable before sent}
@@ -22,6 +23,7 @@ comparison-sees-own-writes: {profile: transactions, invariant: the sum of all ac
 confirms-what-is-lost: {profile: recipes, invariant: a queue item is acknowledged once}
 cuts-damage: {profile: corrupt-logs, invariant: durable data is recovered}
 double-counted-votes: {profile: elections, invariant: elected by a majority}
+end-from-records-alone: {profile: lost-ends, invariant: durable data is recovered}
 epoch-from-the-backup: {profile: slow-links, invariant: a new history has new numbers}
 expiry-by-use: {profile: sessions, invariant: equal state}
 fence-of-anybody: {profile: recipes, invariant: no write with an older token follows one with a newer token}
@@ -49,6 +51,7 @@ loads-across-revisions: {profile: recipes, invariant: every replica can load and
 members-outlive-truncation: {profile: racing-changes, invariant: the latest configuration in the log is active}
 members-when-committed: {profile: members, invariant: the latest configuration in the log is active}
 minority-commits: {profile: lossy, invariant: committed is on a quorum}
+never-scrubs: {profile: latent-damage, invariant: liveness}
 no-check-quorum: {profile: two-nodes, invariant: a leader reaches a quorum}
 no-fence: {profile: kills-in-writes, invariant: recovered state matches the disk}
 no-pre-vote: {profile: one-link, invariant: a healthy leader is not deposed}
@@ -67,13 +70,16 @@ removed-leader-leads-on: {profile: members, invariant: a removed leader steps do
 renewal-without-effect: {profile: leases, invariant: applied once}
 restore-repeats-store-ids: {profile: elections, invariant: a new history has new numbers}
 saved-before-durable: {profile: installs, invariant: no unexpected node exit}
+segments-unsealed: {profile: lost-ends, invariant: durable data is recovered}
 session-of-a-former-cluster: {profile: replaced-cluster, invariant: linearizable}
 silent-learner: {profile: interrupted-changes, invariant: liveness}
 skips-a-command: {profile: lossy, invariant: applied once}
 snapshot-without-members: {profile: members, invariant: the latest configuration in the log is active}
 splits-a-transaction: {profile: watches, invariant: a watch delivers every change once}
 statement-from-before: {profile: stale-leader, invariant: a read sees what was committed}
+store-rebound: {profile: lost-ends, invariant: an empty disk inherits no vote}
 stores-ignored: {profile: wiped-disks, invariant: a wiped node does not participate}
+survives-any-damage: {profile: corrupt-logs, invariant: compacted <= snapshot <= committed}
 sync-retried: {profile: failing-syncs, invariant: no unexpected node exit}
 trims-before-publishing: {profile: recipes, invariant: every replica can load and follow the log}
 truncate-always: {profile: lossy, invariant: applied <= committed and durable}
@@ -81,6 +87,7 @@ trusts-snapshots: {profile: corrupt-snapshots, invariant: no unexpected node exi
 two-changes-at-once: {profile: members, invariant: one change at a time}
 unsynced-snapshot: {profile: snapshots, invariant: durable data is recovered}
 vote-before-durable: {profile: lossy, invariant: durable before sent}
+vote-from-before-the-damage: {profile: lost-votes, invariant: durable data is recovered}
 watch-answers-too-far: {profile: watches, invariant: a watch delivers every change once}
 watch-forgets-what-a-snapshot-brought: {profile: snapshots, invariant: equal snapshots}
 watch-repeats: {profile: watches, invariant: a watch delivers every change once}

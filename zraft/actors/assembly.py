@@ -21,6 +21,7 @@ from zraft.messages import FaultRequest
 from zraft.raft import Address, Membership, Settings
 from zraft.status import ProcessStatus
 from zraft.storage import SnapshotStore, WriteAheadLog
+from zraft.storage.repairs import Repairs
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.auth.node import NodeAuth
@@ -62,6 +63,8 @@ class NodeParts(NamedTuple):
     """Reads the wall clock, in microseconds since 1970."""
     cpu_ms: Callable[[], int] = lambda: 0
     """Returns the CPU time that the process has used."""
+    repairs: Repairs | None = None
+    """Records damage and repairs in the data directory. If it is None, damage stops the node."""
     json: Mapping[str, Any] | None = None
     """The ports of the JSON lines gateway, or None if it is disabled."""
     json_endpoints: list[str] = []
@@ -109,7 +112,7 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
         return classes.frontend(context, node, names, parts.parse_fault, parts.facts, has_auth, parts.buffer_bytes)
 
     specs = [
-        ActorSpec("log_writer", lambda c: LogWriter(c, lambda: parts.open_log(_disk_step(c)))),
+        ActorSpec("log_writer", lambda c: LogWriter(c, lambda: parts.open_log(_disk_step(c)), parts.repairs)),
         ActorSpec("snapshot_writer", lambda c: SnapshotWriter(c, lambda: parts.open_snapshots(_disk_step(c)))),
         ActorSpec("applier", lambda c: classes.applier(c, parts.snapshot_policy, parts.history_bytes)),
         ActorSpec("election_timer", lambda c: ElectionTimer(c, parts.settings.sample_ms, parts.cpu_ms)),

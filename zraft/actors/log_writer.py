@@ -5,6 +5,9 @@ An Append carries the peer responses that depend on it. They are sent only once 
 
 An I/O error stops the node, because rereading the log after a failed fsync could make lost data look durable
 (failed-sync-stops-the-node). Only writes to a full disk are retried (no-leader-without-disk).
+
+Between writes it scrubs the log. Damage to an open log is removed by compaction. If the log cannot be opened, this
+actor records that, and replaces the store once the cluster has approved.
 """
 
 from __future__ import annotations
@@ -14,23 +17,32 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from zraft.bus.actor import Actor, Context
+from zraft.bus.actor import Actor, Context, RestartActor, earliest
 from zraft.bus.latencies import Latencies
+from zraft.errors import NodeMustStop
 from zraft.messages import (
     Append,
     Appended,
     CompactLog,
+    Damaged,
     DiskFull,
+    LogDamaged,
     LogRead,
+    MarkDamaged,
     Outbound,
     ReadLog,
     Recover,
     Recovered,
+    ReplaceStore,
     SaveClusterId,
+    StoreChanged,
 )
 from zraft.status import LogWriterStatus
-from zraft.storage import Batch, BatchFields, HardState, WriteAheadLog
+from zraft.storage import Batch, BatchFields, CorruptLog, HardState, WriteAheadLog
 from zraft.storage import DiskFull as NoSpace
+from zraft.storage.marker import COPY_NAME
+from zraft.storage.repairs import DamagedStore, Repairs
+from zraft.storage.scrub import Scrubber
 
 RETRY_FULL_DISK_MS = 200
 TAIL_BYTES = 4 * 1024 * 1024  # the size of the log tail that consensus receives on recovery
@@ -46,13 +58,18 @@ class LogWriter(Actor):
     """Writes and reads the log for consensus.
 
     `open_log` closes the previous incarnation's log and reopens it. Everything in the reopened log is durable.
+    Without `repairs`, a log that cannot be opened stops the node.
     """
 
     name = "log_writer"
 
-    def __init__(self, context: Context, open_log: Callable[[], WriteAheadLog]) -> None:
+    def __init__(self, context: Context, open_log: Callable[[], WriteAheadLog], repairs: Repairs | None = None) -> None:
         super().__init__(context)
         self.open_log = open_log
+        self.repairs = repairs
+        self.damaged: DamagedStore | None = None  # while this is set, `log` is closed or absent
+        self.reported_damage = ""
+        self.damage_count = 0
         self.pending: list[Append] = []  # received, but not written yet
         self.full = False
         self.retry_ms: int | None = None  # while the disk is full, writes are paused until this time
@@ -61,6 +78,13 @@ class LogWriter(Actor):
         self.compact_through = 0  # segments up to this index are covered by a snapshot and await removal
         self.handlers |= {
             Recover: self.on_recover,
+            MarkDamaged: self.on_mark_damaged,
+            ReplaceStore: self.on_replace_store,
+        }
+
+    def log_handlers(self) -> dict[type, Callable[[str, Any], None]]:
+        """Return the handlers of the messages that need an open log."""
+        return {
             Append: self.on_append,
             ReadLog: self.on_read_log,
             CompactLog: self.on_compact_log,
@@ -68,21 +92,38 @@ class LogWriter(Actor):
         }
 
     def on_start(self) -> None:
-        self.log = self.open_log()
+        if self.repairs is not None:
+            self.repairs.release()
+        try:
+            self.log = self.open_log()
+        except CorruptLog as error:
+            self.give_up_log(str(error), is_lost=False)
+            return
+        self.damaged = None
+        self.handlers |= self.log_handlers()
+        self.scrubber = Scrubber(self.log.scrub, self.context.now_ms())
+        self.wakeup_ms = self.scrubber.next_ms
+        self.report_damage()
 
     def on_neighbour_restarted(self, name: str) -> None:
         """Drop the pending writes and responses of a crashed consensus. `Recover` relies on this fencing."""
         if name == "consensus":
             self.pending.clear()
             self.full = False
-            self.retry_ms = self.wakeup_ms = None
+            self.retry_ms = None
             self.compact_through = 0  # the new consensus assumes that the start of the log does not move
 
     def on_recover(self, sender: str, message: Recover) -> None:
         """Report the durable state. No writes are pending, because consensus sends Recover before its first Append."""
-        log = self.log
+        try:
+            self.context.send(sender, self.recovered() if self.damaged is None else _as_message(self.damaged))
+        except CorruptLog as error:
+            raise RestartActor(str(error)) from error  # recovery decides whether the damage matters
+
+    def recovered(self) -> Recovered:
+        log, marker = self.log, self.log.marker
         hard_state = log.hard_state or HardState(0, None)
-        answer = Recovered(
+        return Recovered(
             hard_state.term,
             hard_state.voted_for or "",
             log.hard_state is None,
@@ -93,8 +134,9 @@ class LogWriter(Actor):
             tuple(self.read_tail()),
             log.cluster_id,
             log.store_id,
+            is_replacement=marker is not None and bool(marker.repaired_at),
+            successor_id=marker.new_store_id if marker is not None and marker.store_id == log.store_id else 0,
         )
-        self.context.send(sender, answer)
 
     def read_tail(self) -> list[Batch]:
         """Return the last batches of the log, about TAIL_BYTES of them."""
@@ -112,6 +154,8 @@ class LogWriter(Actor):
 
     def end_batch(self) -> None:
         """Write all queued Appends and send their responses, with one fdatasync per MAX_WRITE_BYTES."""
+        if self.damaged is not None:
+            return
         writes = self.writes
         if not self.pending:
             self.log.prepare_ahead()
@@ -119,7 +163,7 @@ class LogWriter(Actor):
             self.write()
         # Removing a segment takes milliseconds, so it waits until completed writes have been acknowledged.
         more = self.compact_through and (self.writes > writes or self.compact())
-        self.wakeup_ms = 0 if more else self.retry_ms
+        self.wakeup_ms = 0 if more else earliest(self.retry_ms, self.scrubber.next_ms)
 
     def compact(self) -> bool:
         """Remove one segment. Return whether there are more to remove."""
@@ -171,13 +215,21 @@ class LogWriter(Actor):
             self.context.send("consensus", DiskFull(False))
 
     def on_wakeup(self, now_ms: int) -> None:
-        """Allow a retry after a full disk. `end_batch` then resumes writing and compaction."""
+        """Allow a retry after a full disk. `end_batch` then resumes writing and compaction. Then scrub."""
+        if self.damaged is not None:
+            return
         if self.retry_ms is not None and now_ms >= self.retry_ms:
             self.retry_ms = None
+        self.scrubber.step(now_ms)
+        if self.scrubber.is_check_due(now_ms):
+            self.check_files()
 
     def on_read_log(self, sender: str, message: ReadLog) -> None:
-        batches = self.log.read(message.first_index, message.max_bytes)
-        self.context.send(sender, LogRead(message.reader, message.first_index, tuple(batches)))
+        reader, first_index, max_bytes = message
+        try:
+            self.context.send(sender, LogRead(reader, first_index, tuple(self.log.read(first_index, max_bytes))))
+        except CorruptLog as error:
+            self.context.send(sender, LogRead(reader, first_index, (), str(error)))
 
     def on_compact_log(self, sender: str, message: CompactLog) -> None:
         """Schedule log compaction, which `end_batch` performs when there is nothing to write."""
@@ -188,13 +240,72 @@ class LogWriter(Actor):
         with suppress(NoSpace):  # the ID is also in the log, and consensus resends it on its next start
             self.log.set_cluster_id(message.cluster_id)
 
+    # --- damage
+
+    def check_files(self) -> None:
+        for path in self.log.check_files():
+            self.damage_count += 1
+            log.error("%s was missing or damaged, and has been written again: check the disk", path)
+        self.report_damage()
+        if self.log.damage:
+            self.context.send("consensus", LogDamaged(self.log.healing_index))
+        if self.repairs is not None and self.log.marker is not None and self.repairs.expire_copy(self.log.marker):
+            log.info("removed the files that the last repair set aside")
+
+    def report_damage(self) -> None:
+        damage = self.log.damage
+        if damage and damage != self.reported_damage:
+            self.damage_count += 1
+            log.error("%s; a snapshot will replace this part of the log: check the disk", damage)
+        elif self.reported_damage and not damage:
+            log.warning("the damaged part of the log has been replaced")
+        self.reported_damage = damage
+
+    def give_up_log(self, reason: str, is_lost: bool) -> None:
+        if self.repairs is None:
+            raise NodeMustStop(reason)
+        self.damage_count += 1
+        self.handlers |= dict.fromkeys(self.log_handlers(), lambda sender, message: None)  # some may be in transit
+        self.damaged = self.repairs.begin(reason, is_lost, self.context.report_progress)
+
+    def on_mark_damaged(self, sender: str, message: MarkDamaged) -> None:
+        if self.damaged is None:
+            self.log.close()
+            self.pending.clear()
+        if self.damaged is None or message.is_lost:
+            self.give_up_log(*message)
+        self.context.send(sender, StoreChanged())
+
+    def on_replace_store(self, sender: str, message: ReplaceStore) -> None:
+        """Replace the store, unless an earlier incarnation has done so, or has found its files intact again."""
+        if self.repairs is not None and self.damaged and self.damaged.marker.new_store_id == message.store_id:
+            self.repairs.approve(self.damaged.marker)
+            self.on_start()
+            text = "repairing this node: moved its files to %s/%s, and copying the data from the leader"
+            log.warning(text, self.repairs.directory, COPY_NAME)
+        self.context.send(sender, StoreChanged())
+
     def on_stop(self) -> None:
-        self.log.close()
+        if self.damaged is None:
+            self.log.close()
+        if self.repairs is not None:
+            self.repairs.release()
 
     def status(self) -> LogWriterStatus:
+        marker = self.log.marker if self.damaged is None else self.damaged.marker
         return {
             "log_writes": self.writes,
             "log_write_times": self.write_times.report(),
-            "log_bytes": self.log.size_bytes,
+            "log_bytes": self.log.size_bytes if self.damaged is None else 0,
             "disk_full": self.full,
+            "log_damage": self.log.damage if self.damaged is None else "",
+            "log_damage_found": self.damage_count,
+            "recent_repairs": 0 if marker is None or self.repairs is None else self.repairs.recent(marker),
+            "last_damage": "" if marker is None else marker.reason,
         }
+
+
+def _as_message(damaged: DamagedStore) -> Damaged:
+    marker, cluster_id, last_marked, why_manual = damaged
+    configs = () if last_marked is None else (last_marked,)
+    return Damaged(marker.reason, why_manual, cluster_id, marker.store_id, marker.new_store_id, configs)

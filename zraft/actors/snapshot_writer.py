@@ -1,7 +1,7 @@
 """Owns the snapshot files. It runs in its own thread, so that a long fsync does not delay votes or appends.
 
 Snapshots are written and read in chunks, each of which is acknowledged. If this actor crashes, the sender of an
-unfinished snapshot starts over.
+unfinished snapshot starts over. It also scrubs the files, and has the applier replace a damaged one.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Literal
 from zraft.bus.actor import Actor, Context
 from zraft.messages import (
     MeasureVolume,
+    NeedSnapshot,
     ReadSnapshot,
     Recover,
     SnapshotFailed,
@@ -24,6 +25,7 @@ from zraft.messages import (
 )
 from zraft.status import SnapshotWriterStatus
 from zraft.storage import CorruptSnapshot, DiskFull, SnapshotStore, UnsupportedVersion
+from zraft.storage.scrub import Scrubber
 from zraft.volume import Volume
 
 Kind = Literal["local", "received"]
@@ -44,6 +46,7 @@ class SnapshotWriter(Actor):
         self.open_store = open_store
         self.saved_ms = context.now_ms()  # the time of the last save, initially the actor's start time
         self.unfinished: dict[Kind, tuple[int, int, int]] = {}  # kind -> (index, term, bytes so far)
+        self.damage_count = 0  # how many of the store's `damaged` have been reported
         self.failures = 0
         self.error = ""  # why the latest snapshot could not be saved
         self.handlers |= {
@@ -55,8 +58,28 @@ class SnapshotWriter(Actor):
 
     def on_start(self) -> None:
         self.store = self.open_store()
-        for line in self.store.damaged:
-            log.error("%s", line)
+        self.scrubber = Scrubber(self.store.scrub, self.context.now_ms())
+        self.wakeup_ms = self.scrubber.next_ms
+        self.log_damage()
+
+    def on_wakeup(self, now_ms: int) -> None:
+        self.scrubber.step(now_ms)
+        if self.scrubber.is_check_due(now_ms):
+            self.store.remove_damaged()
+            if self.store.damaged_index:
+                self.context.send("applier", NeedSnapshot(self.store.damaged_index))
+        self.wakeup_ms = self.scrubber.next_ms
+
+    def end_batch(self) -> None:
+        if self.log_damage():
+            self.context.send("consensus", self.saved(""))
+
+    def log_damage(self) -> bool:
+        """Log the damaged files that have been found since the last call. Return whether there are any."""
+        found, self.damage_count = self.store.damaged[self.damage_count :], len(self.store.damaged)
+        for line in found:
+            log.error("%s; this snapshot will be replaced: check the disk", line)
+        return bool(found)
 
     def on_recover(self, sender: str, message: Recover) -> None:
         self.report_volume()  # first, so that consensus never announces a quota without knowing the volume
@@ -147,6 +170,8 @@ class SnapshotWriter(Actor):
             "disk_size_bytes": volume.size_bytes if is_known else None,
             "disk_free_bytes": self.store.free_bytes if is_known else None,
             "disk_needed_bytes": volume.needed_bytes(newest.size if newest else 0) if is_known else None,
+            "snapshot_damage": self.store.damaged[-1] if self.store.damaged_index else "",
+            "snapshot_damage_found": len(self.store.damaged),
             "snapshot_failures": self.failures,
             "snapshot_error": self.error,
             "snapshot_bytes": newest.size if newest else 0,

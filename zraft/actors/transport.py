@@ -181,10 +181,10 @@ class Transport(Actor):
         if frame.sender in identity.peers:
             return ""
         if identity.waiting:  # a cluster learns the store ID by probing the node before adding it
-            if frame.receiver_store_id and frame.receiver_store_id != identity.store_id:
+            if frame.receiver_store_id not in (0, identity.store_id, identity.damaged_store_id):
                 return (
                     f"the sender expects {self.node} to have a different data directory, so this node is not a member. "
-                    f"If its data was lost, remove {self.node} from the cluster and add it again"
+                    f"Mount its volume, or if its data was lost run `zraft-cli members replace {self.node}`"
                 )
             return "" if frame.receiver_store_id else "the sender's cluster has not added this node"
         # The sender is not a peer, but this node may lack the entry that added it, or the sender may lack the entry

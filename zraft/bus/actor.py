@@ -16,6 +16,10 @@ class ActorKilled(BaseException):
     """
 
 
+class RestartActor(ActorKilled):
+    """Raised by an actor that has to start over from the state of the others. It does not count as a crash."""
+
+
 class Context(Protocol):
     """The environment of one actor incarnation: its name, its ports, messaging and the clock.
 

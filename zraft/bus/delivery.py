@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zraft.bus.actor import Actor, ActorKilled
-from zraft.errors import NodeMustStop, StorageError
+from zraft.errors import DataDamaged, DataLost, NodeMustStop, StorageError
 from zraft.messages import ActorDied, ActorRestarted
 
 Envelope = tuple[str, int, int, Any]
@@ -87,5 +87,8 @@ class Incarnation:
 
     def died(self, error: BaseException, fatal_errors: tuple[type[Exception], ...] = FATAL_ERRORS) -> ActorDied:
         killed, fatal = isinstance(error, ActorKilled), isinstance(error, fatal_errors)
-        reason = "killed on request" if killed else str(error) if fatal else f"{type(error).__name__}: {error}"
-        return ActorDied(self.name, self.incarnation, reason, killed, fatal)
+        reason = str(error) if killed or fatal else f"{type(error).__name__}: {error}"
+        if killed and not reason:
+            reason = "killed on request"
+        damage = isinstance(error, DataDamaged), isinstance(error, DataLost)
+        return ActorDied(self.name, self.incarnation, reason, killed, fatal, *damage)

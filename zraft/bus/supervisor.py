@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Protocol
 
 from zraft.bus.actor import Actor, Context
+from zraft.bus.store_change import StoreChange
 from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS, Watchdog
 from zraft.messages import (
     ActorDied,
@@ -24,7 +25,9 @@ from zraft.messages import (
     KillActor,
     KillRequest,
     LinkedPeers,
+    MarkDamaged,
     ProbeReply,
+    ReplaceStore,
     Replies,
     SetFaults,
     Stalled,
@@ -33,6 +36,7 @@ from zraft.messages import (
     StartActor,
     StopHost,
     StopRequest,
+    StoreChanged,
 )
 from zraft.status import SupervisorStatus
 from zraft.wire import ReplyStatus
@@ -100,6 +104,7 @@ class Supervisor(Actor):
         self.heal_links_at_ms: int | None = None
         self.incarnations: dict[str, int] = {}
         self.deaths: dict[str, deque[int]] = {}
+        self.store_change: StoreChange | None = None
         self.up = False
         self.exit_status: int | None = None
         self.exit_reason = ""
@@ -109,6 +114,8 @@ class Supervisor(Actor):
         self.handlers |= {
             ActorStarted: self.on_started,
             ActorDied: self.on_died,
+            ReplaceStore: self.on_replace_store,
+            StoreChanged: self.on_store_changed,
             KillRequest: self.on_kill_request,
             StallRequest: self.on_stall_request,
             LinkedPeers: self.on_linked_peers,
@@ -153,19 +160,42 @@ class Supervisor(Actor):
         name = message.actor
         if self._stopping == "stop hosts" or message.incarnation != self.incarnations[name]:
             return
-        if message.fatal:
+        if message.fatal and not message.is_damaged:
             self.stop(f"{name}: {message.reason}", 1)
             return
         if self._stopping:
             return
-        if not message.killed and self.dies_too_often(name, message.reason):
-            return
-        incarnation = message.incarnation + 1
-        log.warning("%s: %s; restarting as incarnation %d", name, message.reason, incarnation)
+        if message.is_damaged and self.store_change is None:
+            self.store_change = StoreChange(MarkDamaged(message.reason, message.is_lost))
+        change = self.store_change
+        if change is not None and name in change.actors:
+            change.running.discard(name)
+        elif message.killed or not self.dies_too_often(name, message.reason):
+            log.warning("%s: %s; restarting as incarnation %d", name, message.reason, message.incarnation + 1)
+            self.restart(name)
+        if change is not None and not change.running and name in (*change.actors, "log_writer"):
+            self.tell("log_writer", change.request)
+
+    def restart(self, name: str) -> None:
+        incarnation = self.incarnations[name] + 1
         self.start(name, incarnation)
         for other in self.incarnations:
             if other != name:
                 self.tell(other, ActorRestarted(name, incarnation))
+
+    def on_replace_store(self, sender: str, message: ReplaceStore) -> None:
+        """Stop the actors that hold anything of the damaged store. `on_died` continues when all have stopped."""
+        if self.store_change is None and not self._stopping:
+            self.store_change = StoreChange(message)
+            for name in self.store_change.actors:
+                self.context.send(self.host_of[name], KillActor(name, 0))
+
+    def on_store_changed(self, sender: str, message: StoreChanged) -> None:
+        change = self.store_change
+        if change is not None and not change.running and not self._stopping:
+            self.store_change = None
+            for name in change.actors:
+                self.restart(name)
 
     def dies_too_often(self, name: str, reason: str) -> bool:
         """Count a crash of an actor or thread. If it exceeds the limit, stop the node and return True."""

@@ -137,6 +137,7 @@ class AsyncClient:
     move_member = awaited(Operations.move_member)
     remove_member = awaited(Operations.remove_member)
     promote_member = awaited(Operations.promote_member)
+    replace_member = awaited(Operations.replace_member)
     set_members = awaited(Operations.set_members)
     finalize_upgrade = awaited(Operations.finalize_upgrade)
     advance_revision = awaited(Operations.advance_revision)

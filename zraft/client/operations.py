@@ -586,6 +586,28 @@ class Operations:
         """
         return (yield from _change_members(requests.promote_member(node), {}))
 
+    def replace_member(
+        self, node: str, peer: str | None = None, client: str | None = None, *, timeout: Duration | None = None
+    ) -> Steps[int]:
+        """Let a node that has lost its data take its own place. It regains its role once it has copied the data.
+
+        The node must be running, with an empty data directory or with one that it has found damaged.
+
+        Args:
+            node: The id of the member.
+            peer: Its new peer endpoint, if it has moved. Requires `client`.
+            client: Its new client endpoint.
+            timeout: The time limit for this call. Defaults to the client's timeout.
+
+        Returns:
+            The index of the first log entry of the change, once that entry is committed.
+
+        Raises:
+            InvalidRequest: The node does not respond or has its data, or the other voters are not a quorum.
+        """
+        request = requests.replace_member(node, peer, client)
+        return (yield from _change_members(request, {node: client} if client else {}))
+
     def set_members(
         self,
         voters: Iterable[str],

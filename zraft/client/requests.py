@@ -306,6 +306,12 @@ def promote_member(node: str) -> Request:
     return _change_members("members promote", {"op": "promote", "id": node})
 
 
+def replace_member(node: str, peer: str | None, client: str | None) -> Request:
+    """Replace the data directory of `node`, and its addresses if given. The response is as for `add_member`."""
+    moved = _addresses(node, {"peer": peer or "", "client": client or ""}) if peer or client else {}
+    return _change_members("members replace", {"op": "replace", "id": node, **moved})
+
+
 def set_members(voters: Iterable[str], nodes: Mapping[str, Mapping[str, str]]) -> Request:
     """Replace the set of voters. `nodes` has the `peer` and `client` endpoints of the new members.
 

@@ -135,6 +135,7 @@ class Client:
     move_member = blocking(Operations.move_member)
     remove_member = blocking(Operations.remove_member)
     promote_member = blocking(Operations.promote_member)
+    replace_member = blocking(Operations.replace_member)
     set_members = blocking(Operations.set_members)
     finalize_upgrade = blocking(Operations.finalize_upgrade)
     advance_revision = blocking(Operations.advance_revision)

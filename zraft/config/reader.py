@@ -40,7 +40,7 @@ MIN_QUOTA_BYTES, MAX_QUOTA_BYTES = 1024 * 1024, 1 << 53
 _REQUIRED = ("node", "data_dir", "cluster")
 _OPTIONAL = (
     "join", "insecure", "json", "bind", "election_timeout_ms", "heartbeat_ms", "snapshot", "chaos", "profile",
-    "threads", "history_bytes", "http", "log", "auth_dir", "json_role", "quota_bytes",
+    "threads", "history_bytes", "http", "log", "auth_dir", "json_role", "quota_bytes", "repairs_per_day",
 )  # fmt: skip
 _ALIASES: dict[_Key, str] = {("keys",): "auth_dir"}
 OWN_PORTS = ("json", "http")
@@ -123,6 +123,7 @@ class _Reader:
             snapshot_keep=self._integer(("snapshot", "keep"), snapshot.get("keep", 5000), minimum=0),
             history_bytes=self._number("history_bytes", 32 * 1024 * 1024, minimum=MIN_HISTORY_BYTES),
             quota_bytes=self._quota_bytes(),
+            repairs_per_day=self._number("repairs_per_day", 3, minimum=0),
             chaos=self._flag("chaos"),
             profile=self._number("profile", 0, minimum=0),
             threads=self._threads(),

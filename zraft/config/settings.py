@@ -101,6 +101,8 @@ class Config:
     """Whether the JSON lines port accepts `set`."""
     quota_bytes: int | None = None
     """How much this node can store, or None to derive that from the available memory."""
+    repairs_per_day: int = 3
+    """How often in 24 hours the node replaces damaged data without an operator. 0 turns that off."""
 
     @property
     def keys(self) -> Path | None:

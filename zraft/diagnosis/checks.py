@@ -158,7 +158,17 @@ def _stall(actors: list[str]) -> Finding:
 
 @check("node", unready=True)
 def damaged(node: Report, _: ClusterView) -> Finding:
-    return ("has damaged data and is waiting for repair", "see its log") if node.get("role") == "damaged" else None
+    repair = node.get("repair")
+    return (f"is waiting for a repair of its data ({repair['reason']})", repair["waiting"]) if repair else None
+
+
+@check("node", unready=True, exported=False)
+def data_missing(node: Report, cluster: ClusterView) -> Finding:
+    expected = cluster.members.get(node["node"], {}).get("store_id")
+    if node.get("role") != "joining" or expected in (None, _NO_CLUSTER_ID, node.get("store_id")):
+        return None
+    remedy = f"mount its volume, or if the data is lost run `zraft-cli members replace {node['node']}`"
+    return "is running without its data", remedy
 
 
 @check("node", unready=True)
@@ -171,7 +181,7 @@ def loading(node: Report, _: ClusterView) -> Finding:
     return ("is loading its data", "") if node.get("role") == "recovering" or node.get("loading") else None
 
 
-@check("node", unready=True)
+@check("node", unready=True, symptom=True)
 def joining(node: Report, cluster: ClusterView) -> Finding:
     if node.get("role") != "joining":
         return None
@@ -284,6 +294,12 @@ def cpu_starved(node: Report, _: ClusterView) -> Finding:
     if wait_ms < SLOW_CPU_MS:
         return None
     return f"is short of CPU time (it waits {wait_ms:,} ms to run)", "raise its CPU limit, or move other programs away"
+
+
+@check("node")
+def damaged_file(node: Report, _: ClusterView) -> Finding:
+    damage = node.get("log_damage") or node.get("snapshot_damage")
+    return (f"is replacing a damaged file ({damage})", "check its disk") if damage else None
 
 
 @check("node")

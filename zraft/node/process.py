@@ -47,6 +47,7 @@ from zraft.raft import Address, Membership, Settings
 from zraft.storage import Disk, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import SEGMENT_BYTES
+from zraft.storage.repairs import Repairs
 from zraft.volume import Volume
 
 JOIN_SECONDS = 1.0
@@ -90,15 +91,18 @@ class Opener(Generic[Store]):
         return self._store
 
 
+def new_store_id() -> int:
+    return SystemRandom().randrange(1, 1 << 63)
+
+
 def open_log(config: Config, disk: Disk, step: Callable[[], None]) -> WriteAheadLog:
-    new_store_id = SystemRandom().randrange(1, 1 << 63)
     progress = StartupProgress("reading log segments", step)
     directory = str(config.data_dir)
     # A new data directory does not exist yet, but will be on the same volume as its nearest existing parent.
     existing = next(path for path in (config.data_dir, *config.data_dir.absolute().parents) if os.path.exists(path))
     segment_bytes = Volume(disk.volume_bytes(str(existing))).segment_bytes(SEGMENT_BYTES)
     return WriteAheadLog.open(
-        disk, directory, config.node, new_store_id=new_store_id, segment_bytes=segment_bytes, on_progress=progress
+        disk, directory, config.node, new_store_id=new_store_id(), segment_bytes=segment_bytes, on_progress=progress
     )
 
 
@@ -232,6 +236,9 @@ class NodeRuntime:
             history_bytes=config.history_bytes,
             open_log=Opener(partial(open_log, config), devices.log_disk),
             open_snapshots=Opener(partial(open_snapshots, config), devices.snapshot_disk),
+            repairs=Repairs(
+                devices.log_disk, str(config.data_dir), new_store_id, lambda: int(time.time()), config.repairs_per_day
+            ),
             peers=devices.peer_port,
             clients=ports.clients,
             unix_us=lambda: time.time_ns() // 1000,

@@ -17,11 +17,13 @@ from zraft.raft.membership import Address, Addresses, Membership
 
 MAX_MEMBERS = 64
 MAX_BASE_REVISION = 1 << 52  # leaves half of the integers that JSON parsers keep exact
+MIN_VOTERS_FOR_REPAIR = 3
 FIELDS = {
     "add": {"id", "peer", "client", "learner"},
     "remove": {"id"},
     "promote": {"id"},
     "move": {"id", "peer", "client"},
+    "replace": {"id", "peer", "client"},
     "set": {"voters", "nodes"},
 }
 """The fields that a request of each `op` may have."""
@@ -39,6 +41,7 @@ class MembershipChange(NamedTuple):
     joining: Addresses  # nodes that are not members yet
     cancels: bool = False  # whether this cancels a change that is waiting for a learner or for a quorum
     moving: Addresses = {}  # a member that keeps its data, with its new addresses
+    replaced: str = ""  # the member, also in `joining`, that continues with an empty data directory
 
 
 def is_finalize_upgrade(data: bytes) -> bool:
@@ -72,6 +75,7 @@ def parse_change(members: Membership, data: bytes) -> MembershipChange:
         {"op": "move", "id", "peer", "client"}
         {"op": "remove", "id"}
         {"op": "promote", "id"}
+        {"op": "replace", "id"}, optionally with a new "peer" and "client"
         {"op": "set", "voters": [id, ...], "nodes": {id: {"peer", "client"}}}
     """
     try:
@@ -89,6 +93,9 @@ def parse_change(members: Membership, data: bytes) -> MembershipChange:
             return _remove(members, _text(fields["id"]))
         if op == "promote":
             return _promote(members, _text(fields["id"]))
+        if op == "replace":
+            moved = Address(_text(fields["client"]), _text(fields["peer"])) if len(fields) > 2 else None
+            return replacement(members, _text(fields["id"]), moved)
         if op == "set":
             nodes = {
                 _text(node): Address(_text(at["client"]), _text(at["peer"])) for node, at in fields["nodes"].items()
@@ -155,6 +162,16 @@ def _promote(members: Membership, node: str) -> MembershipChange:
     return MembershipChange(voters, tuple(learner for learner in members.learners if learner != node), {})
 
 
+def replacement(members: Membership, node: str, moved: Address | None = None) -> MembershipChange:
+    """Return the change in which an empty data directory takes a member's place and role. Raises ChangeRefused."""
+    if node not in members.members:
+        raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)}); add it instead")
+    if node in members.voters and len(members.voters) < MIN_VOTERS_FOR_REPAIR:
+        raise ChangeRefused(f"{node} cannot be replaced, because the other voters are not a quorum without it")
+    joining = {node: moved or members.members[node]}
+    return MembershipChange(members.target or tuple(members.voters), tuple(members.learners), joining, replaced=node)
+
+
 def _set(members: Membership, wanted: list[str], nodes: Addresses) -> MembershipChange:
     voters = tuple(dict.fromkeys(wanted))
     unknown = [node for node in voters if node not in members.members and node not in nodes]
@@ -185,6 +202,8 @@ def first_step(members: Membership, change: MembershipChange, stores: Mapping[st
         return members._replace(voters=voters, learners=learners, outgoing=outgoing)
     if not change.voters:
         raise ChangeRefused("no voting member would be left")
+    if change.replaced and not members.outgoing:
+        return _replacement_step(members, change, stores)
     if members.is_changing and not change.cancels:
         raise ChangeRefused(
             f"another change is in progress (new voters: {_listed(members.target)}): wait for it, remove the nodes "
@@ -200,6 +219,20 @@ def first_step(members: Membership, change: MembershipChange, stores: Mapping[st
     if step == members:
         raise ChangeRefused("the cluster already has this membership")
     return step
+
+
+def _replacement_step(members: Membership, change: MembershipChange, stores: Mapping[str, int]) -> Membership:
+    """Return `members` with the replaced one as a learner. A change that is waiting for learners continues.
+
+    This needs no joint configuration: any two majorities of voter sets that differ by one node overlap (dissertation
+    4.1). It could not have one either, because a name has only one store id.
+    """
+    node = change.replaced
+    _check_addresses({**members.members, **change.joining})
+    voters = {voter: at for voter, at in members.voters.items() if voter != node}
+    target = () if set(change.voters) == set(voters) else change.voters
+    learners, known = {**members.learners, **change.joining}, {**members.stores, **stores}
+    return members._replace(voters=voters, learners=learners, target=target, stores=known)
 
 
 def _check_addresses(addresses: Addresses) -> None:

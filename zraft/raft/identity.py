@@ -6,9 +6,9 @@ must not count as the same member (new-disk-is-a-new-node, wiped-disk-does-not-v
 
 from __future__ import annotations
 
-from typing import Any, NoReturn
+from typing import Any
 
-from zraft.errors import NodeMustStop
+from zraft.errors import DataLost
 from zraft.messages import (
     PEER_REPLIES,
     VACANT,
@@ -19,6 +19,7 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
+from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
 
 FROM_LEADERS = (AppendEntries, Heartbeat, InstallSnapshot)
@@ -36,7 +37,7 @@ def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for:
         if not is_founding_election(node, message):
             return False
     elif meant_for and node.store_id and meant_for != node.store_id:
-        on_other_store(node, sender)
+        on_other_store(node, sender, meant_for)
         return False
     membership = node.membership
     if type(message) in PEER_REPLIES:
@@ -45,9 +46,12 @@ def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for:
     elif store_id and (node.unknown_stores or store_id != membership.stores.get(sender)):
         record_store_id(node, sender, store_id)
     if node.fresh and node.id in membership.voters:
+        is_addressed = meant_for == node.store_id != 0
+        if (sender in membership.voters or is_addressed) and shows_data(message):
+            wait_as_wiped(node, sender)
+            return False
         if sender not in membership.voters:
             return False
-        stop_if_wiped(node, sender, message)
     return type(message) is not RequestVote or not notify_if_removed(node, sender, message)
 
 
@@ -60,45 +64,48 @@ def is_founding_election(node: RaftState, message: Any) -> bool:
     return is_restored and type(message) is RequestVote and message.last_log_index == node.log.last_index
 
 
-def on_other_store(node: RaftState, sender: str) -> None:
+def on_other_store(node: RaftState, sender: str, meant_for: int) -> None:
     """Handle a message addressed to this node's name but to a different store id.
 
-    A member ignores it, because the sender's configuration is outdated. An initial member with an empty disk stops, as
-    in `stop_if_wiped`. Any other node only logs a warning, since it may be about to be added again.
+    A member ignores it, because the sender's configuration is outdated. An initial member with an empty disk calls
+    `wait_as_wiped`. Any other node only logs a warning, since it may be about to be added again.
     """
+    if meant_for == node.successor_id:
+        raise DataLost("the cluster replaced this data directory while it was damaged")
     if node.membership.stores.get(node.id) == node.store_id:
         return
     if node.fresh and node.id in node.membership.voters:
-        stop_as_wiped(node, sender)
-    if sender not in node.noted_peers:
+        wait_as_wiped(node, sender)
+    elif sender not in node.noted_peers:
         node.noted_peers.add(sender)
         node.note(
             f"{sender} expects a different data directory for {node.id}, so this node is not a member. If its data "
-            f"was lost, remove {node.id} from the cluster and add it again, with an empty data directory"
+            f"was lost, start it with an empty data directory, and run `zraft-cli members replace {node.id}`"
         )
 
 
-def stop_if_wiped(node: RaftState, sender: str, message: Any) -> None:
-    """Stop a node with no term or vote if a message shows that its cluster has data (wiped-disk-does-not-vote).
+def shows_data(message: Any) -> bool:
+    """Whether a message can only come from a cluster that has completed its first election."""
+    kind = type(message)
+    return kind in FROM_LEADERS or kind is TimeoutNow or kind is RequestVote and message.last_log_index > 0
+
+
+def wait_as_wiped(node: RaftState, sender: str) -> None:
+    """Turn an initial member without a term or vote into a node that waits to be added (wiped-disk-does-not-vote).
 
     The first election is unanimous, so this node must have voted and then lost its disk. Voting again could elect two
-    leaders in one term.
+    leaders in one term. The volume may just not be mounted, so an operator decides.
     """
-    kind = type(message)
-    if kind in FROM_LEADERS or kind is TimeoutNow or kind is RequestVote and message.last_log_index > 0:
-        stop_as_wiped(node, sender)
-
-
-def stop_as_wiped(node: RaftState, sender: str) -> NoReturn:
-    raise NodeMustStop(
-        f"{node.id}: its data directory is empty, but {sender} has data of a cluster that includes {node.id}. If the "
-        f"configured addresses belong to another cluster, correct them. Otherwise {node.id}'s data was "
-        f"lost. Remove {node.id} from the cluster and add it again as a new node"
+    node.configs = [(0, Membership(0, {}))]
+    node.note(
+        f"the data directory is empty, but {sender} has data of a cluster that includes {node.id}. If the volume is "
+        f"not mounted or the addresses are wrong, correct that; if the data was lost, run "
+        f"`zraft-cli members replace {node.id}`"
     )
 
 
 def on_log_lost(node: RaftState, leader: str, confirmed: int) -> None:
-    """Stop a member whose log ends before `confirmed`, an index that it has acknowledged. Raises NodeMustStop.
+    """Raise DataLost if a member's log ends before `confirmed`, an index that it has acknowledged.
 
     A heartbeat's commit index never exceeds what the member has acknowledged, and committed entries are never
     truncated. So even a delayed heartbeat proves that entries, and possibly votes, were lost.
@@ -107,14 +114,11 @@ def on_log_lost(node: RaftState, leader: str, confirmed: int) -> None:
     of the same name. A log that does list it also contains everything committed before this node was added.
     """
     what = f"its log ends with entry {node.log.last_index}, but {leader} has its acknowledgment of entry {confirmed}"
-    remedy = f"remove {node.id} from the cluster and add it again as a new node, with an empty data directory"
     if node.membership.stores.get(node.id) == node.store_id:
-        raise NodeMustStop(
-            f"{node.id}: {what}: its data directory was replaced by an older copy, or "
-            f"the disk lost what was written. Its votes may be lost too: {remedy}"
-        )
+        raise DataLost(f"{what}: its data directory was replaced by an older copy, or the disk lost what was written")
     if leader not in node.noted_peers:
         node.noted_peers.add(leader)
+        remedy = f"start it with an empty data directory, and run `zraft-cli members replace {node.id}`"
         node.note(f"{what}. If its data was lost or replaced by an older copy, {remedy}")
 
 

@@ -72,6 +72,7 @@ class Durable(NamedTuple):
     snapshot: SavedSnapshot = SavedSnapshot()  # the newest one
     configs: tuple[tuple[int, Membership], ...] = ()  # (index, members) of CONFIG entries before the log's tail
     store_id: int = 0  # the random id of the data directory, or 0 if unknown
+    successor_id: int = 0  # the store id that this node asked for when it was last found damaged, or 0
 
 
 class Write(NamedTuple):

@@ -47,7 +47,10 @@ class Leader:
 
     def set_members(self, membership: Membership) -> None:
         """Replicate to the members of a configuration from now on."""
-        known, self.progress = self.progress, {}
+        stores = self.node.membership.stores
+        # What a replaced store has acknowledged says nothing about its successor (new-disk-is-a-new-node).
+        known = {peer: each for peer, each in self.progress.items() if stores.get(peer) == membership.stores.get(peer)}
+        self.progress = {}
         for peer in membership.members:
             if peer != self.node.id:
                 self.progress[peer] = known.get(peer) or Progress(self.log.last_index, self.node.now_ms)

@@ -9,7 +9,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence
 
-from zraft.errors import NodeMustStop, impossible
+from zraft.errors import DataLost, impossible
 from zraft.messages import Entry
 
 ENTRY_OVERHEAD_BYTES = 100  # memory used by an Entry in addition to its data
@@ -263,9 +263,9 @@ class RaftLog:
         self.reset_unsent = not disk.has(agreed, self.term(agreed))
         if agreed < self.durable_index:
             # Only this process can detect the loss. After a restart, the shorter log would look complete.
-            raise NodeMustStop(
+            raise DataLost(
                 f"the disk has lost durable entries: the log was synced up to entry {self.durable_index}, but ends at "
-                f"{agreed}. Check the disk; then remove this node and add it again as a new one"
+                f"entry {agreed}"
             )
         self._writes.clear()
         self.durable_index = agreed

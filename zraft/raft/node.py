@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from zraft.errors import NodeMustStop
+from zraft.errors import DataDamaged, NodeMustStop
 from zraft.levels import LEVEL_1, LEVEL_3
 from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, QuotaNotice, SpeedNotice
 from zraft.raft.applying import Applying
@@ -37,6 +37,8 @@ class RaftState:
         self.voted_for = durable.voted_for  # The candidate that this node voted for in current_term, if any.
         self.log = durable.log
         self.snapshot = durable.snapshot  # The newest one. log.base_index <= snapshot.index <= commit_index.
+        self.is_snapshot_lost = False  # Whether that file has been found damaged, and has not been replaced yet.
+        self.successor_id = durable.successor_id
         self.store_id = durable.store_id  # The random id of this node's data directory, or 0 if unknown.
         self.fresh = durable.fresh  # Whether this data directory has never held a term or a vote.
 
@@ -166,19 +168,14 @@ class RaftState:
     # --- the snapshot
 
     def check_snapshot(self) -> None:
-        """Raise NodeMustStop if the recovered snapshot and log are inconsistent."""
+        """Raise DataDamaged if the recovered snapshot and log are inconsistent."""
         if self.log.base_index > self.snapshot.index:
-            raise NodeMustStop(
-                f"the log begins after entry {self.log.base_index}, but the newest intact snapshot ends at entry "
-                f"{self.snapshot.index}: what lies between was damaged or removed. Restore the missing snapshot "
-                "file, or remove this node from the cluster and add it again, with an empty data directory"
+            raise DataDamaged(
+                f"the intact log begins after entry {self.log.base_index}, but the newest intact snapshot ends at "
+                f"entry {self.snapshot.index}: what lies between was damaged or removed"
             )
         if self.snapshot.index and self.fresh:
-            raise NodeMustStop(
-                f"{self.id}: there is a snapshot, but no log: the log was removed or lost, along with "
-                f"this node's votes. Remove {self.id} from the cluster and add it again as a new node, "
-                "with an empty data directory"
-            )
+            raise DataDamaged("there is a snapshot, but no log: the log was removed or lost, along with the votes")
 
     def adopt_snapshot(self) -> None:
         """Load the configuration of the newest snapshot (snapshot-names-members).

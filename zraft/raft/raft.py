@@ -40,7 +40,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from zraft.errors import NodeMustStop, impossible
+from zraft.errors import DataDamaged, DataLost, impossible
 from zraft.levels import LEVEL_1, LEVEL_4
 from zraft.messages import (
     VACANT,
@@ -52,11 +52,12 @@ from zraft.messages import (
     InstallSnapshot,
     InstallSnapshotReply,
     Removed,
+    RepairRequest,
     RequestVote,
     TimeoutNow,
     VoteReply,
 )
-from zraft.raft import election, follower, founding, identity, reconfiguration, replication, snapshots
+from zraft.raft import election, follower, founding, identity, reconfiguration, repair, replication, snapshots
 from zraft.raft.change import ChangeRefused, MembershipChange
 from zraft.raft.election import Election
 from zraft.raft.identity import FROM_LEADERS
@@ -380,6 +381,10 @@ class Raft(RaftState):
             raise ChangeRefused("not the leader")
         return reconfiguration.change_members(self.leader, change, stores)
 
+    def on_repair_request(self, sender: str, request: RepairRequest, new_store_id: int) -> None:
+        if self.leader is not None:
+            repair.on_repair_request(self.leader, sender, request, new_store_id)
+
     def finalize_upgrade(self) -> int | None:
         """Raise the feature level to the highest that this node supports. Raises ChangeRefused.
 
@@ -432,6 +437,14 @@ class Raft(RaftState):
         if not self.fresh:
             self.set_hard_state(self.current_term, self.voted_for)
         self.applying.is_reading = False
+        self.retry_peer_reads()
+
+    def on_log_damaged(self, through: int) -> int:
+        """Remove the damaged part of the log as in `snapshots.compact_damage`, and return its result."""
+        self.retry_peer_reads()
+        return snapshots.compact_damage(self, through)
+
+    def retry_peer_reads(self) -> None:
         if self.leader is not None:
             for progress in self.leader.progress.values():
                 progress.reading = False
@@ -454,7 +467,7 @@ class Raft(RaftState):
             self.send(leader_id, InstallSnapshotReply(self.current_term, index, offset))
 
     def on_snapshot_saved(self, saved: SavedSnapshot) -> None:
-        """Handle a local or received snapshot that has become durable. Raises NodeMustStop."""
+        """Handle a local or received snapshot that has become durable, or an older one if that is damaged."""
         is_new = saved.index > self.snapshot.index
         snapshots.on_snapshot_saved(self, saved)
         if not is_new:
@@ -483,11 +496,13 @@ class Raft(RaftState):
         If the next entry is compacted, the state machine loads the newest snapshot first.
         """
         if applied > self.log.last_index:
-            raise NodeMustStop(
+            raise DataLost(
                 f"the disk has lost durable entries: {applied} entries were applied, but the log ends at "
-                f"{self.log.last_index}. Check the disk; then remove this node and add it again as a new one"
+                f"entry {self.log.last_index}"
             )
         if applied < self.log.base_index:
+            if self.is_snapshot_lost:
+                raise DataDamaged(f"the snapshot of the first {self.snapshot.index} entries is damaged or missing")
             snapshots.restore(self, self.snapshot.index)
             return
         self.commit_index = max(self.commit_index, applied)

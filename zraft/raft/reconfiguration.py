@@ -35,11 +35,14 @@ def change_members(leader: Leader, change: MembershipChange, stores: Mapping[str
     refusal = why_no_change(leader)
     if refusal:
         raise ChangeRefused(refusal)
+    if change.replaced == leader.node.id:
+        raise ChangeRefused(f"{change.replaced} is the leader, so its data is intact")
     step = first_step(leader.node.membership, change, stores)
-    silent = missing_for_quorum(leader, step.target, change.joining)
+    voters = step.voters if change.replaced else step.target
+    silent = missing_for_quorum(leader, voters, change.joining)
     if silent and not change.moving:
         raise ChangeRefused(
-            f"the new configuration ({', '.join(step.target)}) would have no quorum: no response from "
+            f"the new configuration ({', '.join(voters)}) would have no quorum: no response from "
             f"{', '.join(silent)}. Start those nodes first, or choose other voters"
         )
     return append_config(leader, step)

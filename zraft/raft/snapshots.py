@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from zraft.errors import NodeMustStop
 from zraft.raft.interface import SavedSnapshot
 from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress
@@ -24,11 +23,10 @@ def on_snapshot_saved(node: RaftState, saved: SavedSnapshot) -> None:
 
     The entries that it covers are committed. If the log lacks its last entry, the snapshot replaces the log.
     """
-    if saved.index < node.snapshot.index:
-        raise NodeMustStop(
-            f"the snapshot at entry {node.snapshot.index} is no longer intact. Check the disk, then restart the "
-            f"node: it will try the newest intact snapshot, at entry {saved.index}"
-        )
+    node.is_snapshot_lost = saved.index < node.snapshot.index
+    if node.is_snapshot_lost:  # the state machine takes another one; until then nothing more is compacted
+        node.snapshot = node.snapshot._replace(older_index=0)
+        return
     is_known = saved.index == node.snapshot.index
     node.snapshot = saved  # even if it is known: the older one may have been found damaged since
     if is_known:
@@ -70,3 +68,18 @@ def compact(node: RaftState, followers: Iterable[Progress], away_ms: int) -> Non
     if through > log.base_index:
         log.compact(through)
         node.output.compact = through
+
+
+def compact_damage(node: RaftState, through: int) -> int:
+    """Compact the log up to `through`, because its files are damaged up to there, or as far as entries are applied.
+
+    Return the index of the snapshot that must be taken first, or 0.
+    """
+    if not node.applying.is_ready:
+        return 0
+    through = max(node.log.base_index, min(through, node.applying.applied_index))
+    if through > node.snapshot.index or node.is_snapshot_lost:
+        return through
+    node.log.compact(through)
+    node.output.compact = through
+    return 0

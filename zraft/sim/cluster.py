@@ -31,8 +31,9 @@ from zraft.sim.slot import SimPort
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
 from zraft.sim.watching import SimWatch
-from zraft.storage import HardState, SnapshotStore, WriteAheadLog
+from zraft.storage import CorruptLog, HardState, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
+from zraft.storage.repairs import Repairs
 
 PEER_INBOX = 100  # capacity of the peer port in frames; excess frames are dropped
 CLIENT_INBOX = 200
@@ -40,6 +41,7 @@ START_UNIX_US = 1_800_000_000_000_000  # the wall clock when a run starts
 SLICE_US = 50_000
 CHANGE_US = 2_000_000  # an operator cancels a membership change that takes longer than this after the faults
 CANCEL_US = 1_000_000
+REPAIRS_PER_DAY = 1_000
 
 
 class CheckedStorageOpener:
@@ -51,23 +53,29 @@ class CheckedStorageOpener:
         self._log: WriteAheadLog | None = None
         self._snapshots: SnapshotStore | None = None
 
+    def new_store_id(self) -> int:
+        return self._shared.disk_rng.randrange(1, 1 << 63)
+
     def open_log(self, kill_point: Callable[[], None]) -> WriteAheadLog:
         shared, machine = self._shared, self._machine
         if self._log is not None:
             self._log.close()
-        log = WatchedLog.open(
-            KillPointDisk(machine.disk, kill_point),
-            f"/{machine.name}",
-            machine.name,
-            new_store_id=shared.disk_rng.randrange(1, 1 << 63),
-            segment_bytes=shared.options.segment_bytes,
-        )
+        try:
+            log = WatchedLog.open(
+                KillPointDisk(machine.disk, kill_point),
+                f"/{machine.name}",
+                machine.name,
+                new_store_id=self.new_store_id(),
+                segment_bytes=shared.options.segment_bytes,
+            )
+        except CorruptLog as error:
+            shared.invariants.on_damage_found(machine.name, str(error))
+            raise
         assert isinstance(log, WatchedLog)
         now_us = shared.scheduler.now_us
         hard_state = log.hard_state or HardState(0, None)
+        shared.invariants.on_store_opened(machine.name, log.store_id, log.marker is not None, now_us)
         disk_model = shared.invariants.disk_models[machine.name]
-        if machine.name not in shared.invariants.damaged:
-            disk_model.store_id = log.store_id
         shared.invariants.on_found(machine.name, terms_of(log, disk_model), hard_state, machine.disk.now_us, now_us)
         log.watch(disk_model, machine.disk)
         self._log = log
@@ -168,6 +176,7 @@ class SimCluster:
                 snapshot_policy=EagerPolicy(self.options.snapshot_entries),
                 open_log=opener.open_log,
                 open_snapshots=opener.open_snapshots,
+                repairs=Repairs(machine.disk, f"/{name}", opener.new_store_id, lambda: 0, REPAIRS_PER_DAY),
                 peers=SimPort(partial(self._from_transport, name), PEER_INBOX),
                 clients=SimPort(partial(self._from_frontend, name), CLIENT_INBOX),
                 unix_us=lambda: START_UNIX_US + self.scheduler.now_us,
@@ -204,7 +213,9 @@ class SimCluster:
         machine = process.machine
         self.availability.disturbed(machine.name)
         self.trace.event(self.scheduler.now_us, f"{machine.name}: {death.actor} died: {death.reason}")
-        if death.killed:
+        if death.is_damaged:
+            self.invariants.on_damage_found(machine.name, death.reason)
+        elif death.killed:
             self.counts["actor-deaths"] += 1
         elif not death.fatal:
             raise Violation("no unexpected actor crash", f"{death.actor} of {machine.name}: {''.join(traceback())}")
@@ -257,6 +268,7 @@ class SimCluster:
         self.faults.end()
         self.availability.poll()
         self.trace.event(self.scheduler.now_us, "all faults are healed")
+        self.faults.forget_repaired()
         if self.faults.is_majority_lost():
             self.counts["majority-lost"] += 1
             self.trace.event(self.scheduler.now_us, "no quorum has intact data; skipping the liveness checks")
@@ -287,6 +299,10 @@ class SimCluster:
         while self.invariants.reference.leases:
             self._wait("every lease expires", leases_end_us)
         deadline_us = max(deadline_us, leases_end_us)
+        repaired_us = self.scheduler.now_us + self.options.calm_ms * 1000
+        while self._has_damage():
+            self._wait("all damage is repaired", repaired_us)
+            deadline_us += SLICE_US
         while not self._is_converged():
             self._wait("all nodes converge", deadline_us)
         while any(watch.delivered < len(self.invariants.reference.changes) for watch in self._watches()):
@@ -309,6 +325,13 @@ class SimCluster:
         if leader is None or not leader.is_voter:
             return True
         return leader.membership.is_changing or leader.config_index > leader.commit_index
+
+    def _has_damage(self) -> bool:
+        """Return whether a member has a damaged file, or has yet to regain its role after a repair."""
+        self.faults.forget_repaired()
+        members, models = self.invariants.configurations.newest, self.invariants.disk_models
+        running = [name for name in members.members if not self.machines[name].given_up]
+        return self._is_changing() or any(models[name].has_any_damage for name in running)
 
     def _is_converged(self) -> bool:
         states = set()

@@ -10,7 +10,7 @@ from collections import Counter, deque
 from collections.abc import Collection
 
 from zraft.actors.consensus.admission import ADMISSION_TIMEOUT_MS
-from zraft.messages import Entry
+from zraft.messages import VACANT, Entry
 from zraft.raft import Membership, Raft
 from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
@@ -135,7 +135,12 @@ class Configurations:
         joint = after.outgoing and not before.outgoing
         if before.outgoing and (after.outgoing or after.voters.keys() != before.voters.keys()):
             raise Violation("one change at a time", f"{name}: from {before.describe()} to {after.describe()}")
-        if not before.outgoing and not joint and after.voters.keys() != before.voters.keys():
+        replaced = {
+            node for node, store in after.stores.items() if before.stores.get(node, 0) not in (0, VACANT, store)
+        }
+        if len(replaced) > 1 or replaced & after.electorate.keys():
+            raise Violation("an empty disk inherits no vote", f"{name} replaces {sorted(replaced)}: {after.describe()}")
+        if not before.outgoing and not joint and after.voters.keys() != before.voters.keys() - replaced:
             raise Violation("a change of voters is joint", f"{name}: from {before.describe()} to {after.describe()}")
         if joint and after.outgoing.keys() != before.voters.keys():
             raise Violation("a change of voters is joint", f"{name}: from {before.describe()} to {after.describe()}")
@@ -184,6 +189,9 @@ class Configurations:
         self._retired_us |= dict.fromkeys(sorted(before.stores.items() - members.stores.items()), now_us)
         self.committed.append((index, members))
         counts = self._counts
+        counts["stores-replaced"] += sum(
+            before.stores.get(node, store) != store for node, store in members.stores.items()
+        )
         counts["changes-joint"] += bool(members.outgoing)
         counts["voters-added"] += len(members.voters.keys() - before.electorate.keys())
         counts["voters-removed"] += len(before.outgoing.keys() - members.electorate.keys())

@@ -130,7 +130,7 @@ class SimDisk:
         """Do nothing: the only directory of a node exists from the start."""
 
     def list_directory(self, path: str) -> list[str]:
-        return [os.path.basename(name) for name in self._names]
+        return [os.path.basename(name) for name in self._names if os.path.dirname(name) == path]
 
     def sync_directory(self, path: str) -> None:
         began_us = self.now_us
@@ -285,23 +285,14 @@ class SimDisk:
         self._handles = {}
         self._locked = {}
 
-    def flip_bit(self, kind: str) -> bool:
-        """Flip a random bit in a nonzero block of a log segment (".wal") or of the newest snapshot (".snapshot").
-
-        Return False if there is no such file or the random offset is beyond its end. The process must not be running.
-        """
-        paths = sorted(path for path, file in self._names.items() if path.endswith(kind) and any(file.view))
-        if not paths:
-            return False
-        file = self._names[self._rng.choice(paths) if kind == ".wal" else paths[-1]]
-        blocks = [start for start in range(0, len(file.view), 64) if any(file.view[start : start + 64])]
-        offset = self._rng.choice(blocks) + self._rng.randrange(64)
-        if offset >= len(file.view):
-            return False
-        flipped = bytes([file.view[offset] ^ (1 << self._rng.randrange(8))])
-        put(file.view, offset, flipped)
-        file.pending.append((self._scheduler.now_us, self._scheduler.now_us, offset, flipped))
-        return True
+    def damage(self, path: str, contents: bytes | None) -> None:
+        """Durably replace a file's contents, or delete it if they are None. No operation may be in progress."""
+        self._durable_names, self._name_changes = dict(self._names), []
+        if contents is None:
+            del self._names[path], self._durable_names[path]
+            return
+        file = self._names[path]
+        file.view, file.durable, file.pending = bytearray(contents), bytearray(contents), []
 
     def wipe(self) -> None:
         """Replace the disk by an empty one. The process must not be running."""

@@ -29,6 +29,8 @@ class DiskModel:
     Attributes:
         terms: The term of each entry from index 1, including compacted entries.
         snapshot_index: The index of the newest snapshot.
+        is_damaged: A file no longer holds this, so the node may need a repair from its peers.
+        has_harmless_damage: A file is damaged, but the node must recover by itself.
         committed: All entries that are known to be committed in the cluster.
     """
 
@@ -38,6 +40,7 @@ class DiskModel:
         self.terms: list[int] = []
         self.hard_state = HardState(0, None)
         self.snapshot_index = 0
+        self.is_damaged = self.has_harmless_damage = False
         # In-doubt appends, as (completion time or None, records).
         self._doubts: list[tuple[int | None, Items]] = []
         self._found: tuple[list[int], HardState] | None = None
@@ -59,6 +62,10 @@ class DiskModel:
             done = [index for done_us, index in self._snapshot_doubts if done_us <= now_us]
             self.snapshot_index = max(self.snapshot_index, *done, 0)
             self._snapshot_doubts = [doubt for doubt in self._snapshot_doubts if doubt[1] > self.snapshot_index]
+
+    @property
+    def has_any_damage(self) -> bool:
+        return self.is_damaged or self.has_harmless_damage
 
     def prefix(self, index: int) -> list[int]:
         """Return the terms of the entries that a snapshot at `index` covers."""

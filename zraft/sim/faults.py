@@ -1,7 +1,7 @@
 """Injects temporary faults into a simulated cluster on a random schedule.
 
-Faults that destroy data (bit flips and wiped disks) always leave a quorum intact, because Raft guarantees nothing
-otherwise. All other faults may hit every node at once.
+Faults that destroy data leave a quorum intact, except for `damage-anywhere`, after which a cluster may stop serving.
+All other faults may hit every node at once.
 """
 
 from __future__ import annotations
@@ -10,9 +10,8 @@ from collections.abc import Callable
 from typing import Any
 
 from zraft.bus.watchdog import MIN_STALL_MS
-from zraft.sim.availability import raft_of
+from zraft.sim.damage_faults import DamageFaults
 from zraft.sim.link_faults import both_ways
-from zraft.sim.member_faults import MemberFaults
 from zraft.sim.node import SimMachine, SimProcess
 from zraft.sim.operators import OPERATORS
 from zraft.sim.options import FAULTS
@@ -29,12 +28,10 @@ COUNTED_LATER = (  # counted when they take effect, not when they are injected
     "stalled-disk", "slow-disk", "full-disk", "failing-sync", "kill-in-write", "crash-in-snapshot", "cut-with-tail",
     "rejoin", "crash-in-change",
 )  # fmt: skip
-# Substrings of the error messages with which a node reports corrupt data.
-DAMAGE = ("corrupt", "version", "what lies between was damaged", "the disk lost what was written")
 KILLABLE = ("frontend", "transport", "consensus", "log_writer", "snapshot_writer", "applier", "election_timer")
 
 
-class SimFaults(MemberFaults, SlowFaults):
+class SimFaults(DamageFaults, SlowFaults):
     """The simulator's fault injector. `begin` starts the nodes and the schedule, and `end` heals all faults."""
 
     def __init__(self, *arguments: Any) -> None:
@@ -108,13 +105,8 @@ class SimFaults(MemberFaults, SlowFaults):
 
     def on_process_ended(self, machine: SimMachine, status: int, reason: str) -> None:
         """Check that an injected fault explains a process exit, and restart the node unless its data is lost."""
-        invariants = self._shared.invariants
-        if status and not machine.joins and "data was lost" in reason and machine.name in self._wiped_initial_members:
+        if status and self._shared.invariants.disk_models[machine.name].is_damaged and "needs three voters" in reason:
             machine.given_up = reason
-            return
-        if status and machine.name in invariants.damaged and any(text in reason for text in DAMAGE):
-            machine.given_up = reason
-            invariants.lost.add(machine.name)
             return
         expected = ("input/output error", "no space", "is no longer usable")
         if status and not any(text in reason for text in expected):
@@ -338,42 +330,6 @@ class SimFaults(MemberFaults, SlowFaults):
         disk.factor = 1
         if not self._active:
             disk.failing_syncs = disk.full_until_us = disk.stalled_until_us = 0
-
-    def _may_lose(self, machine: SimMachine) -> bool:
-        """Return whether a machine's data may be destroyed now.
-
-        This is ruled out before the first election, which needs all nodes (wiped-disk-does-not-vote), and if it would
-        leave the current or a pending configuration without an intact quorum.
-        """
-        if self._rng.random() >= 0.6 or not self._shared.invariants.committed or self._members_may_change():
-            return False
-        return self.stays_electable(self._configurations.newest, excluding=machine.name)
-
-    def _bit_flip(self, machine: SimMachine) -> str:
-        if machine.process is None or not self._may_lose(machine):
-            return ""
-        machine.crash(power=False)
-        self._later(self._start, machine, *DOWN_US)
-        if not machine.disk.flip_bit(".wal"):
-            return ""
-        self._shared.invariants.damaged.add(machine.name)
-        return machine.name
-
-    def _snapshot_flip(self, machine: SimMachine) -> str:
-        """Corrupt the newest snapshot. The node falls back to the previous one if it still has the log from there."""
-        if machine.process is None or machine.name in self._shared.invariants.flipped or not self._may_lose(machine):
-            return ""
-        raft = raft_of(machine)
-        if raft is None or not raft.snapshot.index:
-            return ""
-        replaceable = raft.snapshot.older_index >= raft.log.base_index
-        machine.crash(power=False)
-        self._later(self._start, machine, *DOWN_US)
-        if not machine.disk.flip_bit(".snapshot"):
-            return ""
-        invariants = self._shared.invariants
-        (invariants.flipped if replaceable else invariants.damaged).add(machine.name)
-        return f"{machine.name}, {'with' if replaceable else 'without'} a fallback snapshot"
 
     def _wiped_disk(self, machine: SimMachine) -> str:
         if machine.process is None or not self._may_lose(machine):

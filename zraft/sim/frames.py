@@ -14,6 +14,8 @@ from zraft.messages import (
     MoveNotice,
     QuotaNotice,
     Removed,
+    RepairApproved,
+    RepairRequest,
     RequestVote,
     SpeedNotice,
     StallNotice,
@@ -25,7 +27,10 @@ from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
 from zraft.wire.peers import peek_bodies, peek_peer
 
-_TERMLESS = (Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice, MoveNotice)
+_TERMLESS = (
+    Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice, MoveNotice, RepairRequest,
+    RepairApproved,
+)  # fmt: skip
 
 peek = lru_cache(maxsize=1024)(peek_peer)  # every follower is sent the same frames
 

@@ -47,9 +47,7 @@ class Invariants:
     """Checks Raft's safety invariants. `committed` lists every entry that any node has committed, in log order."""
 
     def __init__(self, founding: Membership, counts: Counter[str]) -> None:
-        self.lost: set[str] = set()  # nodes whose data was wiped, or rejected as corrupt
-        self.damaged: set[str] = set()  # nodes whose log, or only snapshot, has a flipped bit
-        self.flipped: set[str] = set()  # nodes whose newest snapshot has a flipped bit; they have an older one
+        self.lost: set[str] = set()  # members whose data was wiped
         self.committed: list[Entry] = []
         self.disk_models: dict[str, DiskModel] = {}
         self.configurations = Configurations(founding, self.committed, self.disk_models, counts)
@@ -177,7 +175,7 @@ class Invariants:
             raise Violation("a snapshot holds what is committed", f"{name}: after {base} of term {log.term(base)}")
         if base > len(terms) or (base and terms[base - 1] != log.term(base)):
             terms[:] = self.disk_models[name].prefix(base)
-        elif base > max(seen.base_index, raft.snapshot.older_index):
+        elif base > max(seen.base_index, raft.snapshot.older_index) and not self.disk_models[name].has_any_damage:
             raise Violation(
                 "a damaged snapshot can be replaced",
                 f"{name}: log compacted through {base}, but the previous snapshot ends at {raft.snapshot.older_index}",
@@ -360,6 +358,8 @@ class Invariants:
     def on_found(self, name: str, terms: list[int], hard_state: Any, done_us: int, now_us: int) -> None:
         """Check the log that a starting log_writer has recovered."""
         disk_model = self.disk_models[name]
+        if disk_model.is_damaged and not terms and hard_state == disk_model.hard_state:
+            return  # the intact part may begin after an entry that is not committed, which no snapshot can cover
         if name not in self.lost and not disk_model.on_found(terms, hard_state, now_us, done_us):
             possible = [(len(each), each[-3:], state) for each, state in disk_model.possible()]
             raise Violation(
@@ -370,7 +370,7 @@ class Invariants:
     def on_snapshot_found(self, name: str, index: int, done_us: int, now_us: int) -> None:
         """Check the snapshot that a starting snapshot_writer has recovered."""
         disk_model = self.disk_models[name]
-        is_damaged = name in self.damaged or name in self.flipped
+        is_damaged = disk_model.has_any_damage
         if name not in self.lost and not disk_model.on_snapshot_found(index, is_damaged, now_us, done_us):
             possible = sorted(disk_model.possible_snapshots())
             raise Violation("durable data is recovered", f"{name} found snapshot {index}; possible {possible}")
@@ -381,6 +381,25 @@ class Invariants:
         if blake2b(contents).digest() != first:
             raise Violation("equal snapshots", f"{name}'s snapshot of {index} entries differs from that of {other}")
 
+    def on_damage_found(self, name: str, reason: str) -> None:
+        """Check that a node gives up its data only if that is damaged. Power failures alone must not cause this."""
+        if not self.disk_models[name].is_damaged:
+            raise Violation("only damage needs a repair", f"{name}: {reason}")
+
+    def on_store_opened(self, name: str, store_id: int, is_after_damage: bool, now_us: int) -> None:
+        """Check that a repair replaces the store only once that is committed (replace-after-commit).
+
+        A crash can undo a replacement that was not durable yet, so the earlier store may return.
+        """
+        former = self.configurations.former
+        if is_after_damage and store_id != self.disk_models[name].store_id:
+            is_committed = any(members.stores.get(name) == store_id for _, members in self.configurations.committed)
+            if not is_committed and (name, store_id) not in former:
+                raise Violation("files are kept until the replacement is committed", f"{name} has set them aside")
+            self.on_wiped(name, now_us)
+            self.disk_models[name] = former.pop((name, store_id), self.disk_models[name])
+        self.disk_models[name].store_id = store_id
+
     def on_crash(self, name: str, now_us: int) -> None:
         """Record a crash, which leaves the node's unfinished writes in doubt."""
         self.disk_models[name].crash(now_us)
@@ -390,5 +409,3 @@ class Invariants:
         disk_model = self._settled(name, now_us)
         self.configurations.former[name, disk_model.store_id] = disk_model
         self.add(name)
-        for names in (self.damaged, self.flipped):
-            names.discard(name)

@@ -48,7 +48,7 @@ class MemberFaults(LinkFaults):
     def is_intact(self, name: str, members: Membership) -> bool:
         """Return whether a member's data has been neither wiped nor corrupted."""
         invariants = self._shared.invariants
-        if name not in self._network.machines or name in invariants.lost or name in invariants.damaged:
+        if name not in self._network.machines or name in invariants.lost or invariants.disk_models[name].is_damaged:
             return False
         store = members.stores.get(name, 0)
         return not store or store == invariants.disk_models[name].store_id

@@ -22,6 +22,9 @@ _SLOW_NODES = _LIGHT._replace(
     election_timeout_ms=(500, 800), sample_ms=100, read_ratios=(0.0,), think_ms=50, first_fault_ms=2_500,
     fault_interval_ms=100,
 )  # fmt: skip
+_SMALL_SEGMENT_BYTES = 16 * 1024
+_DAMAGE = _LIGHT._replace(think_ms=40, snapshot_entries=30, segment_bytes=_SMALL_SEGMENT_BYTES, fault_interval_ms=500)
+_OUTAGES = ("crash-power", "kill-actor", "partition")
 _SLOW_LINKS = (1_000, 20_000)
 _PATIENT = (5_000, 10_000)  # client timeouts that outlast a failover, so that requests are retried
 
@@ -62,6 +65,13 @@ PROFILES = {
     "overwritten-writes": _LIGHT._replace(faults=("stall-and-cut", "slow-disk"), sync_us=3_000, client_window=3),
     "failing-syncs": _LIGHT._replace(faults=("failing-sync", "crash-power")),
     "corrupt-logs": _LIGHT._replace(faults=("bit-flip",), fault_interval_ms=1_000),
+    "lost-ends": _BUSY._replace(faults=("lost-end",), fault_interval_ms=700, segment_bytes=_SMALL_SEGMENT_BYTES),
+    "lost-votes": _LIGHT._replace(
+        faults=("transfer", "transfer", "bit-flip"), fault_interval_ms=150, think_ms=500, snapshot_entries=2,
+    ),
+    "latent-damage": _SNAPSHOTS._replace(faults=("damage",), snapshot_entries=50),
+    "repairs": _DAMAGE._replace(faults=("damage", "damage", "lost-end", "covered-flip", *_OUTAGES)),
+    "damaged-majority": _DAMAGE._replace(faults=("damage-anywhere", "damage-anywhere", "covered-flip", *_OUTAGES)),
     "wiped-disks": _LIGHT._replace(faults=("wiped-disk", "transfer", "crash-process"), fault_interval_ms=500),
     # slow nodes
     "slow-leaders": _SLOW_NODES._replace(faults=("slow-leader",)),

@@ -26,6 +26,7 @@ from zraft.sim.profiles import PROFILES
 from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
 from zraft.sim.violation import Violation
+from zraft.storage import scrub
 from zraft.wire import parts
 
 CHECK_SECONDS = 60.0  # time limit of the linearizability check
@@ -195,6 +196,7 @@ def small_sizes(chunk_bytes: int, large_bytes: int = 0) -> AbstractContextManage
         (progress, "SNAPSHOT_CHUNK_BYTES", chunk_bytes), (progress, "SNAPSHOT_WINDOW_BYTES", window),
         (term_check, "WORTHWHILE_READS", 2), (preferred_quorum, "MIN_BATCHING_ENTRIES", 0),
         (state_transfer, "PIECE_BYTES", chunk_bytes), (state_transfer, "WINDOW_BYTES", window),
+        (scrub, "REST_MS", 1_500), (scrub, "CHECK_MS", 400),
     )  # fmt: skip
     if large_bytes:
         sizes += (transport, "LARGE_BYTES", large_bytes), (parts, "LARGE_BYTES", large_bytes)

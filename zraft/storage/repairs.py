@@ -16,7 +16,6 @@ from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers
 from zraft.storage.marker import Marker, Stage, files_set_aside, load_marker, save_marker
 
-DEFAULT_PER_DAY = 3
 DAY_SECONDS = 24 * 60 * 60
 KEEP_COPY_SECONDS = 7 * DAY_SECONDS
 MIN_FREE_BYTES = 128 * 1024 * 1024
@@ -50,7 +49,7 @@ class Repairs:
         directory: str,
         new_id: Callable[[], int],
         unix_seconds: Callable[[], int],
-        per_day: int = DEFAULT_PER_DAY,
+        per_day: int,
     ) -> None:
         self.directory = directory
         self._disk = disk

@@ -23,6 +23,7 @@ from zraft.messages import (
     Apply,
     CancelReads,
     EntryKind,
+    NeedSnapshot,
     Read,
     ReadAt,
     Recover,
@@ -99,6 +100,7 @@ class Applier(Actor):
             SnapshotSaved: lambda _, message: self.taker.on_saved(message),
             SnapshotFailed: lambda _, message: self.taker.on_failed(message, self.machine),
             VolumeMeasured: lambda _, message: self.taker.on_volume_measured(message, self.machine),
+            NeedSnapshot: lambda _, message: self.taker.on_needed(message),
             TakeSnapshot: lambda _, message: self.taker.request(message),
         }
 

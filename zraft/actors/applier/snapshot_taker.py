@@ -10,7 +10,7 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.applier.state_transfer import SnapshotWriteJob
 from zraft.bus.actor import Context, earliest
 from zraft.errors import impossible
-from zraft.messages import SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot, VolumeMeasured
+from zraft.messages import NeedSnapshot, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot, VolumeMeasured
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
 from zraft.volume import Volume
@@ -18,6 +18,9 @@ from zraft.wire import ReplyStatus
 
 SLICE_PAUSE_MS = 2
 """The pause between serialization steps, which lets client requests run during a snapshot."""
+
+NEEDED_RETRY_MS = 10_000
+"""The pause after a failed snapshot, before one is taken again to replace damaged files."""
 
 MAX_REQUESTS = 1_000
 """The maximum number of pending snapshot requests. Beyond it, the oldest is rejected."""
@@ -57,6 +60,7 @@ class SnapshotTaker:
         self.retry_index = self.retry_commands = self.retry_log_bytes = 0
         self.has_failed = False  # whether the last attempt failed
         self.is_retry_due = False  # whether there is room for it now
+        self.needed_index = self.retry_needed_ms = 0  # as in NeedSnapshot, and when one is accepted again
 
     @property
     def taking_index(self) -> int:
@@ -115,7 +119,9 @@ class SnapshotTaker:
         """Return whether the policy or a pending client request calls for a snapshot now."""
         if self.taking is not None:
             return False
-        if self.is_retry_due or (self.requests and any(revision <= machine.revision for _, revision in self.requests)):
+        if self.is_retry_due or 0 < self.needed_index <= machine.last_applied:
+            return True
+        if self.requests and any(revision <= machine.revision for _, revision in self.requests):
             return True
         is_waiting = machine.last_applied < self.retry_index and machine.commands < self.retry_commands
         if is_waiting and self.log_bytes < self.retry_log_bytes:
@@ -132,7 +138,8 @@ class SnapshotTaker:
         Do nothing if the newest snapshot is already up to date.
         """
         self.has_failed = self.is_retry_due = False
-        if machine.last_applied == self.snapshot_index:
+        is_needed = 0 < self.needed_index <= machine.last_applied
+        if machine.last_applied == self.snapshot_index and not is_needed:
             self.answer_requests(machine.revision)
             return
         # All nodes apply the same entries, so without jitter all disks would be busy at the same time.
@@ -175,6 +182,8 @@ class SnapshotTaker:
         """Handle a snapshot that has become durable, whether it was taken locally or received from the leader."""
         if message.index >= self.snapshot_index:
             self.snapshot_index, self.snapshot_bytes = message.index, message.size
+        if message.index >= self.needed_index:
+            self.needed_index = 0
         taking = self.taking
         if taking is None or message.index < taking.index:
             return  # a stale response about an earlier snapshot
@@ -189,12 +198,17 @@ class SnapshotTaker:
         self.stop(message.reason)
         self.has_failed = True
         self.cooldown_until_ms = 0  # it relied on free space
+        self.needed_index, self.retry_needed_ms = 0, self.context.now_ms() + NEEDED_RETRY_MS
         wait = max(1, self.policy.entries // 10)
         self.retry_index, self.retry_commands = machine.last_applied + wait, machine.commands + wait
         self.retry_log_bytes = self.log_bytes + self.policy.bytes // 4
         text = f"no snapshot was taken: {message.reason}".encode()
         self.replies += [(token, _REFUSED, text) for token, _ in self.requests]
         self.requests.clear()
+
+    def on_needed(self, message: NeedSnapshot) -> None:
+        if self.context.now_ms() >= self.retry_needed_ms:
+            self.needed_index = message.index
 
     # --- client requests
 

@@ -3,7 +3,7 @@
 This actor makes no protocol decisions. Each incarnation starts like a node after a crash: it sends `Recover` to
 log_writer, snapshot_writer and the applier, and stays inactive until the first two have responded. The applier may take
 longer because it loads a snapshot, and the node cannot lead until then. The node starts as a follower, so it never
-leads in the term that it recovered from disk.
+leads in the term that it recovered from disk. If its data is damaged, `Repair` runs instead of the Raft core.
 """
 
 from __future__ import annotations
@@ -21,11 +21,13 @@ from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, 
 from zraft.actors.consensus.reachability import Reachability
 from zraft.actors.consensus.recovery import durable_from, log_from, unpack_batches
 from zraft.actors.consensus.restore_guard import RestoreGuard
+from zraft.actors.consensus.repair import Repair, known_members
 from zraft.actors.consensus.round_trips import RoundTrips
 from zraft.actors.consensus.stalls import Stalls
 from zraft.actors.consensus.status import report_of
 from zraft.actors.consensus.term_reads import Conditions, state_term
-from zraft.bus.actor import Actor, Context
+from zraft.bus.actor import Actor, Context, RestartActor
+from zraft.errors import DataDamaged
 from zraft.levels import LEVEL_1
 from zraft.messages import (
     Append,
@@ -37,14 +39,17 @@ from zraft.messages import (
     CommitNotice,
     CompactLog,
     CpuSample,
+    Damaged,
     DiskFull,
     Entry,
     EntryKind,
     HandOver,
     Inbound,
+    LogDamaged,
     LogRead,
     MeasureVolume,
     MoveNotice,
+    NeedSnapshot,
     NodeFound,
     Outbound,
     Propose,
@@ -56,6 +61,8 @@ from zraft.messages import (
     ReadSnapshot,
     Recover,
     Recovered,
+    RepairApproved,
+    RepairRequest,
     RestoreSnapshot,
     SnapshotFailed,
     SnapshotRead,
@@ -113,7 +120,8 @@ class Consensus(Actor):
         self.settings = settings
         self.unix_us = unix_us
         self.raft: Raft | None = None  # None until log_writer and snapshot_writer have answered
-        self.recovered: Recovered | None = None
+        self.repair: Repair | None = None
+        self.recovered: Recovered | Damaged | None = None
         self.snapshot: SavedSnapshot | None = None
         self.volume_bytes = 0  # as last measured
         self.last_tick: Tick | None = None
@@ -138,6 +146,8 @@ class Consensus(Actor):
         self.catch_up = CatchUp()
         self.handlers |= {
             Recovered: self.on_recovered,
+            Damaged: self.on_damaged,
+            LogDamaged: self.on_log_damaged,
             Applied: lambda _, message: self.applier.on_applied(message, self.raft),
             Appended: self.on_appended,
             LogRead: self.on_log_read,
@@ -177,11 +187,21 @@ class Consensus(Actor):
 
     def on_recovered(self, sender: str, message: Recovered) -> None:
         """Handle the durable state that log_writer reports after either actor has restarted."""
+        if self.repair is not None:
+            raise DataDamaged(self.repair.damaged.reason)  # the log alone does not show this damage
         if self.raft is None:
             self.recovered = message
             self.maybe_begin()
-        else:
-            self.raft.on_log_writer_restarted(log_from(message))
+            return
+        self.raft.on_log_writer_restarted(log_from(message))
+        if message.base[0] > self.raft.log.base_index:
+            raise RestartActor("the start of the log was lost")
+
+    def on_damaged(self, sender: str, message: Damaged) -> None:
+        if self.raft is not None:
+            raise DataDamaged(message.reason)
+        self.recovered = message
+        self.maybe_begin()
 
     def on_snapshot_saved(self, sender: str, message: SnapshotSaved) -> None:
         saved = SavedSnapshot._make(message[1:-1])  # all but the free space, which only the applier needs
@@ -196,8 +216,15 @@ class Consensus(Actor):
     def maybe_begin(self) -> None:
         """Create the Raft core once both log_writer and snapshot_writer have responded."""
         recovered, snapshot = self.recovered, self.snapshot
-        if recovered is None or snapshot is None:
+        if recovered is None or snapshot is None or self.repair is not None:
             return
+        if isinstance(recovered, Damaged):
+            members = known_members(recovered, snapshot, self.founding)
+            self.repair = Repair(self.context, self.node, recovered, members, self.settings, self.addresses)
+            self.repair.start()
+            return
+        if recovered.is_replacement:
+            self.founding = self.announcer.founding = Membership(0, {})
         self.announcer.store_id, self.announcer.cluster_id = recovered.store_id, recovered.cluster_id
         durable = durable_from(recovered, snapshot)
         raft = self.raft = Raft(self.node, self.founding, durable, self.settings, self.context.rng)
@@ -237,12 +264,16 @@ class Consensus(Actor):
             self.arm(raft)
         if raft is not None:
             self.announcer.on_neighbour_restarted(name, raft)
+        elif self.repair is not None:
+            self.repair.start()
 
     # --- inputs
 
     def on_inbound(self, sender: str, message: Inbound) -> None:
         """Pass peer messages to the Raft core. Malformed messages are dropped and counted."""
         if self.raft is None:
+            if self.repair is not None:
+                self.repair.on_inbound(message)
             return
         self.raft.levels |= message.levels
         if self.raft.leader is None and not self.context.has_credit("log_writer"):
@@ -270,12 +301,16 @@ class Consensus(Actor):
                     self.raft.on_quota_notice(peer, decoded, store_id)
                 elif type(decoded) is SpeedNotice:
                     self.raft.on_speed_notice(peer, decoded, store_id)
-                else:
+                elif type(decoded) is RepairRequest:
+                    self.raft.on_repair_request(peer, decoded, store_id)
+                elif type(decoded) is not RepairApproved:  # that repair is complete
                     self.raft.step(peer, decoded, store_id, meant_for)
 
     def on_tick(self, sender: str, message: Tick) -> None:
         """Record the tick, which `end_batch` processes after all other messages."""
         self.last_tick = message
+        if self.repair is not None:
+            self.repair.on_tick()
 
     def on_cpu_sample(self, sender: str, message: CpuSample) -> None:
         if self.raft is not None:
@@ -298,9 +333,15 @@ class Consensus(Actor):
             self.raft.on_disk_full(message.full)
 
     def on_log_read(self, sender: str, message: LogRead) -> None:
-        if self.raft is not None:
+        if message.damage and not message.reader:
+            raise DataDamaged(message.damage)  # the state machine needs these entries
+        if self.raft is not None and not message.damage:
             entries = unpack_batches(message.batches, message.first_index)
             self.raft.on_log_read(message.reader, message.first_index, entries)
+
+    def on_log_damaged(self, sender: str, message: LogDamaged) -> None:
+        if self.raft is not None and (index := self.raft.on_log_damaged(message.through)):
+            self.context.send("applier", NeedSnapshot(index))
 
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
         """Forward a snapshot chunk for a follower. An empty `reader` marks the barrier read of `ApplierProgress`."""
@@ -437,7 +478,7 @@ class Consensus(Actor):
 
     def status(self) -> ConsensusStatus:
         if self.raft is None:
-            return {"role": "recovering"}
+            return {"role": "recovering"} if self.repair is None else self.repair.status()
         own: ConsensusStatus = {
             "peer_undecodable": self.undecodable,
             "leader_changes": self.reachability.leader_changes,

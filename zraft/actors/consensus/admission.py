@@ -22,6 +22,7 @@ class JoinCheck:
         self.data = data
         self.stores: dict[str, int] = {}  # the store ID of each node that has responded
         self._missing = {at.peer: (node, at.client) for node, at in change.joining.items()}
+        self._is_replacing = bool(change.replaced)
         self._deadline_ms = now_ms + ADMISSION_TIMEOUT_MS
         self._ask_at_ms = now_ms
 
@@ -57,6 +58,11 @@ class JoinCheck:
             raise ChangeRefused(
                 f"{node}: it belongs to another cluster ({found.cluster_id:016x}; this one is {cluster_id:016x}). To "
                 "move it here, stop it, empty its data directory, and start it with `join: true`"
+            )
+        if not found.waiting and self._is_replacing:
+            raise ChangeRefused(
+                f"{node}: it is running with its data, so there is nothing to replace. To discard that data, stop "
+                "the node, move its data directory away, and start it with `join: true`"
             )
         if not found.waiting:
             raise ChangeRefused(

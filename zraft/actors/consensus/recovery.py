@@ -47,4 +47,5 @@ def durable_from(recovered: Recovered, snapshot: SavedSnapshot) -> Durable:
         snapshot,
         tuple(configs_from(recovered.configs)),
         recovered.store_id,
+        recovered.successor_id,
     )

@@ -35,6 +35,7 @@ def member_report(raft: Raft, node: str, address: Address) -> MemberStatus:
         "id": node,
         "client": address.client,
         "peer": address.peer,
+        "store_id": f"{max(0, membership.stores.get(node, 0)):016x}",
         "role": "learner" if node in membership.learners else "voter",
         "outgoing": node in membership.outgoing and node not in membership.voters,
         "match_index": match_index,

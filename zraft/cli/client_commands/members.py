@@ -143,6 +143,28 @@ def promote_command(session: CliSession, node: str) -> None:
     _change(session, lambda cluster: cluster.promote_member(node), lambda roles: roles.get(node) == "voter", message)
 
 
+@members_group.command("replace")
+@click.argument("node", metavar="ID", type=NODE_ID)
+@click.option("--peer", type=ADDRESS, help="New peer address, if the node has moved.")
+@click.option("--client", type=ADDRESS, help="New client address, if the node has moved.")
+@click.pass_obj
+def replace_command(session: CliSession, node: str, peer: str | None, client: str | None) -> None:
+    """Let the member ID continue without its old data, and wait until it has regained its role.
+
+    The node must be running, with an empty data directory or with one that it has found damaged. It copies the data
+    from the leader. A node whose data is intact is not changed.
+    """
+    if bool(peer) != bool(client):
+        raise click.UsageError("give both --peer and --client, or neither")
+    _change(
+        session,
+        lambda cluster: cluster.replace_member(node, peer, client),
+        lambda roles: node in roles,
+        f"{node} has been replaced",
+        {node: peer} if peer else {},
+    )
+
+
 @members_group.command("set")
 @click.argument("nodes", metavar="ID,ID,...", type=Parsed("ID,ID,...", _node_ids))
 @click.option(

@@ -5,6 +5,7 @@ They are monkeypatched in for the duration of a `with` block, so production code
 
 from zraft.sim.mutants import (
     consensus,
+    damage,
     histories,
     membership,
     recipes,
@@ -17,6 +18,6 @@ from zraft.sim.mutants import (
 from zraft.sim.mutants.mutant import MUTANTS, mutated
 
 __all__ = [
-    "MUTANTS", "consensus", "histories",
-    "membership", "mutated", "recipes", "replicated", "slowness", "snapshots", "transactions", "watches",
+    "MUTANTS", "consensus", "damage", "histories", "membership", "mutated", "recipes", "replicated", "slowness",
+    "snapshots", "transactions", "watches",
 ]  # fmt: skip

@@ -23,7 +23,6 @@ from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.sessions import Answers, Session, Sessions
 from zraft.storage.kill_points import KillPointDisk
-from zraft.storage.log import format as layout
 from zraft.wire import Condition
 from zraft.wire.parts import Part, Receiving
 
@@ -329,13 +328,6 @@ def _sync_retried(original: Any, self: KillPointDisk, handle: int) -> None:
         original(self, handle)
 
 
-@mutant("cuts-damage", "cut-only-torn-tails")
-@instead_of(layout, "durable_claim")
-def _cuts_damage(original: Any, *arguments: Any) -> int:
-    """Treats every corrupt record as a torn tail and truncates it."""
-    return 0
-
-
 @mutant("wiped-takes-part", "wiped-disk-does-not-vote")
 def _wiped_takes_part(patch: Any) -> None:
     """Lets a node with a wiped disk participate as if it had lost nothing."""
@@ -345,7 +337,7 @@ def _wiped_takes_part(patch: Any) -> None:
         original(self, sender, message, store_id)
 
     patch(Raft, "step", step)
-    patch(identity, "stop_if_wiped", lambda node, sender, message: None)
+    patch(identity, "shows_data", lambda message: False)
 
 
 @mutant("first-election-by-majority", "wiped-disk-does-not-vote")

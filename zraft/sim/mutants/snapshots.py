@@ -11,6 +11,7 @@ from zraft.raft import SavedSnapshot, follower, snapshots
 from zraft.raft.node import RaftState
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.storage import SnapshotHeader, SnapshotInfo, SnapshotParser, SnapshotStore
+from zraft.storage.checksums import BlockChecksums
 
 
 @mutant("adopts-any-snapshot", "no-snapshot-of-the-past")
@@ -74,6 +75,8 @@ def _trusts_snapshots(original: Any, self: SnapshotStore, index: int, on_progres
     while parser.header is None and offset < size:
         parser.feed(self._disk.read(handle, offset, 1))
         offset += 1
+    self._checksums[index] = BlockChecksums()
+    self._checksums[index].add(self._disk.read(handle, 0, size))
     self._disk.close(handle)
     return SnapshotInfo(parser.header or SnapshotHeader(index, 1, b""), size)
 

@@ -1,0 +1,126 @@
+"""Runs instead of the Raft core while the node's data is damaged, and asks the leader to have it replaced.
+
+The node appears to its peers with the store id of the directory that will replace the damaged one. It sends nothing but
+`RepairRequest`, so it neither votes nor counts toward a quorum (damaged-node-is-silent).
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from zraft.actors.consensus.addresses import AddressBook
+from zraft.actors.consensus.recovery import configs_from
+from zraft.bus.actor import Context
+from zraft.errors import NodeMustStop
+from zraft.levels import LEVEL_1, LEVEL_4
+from zraft.messages import Arm, Damaged, Identity, Inbound, Outbound, RepairApproved, RepairRequest, ReplaceStore
+from zraft.raft import Membership, SavedSnapshot, Settings
+from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
+from zraft.raft.identity import FROM_LEADERS
+from zraft.status import ConsensusStatus
+from zraft.wire import WireError
+from zraft.wire.peers import EntriesCache, pack_peer, unpack_peer
+
+MIN_PATIENCE_MS = 2_000
+"""How long the node waits for a leader before it concludes that there is none."""
+REMINDER_MS = 60_000
+TICK_MS = 200
+
+log = logging.getLogger(__name__)
+
+
+def known_members(damaged: Damaged, snapshot: SavedSnapshot, founding: Membership) -> Membership:
+    """Return the latest membership that is still readable. The cluster may have changed it since."""
+    configs = [(0, founding), *configs_from(damaged.configs)]
+    if snapshot.index >= max(1, configs[-1][0]):
+        return Membership.decode(snapshot.config)
+    return configs[-1][1]
+
+
+class Repair:
+    """The wait for the cluster to commit this node's new store id."""
+
+    def __init__(
+        self, context: Context, node: str, damaged: Damaged, members: Membership, settings: Settings, book: AddressBook
+    ) -> None:
+        self.context = context
+        self.node = node
+        self.damaged = damaged
+        self.members = members
+        self.book = book
+        self.patience_ms = max(MIN_PATIENCE_MS, 3 * settings.election_timeout_ms[1])
+        self.began_ms = self.heard_ms = self.logged_ms = context.now_ms()
+        self.leader = ""  # the last one that was heard
+        self.levels: dict[str, int] = {}
+        self.logged = ""
+        log.error("this node's data is damaged: %s", damaged.reason)
+
+    def start(self) -> None:
+        """Tell transport the identity of the new store, and start the timer. Repeat this if either restarts."""
+        self.context.send("election_timer", Arm(TICK_MS))
+        members, damaged = self.members, self.damaged
+        others = [node for node in members.members if node != self.node]
+        peers = {node: (self.book.of(members, node).peer, members.stores.get(node, 0)) for node in others}
+        identity = Identity(damaged.cluster_id, damaged.new_store_id, True, peers, 0, damaged.store_id)
+        self.context.send("transport", identity)
+
+    def on_inbound(self, message: Inbound) -> None:
+        """Respond to each leader with a request, and have the store replaced once one approves."""
+        self.levels |= message.levels
+        leaders = {}
+        for peer, store_id, meant_for, bodies in message.frames:
+            for body in bodies:
+                with suppress(WireError):
+                    kind = type(unpack_peer(body))
+                    if kind is RepairApproved and meant_for == self.damaged.new_store_id:
+                        self.context.send("supervisor", ReplaceStore(meant_for))
+                    elif kind in FROM_LEADERS:
+                        self.leader, self.heard_ms, leaders[peer] = peer, self.context.now_ms(), store_id
+        request = pack_peer(RepairRequest(self.damaged.store_id, not self.damaged.why_manual), EntriesCache())
+        requests = tuple((peer, store_id, request) for peer, store_id in leaders.items() if self.understands(peer))
+        if requests and self.context.has_credit("transport"):
+            self.context.send("transport", Outbound(requests))
+
+    def understands(self, peer: str) -> bool:
+        return self.levels.get(peer, LEVEL_1) >= LEVEL_4
+
+    @property
+    def is_hopeless(self) -> bool:
+        """Whether there is no sign of a cluster that has a quorum without this node."""
+        voters = {*self.members.voters, *self.members.target}
+        return not self.leader and self.node in self.members.voters and len(voters) < MIN_VOTERS_FOR_REPAIR
+
+    def on_tick(self) -> None:
+        """Log what the node is waiting for. Raises NodeMustStop if peers cannot repair it."""
+        now_ms = self.context.now_ms()
+        if now_ms - self.began_ms < self.patience_ms:
+            return
+        if self.is_hopeless:
+            others = "run `zraft-cli recover` on the other voter, or " if len(self.members.voters) > 1 else ""
+            raise NodeMustStop(
+                f"{self.damaged.reason}; a repair from peers needs three voters. The files were not changed: put back "
+                f"any that are missing, or {others}save what is readable with `zraft-cli salvage`"
+            )
+        advice = self.advice()
+        if advice != self.logged or now_ms - self.logged_ms >= REMINDER_MS:
+            self.logged, self.logged_ms = advice, now_ms
+            log.warning("the repair of this node is waiting: %s", advice)
+
+    def advice(self) -> str:
+        """Return what the repair is waiting for, and what an operator can do."""
+        if not self.leader or self.context.now_ms() - self.heard_ms >= self.patience_ms:
+            return (
+                f"no leader contacts it. Start the other members, or add {self.node} again if it was removed. If a "
+                "majority is damaged, keep all data directories, and run `zraft-cli salvage` on each"
+            )
+        if not self.understands(self.leader):
+            return f"the leader {self.leader} runs an older version: upgrade it, or transfer the leadership"
+        if self.damaged.why_manual:
+            return f"{self.damaged.why_manual}; run `zraft-cli members replace {self.node}`"
+        return f"the leader {self.leader} has not replaced it yet; if that lasts, see `zraft-cli members list`"
+
+    def status(self) -> ConsensusStatus:
+        if self.is_hopeless:
+            return {"role": "recovering"}  # the node is about to stop, so it must not report that it has started
+        return {"role": "damaged", "repair": {"reason": self.damaged.reason, "waiting": self.advice()}}
