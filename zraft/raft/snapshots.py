@@ -71,13 +71,13 @@ def compact(node: RaftState, followers: Iterable[Progress], away_ms: int) -> Non
 
 
 def compact_damage(node: RaftState, through: int) -> int:
-    """Compact the log up to `through`, because its files are damaged up to there, or as far as entries are applied.
+    """Compact the log up to `through`, because its files are damaged up to there, or as far as entries are delivered.
 
     Return the index of the snapshot that must be taken first, or 0.
     """
     if not node.applying.is_ready:
         return 0
-    through = max(node.log.base_index, min(through, node.applying.applied_index))
+    through = max(node.log.base_index, min(through, node.applying.delivered_index))
     if through > node.snapshot.index or node.is_snapshot_lost:
         return through
     node.log.compact(through)

@@ -33,6 +33,11 @@ def decide(config: Membership, agreeing: Collection[str]) -> bool:
     return is_majority(config.voters, agreeing) and (not config.outgoing or is_majority(config.outgoing, agreeing))
 
 
+def _replaced(before: Membership, after: Membership) -> set[str]:
+    """Return the members that continue with another store."""
+    return {node for node, store in after.stores.items() if before.stores.get(node, 0) not in (0, VACANT, store)}
+
+
 class Configurations:
     """All configurations seen so far. `committed` lists the committed ones as (index, members), in log order."""
 
@@ -135,9 +140,7 @@ class Configurations:
         joint = after.outgoing and not before.outgoing
         if before.outgoing and (after.outgoing or after.voters.keys() != before.voters.keys()):
             raise Violation("one change at a time", f"{name}: from {before.describe()} to {after.describe()}")
-        replaced = {
-            node for node, store in after.stores.items() if before.stores.get(node, 0) not in (0, VACANT, store)
-        }
+        replaced = _replaced(before, after)
         if len(replaced) > 1 or replaced & after.electorate.keys():
             raise Violation("an empty disk inherits no vote", f"{name} replaces {sorted(replaced)}: {after.describe()}")
         if not before.outgoing and not joint and after.voters.keys() != before.voters.keys() - replaced:
@@ -189,9 +192,7 @@ class Configurations:
         self._retired_us |= dict.fromkeys(sorted(before.stores.items() - members.stores.items()), now_us)
         self.committed.append((index, members))
         counts = self._counts
-        counts["stores-replaced"] += sum(
-            before.stores.get(node, store) != store for node, store in members.stores.items()
-        )
+        counts["stores-replaced"] += len(_replaced(before, members))
         counts["changes-joint"] += bool(members.outgoing)
         counts["voters-added"] += len(members.voters.keys() - before.electorate.keys())
         counts["voters-removed"] += len(before.outgoing.keys() - members.electorate.keys())

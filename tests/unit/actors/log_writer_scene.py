@@ -42,6 +42,10 @@ class Scene:
         self.actor.end_batch()
         return self.context.taken()
 
+    def is_idle(self):
+        """Whether the next wakeup is only for scrubbing."""
+        return self.actor.wakeup_ms == self.actor.scrubber.next_ms
+
     def recover(self):
         [(to, answer)] = self.say(Recover())
         assert to == "consensus"

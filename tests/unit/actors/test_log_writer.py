@@ -130,7 +130,7 @@ def test_the_fence_discards_appends_blocked_by_a_full_disk(scene):
     assert scene.say(append(1, 1, replies=(("n3", 0, b"vote"),))) == [("consensus", DiskFull(True))]
     scene.actor.on_neighbour_restarted("consensus")
     scene.disk.heal()
-    assert scene.actor.wakeup_ms is None
+    assert scene.is_idle()
     assert [type(message) for _, message in scene.say(Recover())] == [Recovered]
     assert scene.say(append(1, 1)) == [("consensus", Appended(1))]
 
@@ -159,7 +159,7 @@ def test_writes_to_a_full_disk_are_retried(scene):
         ("consensus", Appended(2)),
         ("consensus", DiskFull(False)),
     ]
-    assert scene.actor.wakeup_ms is None
+    assert scene.is_idle()
     assert scene.recover().last_index == 2
     scene.disk.fail("write", FULL)
     assert scene.say(append(3, 3)) == [("consensus", DiskFull(True))], "a second occurrence is reported again"

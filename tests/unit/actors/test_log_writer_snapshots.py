@@ -93,14 +93,14 @@ def test_a_reset_is_atomic_at_every_kill_point():
 def compact(scene, *through):
     """Request compaction up to each index and run it to completion."""
     scene.say(*map(CompactLog, through))
-    while scene.actor.wakeup_ms is not None:
+    while scene.actor.wakeup_ms == 0:
         scene.wake()
 
 
 def test_an_idle_log_is_compacted_segment_by_segment_at_once(scene):
     bases = [base(scene)]
     assert scene.say(CompactLog(15)) == []
-    while scene.actor.wakeup_ms is not None:
+    while scene.actor.wakeup_ms == 0:
         assert scene.actor.wakeup_ms == 0
         bases.append(base(scene))
         assert scene.wake() == []
@@ -155,7 +155,7 @@ def test_compaction_runs_while_a_full_disk_delays_writes(scene):
     assert scene.actor.wakeup_ms == began_ms + RETRY_FULL_DISK_MS
     scene.disk.heal()
     assert scene.wake() == [("consensus", Appended(21)), ("consensus", DiskFull(False))]
-    assert scene.actor.wakeup_ms is None
+    assert scene.is_idle()
 
 
 def test_a_consensus_restart_cancels_pending_compaction(scene):
@@ -166,7 +166,7 @@ def test_a_consensus_restart_cancels_pending_compaction(scene):
     for _ in range(9):
         scene.say()
     assert base(scene) == answer.base[0]
-    assert scene.actor.wakeup_ms is None
+    assert scene.is_idle()
     first = answer.base[0] + 1
     [(_, read)] = scene.say(ReadLog("n3", first, 1))
     assert read.batches[0][0] == first
@@ -176,7 +176,7 @@ def test_the_highest_compaction_index_wins(scene):
     compact(scene, 15, 8)
     assert base(scene) > 10
     assert scene.say(CompactLog(8)) == []
-    assert base(scene) > 10 and scene.actor.wakeup_ms is None
+    assert base(scene) > 10 and scene.is_idle()
 
 
 @pytest.mark.slow
