@@ -210,14 +210,18 @@ class MemoryDisk:
             self.heal()
 
 
-def each_failure(make, steps, error, least):
+NOT_READS = ("make_directory", "sync_directory", "lock", "create", "open", "write", "sync", "rename", "unlink")
+"""An I/O error in any of these disables a store. In a read it counts as damage."""
+
+
+def each_failure(make, steps, error, least, only=()):
     """Run a script once per disk operation, each time on a new disk on which that operation raises `error`.
 
     Yields each (disk, script), where script is None if `make` failed. Asserts more than `least` runs.
     """
     for position in count():
         disk, script = MemoryDisk(), None
-        with disk.failing(position, error) as hit:
+        with disk.failing(position, error, only) as hit:
             try:
                 script = make(disk)
                 for step in steps:

@@ -158,8 +158,10 @@ def _stall(actors: list[str]) -> Finding:
 
 @check("node", unready=True)
 def damaged(node: Report, _: ClusterView) -> Finding:
-    repair = node.get("repair")
-    return (f"is waiting for a repair of its data ({repair['reason']})", repair["waiting"]) if repair else None
+    if node.get("role") != "damaged":
+        return None
+    repair = node.get("repair", {})
+    return f"has damaged data ({repair.get('reason')}) and is waiting for repair", repair.get("waiting", "")
 
 
 @check("node", unready=True, exported=False)

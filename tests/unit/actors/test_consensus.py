@@ -311,5 +311,6 @@ def test_status_describes_the_role_and_the_members(scene):
     fields = reply.fields
     assert {"role": "leader", "term": 1, "leader": "n1", "commit_index": 1, "last_index": 1}.items() <= fields.items()
     member = {"id": "n1", "client": "client 1", "peer": "peer 1", "role": "voter", "outgoing": False}
-    assert fields["members"][0] == {**member, "match_index": 1, "active": True, "feature_level": 4, "admitted": True}
+    member |= {"store_id": f"{77:016x}", "match_index": 1, "active": True, "feature_level": 4, "admitted": True}
+    assert fields["members"][0] == member
     assert (fields["members_index"], fields["change"], fields["feature_level"]) == (1, None, 1)

@@ -4,8 +4,9 @@ import pytest
 
 from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, applied_response, members, progress, propose, stored
 from tests.wording import facts
-from zraft.errors import NodeMustStop
+from zraft.errors import DataDamaged, NodeMustStop
 from zraft.messages import (
+    Applied,
     Append,
     AppendEntries,
     AppendReply,
@@ -255,11 +256,10 @@ def test_the_log_is_compacted_up_to_the_older_snapshot_once_followers_catch_up()
     assert scene.raft.log.base_index == 16
 
 
-def test_a_snapshot_that_becomes_corrupt_stops_the_node():
-    """A restarted snapshot_writer finds that the newest snapshot, which consensus relies on, is corrupt."""
+def test_a_corrupt_snapshot_needs_a_repair_only_if_the_applier_needs_it():
     scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90))
-    scene.taken()
-    scene.say("snapshot_writer", saved(100, older=90))
-    assert scene.taken() == []
-    with pytest.raises(NodeMustStop, match=facts("100 ... intact ... 60")):
-        scene.say("snapshot_writer", NO_SNAPSHOT._replace(index=60))
+    scene.say("snapshot_writer", NO_SNAPSHOT._replace(index=60))
+    assert scene.actor.status()["role"] == "follower"
+    scene.actor.on_neighbour_restarted("applier")
+    with pytest.raises(DataDamaged, match=facts("snapshot ... 100")):
+        scene.say("applier", Applied(60, 0, 1))

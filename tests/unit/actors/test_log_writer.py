@@ -130,8 +130,8 @@ def test_the_fence_discards_appends_blocked_by_a_full_disk(scene):
     assert scene.say(append(1, 1, replies=(("n3", 0, b"vote"),))) == [("consensus", DiskFull(True))]
     scene.actor.on_neighbour_restarted("consensus")
     scene.disk.heal()
-    assert scene.is_idle()
     assert [type(message) for _, message in scene.say(Recover())] == [Recovered]
+    assert scene.is_idle()
     assert scene.say(append(1, 1)) == [("consensus", Appended(1))]
 
 

@@ -97,6 +97,7 @@ def test_an_empty_store_reports_no_snapshot(scene):
     assert scene.actor.status() == {
         "snapshot_bytes": 0, "snapshot_age_seconds": 0, "snapshots_unfinished": {}, "snapshot_failures": 0,
         "snapshot_error": "", "disk_size_bytes": None, "disk_free_bytes": None, "disk_needed_bytes": None,
+        "snapshot_damage": "", "snapshot_damage_found": 0,
     }  # fmt: skip
 
 

@@ -25,7 +25,7 @@ def status():
 
 @pytest.mark.slow
 def test_the_actors_report_exactly_the_declared_fields(status):
-    not_simulated = {"profile", "disk_busy"}.union(
+    not_simulated = {"profile", "disk_busy", "repair"}.union(
         *(part.__optional_keys__ for part in (ProcessStatus, JsonGatewayStatus, AuthenticatorStatus))
     )
     assert status.keys() - not_simulated == NodeStatus.__optional_keys__ - not_simulated

@@ -277,7 +277,7 @@ def test_malformed_identity_probes_are_dropped(scene):
     [
         (STORE, ""),
         (0, "not added"),
-        (99, "different data directory ... remove n1 ... add"),
+        (99, "different data directory ... members replace n1"),
     ],
 )
 def test_a_joining_node_accepts_only_frames_for_its_store_id(meant, why, caplog):

@@ -17,9 +17,8 @@ from zraft.errors import StorageError
 from zraft.levels import HIGHEST_LEVEL
 from zraft.offline.backups import entries_in, read_backup
 from zraft.raft import Address, Membership
-from zraft.storage import Batch, HardState, RealDisk
+from zraft.storage import Batch, HardState, RealDisk, documents
 from zraft.storage.log import format as layout
-from zraft.storage.log import meta
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 
 SEGMENTS = ("/data/0000000000000001.wal", "/data/0000000000000002.wal")
@@ -38,17 +37,18 @@ def read_log(disk):
         return log.read(log.first_index, 1 << 20), log.marked(), log.term_runs()
 
 
-def test_a_damaged_log_is_rejected_or_intact(fuzz):
+def test_a_damaged_log_is_rejected_or_intact_after_the_damage(fuzz):
     disk, contents = disk_with(6)
 
     def case(rng):
         path, offset = rng.choice(SEGMENTS), rng.choice((rng.randrange(80), layout.DATA_START + rng.randrange(4000)))
         data = mutate_bytes(rng, disk.names[path].view[offset : offset + 16])[:16]
-        durable_end = disk.names[path].view.rindex(b"zRec")
-        if offset < durable_end:  # damage to both the last record and the end marker looks like a torn write
-            data = data[: durable_end - offset]
-        with closing(open_log(damaged(disk, path, offset, data))) as log:
-            assert contents_of(log) == contents
+        copy = damaged(disk, path, offset, data)
+        if offset < layout.DATA_START and rng.random() < 0.5:
+            copy = damaged(copy, path, layout.CHECKPOINT_START, bytes(100))
+        with closing(open_log(copy)) as log:
+            assert contents_of(log) == contents.with_base(log.base[0])
+            assert log.damage or log.base == contents.base
 
     fuzz(case, 300, StorageError)
 
@@ -101,7 +101,7 @@ def test_meta_files(fuzz):
         del fields["crc32"]
         name = rng.choice(list(fields))
         fields[name] = mutate_value(rng, fields[name])
-        repaired = json.dumps({**fields, "crc32": meta._checksum(fields)}).encode()
+        repaired = json.dumps({**fields, "crc32": documents._checksum(fields)}).encode()
         data = rng.choice((repaired, mutate(rng, original)))
         with closing(open_log(damaged(disk, "/data/meta", 0, data.ljust(len(original))))) as log:
             log.append([Batch(2, 1, 1, bytes(4000))], None)  # the next segment's header repeats the IDs

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zraft.errors import ImpossibleState, NodeMustStop
+from zraft.errors import DataLost, ImpossibleState
 from zraft.messages import Entry, EntryKind
 from zraft.raft.log import ENTRY_OVERHEAD_BYTES, MARK_BYTES, MAX_APPLY_BYTES, RaftLog, first_run
 
@@ -126,9 +126,9 @@ def test_a_restarted_log_writer_is_sent_what_its_disk_does_not_have():
     assert log.durable_index == 3, "a late completion of an older incarnation's write proves nothing"
 
 
-def test_durable_entries_that_are_gone_stop_the_node():
+def test_durable_entries_that_are_gone_need_a_repair():
     log = RaftLog([(1, 1)], 4, [entry(1)] * 4)
-    with pytest.raises(NodeMustStop, match="synced up to entry 4, but ends at 2"):
+    with pytest.raises(DataLost, match="entry 4.*entry 2"):
         log.restart_writes(log_of(1, 1))
 
 

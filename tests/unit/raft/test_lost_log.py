@@ -39,14 +39,13 @@ def cluster():
     return elected_cluster()
 
 
-def test_a_member_that_lost_acknowledged_entries_stops_with_a_remedy(cluster):
+def test_a_member_that_lost_acknowledged_entries_stops(cluster):
     write(cluster, 3)
     node = roll_back(cluster, "n2", 1)
     assert node.raft.log.last_index == 4
     cluster.run(100)
     assert not node.running
     assert mentions(node.stop_reason, "entry 4 ... n1 ... entry 5")
-    assert mentions(node.stop_reason, "remove n2 ... add")
     write(cluster, 1)
     assert cluster["n3"].raft.commit_index == 6, "the others go on"
 
@@ -177,4 +176,4 @@ def test_a_member_rolled_back_to_before_it_joined_logs_a_warning():
     cluster.run(500)
     assert node.running and role_of(node.raft) == "joining"
     [note] = [note for note in node.notes if "replaced by an older copy" in note]
-    assert mentions(note, "remove n4 ... add ... empty data directory")
+    assert mentions(note, "empty data directory ... members replace n4")

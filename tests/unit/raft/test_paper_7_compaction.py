@@ -130,7 +130,6 @@ def test_gap_between_snapshot_and_log_stops_the_node():
     cluster.start(node)
     assert not node.running
     assert mentions(node.stop_reason, "log ... 4 ... snapshot ... 3")
-    assert mentions(node.stop_reason, "snapshot file ... remove")
 
 
 def test_an_older_snapshot_is_enough_when_the_newer_one_is_damaged():

@@ -8,7 +8,6 @@ import pytest
 from tests.unit.raft.cluster_harness import Node, Packet
 from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, elected_cluster, members, remove, until
 from zraft.actors.consensus.status import role_of
-from zraft.errors import NodeMustStop
 from zraft.messages import AppendEntries, AppendReply, Heartbeat, Removed, RequestVote, VoteReply
 from zraft.raft import Role
 
@@ -179,11 +178,22 @@ def test_wiped_disk_does_not_vote__a_wiped_member_no_longer_counts():
     cluster.deliver(Packet("n4", "n1", VoteReply(cluster["n1"].raft.current_term, True, False), 444))
 
 
-def test_wiped_disk_does_not_vote__a_wiped_initial_member_stops(cluster):
+def test_wiped_disk_does_not_vote__a_wiped_initial_member_waits_to_be_replaced(cluster):
     raft = Node("n3", ["n1", "n2", "n3"], cluster.rng).raft
     raft.store_id = 333
-    with pytest.raises(NodeMustStop, match="data was lost"):
-        raft.step("n1", Heartbeat(1, 0, 0), STORES["n1"], STORES["n3"])
+    raft.step("n1", Heartbeat(1, 0, 0), STORES["n1"], STORES["n3"])
+    output = raft.take_output()
+    assert not raft.membership.members and not output.messages and output.write is None
+    assert "members replace n3" in output.notes[-1]
+
+
+def test_a_wiped_initial_member_joins_a_leader_that_its_configuration_does_not_list(cluster):
+    """It restarted after `members replace`, before it had received anything."""
+    raft = Node("n3", ["n1", "n2", "n3"], cluster.rng).raft
+    raft.store_id = 333
+    for _ in range(2):
+        raft.step("n4", Heartbeat(1, 0, 0), 444, 333)
+    assert (raft.leader_id, raft.is_voter) == ("n4", False)
 
 
 def test_a_replacement_does_not_inherit_its_predecessors_vote_from_the_log(cluster):

@@ -346,10 +346,10 @@ def wipe(cluster, name):
         TimeoutNow(1),
     ],
 )
-def test_wiped_disk_does_not_vote__a_node_without_hard_state_stops_when_a_peer_shows_data(message):
+def test_wiped_disk_does_not_vote__a_node_without_hard_state_waits_when_a_peer_shows_data(message):
     cluster = Cluster(3)
     cluster.deliver(Packet("n2", "n1", message))
-    assert not cluster["n1"].running and mentions(cluster["n1"].stop_reason, "Remove n1 ... add")
+    assert not cluster["n1"].raft.membership.members and mentions(cluster["n1"].notes[-1], "members replace n1")
     assert not cluster.network and not cluster["n1"].disk.queue
 
 
@@ -380,7 +380,7 @@ def test_wiped_disk_does_not_vote__a_wiped_node_that_hears_only_of_a_term_remain
     assert asked and cluster["n3"].raft.fresh and cluster["n3"].disk.hard_state is None
     cluster["n2"].raft.election_deadline_ms = cluster.now_ms
     cluster.run(2 * MAX_TIMEOUT_MS)
-    assert not cluster["n3"].running
+    assert not cluster["n3"].raft.is_voter
     assert [node.id for node in cluster.leaders()] in ([], ["n1"])
 
 

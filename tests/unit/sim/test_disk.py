@@ -143,12 +143,12 @@ def test_a_second_lock_is_refused_until_a_crash():
     disk.lock("/n1/lock")
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_a_flipped_bit_is_one_bit(seed):
-    original = b"x" * 128  # whole 64-byte blocks, so the random offset cannot fall beyond the end of the file
-    scheduler, disk = make(seed)
-    disk.write(durable_file(scheduler, disk), 0, [original])
+@pytest.mark.parametrize("contents", [b"damaged", None])
+def test_damage_survives_a_power_failure(contents):
+    scheduler, disk = make(0)
+    disk.write(durable_file(scheduler, disk), 0, [b"an unsynced write"])
     wait(scheduler, disk)
-    disk.crash(power=False)
-    assert disk.flip_bit(".wal")
-    assert sum((old ^ new).bit_count() for old, new in zip(original, stored(disk), strict=True)) == 1
+    [path] = disk._names
+    disk.damage(path, contents)
+    disk.crash(power=True)
+    assert disk.contents(path) == contents

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from tests.sampling import sampled
-from tests.unit.memory_disk import CRASH_MODES, Killed, MemoryDisk, each_failure
+from tests.unit.memory_disk import CRASH_MODES, NOT_READS, Killed, MemoryDisk, each_failure
 from tests.unit.storage.snapshot_model import (
     STEPS,
     Script,
@@ -103,7 +103,7 @@ def test_store_reopens_after_a_kill_at_every_disk_operation():
 
 def test_io_error_at_every_disk_operation():
     """After a failed operation every call raises without touching the disk, and no finished snapshot is lost."""
-    for disk, script in each_failure(Script, STEPS, BROKEN, least=80):
+    for disk, script in each_failure(Script, STEPS, BROKEN, least=70, only=NOT_READS):
         if script is not None:
             operations = len(disk.operations)
             for call in (

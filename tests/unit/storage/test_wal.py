@@ -96,7 +96,7 @@ def test_append_is_one_write_one_sync_and_the_end_marker(disk):
     assert [operation.split()[0] for operation in disk.operations if "wal" in operation] == ["write", "sync", "write"]
 
 
-def test_segment_always_has_room_for_the_end_marker():
+def test_segment_always_has_room_for_the_end_marker_of_older_versions():
     """Otherwise the end marker would make the file longer, or would be missing."""
     room = set()
     for length in range(3800, 4200, 8):
@@ -106,8 +106,8 @@ def test_segment_always_has_room_for_the_end_marker():
         tail = log._tail
         assert len(disk.names[tail.path].view) == tail.capacity
         room.add((tail.number, tail.capacity - tail.end))
-    assert {(1, layout.MARK_BYTES), (2, layout.MARK_BYTES)} <= room
-    assert min(left for _, left in room) == layout.MARK_BYTES
+    assert {(1, layout.RECORD_HEADER_BYTES), (2, layout.RECORD_HEADER_BYTES)} <= room
+    assert min(left for _, left in room) == layout.RECORD_HEADER_BYTES
 
 
 def test_oversized_append_gets_its_own_segment(tmp_path):
@@ -134,6 +134,9 @@ def test_prepared_spare_makes_a_new_segment_without_writing_zeros(disk):
         "sync spare",
         "rename 0000000000000002.wal",
         "sync_directory data",
+        "open 0000000000000001.wal",
+        "write 0000000000000001.wal",
+        "sync 0000000000000001.wal",
         "write 0000000000000002.wal",
         "sync 0000000000000002.wal",
         "write 0000000000000002.wal",

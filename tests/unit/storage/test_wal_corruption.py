@@ -1,15 +1,19 @@
-"""Corruption of durable data raises a clear error. Only an unsynced tail is truncated (cut-only-torn-tails)."""
+"""A damaged log is rejected, or opens after the damage with its end and its hard state intact. Only an unsynced tail is
+truncated (cut-only-torn-tails, the-log-knows-its-end, survive-only-covered-damage)."""
 
+import errno
 import json
 import struct
 from types import SimpleNamespace
+from zlib import crc32
 
 import pytest
 
 from tests.unit.memory_disk import MemoryDisk
 from tests.unit.storage.wal_model import SEGMENT_BYTES, Script, contents_of, damaged, open_log, payload
-from tests.wording import facts
-from zraft.storage import Batch, CorruptLog, HardState, UnsupportedVersion, WriteAheadLog
+from tests.wording import facts, mentions
+from zraft.storage import Batch, CorruptLog, DiskFull, HardState, UnsupportedVersion, WriteAheadLog
+from zraft.storage.documents import save_document
 from zraft.storage.log import format as layout
 
 FIRST = "/data/0000000000000001.wal"
@@ -30,87 +34,125 @@ def script():
     return script
 
 
-def is_rejected(disk, contents):
-    """Return whether opening the log fails. If it succeeds, assert that the contents are intact."""
+def loses_entries(disk, contents):
+    """Return whether the log is rejected, or begins later. Whatever it still has must be right."""
     try:
         log = open_log(disk)
     except CorruptLog as error:
         assert ".wal: corrupt at byte" in str(error)
-        assert "add it again" in str(error)
         assert not disk.handles
         return True
-    assert contents_of(log) == contents
-    return False
+    assert contents_of(log) == contents.with_base(log.base[0])
+    assert log.damage or log.base == contents.base
+    return log.base != contents.base
 
 
 @pytest.mark.slow
-def test_every_flipped_byte_of_a_synced_record_is_rejected(script):
+def test_every_flipped_byte_of_a_synced_record_is_detected(script):
     end = script.log._tail.end
-    rejected = [
-        offset for offset in range(8192, end) if is_rejected(flipped(script.disk, FIRST, offset), script.contents)
-    ]
-    assert len(rejected) > (end - 8192) * 0.9  # the rest is padding
+    found = [offset for offset in range(8192, end) if open_log(flipped(script.disk, FIRST, offset)).damage]
+    assert len(found) > (end - 8192) * 0.9  # the rest is padding
+    for offset in range(8192, end):
+        loses_entries(flipped(script.disk, FIRST, offset), script.contents)
 
 
 @pytest.mark.slow
-def test_every_flipped_byte_of_the_header_is_rejected(script):
-    for offset in range(4096):
-        with pytest.raises((CorruptLog, UnsupportedVersion)):
-            open_log(flipped(script.disk, FIRST, offset))
+def test_a_damaged_header_or_checkpoint_loses_nothing(script):
+    for offset in (*range(100), *range(100, 4080, 50), *range(4080, 4200)):
+        disk = flipped(script.disk, FIRST, offset)
+        assert not loses_entries(disk, script.contents)
+        assert bool(open_log(disk.image().after_crash("kept")).damage) == (offset < 4096)
 
 
-@pytest.mark.slow
-def test_corrupt_end_marker_is_harmless(script):
+def test_a_damaged_header_and_checkpoint_together_are_rejected(script):
+    with pytest.raises(CorruptLog, match=facts(f"{FIRST} ... byte 4096")):
+        open_log(damaged(script.disk, FIRST, 0, bytes(8192)))
+
+
+@pytest.mark.parametrize("crash", ["kept", "lost"])
+def test_zeros_before_the_last_write_are_detected(script, crash):
+    """A power failure loses the latest checkpoint, but the one before it has been synced with the last write."""
+    disk, index = script.disk.image().after_crash(crash), script.log._index
+    for position in range(4 if crash == "kept" else 3):
+        offset = index.place(position).offset
+        log = open_log(damaged(disk, FIRST, offset, bytes(SEGMENT_BYTES - offset)))
+        assert log.damage and log.base[0] == log.last_index >= 4
+
+
+def test_a_segment_that_is_zero_after_its_header_is_rejected(script):
+    with pytest.raises(CorruptLog, match=facts(f"{FIRST} ... byte 4096")):
+        open_log(damaged(script.disk, FIRST, 4096, bytes(SEGMENT_BYTES - 4096)))
+
+
+def test_a_power_failure_can_hide_damage_in_the_last_write(script):
+    """Nothing on the disk shows that the batch was durable. SAFETY.md lists this limit."""
+    log = open_log(flipped(script.disk.image().after_crash("lost"), FIRST, script.log._tail.end - 20))
+    assert (log.last_index, log.damage) == (4, "")
+
+
+def test_without_a_checkpoint_later_records_reveal_corruption(script):
+    disk, last = damaged(script.disk, FIRST, 4096, bytes(100)), script.log._index.place(3).offset
+    found = [offset for offset in range(8192, last) if loses_entries(flipped(disk, FIRST, offset), script.contents)]
+    assert len(found) > (last - 8192) * 0.9
+
+
+def test_a_vote_that_may_be_in_the_damaged_part_rejects_the_log(script):
+    script.append([], HardState(2, "n2"))
+    vote = script.log._tail.end - 8
+    script.append([Batch(6, 1, 2, b"later")])
+    script.append([Batch(7, 1, 2, b"later")])
+    disk = flipped(script.disk, FIRST, vote)
+    assert open_log(disk.image().after_crash("kept")).hard_state == HardState(2, "n2"), "from the checkpoint"
+    with pytest.raises(CorruptLog):
+        open_log(damaged(disk, FIRST, 4096, bytes(100)))
+
+
+@pytest.mark.parametrize(("term", "base"), [(1, (5, 1)), (2, (6, 2))])
+def test_the_entry_after_the_damage_is_kept_if_the_term_before_it_is_known(script, term, base):
+    offset = script.log._tail.end - 20
+    script.append([Batch(6, 1, term, b"later")])
+    assert open_log(flipped(script.disk, FIRST, offset)).base == base
+
+
+def test_records_that_differ_from_the_checkpoint_are_rejected(script):
+    """A lost write has left a record of the same size, which an earlier attempt wrote."""
+    other = Script(script.disk.image().after_crash("kept"))
     end = script.log._tail.end
-    for offset in (*range(4096, 8192, 5), *range(end, end + layout.MARK_BYTES)):
-        assert not is_rejected(flipped(script.disk, FIRST, offset), script.contents)
+    script.append([Batch(6, 1, 1, b"acknowledged")])
+    other.log.append([Batch(6, 1, 1, b"first effort")], None)
+    with pytest.raises(CorruptLog, match=facts(f"{FIRST} ... byte {script.log._tail.end}")):
+        open_log(damaged(script.disk, FIRST, end, other.disk.names[FIRST].view[end:]))
 
 
-def unmarked(script):
-    """Return the disk after a power failure that lost the end marker, which is not synced."""
-    end = script.log._tail.end
-    assert any(script.disk.names[FIRST].view[end:])
-    return damaged(script.disk, FIRST, end, bytes(layout.MARK_BYTES))
+def test_an_unreadable_page_counts_as_damage(script):
+    script.append([Batch(6, 1, 1, payload(5, 4000))])
+    disk, read = script.disk.image().after_crash("kept"), MemoryDisk.read
+
+    def read_around(handle, offset, length):
+        if disk.handles[handle].path == FIRST and offset + length > 8192:
+            raise OSError(errno.EIO, "Input/output error")
+        return read(disk, handle, offset, length)
+
+    disk.read = read_around
+    assert loses_entries(disk, script.contents)
+    assert open_log(script.disk.image().after_crash("kept")).base == (0, 0)
 
 
-def test_without_the_end_marker_later_records_reveal_corruption(script):
-    disk = unmarked(script)
-    last = script.log._index.place(3).offset
-    rejected = [offset for offset in range(8192, last) if is_rejected(flipped(disk, FIRST, offset), script.contents)]
-    assert len(rejected) > (last - 8192) * 0.9
-
-
-def test_without_the_end_marker_a_corrupt_last_batch_is_treated_as_torn(script):
-    """Until the next append, nothing on disk shows that the batch was durable."""
-    log = open_log(flipped(unmarked(script), FIRST, script.log._tail.end - 20))
-    assert log.last_index == 4
-
-
-def test_torn_append_over_the_end_marker_still_reveals_corruption(script):
-    """The first sector of the append was written. It has the record header that took the place of the end marker."""
-    before, end = script.contents, script.log._tail.end
-    images = []
-    script.disk.after = lambda: images.append(script.disk.image())
-    script.append([Batch(6, 1, 1, payload(5, 1500))])
-    torn = damaged(images[0].after_crash("kept"), FIRST, 8192 + 512, bytes(2000))
-    assert not is_rejected(torn.image().after_crash("kept"), before)
-    for offset in range(script.log._index.place(3).offset, end - 7):
-        with pytest.raises(CorruptLog):
-            open_log(flipped(torn, FIRST, offset))
-
-
-def test_log_with_the_legacy_end_marker_opens(script):
-    """The legacy layout has the marker at offset 4096 and no file size, and may leave no room after the records."""
-    contents, end = script.contents, script.log._tail.end
-    old = damaged(unmarked(script), FIRST, 4096, struct.pack("<QI", end, 0x1234_5678))
-    header = layout.decode_header(bytes(old.names[FIRST].view[:4096]))
-    assert header is not None and header.file_bytes == SEGMENT_BYTES
-    old = damaged(old, FIRST, 0, layout.encode_header(header._replace(file_bytes=0)))
+def test_logs_of_older_versions_open_and_reveal_damage_by_their_end_marker(script):
+    """They have no checkpoint. The oldest have other data in its place, no file size, and no room after the records."""
+    contents, tail = script.contents, script.log._tail
+    header = layout.decode_header(bytes(script.disk.names[FIRST].view[:4096]))
+    old = damaged(script.disk, FIRST, 0, layout.encode_header(header._replace(file_bytes=0, has_checkpoint=False)))
+    old = damaged(old, FIRST, 4096, struct.pack("<QI", tail.end, 0x1234_5678).ljust(100, b"\0"))
     full = old.image().after_crash("kept")
-    del full.names[FIRST].view[end:]
-    for disk in (old, full):
+    del full.names[FIRST].view[tail.end :]
+    fields = struct.pack("<IQIB3x", 0xFFFF_FFFF, tail.end, 0, 0)
+    marked = damaged(old, FIRST, tail.end, struct.pack("<4sII", b"zRec", crc32(fields, tail.identity), 0) + fields)
+    with pytest.raises(CorruptLog):
+        open_log(flipped(marked, FIRST, tail.end - 20))
+    for disk in (old, full, marked):
         log = open_log(disk)
-        assert contents_of(log) == contents
+        assert contents_of(log) == contents and not log.damage
         log.append([Batch(6, 1, 1, b"next")], None)
         assert contents_of(open_log(disk.image().after_crash("lost"))) == contents.with_batch(Batch(6, 1, 1, b"next"))
 
@@ -144,35 +186,58 @@ def long_script(script):
     return script
 
 
-def test_every_flipped_byte_before_the_last_segment_is_rejected(long_script):
-    end = 8192 + 300
-    rejected = [
-        offset
-        for offset in range(8192, end)
-        if is_rejected(flipped(long_script.disk, FIRST, offset), long_script.contents)
-    ]
-    assert len(rejected) > 200
-    with pytest.raises(CorruptLog, match=facts(f"{FIRST} ... byte 8192 ... durable")):
-        open_log(flipped(long_script.disk, FIRST, 8192 + 40))
+def test_every_flipped_byte_before_the_last_segment_is_survived(long_script):
+    logs = [open_log(flipped(long_script.disk, FIRST, offset)) for offset in range(8192, 8192 + 300)]
+    assert all(contents_of(log) == long_script.contents.with_base(log.base[0]) for log in logs)
+    assert sum(bool(log.damage) for log in logs) > 200
+    assert mentions(logs[40].damage, f"{FIRST} ... byte 8192 ... durable")
 
 
-def test_missing_segments_are_rejected(long_script):
+def test_missing_segments_are_detected(long_script):
     long_script.append([Batch(7, 1, 2, payload(6, 4000))])
-    for missing, named in (([SECOND], SECOND), ([FIRST, SECOND, THIRD], FIRST)):
-        copy = long_script.disk.image().after_crash("kept")
-        for path in missing:
+
+    def without(*paths):
+        copy = long_script.disk.image().after_crash("lost")
+        for path in paths:
             copy.unlink(path)
+        return copy
+
+    for missing, named in (([THIRD], THIRD), ([SECOND, THIRD], SECOND), ([FIRST, SECOND, THIRD], FIRST)):
         with pytest.raises(CorruptLog, match=f"{named}.*missing"):
-            open_log(copy)
+            open_log(without(*missing))
+    log = open_log(without(SECOND))
+    assert mentions(log.damage, f"{SECOND} ... missing")
+    assert contents_of(log) == long_script.contents.with_base(6)
 
 
-def test_truncated_segment_is_rejected(long_script):
+def test_a_segment_that_an_older_version_left_unsealed_is_sealed_at_startup(long_script):
+    disk = damaged(long_script.disk, FIRST, 4096, bytes(100))
+    open_log(disk)
+    disk = disk.image().after_crash("lost")
+    disk.unlink(SECOND)
+    with pytest.raises(CorruptLog, match=f"{SECOND}.*missing"):
+        open_log(disk)
+
+
+def test_nothing_is_appended_to_a_segment_before_its_predecessor_is_sealed(script):
+    script.disk.fail("write", OSError(errno.ENOSPC, "full"), FIRST)
+    for _ in range(2):
+        with pytest.raises(DiskFull):
+            script.log.append([Batch(6, 1, 1, payload(5, 4000))], None)
+    script.disk.heal()
+    script.append([Batch(6, 1, 1, payload(5, 4000))])
+    disk = script.disk.image().after_crash("lost")
+    disk.unlink(SECOND)
+    with pytest.raises(CorruptLog):
+        open_log(disk)
+
+
+def test_a_truncated_segment_is_detected(long_script):
     for path in (FIRST, SECOND):
         for length in (0, 100, 5000, 8192, 8300, *([SEGMENT_BYTES - 8] if path == SECOND else [])):
             copy = long_script.disk.image().after_crash("kept")
             copy.names[path].view = copy.names[path].view[:length]
-            with pytest.raises(CorruptLog):
-                open_log(copy)
+            assert loses_entries(copy, long_script.contents)
 
 
 def test_segment_of_another_store_is_rejected(script):
@@ -198,7 +263,6 @@ def test_segment_that_does_not_continue_the_one_before_it_is_rejected(long_scrip
     assert header is not None and layout.decode_header(block) is not None
     for wrong in (
         header._replace(seed=header.seed ^ 1),
-        header._replace(number=3),
         header._replace(hard_state=HardState(9, None)),
     ):
         with pytest.raises(CorruptLog, match=facts(f"{SECOND} ... byte 0 ... continue")):
@@ -224,28 +288,31 @@ def test_record_of_an_unknown_kind_is_rejected_as_a_newer_version(script, monkey
         open_log(damaged(script.disk, FIRST, tail.end, b"".join(newer.parts)))
 
 
-def test_missing_or_damaged_meta_is_rejected(script):
-    copy = script.disk.image().after_crash("kept")
-    copy.unlink("/data/meta")
-    with pytest.raises(CorruptLog, match="meta: corrupt.*missing"):
-        open_log(copy)
-    length = len(script.disk.names["/data/meta"].view)
-    for offset in range(length - 1):
-        with pytest.raises((CorruptLog, UnsupportedVersion)):
-            open_log(flipped(script.disk, "/data/meta", offset))
-    for text in (b"", b"[1]", b"null", b'{"format": 1}'):
-        copy = script.disk.image().after_crash("kept")
-        copy.names["/data/meta"].view = bytearray(text)
-        with pytest.raises(CorruptLog, match="meta: corrupt"):
-            open_log(copy)
+def test_a_missing_or_damaged_meta_file_is_written_again(long_script):
+    original = bytes(long_script.disk.names["/data/meta"].view)
+    disks = [flipped(long_script.disk, "/data/meta", offset) for offset in range(len(original) - 1)]
+    for text in (None, b"", b"[1]", b"null", b'{"format": 1}'):
+        disks.append(long_script.disk.image().after_crash("kept"))
+        disks[-1].unlink("/data/meta")
+        if text is not None:
+            disks[-1].write(disks[-1].create("/data/meta"), 0, [text])
+    for disk in disks:
+        assert contents_of(open_log(disk)) == long_script.contents
+        assert disk.names["/data/meta"].durable == original
 
 
-def test_unknown_versions_raise_a_clear_error(script):
-    with pytest.raises(UnsupportedVersion, match=r"0001\.wal: format version 2"):
-        open_log(damaged(script.disk, FIRST, 8, b"\x02"))
+def test_without_meta_and_headers_the_log_is_rejected(script):
+    disk = flipped(script.disk, FIRST, 20)
+    disk.unlink("/data/meta")
+    with pytest.raises(CorruptLog, match="meta: corrupt"):
+        open_log(disk)
+
+
+def test_an_unknown_version_raises_a_clear_error(script):
     meta = json.loads(bytes(script.disk.names["/data/meta"].view))
+    del meta["crc32"]
     copy = script.disk.image().after_crash("kept")
-    copy.names["/data/meta"].view = bytearray(json.dumps({**meta, "format": 7}).encode())
+    save_document(copy, "/data/meta", {**meta, "format": 7})
     with pytest.raises(UnsupportedVersion, match="meta: format version 7"):
         open_log(copy)
 

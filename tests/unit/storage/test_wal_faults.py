@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from tests.unit.memory_disk import MemoryDisk, each_failure
+from tests.unit.memory_disk import NOT_READS, MemoryDisk, each_failure
 from tests.unit.storage.wal_model import STEPS, Script, contents_of, open_log, payload
 from zraft.errors import StorageError
 from zraft.storage import Batch, DiskFull, HardState, SyncFailed
@@ -22,7 +22,7 @@ def disk():
 @pytest.mark.slow
 def test_io_error_at_every_disk_operation():
     """After a failed operation every call raises without touching the disk, and nothing acknowledged is lost."""
-    for disk, script in each_failure(Script, STEPS, BROKEN, least=80):
+    for disk, script in each_failure(Script, STEPS, BROKEN, least=70, only=NOT_READS):
         if script is None:
             continue
         operations = len(disk.operations)
@@ -43,10 +43,10 @@ def test_io_error_at_every_disk_operation():
         assert found in script.allowed
 
 
-def test_read_error_disables_the_log(disk):
+def test_a_read_error_that_is_not_damage_disables_the_log(disk):
     script = Script(disk)
     script.append([Batch(1, 1, 1, b"x")])
-    disk.fail("read", BROKEN, ".wal")
+    disk.fail("read", OSError(errno.ESTALE, "stale file handle"), ".wal")
     with pytest.raises(SyncFailed, match="reading /data failed"):
         script.log.read(1, 100)
     disk.heal()
@@ -203,7 +203,7 @@ def test_io_error_at_every_operation_of_recovery(disk):
     position = 0
     while True:
         copy = disk.image().after_crash("kept")
-        with copy.failing(position, BROKEN) as hit:
+        with copy.failing(position, BROKEN, NOT_READS) as hit:
             try:
                 open_log(copy)
             except StorageError as error:

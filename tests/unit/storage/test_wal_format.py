@@ -83,24 +83,17 @@ def test_retry_after_a_full_disk_has_a_different_crc():
     assert len(crcs) == 3
 
 
-def test_end_marker_is_tied_to_its_segment_and_is_not_a_record():
-    mark = layout.encode_mark(123456, IDENTITY)
-    assert len(mark) == layout.MARK_BYTES
-    data = bytes(72) + mark + bytes(1000)
-    assert layout.durable_claim(data, 0, len(data), IDENTITY) == 123456
-    assert layout.durable_claim(data, 0, len(data), layout.identity_of(1234, 6)) == 0
-    for bit in range(8 * len(mark)):
+@pytest.mark.parametrize("hard_state", [None, HardState(7, None), HardState(7, "nö")])
+def test_a_checkpoint_is_tied_to_its_segment_and_detects_every_flipped_bit(hard_state):
+    checkpoint = layout.Checkpoint(123456, 99, (12, 3), hard_state, is_sealed=True)
+    data = layout.encode_checkpoint(checkpoint, IDENTITY)
+    assert layout.decode_checkpoint(data + b"the rest of a longer vote", IDENTITY) == checkpoint
+    assert layout.decode_checkpoint(data, layout.identity_of(1234, 6)) is None
+    assert layout.decode_checkpoint(data[:-1], IDENTITY) is None
+    for bit in range(8 * len(data)):
         damaged = bytearray(data)
-        damaged[72 + bit // 8] ^= 1 << bit % 8
-        assert layout.durable_claim(bytes(damaged), 0, len(data), IDENTITY) == 0
-    unchained = layout.record_header_at(data, 72, IDENTITY)
-    assert unchained is not None and unchained.end > 1 << 32, "its length exceeds any segment"
-    assert layout.record_at(data, 72, IDENTITY, 0) is None
-
-
-def test_any_record_fully_overwrites_the_end_marker():
-    hard_state_bytes = layout.hard_state_record_bytes(HardState(1, None))
-    assert min(layout.batch_record_bytes(0), hard_state_bytes, layout.RESET_RECORD_BYTES) >= layout.MARK_BYTES
+        damaged[bit // 8] ^= 1 << bit % 8
+        assert layout.decode_checkpoint(bytes(damaged), IDENTITY) is None
 
 
 @pytest.mark.parametrize("begin", [0, 8192])

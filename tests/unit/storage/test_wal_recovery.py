@@ -7,9 +7,9 @@ import struct
 import pytest
 
 from tests.unit.memory_disk import MemoryDisk
-from tests.unit.storage.wal_model import SEGMENT_BYTES, Script, contents_of, damaged, open_log, payload
+from tests.unit.storage.wal_model import SEGMENT_BYTES, STORE_ID, Script, contents_of, damaged, open_log, payload
 from zraft.errors import StorageError
-from zraft.storage import Batch, CorruptLog, HardState
+from zraft.storage import Batch, CorruptLog, HardState, WriteAheadLog
 from zraft.storage.errors import DirectoryInUse, WrongNode
 from zraft.storage.log import format as layout
 
@@ -58,13 +58,13 @@ def writes_of_opening(disk):
 def test_only_the_last_append_and_a_torn_tail_are_rewritten(leftover):
     start, script = log_with(100, 200).log._tail.end, log_with(100, 200, 300)
     end = script.log._tail.end
-    mark = (end, layout.MARK_BYTES)
-    assert writes_of_opening(copy_of(script)) == [mark]
-    torn = damaged(script.disk, FIRST, end, leftover.ljust(layout.MARK_BYTES, b"\0"))
-    assert writes_of_opening(torn) == [(start, end - start + len(leftover)), mark]
+    [checkpoint] = writes_of_opening(copy_of(script))
+    assert checkpoint[0] == layout.CHECKPOINT_START
+    torn = damaged(damaged(script.disk, FIRST, end, leftover), FIRST, layout.CHECKPOINT_START, bytes(8))
+    assert writes_of_opening(torn) == [(start, end - start + len(leftover)), checkpoint]
 
 
-def test_only_a_full_disk_may_prevent_the_end_marker():
+def test_only_a_full_disk_may_prevent_the_checkpoint():
     script = log_with(100)
     full, broken = copy_of(script), copy_of(script)
     full.fail("write", OSError(errno.ENOSPC, "full"), ".wal")
@@ -85,13 +85,10 @@ def test_the_first_segment_must_start_the_log(fields):
     assert f"{FIRST}: corrupt at byte 0:" in rejection(with_header(log_with(100).disk, FIRST, **fields))
 
 
-def test_damaged_and_missing_files_are_reported_at_byte_0():
-    script = log_with(3000, 3000, 3000)
-    assert f"{SECOND}: corrupt at byte 0:" in rejection(damaged(script.disk, SECOND, 0, b"damaged"))
-    for path in (SECOND, "/data/meta"):
-        disk = copy_of(script)
-        disk.unlink(path)
-        assert f"{path}: corrupt at byte 0:" in rejection(disk)
+def test_a_missing_last_segment_is_reported_at_byte_0():
+    disk = copy_of(log_with(3000, 3000, 3000))
+    disk.unlink(THIRD)
+    assert f"{THIRD}: corrupt at byte 0:" in rejection(disk)
 
 
 def test_a_last_segment_that_has_grown_is_accepted():
@@ -131,20 +128,13 @@ def test_a_complete_log_must_start_with_entry_1():
 
 
 def test_only_an_empty_first_segment_is_replaced_if_meta_is_missing():
-    def without_meta(disk):
+    def reopened(script):
+        disk = copy_of(script)
         disk.unlink("/data/meta")
-        return disk
+        return WriteAheadLog.open(disk, "/data", "n1", new_store_id=5, segment_bytes=SEGMENT_BYTES)
 
-    empty = log_with()
-    disk = damaged(empty.disk, FIRST, layout.DATA_START, bytes(layout.MARK_BYTES))
-    others = [with_header(disk, FIRST, number=number) for number in (0, 2)]
-    others.append(damaged(disk, FIRST, layout.DATA_START, b"\x01"))
-    for name in ("/data/0000000000000000.wal", SECOND):
-        others.append(disk.image().after_crash("kept"))
-        others[-1].rename(FIRST, name)
-    for other in others:
-        assert "/data/meta: corrupt" in rejection(without_meta(other))
-    assert open_log(without_meta(disk)).last_index == 0
+    assert reopened(log_with()).store_id == 5
+    assert reopened(log_with(100)).store_id == STORE_ID
 
 
 @pytest.mark.parametrize("node_id", ["n0", "n2"])

@@ -247,7 +247,7 @@ class Scan:
         if checkpoint.crc != self.crc:
             self._lose(segment.number, self.end, "the records are not those that were written")
         self.hard_state, self._knows_hard_state = checkpoint.hard_state, True
-        if not self._knows_base and not self.stretches[-1].last_index:
+        if self.damage and not self._knows_base and not self.stretches[-1].last_index:
             self.stretches[-1].reset(*checkpoint.last, self._numbers[0])
             self._knows_base = not checkpoint.last[0]
 
