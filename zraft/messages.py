@@ -193,6 +193,8 @@ class MoveNotice(NamedTuple):
     client: str
     peer: str
     former: str  # the sender's earlier addresses, one per line
+
+
 class RepairRequest(NamedTuple):
     """A node with damaged data -> the leader, in response to its messages: replace my store with the one on this frame.
 

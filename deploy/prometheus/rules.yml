@@ -41,6 +41,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is low on disk space, or could not save a snapshot."
+      - alert: ZraftDiskDamage
+        # Damage that is found at startup precedes the first scrape, so the counter does not increase.
+        expr: |
+          zraft_recent_repairs > 0 or (zraft_damage_found_total > 0 unless zraft_damage_found_total offset 1d > 0)
+            or increase(zraft_damage_found_total[1d]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged files in the last 24 hours: check its disk."
       - alert: ZraftDiskSlow
         expr: |
           histogram_quantile(0.99, sum by (le, instance) (rate(zraft_fsync_duration_seconds_bucket[5m]))) > 0.1

@@ -24,6 +24,7 @@ MIB = 1024 * 1024
 QUOTA_WARNING_PERCENT = 80
 SLOW_DISK_MS = 100
 SLOW_CPU_MS = 50
+_UNKNOWN_STORE_ID = "0" * 16
 
 Finding = tuple[str, str] | None
 """A message and a remedy, which may be "". The message of a node check is a phrase that follows the node's name."""
@@ -167,7 +168,7 @@ def damaged(node: Report, _: ClusterView) -> Finding:
 @check("node", unready=True, exported=False)
 def data_missing(node: Report, cluster: ClusterView) -> Finding:
     expected = cluster.members.get(node["node"], {}).get("store_id")
-    if node.get("role") != "joining" or expected in (None, _NO_CLUSTER_ID, node.get("store_id")):
+    if node.get("role") != "joining" or expected in (None, _UNKNOWN_STORE_ID, node.get("store_id")):
         return None
     remedy = f"mount its volume, or if the data is lost run `zraft-cli members replace {node['node']}`"
     return "is running without its data", remedy

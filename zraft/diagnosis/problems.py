@@ -48,3 +48,18 @@ def _run(checks: Sequence[Check], subject: str, report: Report, cluster: Cluster
             message, remedy = finding
             problems.append(Problem(check.name, node, f"{node} {message}" if node else message, remedy, check.unready))
     return problems
+
+
+def notices(reports: Sequence[Report]) -> list[str]:
+    """Describe the damage that nodes have already repaired. It is not a problem, but their disks may be failing."""
+    found = []
+    for report in reports:
+        if repairs := report.get("recent_repairs"):
+            times = "once" if repairs == 1 else f"{repairs} times"
+            what = f"was repaired from its peers {times} in the last 24 hours ({report['last_damage']})"
+        elif report.get("log_damage_found") or report.get("snapshot_damage_found"):
+            what = "has found damaged files since it started"
+        else:
+            continue
+        found.append(f"{report['node']} {what}: check its disk")
+    return found

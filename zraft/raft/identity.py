@@ -31,7 +31,7 @@ def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for:
     Requests are accepted from any sender, which may have been added by an entry that this node lacks (dissertation
     4.1). Replies are accepted only from members whose store id matches the active configuration.
     """
-    if sender == node.id:
+    if sender == node.id or (node.is_wiped and not meant_for):
         return False
     if meant_for == VACANT and not node.fresh:
         if not is_founding_election(node, message):
@@ -96,7 +96,7 @@ def wait_as_wiped(node: RaftState, sender: str) -> None:
     The first election is unanimous, so this node must have voted and then lost its disk. Voting again could elect two
     leaders in one term. The volume may just not be mounted, so an operator decides.
     """
-    node.configs = [(0, Membership(0, {}))]
+    node.configs, node.is_wiped = [(0, Membership(0, {}))], True
     node.note(
         f"the data directory is empty, but {sender} has data of a cluster that includes {node.id}. If the volume is "
         f"not mounted or the addresses are wrong, correct that; if the data was lost, run "

@@ -62,6 +62,7 @@ class RaftState:
         # The store ids seen in peers' requests, where they differ from the active configuration.
         self.unknown_stores: dict[str, int] = {}
         self.noted_peers: set[str] = set()  # Peers for which an identity mismatch has already been logged.
+        self.is_wiped = False  # Whether it started empty as an initial member of a cluster that has data.
         self.removed_at = 0  # The index of the entry that removed this node according to a peer, or 0.
 
         # Writes. durable_sequence <= sequence; they are equal if no write is in progress.

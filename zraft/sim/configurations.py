@@ -154,7 +154,8 @@ class Configurations:
                 raise Violation(
                     "a removed store cannot rejoin", f"{name} adds {node} with data from before its removal"
                 )
-            if disk is None:
+            is_damaged = node in self._disk_models and self._disk_models[node].is_damaged  # its store is yet to come
+            if disk is None and not is_damaged:
                 raise Violation(
                     "a joining node has the expected identity", f"{name} adds {node} with another node's store ID"
                 )

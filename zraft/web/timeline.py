@@ -83,6 +83,8 @@ def _changes(before: Status, after: Status) -> Iterator[tuple[str, str]]:
         yield "heal", f"healed ({', '.join(healed)})"
     if added := sorted(new - old):
         yield "fault", ", ".join(added)
+    if after.get("recent_repairs", 0) > before.get("recent_repairs", 0):
+        yield "heal", f"repaired from its peers ({after['last_damage']})"
     if "snapshot_index" in before and after["snapshot_index"] > before["snapshot_index"]:
         yield "snapshot", f"snapshot at index {after['snapshot_index']}"
 
@@ -90,4 +92,9 @@ def _changes(before: Status, after: Status) -> Iterator[tuple[str, str]]:
 def _problems(status: Status) -> set[str]:
     """Return the injected faults and the real ones."""
     stalls = [f"{name} stalled" for name, actor in status.get("actors", {}).items() if actor.get("stalled")]
-    return {*describe_faults(status), *stalls, *(["disk full"] if status.get("disk_full") else [])}
+    states = {
+        "disk full": status.get("disk_full"),
+        "damaged data": status.get("role") == "damaged",
+        "damaged file": status.get("log_damage") or status.get("snapshot_damage"),
+    }
+    return {*describe_faults(status), *stalls, *(name for name, is_present in states.items() if is_present)}

@@ -6,10 +6,10 @@ from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, applied_respon
 from tests.wording import facts
 from zraft.errors import DataDamaged, NodeMustStop
 from zraft.messages import (
-    Applied,
     Append,
     AppendEntries,
     AppendReply,
+    Applied,
     CompactLog,
     Entry,
     EntryKind,

@@ -98,7 +98,8 @@ class Invariants:
         if self._configs_seen.get(node.id) == (self._log_seen[node.id], configs):
             return
         self._configs_seen[node.id] = (self._log_seen[node.id], list(configs))
-        found = [(0, node.initial)]
+        is_wiped = configs[0] == (0, Membership(0, {}))  # it waits to be replaced, like a node that joins
+        found = [configs[0] if is_wiped else (0, node.initial)]
         for index in range(1, log.last_index + 1):
             entry = node.entry(index)
             if entry.kind == EntryKind.CONFIG:

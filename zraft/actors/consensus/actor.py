@@ -20,8 +20,8 @@ from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.consensus.pending_requests import HandOverRequest, Proposals, ResponseBuffer, Transfers, Watchers
 from zraft.actors.consensus.reachability import Reachability
 from zraft.actors.consensus.recovery import durable_from, log_from, unpack_batches
-from zraft.actors.consensus.restore_guard import RestoreGuard
 from zraft.actors.consensus.repair import Repair, known_members
+from zraft.actors.consensus.restore_guard import RestoreGuard
 from zraft.actors.consensus.round_trips import RoundTrips
 from zraft.actors.consensus.stalls import Stalls
 from zraft.actors.consensus.status import report_of

@@ -1,7 +1,7 @@
 """Runs instead of the Raft core while the node's data is damaged, and asks the leader to have it replaced.
 
 The node appears to its peers with the store id of the directory that will replace the damaged one. It sends nothing but
-`RepairRequest`, so it neither votes nor counts toward a quorum (damaged-node-is-silent).
+`RepairRequest`, so it neither votes nor counts toward a quorum (replace-after-commit).
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import click
 
 from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_response
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.diagnosis import ClusterView, Report, diagnose, why_not_stop
+from zraft.diagnosis import ClusterView, Report, diagnose, notices, why_not_stop
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
 from zraft.diagnosis.survivors import best_survivor, survivors_of_lost_quorum
 from zraft.errors import OutcomeUnknown, Unavailable
@@ -102,10 +102,11 @@ def _check_health(session: CliSession) -> None:
         "healthy": bool(well),
         "troubles": troubles,
         "problems": [problem._asdict() for problem in problems],
+        "notices": notices(reports),
         "leader": (leader_in(reports) or {}).get("node"),
         "best_survivor": best_survivor(survivors)["node"] if survivors else None,
     }
-    session.print(result, "\n".join(troubles + well) or None)
+    session.print(result, "\n".join(troubles + well + [f"note: {text}" for text in notices(reports)]) or None)
     if outage:
         raise Failure(f"the cluster is unavailable: {outage}", ExitStatus.UNAVAILABLE)
     click.get_current_context().exit(ExitStatus.FAILED if troubles else ExitStatus.DONE)

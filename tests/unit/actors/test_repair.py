@@ -1,0 +1,343 @@
+"""Damaged files on simulated nodes: each is replaced from memory or from the peers, and nothing is lost."""
+
+from copy import deepcopy
+
+import pytest
+
+from tests.sampling import sampled
+from tests.unit.actors.simulated import OPTIONS, Scene, ScriptedClient, actor, process_of, tiny_chunks
+from tests.wording import mentions
+from zraft.client import requests
+from zraft.errors import InvalidRequest
+from zraft.faults.damage import FILES, KINDS
+from zraft.sim import cluster as sim_cluster
+from zraft.sim.availability import raft_of
+from zraft.storage.log.format import DATA_START
+
+pytestmark = pytest.mark.slow
+
+CALM = OPTIONS._replace(clients=1, think_ms=40, snapshot_entries=12, chunk_bytes=2_000)
+NO_SNAPSHOTS = CALM._replace(snapshot_entries=1_000_000)
+
+
+@pytest.fixture(autouse=True)
+def real_encoding():
+    with tiny_chunks():
+        yield
+
+
+def started(options=CALM, writes=30):
+    scene = Scene(1, options).begin()
+    scene.serve(writes)
+    return scene
+
+
+def files(machine, suffix=""):
+    names = sorted(machine.disk.list_directory(f"/{machine.name}"))
+    return [f"/{machine.name}/{name}" for name in names if name.endswith(suffix)]
+
+
+def contents(machine):
+    paths = (*files(machine, ".wal"), *files(machine, ".snapshot"), *files(machine, "meta"))
+    return {path: machine.disk.contents(path) for path in paths}
+
+
+def model_of(scene, machine):
+    return scene.cluster.invariants.disk_models[machine.name]
+
+
+def status(machine):
+    consensus = actor(machine, "consensus")
+    return {} if consensus is None else consensus.status()
+
+
+def replaced(scene):
+    return scene.cluster.counts["stores-replaced"]
+
+
+def lose_last_segment(scene, machine):
+    """Crash a node, and start it without its newest segment."""
+    machine.crash(power=False)
+    machine.disk.damage(files(machine, ".wal")[-1], None)
+    model_of(scene, machine).is_damaged = True
+    machine.start()
+
+
+def flip(scene, machine, path, offset):
+    data = bytearray(machine.disk.contents(path))
+    data[offset] ^= 1
+    machine.disk.damage(path, bytes(data))
+    model_of(scene, machine).has_harmless_damage = True
+
+
+def wait_until_repaired(scene, machine, count=1):
+    def is_repaired():
+        members = scene.cluster.invariants.configurations.newest
+        is_voter = machine.name in members.voters and not members.is_changing
+        return replaced(scene) == count and is_voter and status(machine).get("role") in ("follower", "leader")
+
+    scene.run_until(is_repaired)
+
+
+def ask(scene, request):
+    client = ScriptedClient(scene.cluster)
+    client.ask(request, node=scene.pick("leader").name)
+    scene.run_until(lambda: client.answers)
+    [(value, error)] = client.answers
+    if error is not None:
+        raise error
+    return value
+
+
+# --- repair from the peers
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_node_that_lost_its_last_segment_is_repaired_twice_and_keeps_one_copy(role):
+    scene = started()
+    machine = scene.pick(role)
+    for count in (1, 2):
+        lose_last_segment(scene, machine)
+        before = contents(machine)
+        wait_until_repaired(scene, machine, count)
+        kept = {
+            f"/{machine.name}/{name}": machine.disk.contents(f"/{machine.name}/damaged/{name}")
+            for name in machine.disk.list_directory(f"/{machine.name}/damaged")
+        }
+        assert kept == before
+        assert actor(machine, "log_writer").status()["recent_repairs"] == count
+        scene.serve(15)
+    scene.finish()
+
+
+def test_a_damaged_node_keeps_its_files_and_is_silent_without_a_quorum():
+    """The damaged node and the leader hold writes that the third node lacks, so those two must not form a quorum."""
+    scene = started()
+    leader, behind = scene.pick("leader"), scene.pick("follower")
+    [damaged] = set(scene.machines.values()) - {leader, behind}
+    behind.crash(power=False)
+    scene.serve(5)
+    leader.crash(power=False)
+    lose_last_segment(scene, damaged)
+    before = contents(damaged)
+    behind.start()
+    scene.run_for(2_500)
+    assert scene.leader() is None and contents(damaged) == before
+    assert mentions(status(damaged)["repair"]["waiting"], "no leader ... salvage")
+    leader.start()
+    wait_until_repaired(scene, damaged)
+    scene.finish()
+
+
+def test_a_node_starts_normally_if_its_missing_file_is_put_back():
+    scene = started()
+    machine = scene.pick("follower")
+    scene.cut_off(machine)
+    machine.crash(power=False)
+    path = files(machine, ".wal")[-1]
+    machine.disk.rename(path, "/elsewhere")
+    model_of(scene, machine).is_damaged = True
+    machine.start()
+    scene.run_until(lambda: status(machine).get("role") == "damaged")
+    machine.crash(power=False)
+    machine.disk.rename("/elsewhere", path)
+    machine.start()
+    scene.finish()
+    assert not replaced(scene)
+
+
+def test_a_repair_that_the_cluster_has_committed_continues_although_the_file_is_put_back():
+    scene = started()
+    machine = scene.pick("follower")
+    machine.crash(power=False)
+    path = files(machine, ".wal")[-1]
+    machine.disk.rename(path, "/elsewhere")
+    model_of(scene, machine).is_damaged = True
+    machine.start()
+    scene.run_until(lambda: replaced(scene))
+    machine.crash(power=False)
+    machine.disk.rename("/elsewhere", path)
+    machine.start()
+    wait_until_repaired(scene, machine)
+    scene.finish()
+
+
+def test_an_older_copy_of_a_directory_stays_damaged_after_a_restart():
+    """Its files look intact, and only the leader that has its acknowledgments can tell."""
+    scene = started(NO_SNAPSHOTS._replace(segment_bytes=64 * 1024), writes=3)
+    machine = scene.pick("follower")
+    machine.crash(power=False)
+    old_files, old_model = contents(machine), deepcopy(model_of(scene, machine).terms)
+    machine.start()
+    scene.serve(10)
+    machine.crash(power=False)
+    for path, data in old_files.items():
+        machine.disk.damage(path, data)
+    model, scene.cluster.invariants.lost = model_of(scene, machine), {machine.name}
+    model.is_damaged = len(old_model) < len(model.terms)
+    scene.cluster.invariants._check_recovered_state = lambda *arguments: None  # it starts with what the copy holds
+    machine.start()
+    scene.run_until(lambda: status(machine).get("role") == "damaged")
+    scene.cut_off(machine)
+    machine.crash(power=False)
+    machine.start()
+    scene.run_for(100)
+    assert mentions(status(machine)["repair"]["reason"], "older copy")
+
+
+def test_a_damaged_node_that_an_operator_removed_stays_out_until_it_is_added():
+    scene = started()
+    machine = scene.pick("follower")
+    machine.crash(power=False)
+    ask(scene, requests.remove_member(machine.name))
+    scene.run_for(100)
+    lose_last_segment(scene, machine)
+    scene.run_for(1_000)
+    assert status(machine)["role"] == "damaged" and machine.name not in raft_of(scene.leader()).membership.members
+    address = scene.cluster.shared.addresses[machine.name]
+    ask(scene, requests.add_member(machine.name, address.peer, address.client, False))
+    wait_until_repaired(scene, machine, count=0)
+    scene.finish()
+
+
+@pytest.mark.parametrize(("limit", "reason"), [(0, "turned off"), (1, "limit")])
+def test_beyond_its_limit_a_node_waits_for_members_replace(monkeypatch, limit, reason):
+    monkeypatch.setattr(sim_cluster, "REPAIRS_PER_DAY", limit)
+    scene = started(writes=5)
+    machine = scene.pick("follower")
+    for count in range(limit):
+        lose_last_segment(scene, machine)
+        wait_until_repaired(scene, machine, count + 1)
+    lose_last_segment(scene, machine)
+    scene.run_for(500)
+    assert replaced(scene) == limit
+    assert mentions(status(machine)["repair"]["waiting"], f"{reason} ... members replace {machine.name}")
+    ask(scene, requests.replace_member(machine.name, None, None))
+    wait_until_repaired(scene, machine, limit + 1)
+    scene.finish()
+
+
+@pytest.mark.parametrize("joins", [False, True])
+def test_an_empty_directory_waits_for_members_replace(joins):
+    scene = started()
+    machine = scene.pick("follower")
+    with pytest.raises(InvalidRequest, match="with its data"):
+        ask(scene, requests.replace_member(machine.name, None, None))
+    machine.crash(power=True)
+    machine.disk.wipe()
+    scene.cluster.invariants.on_wiped(machine.name, scene.cluster.scheduler.now_us)
+    machine.joins = joins
+    machine.start()
+    scene.run_for(500)
+    assert status(machine)["role"] == "joining" and not replaced(scene)
+    ask(scene, requests.replace_member(machine.name, None, None))
+    wait_until_repaired(scene, machine)
+    scene.finish()
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_with_fewer_than_three_voters_a_damaged_node_stops_and_keeps_its_files(nodes):
+    scene = started(CALM._replace(nodes=nodes), writes=5)
+    machine = scene.pick("leader")
+    lose_last_segment(scene, machine)
+    before = contents(machine)
+    scene.run_until(lambda: machine.given_up)
+    assert mentions(machine.given_up, ".wal ... missing ... salvage") and contents(machine) == before
+
+
+def test_a_replacement_does_not_bootstrap_although_its_configuration_lists_only_itself():
+    scene = started(NO_SNAPSHOTS._replace(nodes=1, spares=2), writes=3)
+    first = scene.machines["n1"]
+    for name in ("n2", "n3"):
+        scene.cluster.add_machine(name, joins=True).start()
+        address = scene.cluster.shared.addresses[name]
+        ask(scene, requests.add_member(name, address.peer, address.client, False))
+        scene.run_until(lambda name=name: name in scene.cluster.invariants.configurations.newest.voters)
+        scene.run_for(50)
+    lose_last_segment(scene, first)
+    scene.run_until(lambda: first.disk.list_directory("/n1/damaged"))
+    scene.cut_off(first)
+    scene.run_for(1_000)
+    assert status(first)["role"] == "joining"
+    scene.finish()
+
+
+def test_two_of_five_nodes_are_repaired_at_once():
+    scene = started(CALM._replace(nodes=5))
+    damaged = list(scene.machines.values())[:2]
+    for machine in damaged:
+        lose_last_segment(scene, machine)
+    for machine in damaged:
+        wait_until_repaired(scene, machine, count=2)
+    scene.finish()
+
+
+@pytest.mark.parametrize("delay_us", sampled(range(0, 8_000, 250), [1_000, 3_000]))
+@pytest.mark.parametrize("victim", ["power", "log_writer"])
+def test_a_repair_continues_after_a_crash_while_the_files_are_set_aside(victim, delay_us):
+    scene = started(writes=15)
+    machine = scene.pick("follower")
+    lose_last_segment(scene, machine)
+    scene.run_until(lambda: process_of(machine).supervisor.store_change is not None)
+    if victim == "power":
+        scene.cluster.advance(delay_us)
+        machine.crash(power=True)
+        machine.start()
+    else:
+        process_of(machine).ask_kill(victim, delay_us // 250)
+    wait_until_repaired(scene, machine)
+    scene.finish()
+
+
+# --- without the peers
+
+
+def test_damage_that_snapshots_cover_needs_no_peers():
+    scene = started(CALM._replace(segment_bytes=64 * 1024))
+    for number, machine in enumerate(scene.machines.values()):
+        machine.crash(power=True)
+        flip(scene, machine, files(machine, ".wal")[0], DATA_START + 700 + 150 * number)
+        machine.start()
+    scene.run_until(lambda: all(actor(each, "consensus") for each in scene.machines.values()))
+    assert all(actor(machine, "log_writer").status()["log_damage"] for machine in scene.machines.values())
+    scene.finish()
+    assert not replaced(scene)
+
+
+CASES = [(file, kind) for file in FILES for kind in KINDS]
+
+
+@pytest.mark.parametrize(("file", "kind"), sampled(CASES, [("log-end", "delete"), ("snapshot", "flip")]))
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_running_nodes_replace_damaged_files_by_themselves(file, kind, is_idle):
+    """All three are damaged at once, so a repair from peers would be impossible."""
+    scene = started()
+    faults = scene.cluster.faults
+    if is_idle:
+        scene.cluster.clients.pop("c1").stop()
+    for machine in scene.machines.values():
+        scene.run_until(lambda machine=machine: faults._damage_file(machine, file, kind, crash_chance=0))
+    scene.run_until(lambda: not scene.cluster._has_damage(), within_ms=8_000)
+    for machine in scene.machines.values():
+        machine.crash(power=True)
+        machine.start()
+    scene.finish()
+    assert not replaced(scene)
+
+
+@pytest.mark.parametrize("suffix", [".snapshot", ".wal"])
+def test_a_leader_with_a_damaged_file_still_brings_a_new_node_up_to_date(monkeypatch, suffix):
+    monkeypatch.setattr("zraft.storage.scrub.REST_MS", 1_000_000)
+    monkeypatch.setattr("zraft.raft.applying.KEEP_TAIL_BYTES", 0)
+    scene = started((CALM if suffix == ".snapshot" else NO_SNAPSHOTS)._replace(spares=1), writes=24)
+    scene.cluster.clients.pop("c1").stop()
+    scene.run_for(100)
+    leader = scene.pick("leader")
+    path = files(leader, suffix)[-1 if suffix == ".snapshot" else 0]
+    flip(scene, leader, path, -30 if suffix == ".snapshot" else DATA_START + 200)
+    scene.cluster.add_machine("n4", joins=True).start()
+    address = scene.cluster.shared.addresses["n4"]
+    ask(scene, requests.add_member("n4", address.peer, address.client, False))
+    scene.run_until(lambda: status(scene.machines["n4"]).get("role") == "follower")
+    found = actor(leader, "log_writer").status() | actor(leader, "snapshot_writer").status()
+    assert found["log_damage_found"] + found["snapshot_damage_found"] == 1
