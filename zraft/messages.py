@@ -196,7 +196,7 @@ class MoveNotice(NamedTuple):
 
 
 class RepairRequest(NamedTuple):
-    """A node with damaged data -> the leader, in response to its messages: replace my store with the one on this frame.
+    """Follower -> leader, in response to its messages: my store is damaged, so replace it with the one on this frame.
 
     Response: RepairApproved, once a configuration with the new store id is committed.
     """
@@ -206,7 +206,9 @@ class RepairRequest(NamedTuple):
 
 
 class RepairApproved(NamedTuple):
-    """Leader -> a node with damaged data: the store that this frame is addressed to is a committed member."""
+    """Leader -> a follower with damaged data: a committed configuration has this store, so create it."""
+
+    store_id: int
 
 
 # --- consensus <-> log_writer, applier -------------------------------------------------------------------------

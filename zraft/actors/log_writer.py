@@ -93,7 +93,7 @@ class LogWriter(Actor):
 
     def on_start(self) -> None:
         if self.repairs is not None:
-            self.repairs.release()
+            self.repairs.close()
         try:
             self.log = self.open_log()
         except CorruptLog as error:
@@ -289,7 +289,7 @@ class LogWriter(Actor):
         if self.damaged is None:
             self.log.close()
         if self.repairs is not None:
-            self.repairs.release()
+            self.repairs.close()
 
     def status(self) -> LogWriterStatus:
         marker = self.log.marker if self.damaged is None else self.damaged.marker

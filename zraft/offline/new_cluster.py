@@ -33,7 +33,6 @@ from zraft.wire import WireError
 from zraft.wire.peers import unpack_entries
 
 READ_LOG_BYTES = 4 * 1024 * 1024
-REPAIR_NAME = "repair"
 
 log = logging.getLogger(__name__)
 
@@ -79,8 +78,6 @@ def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progr
     corrupt, or belongs to another node.
     """
     salvage = f"`zraft-cli salvage {data_dir} FILE` saves what is still readable"
-    if os.path.exists(data_dir / REPAIR_NAME):
-        raise NoData(f"{data_dir}: is damaged and waiting for repair: recover another member, or {salvage}")
     try:
         os.stat(data_dir / "meta")
     except (FileNotFoundError, NotADirectoryError):
@@ -94,9 +91,7 @@ def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progr
             with closing(SnapshotStore.open(disk, str(data_dir))) as snapshots:
                 state = newest_state(data_dir, snapshots, wal, on_progress)
         except (CorruptLog, CorruptSnapshot) as error:
-            # The advice for a node that fails to start assumes a healthy quorum, so only the finding is quoted.
-            finding = str(error).partition("; ")[0]
-            raise type(error)(f"{finding}: keep this directory, and recover another member, or {salvage}") from error
+            raise type(error)(f"{error}: keep this directory, and recover another member, or {salvage}") from error
         if not state.machine.last_applied:
             raise NoData(f"{data_dir}: there is no state to start a cluster from: the log is empty")
         term = wal.hard_state.term if wal.hard_state is not None else 0

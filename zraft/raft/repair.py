@@ -22,7 +22,7 @@ def on_repair_request(leader: Leader, peer: str, request: RepairRequest, new_sto
         is_committed = node.configs_in_doubt()[0].stores.get(peer) == new_store_id
         # If the new store exists already, the request is late, or comes from a copy of the damaged one.
         if is_committed and peer in membership.learners and not leader.progress[peer].match_index:
-            node.send(peer, RepairApproved())
+            node.send(peer, RepairApproved(new_store_id))
     elif request.is_automatic and membership.stores.get(peer) == request.store_id:
         try:
             change = replacement(membership, peer)

@@ -108,7 +108,7 @@ class Repairs:
         now = self._unix_seconds()
         return sum(abs(now - time) < DAY_SECONDS for time in marker.repaired_at)
 
-    def release(self) -> None:
+    def close(self) -> None:
         """Release the directory lock. This is idempotent."""
         lock, self._lock = self._lock, None
         if lock is not None:

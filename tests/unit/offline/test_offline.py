@@ -2,6 +2,7 @@
 
 import os
 import time
+from contextlib import closing
 from zlib import crc32
 
 import pytest
@@ -38,6 +39,8 @@ from zraft.storage import (
     SnapshotStore,
     WriteAheadLog,
 )
+from zraft.storage.marker import Marker, Stage, save_marker
+from zraft.storage.repairs import Repairs
 
 pytestmark = pytest.mark.slow
 
@@ -243,11 +246,18 @@ def test_recovery_on_a_mount_point_as_an_ordinary_user(tmp_path):
 
 def test_a_directory_that_cannot_be_opened_is_kept_for_salvage(tmp_path):
     corrupt, waiting = make_node(tmp_path / "corrupt"), make_node(tmp_path / "waiting")
-    (corrupt / "meta").write_text("{")
-    (waiting / "repair").touch()
+    max(corrupt.glob("*.wal")).write_bytes(b"")
+    with closing(Repairs(RealDisk(), str(waiting), lambda: 5, lambda: 0, per_day=3)) as repairs:
+        repairs.begin(f"{waiting}: an older copy", is_lost=True, step=lambda: None)
     for data_dir in (corrupt, waiting):
         text = error_message(data_dir, lambda data_dir=data_dir: force(data_dir))
         assert mentions(text, f"another member ... `zraft-cli salvage {data_dir} FILE`") and "delete" not in text
+
+
+def test_a_node_that_was_repaired_earlier_can_be_recovered(tmp_path):
+    data_dir = make_node(tmp_path / "n1")
+    save_marker(RealDisk(), str(data_dir), Marker(Stage.DONE, "an earlier loss", 1, 2, (0,)))
+    assert force(data_dir)
 
 
 def test_only_a_recovered_cluster_counts_as_recovered(tmp_path, backup):

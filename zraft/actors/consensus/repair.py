@@ -69,13 +69,13 @@ class Repair:
         """Respond to each leader with a request, and have the store replaced once one approves."""
         self.levels |= message.levels
         leaders = {}
-        for peer, store_id, meant_for, bodies in message.frames:
+        for peer, store_id, _, bodies in message.frames:
             for body in bodies:
                 with suppress(WireError):
-                    kind = type(unpack_peer(body))
-                    if kind is RepairApproved and meant_for == self.damaged.new_store_id:
-                        self.context.send("supervisor", ReplaceStore(meant_for))
-                    elif kind in FROM_LEADERS:
+                    decoded = unpack_peer(body)
+                    if type(decoded) is RepairApproved and decoded.store_id == self.damaged.new_store_id:
+                        self.context.send("supervisor", ReplaceStore(decoded.store_id))
+                    elif type(decoded) in FROM_LEADERS:
                         self.leader, self.heard_ms, leaders[peer] = peer, self.context.now_ms(), store_id
         request = pack_peer(RepairRequest(self.damaged.store_id, not self.damaged.why_manual), EntriesCache())
         requests = tuple((peer, store_id, request) for peer, store_id in leaders.items() if self.understands(peer))

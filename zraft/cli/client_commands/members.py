@@ -95,7 +95,7 @@ def add_command(session: CliSession, node: str, peer: str, client: str, learner:
     )
 
 
-@members_group.command("move")
+@members_group.command("move", short_help="Change the addresses of a member.")
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.option("--peer", required=True, type=ADDRESS, help="New peer address of the member.")
 @click.option("--client", required=True, type=ADDRESS, help="New client address of the member.")
@@ -143,7 +143,7 @@ def promote_command(session: CliSession, node: str) -> None:
     _change(session, lambda cluster: cluster.promote_member(node), lambda roles: roles.get(node) == "voter", message)
 
 
-@members_group.command("replace")
+@members_group.command("replace", short_help="Let a member continue without its old data.")
 @click.argument("node", metavar="ID", type=NODE_ID)
 @click.option("--peer", type=ADDRESS, help="New peer address, if the node has moved.")
 @click.option("--client", type=ADDRESS, help="New client address, if the node has moved.")

@@ -68,7 +68,7 @@ def _approves_at_once(original: Any, leader: Leader, peer: str, request: Any, ne
     """Lets the node set its files aside before its removal is committed."""
     original(leader, peer, request, new_store_id)
     if leader.node.membership.stores.get(peer) == new_store_id:
-        leader.node.send(peer, RepairApproved())
+        leader.node.send(peer, RepairApproved(new_store_id))
 
 
 @mutant("never-scrubs", "damage-does-not-last")

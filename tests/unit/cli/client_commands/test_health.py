@@ -36,7 +36,8 @@ def test_a_healthy_cluster_has_no_problems(three):
     result = run("health")
     assert (result.exit_code, result.output) == (0, "all is well: n1, n2, n3\n")
     assert json.loads(run("health", "-o", "json").stdout) == {
-        "serves": True, "healthy": True, "troubles": [], "problems": [], "leader": "n1", "best_survivor": None
+        "serves": True, "healthy": True, "troubles": [], "problems": [], "leader": "n1", "best_survivor": None,
+        "notices": [],
     }  # fmt: skip
     assert status_problems() == ""
 
