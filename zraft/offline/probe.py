@@ -47,19 +47,19 @@ def occupied_peer_port(config: Config) -> Iterator[None]:
 
 def probe(config: Config, survivor: Survivor, endpoints: Sequence[str], seconds: float) -> Findings:
     """Query the members in the node's log and configuration, and `endpoints`, waiting `seconds` for a response."""
-    members = survivor.state.members.members
-    overrides = {name: Address(*at) for name, at in config.cluster.items()}
-    others = {name: overrides.get(name, at) for name, at in members.items() if name != survivor.node}
-    configured = [at.client for name, at in overrides.items() if name != survivor.node]
+    # Either address of a member may be the one that works: the configured one can be a proxy, or outdated.
+    known = [*survivor.state.members.members.items(), *config.cluster.items()]
+    others = {Address(*at): name for name, at in known if name != survivor.node}
+    names = {at.client: name for at, name in others.items()}
     # A node that has just been recovered closes its port for a moment before it starts, so look twice.
     listening = _listening(others)
-    reports = _statuses(config, [*(at.client for at in others.values()), *configured, *endpoints], seconds)
+    reports = _statuses(config, [*names, *endpoints], seconds)
     listening |= _listening(others)
-    return evaluate(survivor, {at.client: name for name, at in others.items()}, reports, listening)
+    return evaluate(survivor, names, reports, listening)
 
 
 def _statuses(config: Config, endpoints: Sequence[str], seconds: float) -> Sequence[Report]:
-    # Nodes accept each other's key on the client port. It is the only one that a node's machine is sure to have.
+    # Nodes accept each other's key on the client port. It is the only one that a node's machine always has.
     security = None if config.auth_dir is None else NodeAuth(config.auth_dir).for_sockets().connecting
     if not endpoints:
         return []
@@ -72,10 +72,10 @@ def _statuses(config: Config, endpoints: Sequence[str], seconds: float) -> Seque
         thread.join()
 
 
-def _listening(members: Mapping[str, Address]) -> set[str]:
+def _listening(members: Mapping[Address, str]) -> set[str]:
     """Return the members whose peer port accepts a connection."""
     found = set()
-    for name, address in members.items():
+    for address, name in members.items():
         host, port = split_endpoint(address.peer)
         with suppress(OSError), socket.create_connection((host, int(port)), CONNECT_SECONDS):
             found.add(name)
@@ -88,7 +88,9 @@ def evaluate(survivor: Survivor, names: Mapping[str, str], reports: Sequence[Rep
     cluster_id = survivors.NO_CLUSTER_ID if members.is_provisional else f"{members.cluster_id:016x}"
     own = {"node": survivor.node, "last_index": machine.last_applied, "last_term": term}
     cluster = ClusterView([report for report in reports if report.get("cluster_id") in (None, cluster_id)])
-    by_name = {names.get(name := cluster.name_of(report), name): report for report in reports}
+    # Of several reports for one member, the last and most informative one counts.
+    ranked = sorted(reports, key=lambda report: (not report.get("error"), survivors.is_running(report, cluster_id)))
+    by_name = {names.get(name := cluster.name_of(report), name): report for report in ranked}
     running = {survivor.node, *(name for name, report in by_name.items() if survivors.is_running(report, cluster_id))}
     # The others may have changed the membership since this node last heard from them.
     has_quorum = members.is_quorum(running) or cluster.leader or survivors.is_quorum(cluster, running)
@@ -106,7 +108,9 @@ def _warning(report: Report, own: Report, cluster_id: str, is_listening: bool) -
     if report.get("error"):
         if survivors.is_running(report, cluster_id):
             return f"is running and may have a newer log, but it {describe_error(report)}"
-        return "does not respond, but its peer port is open: it may be running, or being recovered" * is_listening
+        if is_listening:
+            return "does not respond, but its peer port is open: it may be running, or being recovered"
+        return ""
     if report.get("role") == "damaged":
         return ""
     if "last_index" not in report:

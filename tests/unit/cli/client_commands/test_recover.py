@@ -6,7 +6,7 @@ import shutil
 import sys
 from contextlib import nullcontext
 from functools import partial
-from types import ModuleType, SimpleNamespace
+from types import ModuleType
 
 import click
 import pytest
@@ -225,6 +225,14 @@ def test_a_learner_that_joined_finds_all_addresses_in_its_log(n1):
         assert found.state.members.members == {"n1": FIVE["n1"]}
 
 
+def test_a_member_is_found_at_its_logged_address_if_the_configured_one_is_outdated(n1):
+    moved = address("n9")
+    n1.write_log(Membership(CLUSTER, {**FIVE, "n2": moved}))
+    n1.others = [survivor("n2", 5, 2, endpoint=moved.client)]
+    assert "n2 has a newer log" in last_line(n1.recover("--yes"))
+    assert {moved.client, FIVE["n2"].client} <= set(n1.asked)
+
+
 def test_damaged_snapshots_are_named(n1):
     bad = n1.data / "9999999999999999.snapshot"
     bad.write_bytes(b"x")
@@ -244,11 +252,11 @@ def test_recover_needs_a_configuration_and_a_stopped_node(n1):
 
 def assert_ignored(n1, reason):
     """Start with the option, and assert that the node runs without a recovery, now and when no peer responds."""
-    before = SimpleNamespace(recoveries=n1.recoveries, started=n1.started)
+    recoveries, started = n1.recoveries, n1.started
     assert mentions(last_line(n1.force("--yes")), f"ignored ... {reason} ... `zraft-cli recover`")
     n1.others, n1.listening = [], set()
     assert mentions(last_line(n1.force("--yes")), "ignored ... only once ... started with it before")
-    assert (n1.recoveries, n1.started) == (before.recoveries, before.started + 2)
+    assert (n1.recoveries, n1.started) == (recoveries, started + 2)
 
 
 @pytest.mark.parametrize("first", ["force", "recover"])
