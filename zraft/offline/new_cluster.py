@@ -67,23 +67,26 @@ class Survivor(NamedTuple):
 
 
 class NoData(StorageError):
-    """The directory has no data from which a cluster could start."""
+    """The directory is empty or damaged, so no cluster can start from it."""
 
 
 @contextmanager
 def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progress) -> Iterator[Survivor]:
     """Load a stopped node's data, holding the directory lock so that the node cannot start during the block.
 
-    `on_progress(done, total)` counts log entries. Raises NoData, or another StorageError if the directory is in use, is
-    corrupt, or belongs to another node.
+    `on_progress(done, total)` counts log entries. Raises NoData, or another StorageError if the directory is in use
+    or belongs to another node.
     """
-    salvage = f"`zraft-cli salvage {data_dir} FILE` saves what is still readable"
     try:
-        os.stat(data_dir / "meta")
+        names = os.listdir(data_dir)
     except (FileNotFoundError, NotADirectoryError):
-        raise NoData(f"{data_dir}: no node data found") from None
+        names = []
     except OSError as error:
         raise StorageError(f"{data_dir}: cannot read this directory: {error.strerror}") from error
+    salvage = f"keep this directory, and recover another member, or run `zraft-cli salvage {data_dir} FILE`"
+    if not any(name == "meta" or name.endswith(".wal") for name in names):
+        has_remains = any(name == "damaged" or name.endswith(".snapshot") for name in names)
+        raise NoData(f"{data_dir}: no node data found" + (f": {salvage}" if has_remains else ""))
     disk, store_id = RealDisk(), new_store_id(SystemRandom())
     with ExitStack() as opened:
         try:
@@ -91,7 +94,7 @@ def stopped_node(data_dir: Path, node: str, on_progress: Progress = ignore_progr
             with closing(SnapshotStore.open(disk, str(data_dir))) as snapshots:
                 state = newest_state(data_dir, snapshots, wal, on_progress)
         except (CorruptLog, CorruptSnapshot) as error:
-            raise type(error)(f"{error}: keep this directory, and recover another member, or {salvage}") from error
+            raise NoData(f"{error}: {salvage}") from error
         if not state.machine.last_applied:
             raise NoData(f"{data_dir}: there is no state to start a cluster from: the log is empty")
         term = wal.hard_state.term if wal.hard_state is not None else 0

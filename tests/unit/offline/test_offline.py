@@ -249,7 +249,8 @@ def test_a_directory_that_cannot_be_opened_is_kept_for_salvage(tmp_path):
     max(corrupt.glob("*.wal")).write_bytes(b"")
     with closing(Repairs(RealDisk(), str(waiting), lambda: 5, lambda: 0, per_day=3)) as repairs:
         repairs.begin(f"{waiting}: an older copy", is_lost=True, step=lambda: None)
-    for data_dir in (corrupt, waiting):
+    set_aside = make_node(tmp_path / "set-aside" / "damaged").parent
+    for data_dir in (corrupt, waiting, set_aside):
         text = error_message(data_dir, lambda data_dir=data_dir: force(data_dir))
         assert mentions(text, f"another member ... `zraft-cli salvage {data_dir} FILE`") and "delete" not in text
 

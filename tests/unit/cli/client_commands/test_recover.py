@@ -292,9 +292,16 @@ def test_the_option_is_used_up_on_a_node_that_joins_with_an_empty_directory(n1):
     assert_ignored(n1, "no node data")
 
 
-def test_the_option_does_not_act_on_a_node_that_awaits_repair(n1):
+def test_the_option_lets_a_damaged_node_start_so_that_it_can_be_repaired(n1):
+    next(n1.data.glob("*.wal")).unlink()
+    assert_ignored(n1, "missing")
+
+
+def test_a_node_that_was_repaired_earlier_can_be_recovered(n1):
     (n1.data / "repair").touch()
-    assert_ignored(n1, "waiting for repair")
+    (n1.data / "damaged").mkdir()
+    assert (n1.recover("--yes").exit_code, n1.recoveries) == (0, 1)
+    assert (n1.data / "repair").exists() and (n1.data / "damaged").exists()
 
 
 def test_the_option_is_used_up_on_a_sole_voter(n1):
