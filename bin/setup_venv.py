@@ -42,8 +42,21 @@ def run(program):
 
     This avoids `python -m`, which would search the current directory for modules first.
     """
+    if program in ("zraft-node", "zraft-etcd", "zraft-web"):
+        _block_sighup_without_terminal()
     ensure_venv(extra_for(program, sys.argv[1:]))
     os.execv(VENV_PYTHON, [VENV_PYTHON, os.path.join(VENV, "bin", program)] + sys.argv[1:])
+
+
+def _block_sighup_without_terminal():
+    """Keep a reload request from killing a service before the program has installed its handler."""
+    import signal
+
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY))
+    except OSError:
+        if hasattr(signal, "SIGHUP"):
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
 
 
 def extra_for(program, arguments):

@@ -832,6 +832,17 @@ class StopRequest(NamedTuple):
     reason: str
 
 
+class ReloadRequest(NamedTuple):
+    """the program (a signal handler) -> supervisor: reread the configuration."""
+
+
+class Reconfigure(NamedTuple):
+    """supervisor -> consensus, authenticator: the reloaded settings. It is repeated to each later incarnation."""
+
+    quota_bytes: int
+    is_default_quota: bool
+
+
 class HandOver(NamedTuple):
     """supervisor -> consensus: the node is about to stop, so transfer leadership. Response: HandedOver."""
 
@@ -859,5 +870,5 @@ BUS_MESSAGES = (
     StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
     HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
     LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured, CpuSample, Damaged, LogDamaged, NeedSnapshot,
-    MarkDamaged, ReplaceStore, StoreChanged,
+    MarkDamaged, ReplaceStore, StoreChanged, ReloadRequest, Reconfigure,
 )  # fmt: skip

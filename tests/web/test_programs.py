@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -50,12 +49,6 @@ def test_the_console_may_start_before_the_cluster(stopped, make_console):
     assert view["error"] and view["quorum"] is None and view["nodes"][0]["stale"]
     stopped.start()
     eventually("the console sees the leader", lambda: console.get("/api/cluster")["leader"] == "n1")
-
-
-def test_closing_the_terminal_stops_the_console_cleanly(stopped):
-    with Console(stopped.endpoints, preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL)) as console:
-        console.process.send_signal(signal.SIGHUP)
-        assert console.process.wait(30) == 0
 
 
 def test_zraft_cluster_starts_and_stops_an_authenticated_console():

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from zraft.auth.access import RefusalLog
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.bus.actor import Actor, Context
-from zraft.messages import AccessListUpdate
+from zraft.messages import AccessListUpdate, Reconfigure
 from zraft.status import AuthenticatorStatus
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
@@ -41,6 +41,7 @@ class Authenticator(Actor):
         self.port: ZapPort = context.ports["zap"]
         self.refusals = RefusalLog(log)
         self.refused = 0
+        self.handlers[Reconfigure] = self.on_reconfigure
 
     def on_start(self) -> None:
         self.send_access_list()
@@ -55,6 +56,10 @@ class Authenticator(Actor):
         """Reload the access list if its file has changed."""
         self.wakeup_ms = now_ms + RELOAD_INTERVAL_MS
         if self.keys.refresh():
+            self.send_access_list()
+
+    def on_reconfigure(self, sender: str, message: Reconfigure) -> None:
+        if self.keys.refresh(at_once=True):
             self.send_access_list()
 
     def send_access_list(self) -> None:

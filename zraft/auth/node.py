@@ -63,16 +63,16 @@ class NodeAuth:
         if others:
             log.warning("%s also holds %s: nodes do not need client credentials", directory, ", ".join(others))
 
-    def refresh(self) -> bool:
+    def refresh(self, at_once: bool = False) -> bool:
         """Reload the access list and return whether it changed.
 
-        A change takes effect only after two identical reads, because the file may still be being written.
+        Without `at_once`, a change takes effect only after two identical reads, because the file may be incomplete.
         """
         before = self.clients
         try:
             text = read_text(self._path)
             was_seen, self._seen = text == self._seen, text
-            if not was_seen:
+            if not (was_seen or at_once):
                 return False
             if text != self._text:
                 self.clients = self._parse(text)

@@ -27,6 +27,8 @@ from zraft.messages import (
     LinkedPeers,
     MarkDamaged,
     ProbeReply,
+    Reconfigure,
+    ReloadRequest,
     ReplaceStore,
     Replies,
     SetFaults,
@@ -47,6 +49,7 @@ HAND_OVER_MS = 1_000
 STOP_HOSTS_MS = 3_000
 
 STALL_LISTENERS = ("consensus", "frontend", "monitor")
+RELOAD_LISTENERS = ("consensus", "authenticator")
 FAULT_MAILBOXES = {"transport/links": "links", "log_writer/disk": "disk", "snapshot_writer/disk": "disk"}
 """The mailbox of each faulty device, and the kind of fault it accepts.
 
@@ -80,6 +83,7 @@ class Supervisor(Actor):
         start_thread: Runs the named host in a new thread.
         faults: The injected faults, or None if fault injection is disabled.
         stall_ms: The time without progress after which an actor counts as stalled.
+        reload: Rereads the configuration.
     """
 
     name = "supervisor"
@@ -92,6 +96,7 @@ class Supervisor(Actor):
         start_thread: Callable[[str], None],
         faults: InjectedFaults | None = None,
         stall_ms: int = MIN_STALL_MS,
+        reload: Callable[[], Reconfigure] | None = None,
     ) -> None:
         super().__init__(context)
         self.start_order = list(start_order)
@@ -101,6 +106,8 @@ class Supervisor(Actor):
         self.injected_stalls: dict[str, tuple[str, int]] = {}  # host -> (actor, end time)
         self.start_thread = start_thread
         self.faults = faults
+        self.reload = reload
+        self.reloaded: Reconfigure | None = None
         self.heal_links_at_ms: int | None = None
         self.incarnations: dict[str, int] = {}
         self.deaths: dict[str, deque[int]] = {}
@@ -123,6 +130,7 @@ class Supervisor(Actor):
             HostBusy: self.watchdog.on_busy,
             SetFaults: self.on_set_faults,
             StopRequest: self.on_stop_request,
+            ReloadRequest: self.on_reload_request,
             HandedOver: self.on_handed_over,
             HostStopped: self.on_host_stopped,
             HostDied: self.on_host_died,
@@ -140,6 +148,8 @@ class Supervisor(Actor):
         self.incarnations[name] = incarnation
         neighbours = {other: self.incarnations.get(other, 1) for other in self.start_order if other != name}
         neighbours["supervisor"] = 1
+        if self.reloaded is not None and name in RELOAD_LISTENERS:
+            self.tell(name, self.reloaded)  # first, so that the actor never acts on the settings from startup
         self.context.send(self.host_of[name], StartActor(name, incarnation, neighbours))
 
     def on_started(self, sender: str, message: ActorStarted) -> None:
@@ -231,6 +241,14 @@ class Supervisor(Actor):
         """Send a message to the current incarnation of an actor."""
         self.context.neighbours[name] = self.incarnations[name]
         self.context.send(name, message)
+
+    def on_reload_request(self, sender: str, message: ReloadRequest) -> None:
+        if self.reload is None or self._stopping:
+            return
+        self.reloaded = self.reload()
+        for name in RELOAD_LISTENERS:
+            if name in self.incarnations:
+                self.tell(name, self.reloaded)
 
     # --- injected faults; the frontend has checked that the configuration allows them
 

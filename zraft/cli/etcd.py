@@ -138,7 +138,8 @@ def cli(
 ) -> None:
     """Serve the etcd v3 API from a zraft cluster, for existing etcd clients.
 
-    The gateway is stateless; run one next to each node. Stop it with SIGTERM or Ctrl-C.
+    The gateway is stateless; run one next to each node. Stop it with SIGTERM or Ctrl-C. SIGHUP reloads the
+    certificates and identities.
     """
     require_unix("this program")
     tls = _TlsOptions(**options)
@@ -148,6 +149,7 @@ def cli(
     node = load_config(session.config).node if session.config else ""
     try:
         from zraft import AsyncClient
+        from zraft.cli.shared.reload import check_reload
         from zraft.etcd.gateway import Gateway, bind_problem, run
         from zraft.etcd.identities import CredentialsDirectory
 
@@ -167,7 +169,8 @@ def cli(
         echo(journal.for_stream(sys.stderr, line, logging.INFO), err=True)
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler_for(sys.stderr)])
-    logging.getLogger("zraft.etcd").setLevel(logging.INFO)
+    log = logging.getLogger("zraft.etcd")
+    log.setLevel(logging.INFO)
     raise_limit()  # each connection needs a file descriptor
     client = AsyncClient(endpoints)
     gateway = Gateway(
@@ -181,7 +184,7 @@ def cli(
         metrics=_address(metrics) if metrics else None,
     )
     try:
-        asyncio.run(run(gateway, client, on_ready))
+        asyncio.run(run(gateway, client, on_ready, lambda: log.log(*check_reload(session, endpoints))))
     except OSError as error:
         raise Failure(f"cannot listen on {listen.geturl()}: {bind_problem(error)}", ExitStatus.USAGE) from None
 

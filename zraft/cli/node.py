@@ -10,6 +10,7 @@ import click
 
 from zraft.cli.shared.program import SETTINGS, Command, version_option
 from zraft.config import load_config
+from zraft.config.settings import LOG_LEVELS
 from zraft.platforms import require_unix
 
 PROGRAM = "zraft-node"
@@ -19,9 +20,8 @@ PROGRAM = "zraft-node"
 @click.argument("config", type=click.Path(path_type=Path))
 @click.option(
     "--log-level",
-    type=click.Choice(["debug", "info", "warning", "error"]),
-    default="info",
-    help="Minimum level of the messages logged to stderr.",
+    type=click.Choice(LOG_LEVELS),
+    help="Minimum level of the messages logged to stderr. Default: `log_level` in CONFIG, or info.",
 )
 @click.option(
     "--force-new-cluster",
@@ -35,10 +35,11 @@ PROGRAM = "zraft-node"
     help="With --force-new-cluster: skip the confirmation, and start normally if the recovery is refused.",
 )
 @version_option(PROGRAM)
-def cli(config: Path, log_level: str, force_new_cluster: bool, yes: bool) -> None:
+def cli(config: Path, log_level: str | None, force_new_cluster: bool, yes: bool) -> None:
     """Run the node described by the configuration file CONFIG, in the foreground.
 
-    On SIGTERM or Ctrl-C the node transfers leadership, then exits with status 0.
+    On SIGTERM or Ctrl-C the node transfers leadership, then exits with status 0. SIGHUP reloads the
+    configuration.
     """
     require_unix("this program")
     if yes and not force_new_cluster:

@@ -17,6 +17,7 @@ import click
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
+from zraft.linux import journal
 from zraft.platforms import require_unix
 
 PROGRAM = "zraft-web"
@@ -79,14 +80,21 @@ def cli(session: CliSession, /, listen: SplitResult, read_only: bool, allow_host
     require_extra()
     import asyncio  # slow to import, and zraft-cluster uses this module without it
 
+    from zraft.cli.shared.reload import check_reload
     from zraft.web.security import Policy
     from zraft.web.server import serve
 
     host = listen.hostname or ""
     policy = Policy(frozenset({host, *allow_host}), read_only)
     on_ready = partial(_announce, host, policy.token)
+    endpoints = session.endpoints()
+
+    def on_reload() -> None:
+        level, outcome = check_reload(session, endpoints)
+        echo(journal.for_stream(sys.stderr, f"{PROGRAM}: {outcome}", level), err=True)
+
     try:
-        asyncio.run(serve(session.endpoints(), session.timeout, policy, host, listen.port or 0, on_ready))
+        asyncio.run(serve(endpoints, session.timeout, policy, host, listen.port or 0, on_ready, on_reload))
     except OSError as error:
         # asyncio's own message repeats the address. Resolver errors have negative numbers.
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or error

@@ -22,6 +22,7 @@ from zraft.config.settings import (
     DEFAULT_THREADS,
     EXPECTED_ADDRESS,
     EXPECTED_NODE_ID,
+    LOG_LEVELS,
     NEWER_ACTORS,
     Addresses,
     Config,
@@ -41,6 +42,7 @@ _REQUIRED = ("node", "data_dir", "cluster")
 _OPTIONAL = (
     "join", "insecure", "json", "bind", "election_timeout_ms", "heartbeat_ms", "snapshot", "chaos", "profile",
     "threads", "history_bytes", "http", "log", "auth_dir", "json_role", "quota_bytes", "repairs_per_day",
+    "log_level",
 )  # fmt: skip
 _ALIASES: dict[_Key, str] = {("keys",): "auth_dir"}
 OWN_PORTS = ("json", "http")
@@ -128,6 +130,7 @@ class _Reader:
             profile=self._number("profile", 0, minimum=0),
             threads=self._threads(),
             log=self._log(),
+            log_level=self._log_level(),
             source=Path(os.path.abspath(self._path)),
             warnings=tuple(filter(None, (warning, *self._ignored_settings(json)))),
         )
@@ -350,6 +353,12 @@ class _Reader:
         value = self._values.get("log", "text")
         if value not in ("text", "json"):
             self._reject(("log",), f"expected text or json, got {describe_value(value)}")
+        return str(value)
+
+    def _log_level(self) -> str:
+        value = self._values.get("log_level", "info")
+        if value not in LOG_LEVELS:
+            self._reject(("log_level",), f"expected one of {', '.join(LOG_LEVELS)}, got {describe_value(value)}")
         return str(value)
 
     def _json_role(self, json: str | None) -> str:

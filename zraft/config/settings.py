@@ -31,6 +31,8 @@ ACTORS: tuple[str, ...] = tuple(actor for group in DEFAULT_THREADS for actor in 
 NEWER_ACTORS = ("monitor", "authenticator")
 """Actors that `threads` may omit, because older configuration files predate them. Omitted actors share a thread."""
 
+LOG_LEVELS = ("debug", "info", "warning", "error")
+
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 EXPECTED_NODE_ID = "a node id (1 to 64 letters, digits, `_`, `-`, `.`, starting with a letter or digit)"
 _ADDRESS = re.compile(
@@ -103,6 +105,8 @@ class Config:
     """How much this node can store, or None to derive that from the available memory."""
     repairs_per_day: int = 3
     """How often in 24 hours the node replaces damaged data without an operator. 0 turns that off."""
+    log_level: str = "info"
+    """The minimum level of the messages to log."""
 
     @property
     def keys(self) -> Path | None:

@@ -16,7 +16,8 @@ import signal
 import socket
 import ssl
 from collections.abc import Callable, Collection, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
@@ -34,6 +35,7 @@ from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore
 from zraft.etcd.tls import RefusalLog, TlsConnection
 from zraft.etcd.web import Web
+from zraft.linux.hangup import handling_hangups
 
 if TYPE_CHECKING:  # a gateway without TLS starts faster without importing cryptography
     from zraft.etcd.certificates import Certificates
@@ -93,6 +95,7 @@ class Gateway:
         # The metrics port is unauthenticated, and must respond when the main port is full.
         self._probe_connections = Connections(MAX_PROBE_CONNECTIONS, share_of_files=0.02)
         self._refusals = RefusalLog()
+        self._reload_requested = asyncio.Event()
         self._runners: list[web.AppRunner] = []
         self._servers: list[asyncio.Server] = []
 
@@ -166,10 +169,17 @@ class Gateway:
                 self.port,
             )
 
+    def reload(self) -> None:
+        """Check the certificates and identities now, and log their problems again."""
+        self._reload_requested.set()
+
     async def _reload(self) -> None:
         logged: set[str] = set()
         while self._certificates is not None:
-            await asyncio.sleep(RELOAD_S)
+            with suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(self._reload_requested.wait(), RELOAD_S)
+                self._reload_requested.clear()
+                logged.clear()
             problems = set(self._certificates.reload())
             if self._identities is not None:
                 problems.update(await self._identities.reload())
@@ -199,15 +209,23 @@ class LoopErrors:
             log.warning("too many open files: new clients wait until others disconnect; raise the limit (ulimit -n)")
 
 
-async def run(gateway: Gateway, client: AsyncClient, on_ready: Callable[[], object]) -> None:
-    """Serve until SIGTERM or Ctrl-C."""
-    stop = asyncio.Event()
-    asyncio.get_running_loop().set_exception_handler(LoopErrors())
+async def run(
+    gateway: Gateway, client: AsyncClient, on_ready: Callable[[], object], on_reload: Callable[[], object]
+) -> None:
+    """Serve until SIGTERM or Ctrl-C, or until the terminal is closed. SIGHUP reloads, and calls `on_reload`."""
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    loop.set_exception_handler(LoopErrors())
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    async with client, gateway:
-        # At the default threshold, the objects of requests in progress trigger collections that free nothing.
-        gc.freeze()
-        gc.set_threshold(10_000)
-        on_ready()
-        await stop.wait()
+        loop.add_signal_handler(number, stop.set)
+
+    def reload() -> None:
+        gateway.reload()
+        on_reload()
+
+    with handling_hangups(partial(loop.call_soon_threadsafe, reload), partial(loop.call_soon_threadsafe, stop.set)):
+        async with client, gateway:
+            # At the default threshold, the objects of requests in progress trigger collections that free nothing.
+            gc.freeze()
+            gc.set_threshold(10_000)
+            on_ready()
+            await stop.wait()

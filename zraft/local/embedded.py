@@ -12,6 +12,7 @@ from os import PathLike
 from typing import IO, Any
 
 from zraft.config import Config, load_config, parse_config
+from zraft.config.settings import LOG_LEVELS
 from zraft.errors import ConfigError, ZraftError
 from zraft.local.interpreter import python_command, python_environment
 from zraft.platforms import IS_UNIX, require_unix
@@ -20,7 +21,6 @@ if IS_UNIX:
     import fcntl
 
 STOP_SECONDS = 10.0
-LOG_LEVELS = ("debug", "info", "warning", "error")
 
 
 class EmbeddedNode:

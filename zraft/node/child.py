@@ -10,10 +10,12 @@ import sys
 import threading
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from zraft.config import load_config, parse_config
 from zraft.errors import ConfigError, ZraftError
+from zraft.linux.hangup import defer_hangups
 from zraft.node.logs import configure_logging
 from zraft.node.process import run
 from zraft.offline import settle
@@ -56,6 +58,7 @@ def wait_for_predecessor(data_dir: Path) -> None:
 def main() -> None:
     plan = json.loads(sys.argv[1])
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the mask is inherited from the starting thread
+    defer_hangups()
     threading.Thread(target=exit_with, args=(plan["parent"],), name="parent watch", daemon=True).start()
 
     def report(**fields: object) -> None:
@@ -72,10 +75,11 @@ def main() -> None:
 
     try:
         source = plan["config"]
-        config = parse_config(source) if isinstance(source, dict) else load_config(source)
+        read = partial(parse_config if isinstance(source, dict) else load_config, source)
+        config = read()
         configure_logging(config.node, plan["log_level"], config.log == "json")
         wait_for_predecessor(config.data_dir)
-        run(config, plan["log_level"], notify)
+        run(config, plan["log_level"], notify, read)
     except ZraftError as error:
         report(error=str(error), is_config_error=isinstance(error, ConfigError))
         sys.exit(1)

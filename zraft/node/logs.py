@@ -142,11 +142,11 @@ def handler_for(stream: TextIO) -> NonBlockingHandler:
     return (JournalHandler if is_journal(stream) else NonBlockingHandler)(stream)
 
 
-def configure_logging(node: str, level: str, as_json: bool = False) -> None:
-    """Configure logging to stderr at `level` and above, as text or JSON."""
+def configure_logging(node: str, level: str, as_json: bool = False, replace: bool = False) -> None:
+    """Configure logging to stderr at `level` and above, as text or JSON. Later calls need `replace`."""
     handler = handler_for(sys.stderr)
     text = Formatter(f"%(asctime)s %(levelname)-7s {node} %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter(node) if as_json else text)
     if level != "debug":
         handler.addFilter(RepeatFilter())
-    logging.basicConfig(level=level.upper(), handlers=[handler])
+    logging.basicConfig(level=level.upper(), handlers=[handler], force=replace)

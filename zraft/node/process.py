@@ -30,18 +30,20 @@ from zraft.bus.mailbox import Outbox
 from zraft.bus.supervisor import FAULT_MAILBOXES, Supervisor
 from zraft.bus.thread import Host
 from zraft.bus.watchdog import MIN_STALL_MS
-from zraft.config import Config
+from zraft.config import Config, load_config
 from zraft.errors import ZraftError
 from zraft.linux.allocator import release_large_blocks
-from zraft.linux.memory import default_quota_bytes, memory_warning, usable_memory_bytes
+from zraft.linux.hangup import defer_hangups, handling_hangups
+from zraft.linux.memory import memory_warning, usable_memory_bytes
 from zraft.linux.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
 from zraft.linux.service_manager import find_notifier
-from zraft.messages import HostDied, StartActor, StopRequest
+from zraft.messages import HostDied, Reconfigure, ReloadRequest, StartActor, StopRequest
 from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
 from zraft.node.devices import Devices
 from zraft.node.logs import configure_logging
 from zraft.node.ports import Ports
+from zraft.node.reload import Reloader, quota_of
 from zraft.offline import settle
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import Disk, SnapshotStore, WriteAheadLog
@@ -157,13 +159,19 @@ def _too_few_files(limit: int, needed: str) -> ZraftError:
 
 
 class NodeRuntime:
-    """One node. `run` blocks until it ends; `stop` may be called from a signal handler.
+    """One node. `run` blocks until it ends; `stop` and `reload` may be called from a signal handler.
 
     The constructor raises ZraftError if a port is in use or the open file limit is too low.
     """
 
-    def __init__(self, config: Config, notify: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self,
+        config: Config,
+        notify: Callable[[str], None] | None = None,
+        reloader: Callable[[], Reconfigure] | None = None,
+    ) -> None:
         self.config = config
+        self._reloader = reloader
         self._notify = notify
         self.threads: dict[str, threading.Thread] = {}
         self.supervisor: Supervisor | None = None
@@ -219,7 +227,7 @@ class NodeRuntime:
         own = members.get(config.node) or Address(*(_reachable(at) for at in (config.bind_client, config.bind_peer)))
         devices = Devices(self.context, config, ports.peers)
         self.faults = devices.faults
-        quota = config.quota_bytes or default_quota_bytes(usable_memory_bytes(), config.history_bytes)
+        quota = quota_of(config)
         parts = NodeParts(
             node=config.node,
             own=own,
@@ -265,7 +273,9 @@ class NodeRuntime:
     def _make_supervisor(self, context: Any) -> Supervisor:
         host_of = {name: host.name for host in self.hosts for name in host.slots}
         stall_ms = max(MIN_STALL_MS, 10 * self.config.election_timeout_ms[1])
-        self.supervisor = Supervisor(context, self.actors, host_of, self.start_thread, self.faults, stall_ms)
+        self.supervisor = Supervisor(
+            context, self.actors, host_of, self.start_thread, self.faults, stall_ms, self._reloader
+        )
         return self.supervisor
 
     # --- threads
@@ -311,21 +321,33 @@ class NodeRuntime:
         if not self.main.stopped:
             self._signal_outbox.send("supervisor", ("program", 1, 1, StopRequest(reason)))
 
+    def reload(self) -> None:
+        """Ask the node to reread its configuration. Call this only in the main thread."""
+        if not self.main.stopped:
+            self._signal_outbox.send("supervisor", ("program", 1, 1, ReloadRequest()))
 
-def run(config: Config, log_level: str = "info", notify: Callable[[str], None] | None = None) -> int:
+
+def run(
+    config: Config,
+    log_level: str | None = None,
+    notify: Callable[[str], None] | None = None,
+    reread: Callable[[], Config] | None = None,
+) -> int:
     """Run a node in the foreground until SIGTERM or SIGINT, and return the exit status.
 
     Raises ZraftError with a one-line message for problems that an operator can fix, such as a port or data directory in
     use, or a corrupt log. If `notify` is given, it receives the status notifications instead of systemd.
+    `log_level` overrides the configuration. SIGHUP calls `reread`, which by default loads the configuration file.
     """
-    configure_logging(config.node, log_level, config.log == "json")
+    defer_hangups()
+    configure_logging(config.node, log_level or config.log_level, config.log == "json")
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     release_large_blocks()
     try:
         settle(config.data_dir)
         if os.path.exists(config.data_dir / "meta"):  # the node has run before, so its addresses should return
             wait_for_addresses(filter(None, (config.bind_client, config.bind_peer, config.json, config.http)))
-        node = NodeRuntime(config, notify)
+        node = NodeRuntime(config, notify, Reloader(config, reread or partial(load_config, config.source), log_level))
     except ZraftError as error:
         log.warning("failed to start: %s", error)  # the CLI prints this too, but without a timestamp
         raise
@@ -346,7 +368,8 @@ def run(config: Config, log_level: str = "info", notify: Callable[[str], None] |
         log.warning("%s", warning)
     if warning := memory_warning(usable_memory_bytes(), config.history_bytes, config.quota_bytes):
         log.warning("%s", warning)
-    status = node.run()
+    with handling_hangups(node.reload, partial(node.stop, "the terminal was closed")):
+        status = node.run()
     if status:
         raise ZraftError(f"{config.node} stopped: {node.stop_reason}")
     return status

@@ -142,6 +142,13 @@ class RaftState:
         if self.quotas.is_notice_due(peer, self.now_ms):
             self.output.messages.append((peer, QuotaNotice(quota_bytes)))
 
+    def change_quota(self, quota_bytes: int, is_default: bool) -> None:
+        """Replace this node's quota. It reaches the configuration in the same way as after a restart."""
+        self.settings = self.settings._replace(quota_bytes=quota_bytes, is_default_quota=is_default)
+        self.quotas.set_own(quota_bytes)
+        if is_default:
+            self.quotas.limit_to(self.volume.quota_bytes)
+
     def on_quota_notice(self, peer: str, notice: QuotaNotice, store_id: int) -> None:
         if peer in self.membership.members and self.membership.is_store(peer, store_id):
             self.quotas.on_notice(peer, notice, self.now_ms)

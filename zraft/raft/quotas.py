@@ -26,6 +26,10 @@ class Quotas:
         self._announced: dict[str, tuple[int, int]] = {}  # peer -> (quota, expiry time)
         self._next_notice_ms: dict[str, int] = {}
 
+    def set_own(self, own_bytes: int) -> None:
+        """Replace this node's quota, and lift the limit of `limit_to`."""
+        self._own_bytes, self.volume_bytes = own_bytes, 0
+
     def limit_to(self, volume_quota_bytes: int) -> None:
         """Lower a default quota to what the volume allows."""
         self.volume_bytes = volume_quota_bytes if volume_quota_bytes < self._own_bytes else 0

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from aiohttp import web
 
 from zraft import __version__
+from zraft.linux.hangup import handling_hangups
 from zraft.web import assets, data, tour
 from zraft.web.api import CLIENT, json_body, json_errors
 from zraft.web.client import ConsoleClient
@@ -47,26 +49,34 @@ def create_app(client: ConsoleClient, endpoints: Sequence[str], policy: Policy) 
 
 
 async def serve(
-    endpoints: Sequence[str], timeout: float, policy: Policy, host: str, port: int, on_ready: Callable[[str, int], None]
+    endpoints: Sequence[str],
+    timeout: float,
+    policy: Policy,
+    host: str,
+    port: int,
+    on_ready: Callable[[str, int], None],
+    on_reload: Callable[[], None],
 ) -> None:
-    """Serve until SIGINT, SIGTERM or SIGHUP. `on_ready` receives the bound IP address and port."""
-    stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN:
-            continue  # under nohup
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    """Serve until SIGINT or SIGTERM, or until the terminal is closed.
+
+    `on_ready` receives the bound IP address and port. SIGHUP calls `on_reload`.
+    """
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, stop.set)
     client = ConsoleClient(endpoints, timeout)
-    async with client:
-        runner = web.AppRunner(
-            create_app(client, endpoints, policy),
-            access_log=None,  # it would record the token
-            max_line_size=MAX_LINE_BYTES,
-            shutdown_timeout=SHUTDOWN_SECONDS,
-        )
-        await runner.setup()
-        try:
-            await web.TCPSite(runner, host, port).start()
-            on_ready(*runner.addresses[0][:2])
-            await stop.wait()
-        finally:
-            await runner.cleanup()
+    with handling_hangups(partial(loop.call_soon_threadsafe, on_reload), partial(loop.call_soon_threadsafe, stop.set)):
+        async with client:
+            runner = web.AppRunner(
+                create_app(client, endpoints, policy),
+                access_log=None,  # it would record the token
+                max_line_size=MAX_LINE_BYTES,
+                shutdown_timeout=SHUTDOWN_SECONDS,
+            )
+            await runner.setup()
+            try:
+                await web.TCPSite(runner, host, port).start()
+                on_ready(*runner.addresses[0][:2])
+                await stop.wait()
+            finally:
+                await runner.cleanup()

@@ -59,6 +59,7 @@ from zraft.messages import (
     ReadInTerm,
     ReadLog,
     ReadSnapshot,
+    Reconfigure,
     Recover,
     Recovered,
     RepairApproved,
@@ -168,6 +169,7 @@ class Consensus(Actor):
             TransferLeadership: lambda _, message: self.transfers.begin(self.raft, *message),
             Stalled: lambda _, message: self.stalls.on_stalled(self.raft, message),
             Tick: self.on_tick,
+            Reconfigure: self.on_reconfigure,
             CpuSample: self.on_cpu_sample,
             HandOver: lambda _, message: self.hand_over.begin(self.raft),
         }
@@ -322,6 +324,12 @@ class Consensus(Actor):
         self.volume_bytes = message.size_bytes
         if self.raft is not None:
             self.raft.on_volume_measured(message.size_bytes)
+
+    def on_reconfigure(self, sender: str, message: Reconfigure) -> None:
+        quota_bytes, is_default = message
+        self.settings = self.settings._replace(quota_bytes=quota_bytes, is_default_quota=is_default)
+        if self.raft is not None:
+            self.raft.change_quota(quota_bytes, is_default)
 
     def on_appended(self, sender: str, message: Appended) -> None:
         if self.raft is not None:

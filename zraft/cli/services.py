@@ -1,0 +1,20 @@
+"""The entry points of the programs that run as services. They defer SIGHUP before their slow imports."""
+
+from __future__ import annotations
+
+from functools import partial
+from importlib import import_module
+
+from zraft.linux.hangup import defer_hangups
+from zraft.platforms import IS_UNIX
+
+
+def _run(module: str) -> None:
+    if IS_UNIX:
+        defer_hangups()
+    import_module(module).main()
+
+
+node = partial(_run, "zraft.cli.node")
+etcd = partial(_run, "zraft.cli.etcd")
+web = partial(_run, "zraft.cli.web")
