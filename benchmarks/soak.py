@@ -3,9 +3,9 @@
 Short-lived clients use watches, locks and leases, and some of them crash. Actors are killed on n1 and n2 only, because
 a restart frees what an actor has accumulated and could hide a leak. The load is paced to a third of a core.
 
-Memory is flat if no node's peak in the last quarter of the run exceeds its peak in the third quarter by more than 3%.
+Memory is flat if no node's median in the last quarter of the run exceeds that of the third quarter by more than 2%.
 The exit status is 1 if it is not flat, or if a node logs an error. The history and the log tail take about 5 minutes
-to fill, so shorter runs than 10 minutes are not flat.
+to fill, so run it for at least 15.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import count, cycle, product
+from statistics import median
 
 import click
 from machine import cpu_s
@@ -38,7 +39,7 @@ VICTIMS = ("n1", "n2")
 ACTORS = ("applier", "frontend", "consensus", "transport", "log_writer", "snapshot_writer", "election_timer", "monitor")
 SAMPLES = 600
 ROWS = 20
-TOLERANCE = 0.03
+TOLERANCE = 0.02
 
 
 @dataclass
@@ -114,10 +115,9 @@ def run_tasks(tasks: Sequence[Task], seconds: float) -> None:
         task.run()
 
 
-def peaks(samples: Sequence[float], parts: int) -> list[float]:
-    """Return the maximum of each of `parts` consecutive periods."""
+def periods(samples: Sequence[float], count: int) -> list[Sequence[float]]:
     size = len(samples)
-    return [max(samples[size * part // parts : size * (part + 1) // parts]) for part in range(parts)]
+    return [samples[size * part // count : size * (part + 1) // count] for part in range(count)]
 
 
 def report(samples: dict[str, list[float]], minutes: float) -> bool:
@@ -125,12 +125,14 @@ def report(samples: dict[str, list[float]], minutes: float) -> bool:
     names = [f"{name}, {'with' if name in VICTIMS else 'without'} kills" for name in samples]
     click.echo(f"| peak MiB until minute | {' | '.join(names)} |\n|{' ---: |' * (1 + len(names))}")
     rows = min(ROWS, len(samples["n1"]))
-    for row, values in enumerate(zip(*(peaks(each, rows) for each in samples.values()), strict=True), start=1):
+    for row, values in enumerate(
+        zip(*(map(max, periods(each, rows)) for each in samples.values()), strict=True), start=1
+    ):
         click.echo(f"| {minutes * row / rows:.1f} | {' | '.join(f'{value:.1f}' for value in values)} |")
     click.echo()
     growing = False
     for name, each in samples.items():
-        third, fourth = peaks(each, 4)[2:]
+        third, fourth = map(median, periods(each, 4)[2:])  # peaks would be noisy: a restart briefly adds up to 8 MiB
         grows = fourth > third * (1 + TOLERANCE)
         growing |= grows
         click.echo(f"{name}: {'grows' if grows else 'flat'} in the second half, from {third:.1f} to {fourth:.1f} MiB")

@@ -9,7 +9,7 @@ from zraft.auth import directory as keys
 from zraft.auth.files import read_credentials
 from zraft.auth.node import NodeAuth
 from zraft.auth.roles import Role
-from zraft.messages import AccessListUpdate
+from zraft.messages import AccessListUpdate, Reconfigure
 from zraft.ports.zap import ZapRequest
 
 
@@ -65,6 +65,13 @@ def test_an_access_list_change_takes_effect_within_two_seconds(scene):
     key = read_credentials(path).pair.public
     scene.actor.receive_frames("zap", [ZapRequest(b"a", b"1", "clients", "10.0.0.1", key)])
     assert scene.port.sent == [(b"a", True)]
+
+
+def test_a_reload_applies_the_access_list_at_once(scene):
+    scene.sent_lists()
+    keys.add(scene.directory, "web", Role.READ)
+    scene.actor.receive("supervisor", Reconfigure(1 << 30, False))
+    assert scene.sent_lists() == [[NODE, "admin", "web"]]
 
 
 def test_failed_authentication_is_logged_and_counted(scene, caplog):

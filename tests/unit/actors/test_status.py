@@ -16,8 +16,10 @@ def status():
         machine.disk.capacity_bytes = 1 << 40
     scene.run_for(300)  # long enough to measure heartbeat round trips
     asker = ScriptedClient(scene.cluster)
-    asker.ask(requests.status(), node=scene.pick("leader").name)
-    scene.run_until(lambda: asker.answers)
+    for request in (requests.record_backup(), requests.status()):
+        asker.answers.clear()
+        asker.ask(request, node=scene.pick("leader").name)
+        scene.run_until(lambda: asker.answers)
     [(status, error)] = asker.answers
     assert error is None
     return status
