@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from zraft.cli.shared.program import SETTINGS, Command, version_option
 from zraft.config import load_config
@@ -21,7 +22,8 @@ PROGRAM = "zraft-node"
 @click.option(
     "--log-level",
     type=click.Choice(LOG_LEVELS),
-    help="Minimum level of the messages logged to stderr. Default: `log_level` in CONFIG, or info.",
+    default="info",
+    help="Minimum level of the messages logged to stderr. Overrides `log_level` in CONFIG.",
 )
 @click.option(
     "--force-new-cluster",
@@ -35,7 +37,7 @@ PROGRAM = "zraft-node"
     help="With --force-new-cluster: skip the confirmation, and start normally if the recovery is refused.",
 )
 @version_option(PROGRAM)
-def cli(config: Path, log_level: str | None, force_new_cluster: bool, yes: bool) -> None:
+def cli(config: Path, log_level: str, force_new_cluster: bool, yes: bool) -> None:
     """Run the node described by the configuration file CONFIG, in the foreground.
 
     On SIGTERM or Ctrl-C the node transfers leadership, then exits with status 0. SIGHUP reloads the
@@ -52,7 +54,8 @@ def cli(config: Path, log_level: str | None, force_new_cluster: bool, yes: bool)
         recovery.force_new_cluster(settings, yes)
     from zraft.node.process import run
 
-    sys.exit(run(settings, log_level))
+    is_default = click.get_current_context().get_parameter_source("log_level") is ParameterSource.DEFAULT
+    sys.exit(run(settings, None if is_default else log_level))
 
 
 main = partial(cli.main, prog_name=PROGRAM)

@@ -33,7 +33,7 @@ def test_the_exit_status_comes_from_the_node(tmp_path, started):
     (tmp_path / "n1.yaml").write_text(FILE)
     assert run(str(tmp_path / "n1.yaml")).exit_code == 4
     assert run(str(tmp_path / "n1.yaml"), "--log-level", "debug").exit_code == 4
-    assert started == [("n1", "info"), ("n1", "debug")]
+    assert started == [("n1", None), ("n1", "debug")], "without the option, the configuration sets the level"
 
 
 def test_a_fatal_error_takes_one_line(tmp_path, started):
