@@ -9,6 +9,7 @@ from zraft.client import requests
 from zraft.diagnosis import diagnose
 from zraft.errors import QuotaExceeded
 from zraft.levels import HIGHEST_LEVEL, LEVEL_3
+from zraft.messages import Reconfigure
 from zraft.sim.availability import raft_of
 from zraft.sim.options import Options
 from zraft.storage.log.wal import SEGMENT_BYTES
@@ -93,6 +94,18 @@ def test_restarted_actors_know_the_volume(monkeypatch):
 def test_a_configured_quota_and_an_unknown_size_change_nothing(monkeypatch, settings):
     scene = Volumes(monkeypatch, nodes=1, **settings)
     assert scene.quota_bytes == MEMORY_QUOTA_BYTES and not scene.problems()
+
+
+@pytest.mark.slow
+def test_a_reload_switches_between_a_configured_quota_and_that_of_the_volume(monkeypatch):
+    scene = Volumes(monkeypatch, nodes=1)
+    for message, expected in (
+        (Reconfigure(50 * MIB, False), 50 * MIB),
+        (Reconfigure(MEMORY_QUOTA_BYTES, True), QUOTA_BYTES),
+    ):
+        actor(scene.pick("leader"), "consensus").receive("supervisor", message)
+        scene.run_for(700)  # longer than the interval at which the volume is measured
+        assert scene.quota_bytes == expected
 
 
 @pytest.mark.thorough
