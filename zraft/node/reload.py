@@ -46,7 +46,7 @@ class Reloader:
         """Reload. After an invalid file the message has the old settings, so that the access list still reloads."""
         try:
             wanted = self._read()
-        except ConfigError as error:
+        except (ConfigError, OSError) as error:  # an exception here would end the supervisor
             log.error("reload failed, so the previous settings stay in effect: %s", error)
             return self._message
         old = self._config
