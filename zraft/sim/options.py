@@ -140,7 +140,7 @@ class Options(NamedTuple):
     max_events: int = 0  # end the faults early after this many events; 0: no limit
     election_timeout_ms: tuple[int, int] = (150, 300)
     heartbeat_ms: int = 50
-    sample_ms: int = 1_000  # how often a node samples its speed; at 100, even short faults make a slow leader
+    sample_ms: int = 1_000  # how often a node samples its speed; at 100, a few slow seconds can make a slow leader
     # the network between nodes
     delay_us: tuple[int, int] = (50, 1_000)
     long_delay: float = 0.0  # probability that a frame takes up to 100 times as long
