@@ -16,7 +16,7 @@ candidacy-before-durable: {profile: kills-in-writes, invariant: durable before s
 change-before-noop: {profile: early-changes, invariant: no change before the leader's own first entry}
 claims-what-is-taken: {profile: recipes, invariant: a queue item has one worker at a time}
 commit-old-term: {profile: transfers, invariant: a leader commits only entries of its term}
-commit-past-append: {profile: lossy, invariant: no unexpected node exit}
+commit-past-append: {profile: lossy, invariant: only damage needs a repair}
 compacts-to-the-newest: {profile: snapshots, invariant: a damaged snapshot can be replaced}
 compacts-unsaved: {profile: snapshots, invariant: a damaged snapshot can be replaced}
 comparison-sees-own-writes: {profile: transactions, invariant: the sum of all accounts stays the same}
@@ -69,7 +69,7 @@ removed-leader-counts-itself: {profile: members, invariant: committed is on a qu
 removed-leader-leads-on: {profile: members, invariant: a removed leader steps down}
 renewal-without-effect: {profile: leases, invariant: applied once}
 restore-repeats-store-ids: {profile: elections, invariant: a new history has new numbers}
-saved-before-durable: {profile: installs, invariant: no unexpected node exit}
+saved-before-durable: {profile: installs, invariant: a saved snapshot is durable}
 segments-unsealed: {profile: lost-ends, invariant: durable data is recovered}
 session-of-a-former-cluster: {profile: replaced-cluster, invariant: linearizable}
 silent-learner: {profile: interrupted-changes, invariant: liveness}
@@ -80,7 +80,7 @@ statement-from-before: {profile: stale-leader, invariant: a read sees what was c
 store-rebound: {profile: lost-ends, invariant: an empty disk inherits no vote}
 stores-ignored: {profile: wiped-disks, invariant: a wiped node does not participate}
 survives-any-damage: {profile: corrupt-logs, invariant: compacted <= snapshot <= committed}
-sync-retried: {profile: failing-syncs, invariant: no unexpected node exit}
+sync-retried: {profile: failing-syncs, invariant: only damage needs a repair}
 trims-before-publishing: {profile: recipes, invariant: every replica can load and follow the log}
 truncate-always: {profile: lossy, invariant: applied <= committed and durable}
 trusts-snapshots: {profile: corrupt-snapshots, invariant: no unexpected node exit}

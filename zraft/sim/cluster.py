@@ -33,6 +33,7 @@ from zraft.sim.violation import Violation
 from zraft.sim.watching import SimWatch
 from zraft.storage import CorruptLog, HardState, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
+from zraft.storage.log.opening import identify
 from zraft.storage.repairs import Repairs
 
 PEER_INBOX = 100  # capacity of the peer port in frames; excess frames are dropped
@@ -69,6 +70,8 @@ class CheckedStorageOpener:
                 segment_bytes=shared.options.segment_bytes,
             )
         except CorruptLog as error:
+            if (meta := identify(machine.disk, f"/{machine.name}", machine.name)) is not None:
+                shared.invariants.on_store_opened(machine.name, meta.store_id, True, shared.scheduler.now_us)
             shared.invariants.on_damage_found(machine.name, str(error))
             raise
         assert isinstance(log, WatchedLog)

@@ -79,16 +79,19 @@ class Invariants:
         state = (
             raft.applying.delivered_index, raft.commit_index, raft.current_term, raft.role, log.last_index,
             log._run_term[-1], log.durable_index, log._run_first[0], raft.snapshot, raft.configs[-1][0],
+            raft.is_snapshot_lost,
         )  # fmt: skip
         if state == seen.state:
             return
         seen.state = state
-        applying, commit, term, role, last, last_term, durable, base, snapshot, _ = state
+        applying, commit, term, role, last, last_term, durable, base, snapshot, _, _ = state
         if applying > raft.applying.applied_index and (applying > commit or applying > durable):
             raise Violation(
                 "applied <= committed and durable",
                 f"{name}: applying {applying}, committed {commit}, durable {durable}",
             )
+        if raft.is_snapshot_lost and not self.disk_models[name].has_any_damage:
+            raise Violation("a saved snapshot is durable", f"{name} has lost its snapshot of {snapshot.index} entries")
         if commit > last:
             raise Violation("committed <= last", f"{name}: {commit} > {last}")
         if term != seen.current_term:

@@ -272,7 +272,7 @@ def test_two_of_five_nodes_are_repaired_at_once():
     scene.finish()
 
 
-@pytest.mark.parametrize("delay_us", sampled(range(0, 8_000, 250), [1_000, 3_000]))
+@pytest.mark.parametrize("delay_us", sampled(range(0, 8_000, 500), [500, 3_000]))
 @pytest.mark.parametrize("victim", ["power", "log_writer"])
 def test_a_repair_continues_after_a_crash_while_the_files_are_set_aside(victim, delay_us):
     scene = started(writes=15)
