@@ -102,7 +102,7 @@ class Leader:
         node, level = self.node, self.node.membership.level
         if level == LEVEL_1 or node.level_of(peer) >= level:
             return False
-        if peer not in self.outdated_peers and self.has_heard(peer):
+        if peer not in self.outdated_peers and peer in node.levels:  # a new member has not announced its level yet
             self.outdated_peers.add(peer)
             node.note(f"{peer} runs an older version without feature level {level}: not replicating to it")
         return True

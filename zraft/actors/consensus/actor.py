@@ -89,6 +89,7 @@ log = logging.getLogger(__name__)
 
 VOLUME_SAMPLES = 5  # the volume is measured with every fifth CpuSample, because it may be enlarged at any time
 
+_NOTICES = {StallNotice, MoveNotice, CommitNotice, QuotaNotice, SpeedNotice, RepairRequest, RepairApproved}
 _CONFIG = int(EntryKind.CONFIG)
 _kind = itemgetter(Entry._fields.index("kind"))
 
@@ -293,20 +294,26 @@ class Consensus(Actor):
                     self.undecodable += 1
                     log.warning("dropped a message from %s: %s", peer, error)
                     continue
-                if type(decoded) is StallNotice:
-                    self.stalls.on_notice(self.raft, peer, decoded)
-                elif type(decoded) is MoveNotice:
-                    self.announcer.on_move_notice(self.raft, peer, store_id, decoded)
-                elif type(decoded) is CommitNotice:
-                    self.catch_up.on_notice(self.raft, peer, decoded)
-                elif type(decoded) is QuotaNotice:
-                    self.raft.on_quota_notice(peer, decoded, store_id)
-                elif type(decoded) is SpeedNotice:
-                    self.raft.on_speed_notice(peer, decoded, store_id)
-                elif type(decoded) is RepairRequest:
-                    self.raft.on_repair_request(peer, decoded, store_id)
-                elif type(decoded) is not RepairApproved:  # that repair is complete
+                if type(decoded) in _NOTICES:
+                    self.on_notice(self.raft, peer, store_id, decoded)
+                else:
                     self.raft.step(peer, decoded, store_id, meant_for)
+
+    def on_notice(self, raft: Raft, peer: str, store_id: int, notice: Any) -> None:
+        """Handle a peer message that has no term. RepairApproved is late here, because that repair is complete."""
+        match notice:
+            case StallNotice():
+                self.stalls.on_notice(raft, peer, notice)
+            case MoveNotice():
+                self.announcer.on_move_notice(raft, peer, store_id, notice)
+            case CommitNotice():
+                self.catch_up.on_notice(raft, peer, notice)
+            case QuotaNotice():
+                raft.on_quota_notice(peer, notice, store_id)
+            case SpeedNotice():
+                raft.on_speed_notice(peer, notice, store_id)
+            case RepairRequest():
+                raft.on_repair_request(peer, notice, store_id)
 
     def on_tick(self, sender: str, message: Tick) -> None:
         """Record the tick, which `end_batch` processes after all other messages."""
