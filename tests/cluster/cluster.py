@@ -154,6 +154,17 @@ class Cluster(testing.Cluster):
         found = super().complaints()
         return [line for line in found if not any(expected in line for expected in self.expected_complaints)]
 
+    def wait_repaired(self, node, count=1):
+        """Wait for a node's `count`th repair from peers, until it votes again and has the same state as they do."""
+
+        def is_repaired():
+            report = self.statuses([node]).get(node.name, {})
+            roles = {member["id"]: member["role"] for member in report.get("members", ())}
+            return report.get("recent_repairs") == count and roles.get(node.name) == "voter"
+
+        eventually(f"{node.name} is repaired", is_repaired, 60.0)
+        self.wait_converged()
+
     def make_node(self, config):
         return Node(self._context, self.folder, config)
 

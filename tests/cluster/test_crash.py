@@ -65,11 +65,12 @@ def test_a_node_that_missed_many_entries_catches_up(cluster):
     assert took_seconds < 10.0, f"{took_seconds:.1f} s"
 
 
-def test_a_follower_with_a_rolled_back_data_directory_stops(cluster):
-    """Restoring a VM snapshot has this effect. The other nodes keep serving, and the error says what to do."""
+def test_a_follower_with_a_rolled_back_data_directory_is_repaired(make_cluster):
+    """Restoring a VM snapshot has this effect. Only the leader that has its acknowledgments can tell."""
+    cluster = make_cluster(election_timeout_ms=[1000, 2000])
     node = cluster.followers()[0]
     data_dir = Path(node.config["data_dir"])
-    older, newest = data_dir.with_name("older"), data_dir.with_name("newest")
+    older = data_dir.with_name("older")
     cluster.expected_complaints.append("its log ends with entry")
     with Client(cluster.endpoints) as client:
         client.set("before", "")
@@ -81,16 +82,13 @@ def test_a_follower_with_a_rolled_back_data_directory_stops(cluster):
             client.set(f"after/{number}", "")
         cluster.wait_converged()
         node.kill()
-        data_dir.rename(newest)
+        shutil.rmtree(data_dir)
         older.rename(data_dir)
         node.start()
-        node.ended_on_purpose = True
-        assert node.wait() == 1
-        last_line = node.log().splitlines()[-1]
-        assert mentions(last_line, f"remove {node.name} ... add")
         client.set("then", "")
-    shutil.rmtree(data_dir)
-    newest.rename(data_dir)
+        cluster.wait_repaired(node)
+    assert mentions(node.status()["last_damage"], "its log ends with entry ... older copy")
+    assert list((data_dir / "damaged").glob("*.wal"))
 
 
 def test_many_small_entries_are_replayed_after_a_restart_and_an_applier_crash(make_cluster):

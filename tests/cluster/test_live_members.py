@@ -12,7 +12,6 @@ import time
 from functools import partial
 
 import pytest
-import yaml
 
 from tests.cluster.cluster import READ, WRITE, eventually
 from tests.cluster.probe import Prober, fill
@@ -234,7 +233,7 @@ def test_a_node_that_was_wiped_after_it_was_added_is_refused(cluster, n4):
     add(cluster, "n4", "n1", "n2", "n3")
     wipe(cluster, n4)
     eventually("it says so", lambda: "different data directory" in n4.log())
-    assert mentions(n4.log(), "remove n4 ... add")
+    assert mentions(n4.log(), "members replace n4")
     with RecordedLoad(cluster.endpoints[:3]) as load:
         report = n4.status()
         assert (report["role"], report["last_index"], report["last_applied"]) == ("joining", 0, 0)
@@ -252,14 +251,12 @@ def test_a_node_that_lost_its_disk_is_replaced_under_the_same_name(cluster):
         lost.kill()
         shutil.rmtree(lost.config["data_dir"])
         lost.start()
-        assert lost.wait() == 1
-        cluster.expected_complaints.append("its data directory is empty")
-        assert mentions(lost.log(), f"Remove {lost.name} ... add")
-        remove(cluster, lost.name, *others)
-        lost.config_path.write_text(yaml.safe_dump({**lost.config, "join": True}), encoding="utf-8")
-        lost.start()
         eventually("it waits", lambda: cluster.statuses([lost]).get(lost.name, {}).get("role") == "joining")
-        add(cluster, lost.name, *others)
+        eventually("it says so", lambda: mentions(lost.log(), f"is empty ... members replace {lost.name}"))
+        assert lost.status()["last_index"] == 0
+        cluster.run("zraft-cli", "members", "replace", lost.name)
+        roles = {member["id"]: member["role"] for member in cluster.leader().status()["members"]}
+        assert roles == dict.fromkeys(cluster.nodes, "voter")
         load.wait_for(50)
     load.check(cluster)
 

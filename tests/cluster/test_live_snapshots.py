@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.cluster import eventually, run_node
+from tests.cluster.cluster import eventually
 from tests.cluster.probe import fill
 from tests.cluster.recorded_load import RecordedLoad
 from tests.wording import mentions
@@ -63,12 +63,16 @@ def test_log_compaction_bounds_disk_usage(make_cluster):
         assert len(snapshots_of(node)) == 2
         assert disk_bytes(node) < 3 * SEGMENT_BYTES + 2 * SNAPSHOT_VALUES * len(value) + 100_000
 
+    before = contents(cluster.endpoints)
     node.kill()
     for path in snapshots_of(node):
         flip_a_byte(path)
-    refused = run_node(node.config_path)
-    assert refused.returncode == 1 and "Traceback" not in refused.stderr, refused
-    assert mentions(refused.stderr.splitlines()[-1], "between ... damaged ... removed"), refused.stderr
+        cluster.expected_complaints.append(str(path))
+    cluster.expected_complaints.append("what lies between was damaged or removed")
+    node.start()  # its log is compacted, so only its peers have the data
+    cluster.wait_repaired(node)
+    assert mentions(node.status()["last_damage"], "between ... damaged ... removed")
+    assert contents(cluster.endpoints) == before
 
 
 def gets_a_snapshot(cluster, node):
@@ -155,9 +159,10 @@ def test_all_nodes_start_from_snapshots_and_from_the_older_one_if_the_newest_is_
         node.start()
     cluster.wait_converged()
     assert contents(cluster.endpoints) == before
-    assert f"{newest}: snapshot corrupt at byte" in leader.log() and "ignoring this file" in leader.log()
+    assert f"{newest}: snapshot corrupt at byte" in leader.log() and "will be replaced" in leader.log()
     assert f"loaded the snapshot of the first {int(older.stem)} entries" in leader.log()
 
+    eventually("the damaged snapshot is replaced", lambda: not leader.status()["snapshot_damage"])
     leader.kill()
     for path in snapshots_of(leader):
         flip_a_byte(path)

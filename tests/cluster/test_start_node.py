@@ -122,9 +122,20 @@ def test_a_port_in_use_is_reported(config):
 
 def test_corrupt_storage_is_reported(config):
     zraft.start_node(config).stop()
-    (config["data_dir"] / "meta").write_bytes(b"corrupt")
-    with pytest.raises(zraft.ZraftError, match="n1/meta"):
+    [segment] = config["data_dir"].glob("*.wal")
+    segment.write_bytes(b"corrupt")
+    with pytest.raises(zraft.ZraftError, match=facts(f"n1/{segment.name} ... salvage")):
         zraft.start_node(config)
+    assert segment.read_bytes() == b"corrupt"
+
+
+def test_a_corrupt_meta_file_is_written_again(config):
+    zraft.start_node(config).stop()
+    meta = config["data_dir"] / "meta"
+    before = meta.read_bytes()
+    meta.write_bytes(b"corrupt")
+    zraft.start_node(config).stop()
+    assert meta.read_bytes() == before
 
 
 def test_an_exit_without_a_report_is_noticed(config, monkeypatch):
