@@ -95,7 +95,7 @@ class LogWriter(Actor):
         if self.repairs is not None:
             self.repairs.close()
         try:
-            self.log = self.open_log()
+            self.log = self.open_with_room()
         except CorruptLog as error:
             self.give_up_log(str(error), is_lost=False)
             return
@@ -104,6 +104,16 @@ class LogWriter(Actor):
         self.scrubber = Scrubber(self.log.scrub, self.context.now_ms())
         self.wakeup_ms = self.scrubber.next_ms
         self.report_damage()
+
+    def open_with_room(self) -> WriteAheadLog:
+        """Open the log. The files that a repair has set aside may occupy the space that the new store needs."""
+        try:
+            return self.open_log()
+        except NoSpace:
+            if self.repairs is None or not self.repairs.make_room():
+                raise
+        log.warning("the disk is full: removed the files that the last repair set aside")
+        return self.open_log()
 
     def on_neighbour_restarted(self, name: str) -> None:
         """Drop the pending writes and responses of a crashed consensus. `Recover` relies on this fencing."""

@@ -103,6 +103,14 @@ class Repairs:
                 return True
         return False
 
+    def make_room(self) -> bool:
+        """Remove the files that a repair has set aside, because the disk is full. Return whether there were any."""
+        with suppress(OSError):  # the caller reports the full disk
+            if files_set_aside(self._disk, self.directory):
+                self._remove_copy()
+                return True
+        return False
+
     def recent(self, marker: Marker) -> int:
         """Return the number of repairs in the last 24 hours."""
         now = self._unix_seconds()
