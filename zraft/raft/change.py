@@ -150,6 +150,9 @@ def _remove(members: Membership, node: str) -> MembershipChange:
         raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)})")
     voters = tuple(voter for voter in members.voters if voter != node)
     cancels = node in members.learners and node in members.target
+    if cancels and members.voters.keys() <= set(members.target):
+        # The change only adds voters, and the others must not stay learners: one may be a voter that is being repaired.
+        voters = tuple(voter for voter in members.target if voter != node)
     return MembershipChange(voters, tuple(learner for learner in members.learners if learner != node), {}, cancels)
 
 
@@ -228,6 +231,11 @@ def _replacement_step(members: Membership, change: MembershipChange, stores: Map
     4.1). It could not have one either, because a name has only one store id.
     """
     node = change.replaced
+    if node in members.voters and node in stores and stores[node] == members.stores.get(node):
+        raise ChangeRefused(
+            f"{node}: its data directory is an older copy, from before its last repair: stop the node, move the "
+            "directory away, start it with `join: true`, and try again"
+        )
     _check_addresses({**members.members, **change.joining})
     voters = {voter: at for voter, at in members.voters.items() if voter != node}
     target = () if set(change.voters) == set(voters) else change.voters

@@ -40,7 +40,7 @@ def change_members(leader: Leader, change: MembershipChange, stores: Mapping[str
     step = first_step(leader.node.membership, change, stores)
     voters = step.voters if change.replaced else step.target
     silent = missing_for_quorum(leader, voters, change.joining)
-    if silent and not change.moving:
+    if silent and not change.moving and not change.cancels:
         raise ChangeRefused(
             f"the new configuration ({', '.join(voters)}) would have no quorum: no response from "
             f"{', '.join(silent)}. Start those nodes first, or choose other voters"

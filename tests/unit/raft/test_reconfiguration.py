@@ -84,6 +84,19 @@ def test_removing_the_learner_cancels_a_stuck_addition():
     assert "n4" not in members(cluster["n1"]).stores
 
 
+def test_stuck_additions_are_canceled_one_at_a_time_although_the_rest_has_no_quorum():
+    cluster = elected_cluster(1, "n2", "n3")
+    cluster.isolate("n1")
+    ask(cluster, change_to("n1", "n2", "n3", new=("n2", "n3")))
+    cluster.settle()
+    ask(cluster, remove("n2"))
+    cluster.settle()
+    assert members(cluster["n1"]).target == ("n1", "n3")
+    ask(cluster, remove("n3"))
+    cluster.settle()
+    assert not members(cluster["n1"]).is_changing and list(members(cluster["n1"]).members) == ["n1"]
+
+
 def test_progress_is_kept_only_for_remaining_members():
     cluster = elected_cluster(3, "n4")
     before = cluster["n1"].raft.leader.progress["n2"]
