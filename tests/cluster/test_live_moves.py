@@ -54,6 +54,25 @@ def test_every_member_moves_and_running_clients_follow(make_cluster, address):
     cluster.wait_converged()
 
 
+def test_a_member_that_lost_the_entry_of_a_move_is_repaired_by_the_moved_leader(make_cluster, address):
+    cluster = make_cluster(election_timeout_ms=[2000, 4000])
+    cluster.expected_complaints += ["the file is missing"]
+    moving, damaged = cluster.followers()
+    with cluster.client(30) as client:
+        client.set("k", "before")
+        cluster.wait_converged()
+        client.snapshot(damaged.endpoint)  # it names the old address
+    moving.stop()
+    moved = start_elsewhere(cluster, moving.name, address)
+    cluster.run("zraft-cli", "members", "move", moved.name, "--peer", moved.peer, "--client", moved.endpoint)
+    cluster.run("zraft-cli", "--timeout", "20", "leader", "transfer", moved.name)
+    damaged.kill()
+    max((cluster.folder / damaged.name).glob("*.wal")).unlink()
+    damaged.start()
+    cluster.wait_repaired(damaged)
+    assert cluster.leader() is moved
+
+
 def test_a_member_that_missed_a_move_forms_a_quorum_with_the_moved_one(address):
     """It has to send its vote and its acknowledgments to an address that neither its file nor its log has."""
     with Cluster(auth=True, **SETTINGS) as cluster, cluster.client(30) as client:

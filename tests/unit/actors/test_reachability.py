@@ -52,6 +52,14 @@ def test_the_first_election_logs_missing_members(lines):
     assert_logged(lines, "first election ... n3")
 
 
+def test_a_member_with_an_empty_directory_names_the_command_that_works_for_it(lines):
+    scene = Scene()
+    scene.peers_say(("n2", Heartbeat(3, 0, 1)))
+    for _ in range(60):
+        scene.tick(50)
+    assert_logged(lines, "empty ... members replace n1")
+
+
 @pytest.mark.slow
 def test_an_unreachable_member_is_logged_once_and_then_rarely(lines):
     scene = Scene().lead()

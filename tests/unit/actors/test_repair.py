@@ -6,7 +6,7 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.actors.simulated import OPTIONS, Scene, ScriptedClient, actor, process_of, tiny_chunks
-from tests.wording import mentions
+from tests.wording import facts, mentions
 from zraft.client import requests
 from zraft.errors import InvalidRequest
 from zraft.faults.damage import FILES, KINDS
@@ -245,6 +245,15 @@ def test_with_fewer_than_three_voters_a_damaged_node_stops_and_keeps_its_files(n
     assert mentions(machine.given_up, ".wal ... missing ... salvage") and contents(machine) == before
 
 
+def test_one_of_two_voters_stops_although_it_has_heard_the_leader():
+    scene = started(CALM._replace(nodes=2), writes=5)
+    machine = scene.pick("follower")
+    lose_last_segment(scene, machine)
+    scene.run_until(lambda: status(machine).get("role") == "damaged")
+    scene.run_until(lambda: machine.given_up)
+    assert mentions(machine.given_up, "three voters ... recover")
+
+
 def test_a_replacement_does_not_bootstrap_although_its_configuration_lists_only_itself():
     scene = started(NO_SNAPSHOTS._replace(nodes=1, spares=2), writes=3)
     first = scene.machines["n1"]
@@ -287,6 +296,84 @@ def test_a_repair_continues_after_a_crash_while_the_files_are_set_aside(victim, 
         process_of(machine).ask_kill(victim, delay_us // 250)
     wait_until_repaired(scene, machine)
     scene.finish()
+
+
+def test_the_old_files_make_room_for_the_new_store_on_a_full_disk():
+    scene = started(CALM._replace(segment_bytes=64 * 1024))
+    machine = scene.pick("follower")
+    machine.crash(power=False)
+    flip(scene, machine, files(machine, ".wal")[-1], DATA_START + 40)
+    for path in (*files(machine, ".snapshot"), *files(machine, "spare")):
+        machine.disk.damage(path, None)
+    model_of(scene, machine).is_damaged = True
+    machine.disk.capacity_bytes = 1 << 40
+    machine.disk.capacity_bytes += 60 * 1024 - machine.disk.free_bytes("")
+    machine.start()
+    scene.run_until(lambda: machine.process is None or status(machine).get("role") == "follower")
+    assert machine.process is not None and not machine.disk.list_directory(f"/{machine.name}/damaged")
+    machine.disk.capacity_bytes = 0
+    wait_until_repaired(scene, machine)
+    scene.finish()
+
+
+def test_a_node_whose_marker_was_deleted_asks_for_members_replace():
+    scene = started(writes=5)
+    machine = scene.pick("follower")
+    lose_last_segment(scene, machine)
+    scene.run_until(lambda: replaced(scene))
+    machine.crash(power=False)
+    machine.disk.damage(f"/{machine.name}/repair", None)
+    machine.start()
+    scene.run_for(300)
+    assert mentions(status(machine)["repair"]["waiting"], f"another data directory ... members replace {machine.name}")
+    ask(scene, requests.replace_member(machine.name, None, None))
+    wait_until_repaired(scene, machine, count=2)
+    scene.finish()
+
+
+def test_a_copy_from_before_a_completed_repair_cannot_replace_the_member():
+    """Its marker names a store that has voted since, and `members replace` would report success without effect."""
+    scene = started(writes=5)
+    machine = scene.pick("follower")
+    lose_last_segment(scene, machine)
+    scene.run_until(lambda: status(machine).get("role") == "damaged")
+    marker = machine.disk.contents(f"/{machine.name}/repair")
+    wait_until_repaired(scene, machine)
+    scene.serve(3)
+    machine.crash(power=False)
+    for path in (*files(machine, ".wal"), *files(machine, ".snapshot")):
+        machine.disk.damage(path, None)
+    machine.disk.damage(f"/{machine.name}/meta", machine.disk.contents(f"/{machine.name}/damaged/meta"))
+    machine.disk.damage(f"/{machine.name}/repair", marker)
+    model_of(scene, machine).is_damaged = True
+    machine.start()
+    scene.run_for(300)
+    assert mentions(status(machine)["repair"]["waiting"], f"members replace {machine.name}")
+    with pytest.raises(InvalidRequest, match=facts("older copy ... move ... away")):
+        ask(scene, requests.replace_member(machine.name, None, None))
+
+
+def test_a_repaired_node_votes_again_when_a_stuck_addition_is_canceled():
+    scene = started(CALM._replace(spares=1), writes=5)
+    machine, new = scene.pick("follower"), scene.cluster.add_machine("n4", joins=True)
+    new.start()
+    address = scene.cluster.shared.addresses["n4"]
+    scene.run_until(lambda: status(new).get("role") == "joining")
+    new.disk.full_until_us, new.disk.full_for_overwrites = 1 << 60, True
+    ask(scene, requests.add_member("n4", address.peer, address.client, False))
+    lose_last_segment(scene, machine)
+    scene.run_until(lambda: replaced(scene))
+    ask(scene, requests.remove_member("n4"))
+    wait_until_repaired(scene, machine)
+
+
+def test_a_node_that_has_just_started_does_not_suggest_that_the_cluster_is_lost():
+    scene = started(writes=5)
+    machine = scene.pick("follower")
+    scene.cut_off(machine)
+    lose_last_segment(scene, machine)
+    scene.run_until(lambda: status(machine).get("role") == "damaged")
+    assert "salvage" not in status(machine)["repair"]["waiting"]
 
 
 # --- without the peers

@@ -93,7 +93,9 @@ class Reachability:
         if raft.now_ms - self.leaderless_since_ms < self.silence_timeout_ms(raft) or raft.removed_at:
             return
         reachable = {*raft.membership.electorate} - {*self.silent}
-        if not raft.membership.voters:
+        if raft.is_wiped:
+            text = f"the data directory is empty: mount its volume, or run `zraft-cli members replace {raft.id}`"
+        elif not raft.membership.voters:
             text = f"waiting to be added to a cluster: zraft-cli members add {raft.id}"
         elif self.silent and not raft.log.last_index:
             text = f"the first election needs all members, and {_subject(self.silent)} not reachable yet"

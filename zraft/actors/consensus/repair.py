@@ -52,6 +52,7 @@ class Repair:
         self.patience_ms = max(MIN_PATIENCE_MS, 3 * settings.election_timeout_ms[1])
         self.began_ms = self.heard_ms = self.logged_ms = context.now_ms()
         self.leader = ""  # the last one that was heard
+        self.expected_store_id = 0  # the store that this leader has in its configuration for this node
         self.levels: dict[str, int] = {}
         self.logged = ""
         log.error("this node's data is damaged: %s", damaged.reason)
@@ -61,7 +62,8 @@ class Repair:
         self.context.send("election_timer", Arm(TICK_MS))
         members, damaged = self.members, self.damaged
         others = [node for node in members.members if node != self.node]
-        peers = {node: (self.book.of(members, node).peer, members.stores.get(node, 0)) for node in others}
+        # The lost entries may have moved a member. Without its store id, transport also uses the address in its frames.
+        peers = {node: (self.book.of(members, node).peer, 0) for node in others}
         identity = Identity(damaged.cluster_id, damaged.new_store_id, True, peers, 0, damaged.store_id)
         self.context.send("transport", identity)
 
@@ -69,7 +71,7 @@ class Repair:
         """Respond to each leader with a request, and have the store replaced once one approves."""
         self.levels |= message.levels
         leaders = {}
-        for peer, store_id, _, bodies in message.frames:
+        for peer, store_id, meant_for, bodies in message.frames:
             for body in bodies:
                 with suppress(WireError):
                     decoded = unpack_peer(body)
@@ -77,6 +79,7 @@ class Repair:
                         self.context.send("supervisor", ReplaceStore(decoded.store_id))
                     elif type(decoded) in FROM_LEADERS:
                         self.leader, self.heard_ms, leaders[peer] = peer, self.context.now_ms(), store_id
+                        self.expected_store_id = meant_for
         request = pack_peer(RepairRequest(self.damaged.store_id, not self.damaged.why_manual), EntriesCache())
         requests = tuple((peer, store_id, request) for peer, store_id in leaders.items() if self.understands(peer))
         if requests and self.context.has_credit("transport"):
@@ -89,7 +92,13 @@ class Repair:
     def is_hopeless(self) -> bool:
         """Whether there is no sign of a cluster that has a quorum without this node."""
         voters = {*self.members.voters, *self.members.target}
-        return not self.leader and self.node in self.members.voters and len(voters) < MIN_VOTERS_FOR_REPAIR
+        # The other of two voters leads for one more election timeout, so having heard it once proves nothing.
+        hears_leader = self.leader and not self.has_timed_out
+        return not hears_leader and self.node in self.members.voters and len(voters) < MIN_VOTERS_FOR_REPAIR
+
+    @property
+    def has_timed_out(self) -> bool:
+        return self.context.now_ms() - self.heard_ms >= self.patience_ms
 
     def on_tick(self) -> None:
         """Log what the node is waiting for. Raises NodeMustStop if peers cannot repair it."""
@@ -109,16 +118,21 @@ class Repair:
 
     def advice(self) -> str:
         """Return what the repair is waiting for, and what an operator can do."""
-        if not self.leader or self.context.now_ms() - self.heard_ms >= self.patience_ms:
+        if self.has_timed_out:
             return (
                 f"no leader contacts it. Start the other members, or add {self.node} again if it was removed. If a "
                 "majority is damaged, keep all data directories, and run `zraft-cli salvage` on each"
             )
+        if not self.leader:
+            return "it has just started, and no leader has contacted it yet"
         if not self.understands(self.leader):
             return f"the leader {self.leader} runs an older version: upgrade it, or transfer the leadership"
+        replace = f"run `zraft-cli members replace {self.node}`"
         if self.damaged.why_manual:
-            return f"{self.damaged.why_manual}; run `zraft-cli members replace {self.node}`"
-        return f"the leader {self.leader} has not replaced it yet; if that lasts, see `zraft-cli members list`"
+            return f"{self.damaged.why_manual}; {replace}"
+        if self.expected_store_id not in (0, self.damaged.store_id, self.damaged.new_store_id):
+            return f"the cluster expects another data directory for it: mount that, or {replace}"
+        return f"the leader {self.leader} has not replaced it yet; if that lasts, {replace} to see why"
 
     def status(self) -> ConsensusStatus:
         if self.is_hopeless:
