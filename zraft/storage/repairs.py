@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
@@ -14,6 +15,7 @@ from zraft.storage.log.meta import Meta
 from zraft.storage.log.opening import identify, take_lock
 from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers
+from zraft.storage.log.spare import NAME as SPARE_NAME
 from zraft.storage.marker import Marker, Stage, files_set_aside, load_marker, save_marker
 
 DAY_SECONDS = 24 * 60 * 60
@@ -64,6 +66,8 @@ class Repairs:
         try:
             if self._lock is None:
                 self._lock = take_lock(disk, directory)
+            if SPARE_NAME in disk.list_directory(directory):  # it may have taken the space that the marker needs
+                disk.unlink(os.path.join(directory, SPARE_NAME))
             meta = identify(disk, directory, "") or Meta("", 0, 0)
             old = load_marker(disk, directory)
             stage = Stage.LOST if is_lost else Stage.SUSPECTED

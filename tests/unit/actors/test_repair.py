@@ -298,7 +298,9 @@ def test_a_repair_continues_after_a_crash_while_the_files_are_set_aside(victim, 
     scene.finish()
 
 
-def test_the_old_files_make_room_for_the_new_store_on_a_full_disk():
+@pytest.mark.parametrize("free_bytes", [60 * 1024, 64 * 1024 + 100])
+def test_a_repair_makes_room_for_itself_on_a_full_disk(free_bytes):
+    """The new store fits only without the old files. In the second case, preallocation leaves none for the marker."""
     scene = started(CALM._replace(segment_bytes=64 * 1024))
     machine = scene.pick("follower")
     machine.crash(power=False)
@@ -307,7 +309,7 @@ def test_the_old_files_make_room_for_the_new_store_on_a_full_disk():
         machine.disk.damage(path, None)
     model_of(scene, machine).is_damaged = True
     machine.disk.capacity_bytes = 1 << 40
-    machine.disk.capacity_bytes += 60 * 1024 - machine.disk.free_bytes("")
+    machine.disk.capacity_bytes += free_bytes - machine.disk.free_bytes("")
     machine.start()
     scene.run_until(lambda: machine.process is None or status(machine).get("role") == "follower")
     assert machine.process is not None and not machine.disk.list_directory(f"/{machine.name}/damaged")
