@@ -161,6 +161,8 @@ class Raft(RaftState):
             if not self.membership.is_provisional and not self.removed_at:
                 Election(self, self.current_term + 1, is_pre_vote=True, is_transfer=False).request_votes()
             return
+        if self.id in self.membership.electorate and not self.is_voter:
+            return  # its own vote would count as that of another data directory (new-disk-is-a-new-node)
         may_vote = any(self.votes_in(membership) for membership in self.configs_in_doubt())
         if not may_vote or self.removed_at or not self.is_fit_to_lead():
             return

@@ -185,6 +185,30 @@ def test_an_older_copy_of_a_directory_stays_damaged_after_a_restart():
     assert mentions(status(machine)["repair"]["reason"], "older copy")
 
 
+def test_a_node_with_the_log_of_another_does_not_campaign():
+    """Without `meta` the copy passes for its own. With a lagging node, its vote would elect a leader without writes."""
+    scene = started(NO_SNAPSHOTS, writes=3)
+    leader, behind = scene.pick("leader"), scene.pick("follower")
+    [machine] = set(scene.machines.values()) - {leader, behind}
+    behind.crash(power=False)
+    copy = {path.replace(behind.name, machine.name): behind.disk.contents(path) for path in files(behind, ".wal")}
+    scene.serve(5)
+    leader.crash(power=False)
+    machine.crash(power=False)
+    machine.disk.wipe()
+    machine.disk.make_directory(f"/{machine.name}")
+    for path, data in copy.items():
+        machine.disk.close(machine.disk.create(path))
+        machine.disk.damage(path, data)
+    scene.cluster.invariants.disk_models[machine.name] = deepcopy(model_of(scene, behind))
+    scene.cluster.invariants._check_recovered_state = lambda *arguments: None  # it starts with what the copy holds
+    machine.start()
+    behind.start()
+    scene.run_for(1_500)
+    assert scene.leader() is None and status(machine)["role"] != "pre-candidate"
+    assert status(machine)["last_index"] == status(behind)["last_index"] > 0
+
+
 def test_a_damaged_node_that_an_operator_removed_stays_out_until_it_is_added():
     scene = started()
     machine = scene.pick("follower")

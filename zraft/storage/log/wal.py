@@ -310,7 +310,10 @@ class WriteAheadLog:
             names = self._names()
             meta = intact_meta(self._disk, self._directory)
             if meta is not None and meta.store_id != self.store_id:
-                raise DirectoryLost(f"{self._directory}: another node's data has replaced that of the running node")
+                raise DirectoryLost(
+                    f"{self._directory}: other data has replaced that of the running node: if its volume was mounted "
+                    "late, start the node again"
+                )
             for number in sorted(self._checksums.keys() - segment_numbers(names)):
                 self._on_damage(number, corrupt(segment_path(self._directory, number), 0, MISSING))
             if LOCK_NAME not in names and self._lock is not None:
