@@ -69,6 +69,7 @@ removed-leader-counts-itself: {profile: members, invariant: committed is on a qu
 removed-leader-leads-on: {profile: members, invariant: a removed leader steps down}
 renewal-without-effect: {profile: leases, invariant: applied once}
 restore-repeats-store-ids: {profile: elections, invariant: a new history has new numbers}
+salvages-across-gaps: {profile: corrupt-logs, invariant: salvage leaves no gaps}
 saved-before-durable: {profile: installs, invariant: a saved snapshot is durable}
 segments-unsealed: {profile: lost-ends, invariant: durable data is recovered}
 session-of-a-former-cluster: {profile: replaced-cluster, invariant: linearizable}

@@ -248,7 +248,10 @@ def write_files(disk: Disk, data_dir: str, node: str, state: State, term: int, s
     """Write a snapshot of `state` and an empty log, with `term` as the node's current term."""
     index, members = state.machine.last_applied, state.members
     with closing(SnapshotStore.open(disk, data_dir)) as snapshots:
-        _write_snapshot(snapshots, state.machine, SnapshotHeader(index, state.term, members.encode()))
+        snapshots.begin("local", index)
+        for data in encode_state(state):
+            snapshots.write("local", data)
+        snapshots.finish("local")
     log = WriteAheadLog.open(disk, data_dir, node, new_store_id=members.stores[node], segment_bytes=segment_bytes)
     with closing(log):
         log.append([], HardState(term, None), (index, state.term))
@@ -256,14 +259,15 @@ def write_files(disk: Disk, data_dir: str, node: str, state: State, term: int, s
             log.set_cluster_id(members.cluster_id)
 
 
-def _write_snapshot(snapshots: SnapshotStore, machine: StateMachine, header: SnapshotHeader) -> None:
-    encoder, state_encoder = SnapshotEncoder(header), machine.freeze()
+def encode_state(state: State) -> Iterator[bytes]:
+    """Yield the bytes of the snapshot file, or backup, that holds `state`."""
+    machine, term, members = state
+    encoder = SnapshotEncoder(SnapshotHeader(machine.last_applied, term, members.encode()))
+    state_encoder = machine.freeze()
     try:
-        snapshots.begin("local", header.index)
-        snapshots.write("local", encoder.begin())
+        yield encoder.begin()
         while (chunk := state_encoder.next_chunk()) is not None:
-            snapshots.write("local", encoder.add(chunk))
-        snapshots.write("local", encoder.finish())
-        snapshots.finish("local")
+            yield encoder.add(chunk)
+        yield encoder.finish()
     finally:
         state_encoder.release()

@@ -28,7 +28,7 @@ from zraft.raft import Address, Membership
 from zraft.raft.founding import choose_base_revision, choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
-from zraft.storage import CorruptLog, CorruptSnapshot, RealDisk, SnapshotHeader, SnapshotStore, WriteAheadLog
+from zraft.storage import Batch, CorruptLog, CorruptSnapshot, RealDisk, SnapshotHeader, SnapshotStore, WriteAheadLog
 from zraft.wire import WireError
 from zraft.wire.peers import unpack_entries
 
@@ -168,23 +168,33 @@ def _term_at(write_ahead_log: WriteAheadLog, index: int) -> int:
 
 
 def _replay(state: State, write_ahead_log: WriteAheadLog, on_progress: Progress) -> State:
-    machine, term, members = state
+    machine = state.machine
     start = machine.last_applied
     while machine.last_applied < write_ahead_log.last_index:
         for batch in write_ahead_log.read(machine.last_applied + 1, READ_LOG_BYTES):
-            for index, entry in enumerate(unpack_entries(batch.payload)[: batch.count], batch.first_index):
-                if index <= machine.last_applied:
-                    continue
-                if entry.kind == EntryKind.COMMAND:
-                    machine.apply(index, entry.time_ms, entry.data)
-                elif entry.kind == EntryKind.CONFIG:
-                    members = Membership.decode(entry.data)
-                    machine.skip(index, entry.time_ms, members.level, members.epoch, members.base_revision)
-                    machine.set_quota(members.quota_bytes)
-                else:
-                    machine.skip(index, entry.time_ms)
-                term = entry.term
+            state = apply_batch(state, batch)
         on_progress(machine.last_applied - start, write_ahead_log.last_index - start)
+    return state
+
+
+def apply_batch(state: State, batch: Batch) -> State:
+    """Apply the entries that `state` lacks, which modifies its machine in place.
+
+    Raises WireError, ValueError or LookupError if an entry is malformed.
+    """
+    machine, term, members = state
+    for index, entry in enumerate(unpack_entries(batch.payload)[: batch.count], batch.first_index):
+        if index <= machine.last_applied:
+            continue
+        if entry.kind == EntryKind.COMMAND:
+            machine.apply(index, entry.time_ms, entry.data)
+        elif entry.kind == EntryKind.CONFIG:
+            members = Membership.decode(entry.data)
+            machine.skip(index, entry.time_ms, members.level, members.epoch, members.base_revision)
+            machine.set_quota(members.quota_bytes)
+        else:
+            machine.skip(index, entry.time_ms)
+        term = entry.term
     return State(machine, term, members)
 
 

@@ -6,12 +6,17 @@ A node has one damaged place at a time, because two can hide each other (docs/SA
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
+from zraft.errors import ImpossibleState
 from zraft.faults import damage
+from zraft.offline.inspection import inspect_directory
+from zraft.offline.salvage import salvage
 from zraft.sim.availability import raft_of
 from zraft.sim.member_faults import MemberFaults
 from zraft.sim.node import DISK_OWNERS, SimMachine
 from zraft.sim.operators import MemberChange, as_json
+from zraft.sim.violation import Violation
 from zraft.storage import CorruptSnapshot, SnapshotParser
 from zraft.storage.log.format import BATCH_BODY_BYTES, RECORD_HEADER_BYTES
 from zraft.storage.log.opening import intact_meta
@@ -102,8 +107,20 @@ class DamageFaults(MemberFaults):
             offset, written = damage.overwritten(data, offset, kind, rng)
             disk.damage(path, data[:offset] + written + data[offset + len(written) :])
         self._shared.invariants.disk_models[machine.name].is_damaged = True
+        self._check_salvage(machine)
         crashed = rng.random() < crash_chance and self._crash(machine, power=rng.random() < 0.5)
         return f"{path}: {kind} at {offset}{f'; crashed {crashed}' if crashed else ''}"
+
+    def _check_salvage(self, machine: SimMachine) -> None:
+        """Check that the damaged files still yield a state that the log led to (salvage-leaves-no-gaps)."""
+        try:
+            state = salvage(inspect_directory(Path(f"/{machine.name}"), disk=machine.disk)).state
+        except ImpossibleState as error:
+            raise Violation("salvage leaves no gaps", f"{machine.name}: {error}") from error
+        index, actual = state.machine.last_applied, state.machine.state_hash
+        expected = self._shared.invariants.committed_hash(index, state.term)
+        if expected not in (None, actual):
+            raise Violation("salvage leaves no gaps", f"{machine.name}: {actual} at entry {index}, not {expected}")
 
     def _snapshot_flip(self, machine: SimMachine) -> str:
         """Corrupt the newest snapshot. The node falls back to the previous one if it still has the log from there."""

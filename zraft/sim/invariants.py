@@ -68,6 +68,11 @@ class Invariants:
         """Add a machine with an empty disk."""
         self.disk_models[name] = DiskModel(self.committed)
 
+    def committed_hash(self, index: int, term: int) -> str | None:
+        """Return the hash of the state after this entry, or None unless it is committed and that hash is known."""
+        is_committed = 0 < index <= len(self.committed) and self.committed[index - 1].term == term
+        return self._hash_at.get(index) if is_committed else None
+
     # --- consensus
 
     def after_consensus(self, name: str, raft: Raft, now_us: int) -> None:

@@ -38,6 +38,11 @@ class DamagedStore(NamedTuple):
     why_manual: str
 
 
+def recent_repairs(marker: Marker, unix_seconds: int) -> int:
+    """Return the number of repairs within 24 hours of this time."""
+    return sum(abs(unix_seconds - time) < DAY_SECONDS for time in marker.repaired_at)
+
+
 class Repairs:
     """The repairs of one data directory. It holds the directory lock while the log cannot be opened.
 
@@ -117,8 +122,7 @@ class Repairs:
 
     def recent(self, marker: Marker) -> int:
         """Return the number of repairs in the last 24 hours."""
-        now = self._unix_seconds()
-        return sum(abs(now - time) < DAY_SECONDS for time in marker.repaired_at)
+        return recent_repairs(marker, self._unix_seconds())
 
     def close(self) -> None:
         """Release the directory lock. This is idempotent."""

@@ -1,4 +1,4 @@
-"""zraft-cli export, import and inspect: bulk transfer of keys as JSON, and verification of backups."""
+"""zraft-cli export and import: bulk transfer of keys as JSON."""
 
 from __future__ import annotations
 
@@ -91,47 +91,6 @@ def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
     with seekable_input(backup) as path, progress_bar(f"reading {backup.name}") as show:
         state, _ = offline.read_backup(path, show)
     return map(key_value, offline.entries_in(state.machine, prefix))
-
-
-# --- inspect
-
-
-@click.command("inspect", cls=SessionCommand, short_help="Verify and summarize a backup.")
-@click.argument("file", type=FILE)
-@click.pass_obj
-def inspect_command(session: CliSession, file: Path) -> None:
-    """Verify the backup FILE and print a summary. Use `export --backup FILE` to print its keys."""
-    from zraft import offline
-    from zraft.offline.backup_stamp import read_header, stamp_in
-
-    with seekable_input(file) as path, progress_bar(f"reading {file.name}") as show:
-        state, _ = offline.read_backup(path, show)
-        size = path.stat().st_size
-        stamp = stamp_in(read_header(path))
-    when = "not recorded"
-    if stamp is not None:
-        when = f"{stamp.time.isoformat(' ')}, from {stamp.node}{' with --stale' if stamp.stale else ''}"
-    machine, term, members = state
-    names = {name: {"client": at.client, "peer": at.peer} for name, at in members.members.items()}
-    fields = {
-        "keys": machine.key_count,
-        "revision": machine.revision,
-        "leases": machine.lease_count,
-        "index": machine.last_applied,
-        "term": term,
-        "cluster_id": f"{members.cluster_id:016x}",
-        "bytes": size,
-        "time": stamp and stamp.time.isoformat(),
-        "node": stamp and stamp.node,
-        "stale": stamp and stamp.stale,
-    }
-    session.print(
-        {"file": str(file), **fields, "members": names},
-        f"{name_of(file)}: whole; {size} bytes, {machine.key_count} keys at revision {machine.revision}\n"
-        f"taken after log entry {machine.last_applied} of cluster {members.cluster_id:016x}\n"
-        f"members: {members.describe()}\n"
-        f"time: {when}",
-    )
 
 
 # --- import

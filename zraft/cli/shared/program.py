@@ -56,6 +56,8 @@ class ExitStatus(IntEnum):
     """The request timed out, or the cluster has no quorum."""
     LOST = 4
     """The lock was lost, so the command running under it was terminated."""
+    PARTIAL = 5
+    """The data is usable, but it is damaged or incomplete."""
     INTERRUPTED = 130
     """Interrupted by Ctrl-C. Shells report the same status for SIGINT."""
 

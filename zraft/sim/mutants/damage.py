@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from zraft.messages import RepairApproved
+from zraft.offline import salvage
 from zraft.raft import change, repair
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
@@ -80,3 +81,10 @@ def _never_scrubs(patch: Any) -> None:
 
     patch(WriteAheadLog, "scrub", scrub)
     patch(SnapshotStore, "scrub", scrub)
+
+
+@mutant("salvages-across-gaps", "salvage-leaves-no-gaps")
+@instead_of(salvage, "_continues")
+def _salvages_across_gaps(original: Any, *arguments: Any) -> bool:
+    """Applies every readable entry, even if those before it are lost."""
+    return True

@@ -21,10 +21,10 @@ class Reader:
         self._number = 0
         self._handle = 0
 
-    def read(self, place: BatchLocation, tail: Tail) -> Batch:
+    def read(self, place: BatchLocation, tail: Tail | None = None) -> Batch:
         """Read the batch at `place`. Raises `CorruptLog` if it fails verification."""
         try:
-            handle = tail.handle if place.segment == tail.number else self._handle_of(place.segment)
+            handle = tail.handle if tail and place.segment == tail.number else self._handle_of(place.segment)
         except FileNotFoundError:
             raise corrupt(segment_path(self._directory, place.segment), 0, MISSING) from None
         data = read_readable(self._disk, handle, place.offset, layout.batch_record_bytes(place.payload_bytes))

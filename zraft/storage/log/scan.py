@@ -65,8 +65,8 @@ class Scan:
     """The contents of a log's files. `numbers` is the sorted, non-empty list of the segments that exist.
 
     Attributes:
-        stretches: The intact stretches, oldest first. The base of each is its first entry, unless it is known which
-            entry precedes that.
+        stretches: The intact stretches, oldest first. Damage or a reset ends one. The base of each is its first entry,
+            unless it is known which entry precedes that.
         hard_state: The latest hard state that is readable.
         last_marked: The last marked batch that is readable.
         damage: An error for each damaged place.
@@ -261,6 +261,8 @@ class Scan:
             elif record.kind == Kind.HARD_STATE:
                 self.hard_state, self._knows_hard_state = layout.hard_state_of(data, record), True
             elif record.kind == Kind.RESET:
+                if len(self.stretches[-1]):  # salvage needs these entries if the snapshot that replaced them is damaged
+                    self.stretches.append(BatchIndex())
                 self.stretches[-1].reset(*layout.reset_of(data, record), segment.number)
                 self._knows_base = True
             else:

@@ -110,7 +110,7 @@ class SnapshotStore:
                     disk.unlink(os.path.join(directory, _unfinished_name(kind)))
             # After a process crash, the rename of a finished snapshot may not be durable yet.
             disk.sync_directory(directory)
-            store = cls(disk, directory, sorted(int(name[:16]) for name in names if _NAME.fullmatch(name)))
+            store = cls(disk, directory, snapshot_indexes(names))
             store._check_until(1, on_progress)
         except OSError as error:
             raise StorageError(
@@ -243,7 +243,7 @@ class SnapshotStore:
     # --- finished files
 
     def _path(self, index: int) -> str:
-        return os.path.join(self._directory, f"{index:016d}.snapshot")
+        return snapshot_path(self._directory, index)
 
     def _at(self, position: int) -> SnapshotInfo | None:
         """Return the valid snapshot at this position, counted from the newest."""
@@ -391,6 +391,15 @@ class SnapshotStore:
             with self._guard("removing", self._directory):
                 self._drop(kind)
             raise
+
+
+def snapshot_path(directory: str, index: int) -> str:
+    return os.path.join(directory, f"{index:016d}.snapshot")
+
+
+def snapshot_indexes(names: list[str]) -> list[int]:
+    """Return the indexes of the snapshots among these file names, in ascending order."""
+    return sorted(int(name[:16]) for name in names if _NAME.fullmatch(name))
 
 
 def _complete_info(parser: SnapshotParser, index: int, size: int) -> SnapshotInfo:
