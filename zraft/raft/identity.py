@@ -118,7 +118,7 @@ def on_log_lost(node: RaftState, leader: str, confirmed: int) -> None:
         raise DataLost(f"{what}: its data directory was replaced by an older copy, or the disk lost what was written")
     if leader not in node.noted_peers:
         node.noted_peers.add(leader)
-        remedy = f"start it with an empty data directory, and run `zraft-cli members replace {node.id}`"
+        remedy = f"move its files aside, start it, and run `zraft-cli members replace {node.id}`"
         node.note(f"{what}. If its data was lost or replaced by an older copy, {remedy}")
 
 

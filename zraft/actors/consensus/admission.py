@@ -57,7 +57,7 @@ class JoinCheck:
         if found.cluster_id and found.cluster_id != cluster_id:
             raise ChangeRefused(
                 f"{node}: it belongs to another cluster ({found.cluster_id:016x}; this one is {cluster_id:016x}). To "
-                "move it here, stop it, empty its data directory, and start it with `join: true`"
+                "move it here, stop it, move its data directory aside, and start it with `join: true`"
             )
         if not found.waiting and self._is_replacing:
             raise ChangeRefused(
@@ -67,7 +67,7 @@ class JoinCheck:
         if not found.waiting:
             raise ChangeRefused(
                 f"{node}: it is not waiting to be added: it has existing data or is bootstrapping its own cluster. "
-                "Stop it, empty its data directory, and start it with `join: true`"
+                "Stop it, move its data directory aside, and start it with `join: true`"
             )
         if found.client and found.client != client:
             raise ChangeRefused(f"{node}: its config advertises the client address {found.client}, not {client}")

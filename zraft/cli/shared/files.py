@@ -111,7 +111,7 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
     from zraft.storage.sync import sync_all  # storage is slow to import, and `set` and `get` need none of it
 
     if os.path.lexists(file):
-        raise Failure(f"{file} already exists; choose another name, or remove it first", ExitStatus.FAILED)
+        raise Failure(f"{file} already exists; choose another name", ExitStatus.FAILED)
     part: Path | None = None
     try:
         handle, name = tempfile.mkstemp(dir=file.parent, prefix=f"{file.name}.", suffix=".part")
@@ -128,7 +128,7 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
             finally:
                 os.close(directory)
     except FileExistsError:
-        raise Failure(f"{file} already exists; choose another name, or remove it first", ExitStatus.FAILED) from None
+        raise Failure(f"{file} already exists; choose another name", ExitStatus.FAILED) from None
     except OSError as error:
         raise Failure(f"{file}: cannot write it: {error.strerror}", ExitStatus.FAILED) from error
     finally:
