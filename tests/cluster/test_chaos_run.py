@@ -49,7 +49,8 @@ def processes_with(text):
 def check_all_holds(done, kinds):
     verdict = json.loads(done.stdout) if done.stdout else {}
     assert done.returncode == 0, (verdict.get("rows"), verdict.get("explanation"), done.stderr[-3000:])
-    assert {row["name"]: row["holds"] for row in verdict["rows"]} == dict.fromkeys(ROWS, "holds")
+    rows = (*ROWS, "damage repaired") if "damage" in kinds else ROWS
+    assert {row["name"]: row["holds"] for row in verdict["rows"]} == dict.fromkeys(rows, "holds")
     faults = verdict["faults"]
     assert isinstance(faults, dict) and all(sum(faults[kind].values()) for kind in kinds)
     return verdict

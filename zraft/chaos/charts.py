@@ -16,7 +16,17 @@ WIDTH, LEFT, RIGHT = 1080, 64, 1070
 AXIS = 22
 LANE, ROW = 9, 36
 PLOT = 150
-LANES = {"actors": 0, "nodes": 1, "pauses": 1, "disk": 1, "stalls": 1, "partitions": 2, "delay": 2, "drop": 2}
+LANES = {
+    "actors": 0,
+    "damage": 0,
+    "nodes": 1,
+    "pauses": 1,
+    "disk": 1,
+    "stalls": 1,
+    "partitions": 2,
+    "delay": 2,
+    "drop": 2,
+}
 SHOWN_OPERATIONS = 40
 MIN_OPERATIONS = 12
 

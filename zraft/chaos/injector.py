@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
+from zraft.chaos.repairs import Damager
 from zraft.chaos.schedule import MIN_KILLS, Fault
-from zraft.chaos.target import Target
+from zraft.chaos.target import OwnNodes, Target
 from zraft.chaos.watch import NodeMonitor, leader_of
 from zraft.faults import topology as links
 from zraft.faults.topology import Edges
@@ -42,6 +43,8 @@ class Injector:
         self, target: Target, watches: dict[str, NodeMonitor], schedule: Sequence[Fault], clock: Callable[[], float]
     ) -> None:
         self.injected: list[Injected] = []
+        self.damager = Damager(target, watches, clock) if isinstance(target, OwnNodes) else None
+        self._damage_turn = asyncio.Lock()
         self._target = target
         self._watches = watches
         self._schedule = schedule
@@ -85,6 +88,9 @@ class Injector:
     async def _inject(self, fault: Fault) -> None:
         if fault.kind == "actors":
             await self._kill_actor(fault)
+            return
+        if fault.kind == "damage":
+            await self._damage(fault)
             return
         nodes = await self._select_nodes(fault)
         happened = Injected(fault.kind, fault.what, nodes, self._clock())
@@ -159,6 +165,22 @@ class Injector:
             self._watches[name].disk = {}
             # The node may have exited after a failed fsync, or when it reopened its log on a full disk.
             self._target.start(name)
+
+    async def _damage(self, fault: Fault) -> None:
+        """Damage a node once no other fault stops it, and wait for the repair. Damage due meanwhile is skipped."""
+        if self.damager is None or self._damage_turn.locked():
+            return
+        async with self._damage_turn:
+            (node,) = await self._select_nodes(fault)
+            while self._watches[node].is_stopped:
+                await asyncio.sleep(POLL_SECONDS)
+            file, repair = self.damager.inflict(fault, node)
+            state = "stopped" if fault.parameters["stopped"] else "running"
+            happened = Injected("damage", f"{fault.what} {file} of {state}", (node,), repair.start_s)
+            self.injected.append(happened)
+            while repair.end_s is None:
+                await asyncio.sleep(POLL_SECONDS)
+            happened.end_s = repair.end_s
 
     # --- links
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from zraft.chaos import statistics, verdict
 from zraft.chaos.changes import delivered_once
-from zraft.chaos.runner import SERVE_SECONDS, ChaosPlan, Observations
+from zraft.chaos.runner import REPAIR_SECONDS, SERVE_SECONDS, ChaosPlan, Observations
 from zraft.chaos.verdict import CheckResult, Holds
 from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Report, explain
@@ -74,6 +74,7 @@ class ChaosResult:
             "longest_write_gap_s": round(self.gap.seconds, 3),
             "served_after_s": self.seen.served_after_s,
             "timeline": [asdict(fault) for fault in self.seen.injected],
+            "repairs": [asdict(repair) for repair in self.seen.repairs],
             "roles": [sample._asdict() for sample in self.seen.samples],
             "seconds": [second._asdict() for second in self.seconds],
             "explanation": self.explanation,
@@ -100,6 +101,7 @@ def make_result(
         delivered,
         verdict.equal_states(seen.hashes, seen.ends),
         verdict.serves_again(seen.served_after_s, SERVE_SECONDS),
+        *([verdict.damage_repaired(seen.repairs, REPAIR_SECONDS)] if "damage" in plan.kinds else []),
         verdict.no_complaints(complaints),
         verdict.faults_happened(plan.kinds, {kind: counts[kind] for kind in plan.kinds}, kills),
     )

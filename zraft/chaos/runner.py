@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TextIO
 from zraft.chaos.changes import ABSENT, ChangeWatch
 from zraft.chaos.injector import Injected, Injector
 from zraft.chaos.recorder import Recorder
+from zraft.chaos.repairs import Repair
 from zraft.chaos.schedule import make_schedule
 from zraft.chaos.statistics import first_write_after
 from zraft.chaos.target import Target
@@ -28,6 +29,8 @@ SERVE_SECONDS = 30.0
 """A write must be acknowledged within this time after the faults."""
 CONVERGE_SECONDS = 60.0
 """All nodes must have caught up within this time."""
+REPAIR_SECONDS = 60.0
+"""Damage must be repaired within this time after the other faults, which can prevent a repair."""
 FINAL_READ_SECONDS = 15.0
 HEAL_SECONDS = 5.0
 """How long to wait for an existing cluster to clear its faults, including after Ctrl-C."""
@@ -59,6 +62,7 @@ class Observations:
     """Node -> actor -> how often it died."""
     hashes: dict[str, dict[int, str]] = field(default_factory=dict)
     ends: dict[str, int | None] = field(default_factory=dict)
+    repairs: list[Repair] = field(default_factory=list)
     healed_s: float = 0.0
     served_after_s: float | None = None
     was_read: bool = False
@@ -146,6 +150,9 @@ class ChaosRun:
         self._start_s = time.monotonic()
         seen = Observations(self._recorder, self._injector.injected)
         monitoring = _spawn([self._changes.run(first_revision), *(watch.run() for watch in self._watches.values())])
+        if (damager := self._injector.damager) is not None:
+            seen.repairs = damager.repairs
+            monitoring += _spawn([damager.run()])
         working = _spawn(worker.run() for worker in self._workers)
         injecting = _spawn([self._injector.run()])
         tasks = monitoring + working + injecting
@@ -161,6 +168,10 @@ class ChaosRun:
             for worker in self._workers:
                 worker.stop()
             await asyncio.wait(working, timeout=2 * TIMEOUT_SECONDS)
+            if damager is not None:
+                self._phase = "repairing"
+                left_s = seen.healed_s + REPAIR_SECONDS - self._clock()
+                await self._until(lambda: damager.is_repaired, left_s, monitoring)
             self._phase = "converging"
             await self._until(self._has_converged, CONVERGE_SECONDS, monitoring)
             await self._read_all(seen, first_revision)

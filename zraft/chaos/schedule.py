@@ -1,19 +1,22 @@
 """Generates the fault schedule of a chaos run from a seed.
 
-Three sequences run concurrently: process and disk faults, network faults, and actor kills. The first two cycle through
-their kinds and variants in random order, with a pause after each fault. The third kills every actor of every node in
-turn. A fault targets the leader, any node, a majority or all nodes; the actual nodes are selected when it starts.
+Four sequences run concurrently: process and disk faults, network faults, actor kills, and damage. The first two cycle
+through their kinds and variants in random order, with a pause after each fault. The third kills every actor of every
+node in turn. Each has its own random numbers, so that a new sequence does not change what a seed means for the others.
+A fault targets the leader, any node, a majority or all nodes; the actual nodes are selected when it starts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import cycle
+from itertools import cycle, product
 from random import Random
 from typing import Any
 
-KINDS = ("actors", "nodes", "pauses", "partitions", "delay", "drop", "disk", "stalls")
+from zraft.faults import damage
+
+KINDS = ("actors", "nodes", "pauses", "partitions", "delay", "drop", "disk", "stalls", "damage")
 PROCESS_KINDS = ("nodes", "pauses", "disk", "stalls")
 LINK_KINDS = ("partitions", "delay", "drop")
 
@@ -73,6 +76,9 @@ MIN_KILL_EVERY_SECONDS = 0.4
 MAX_KILL_EVERY_SECONDS = 1.0
 MAX_KILL_POINT = 6
 """The maximum number of kill points that an actor passes before it is killed."""
+DAMAGE_EVERY_SECONDS = (10.0, 16.0)
+SCRUB_SECONDS = 20.0
+"""How long a running node may take to find damage. Later in a run, nodes are stopped, so that they find it at once."""
 
 
 @dataclass(frozen=True)
@@ -105,6 +111,8 @@ def make_schedule(
     """
     chosen = set(kinds)
     faults = _actor_kills(Random(f"{seed} actors"), nodes, actors, duration_s) if "actors" in chosen else []
+    if "damage" in chosen:
+        faults += _damage(Random(f"{seed} damage"), duration_s)
     for group in (PROCESS_KINDS, LINK_KINDS):
         names = [kind for kind in group if kind in chosen]
         if names:
@@ -127,6 +135,21 @@ def _actor_kills(rng: Random, nodes: Sequence[str], actors: Sequence[str], durat
                 parameters = {"actor": actor, "boundary": kill_point}
                 faults.append(Fault(at_s, 0.0, "actors", "kill-actor", node, rng.getrandbits(32), parameters))
             at_s += every_s
+    return faults
+
+
+def _damage(rng: Random, duration_s: float) -> list[Fault]:
+    """Return damage of every kind to every type of file, in a random order. Each lasts until it is repaired."""
+    pairs = list(product(damage.FILES, damage.KINDS))
+    order = cycle(rng.sample(pairs, len(pairs)))
+    faults: list[Fault] = []
+    # Until the repair, any other fault costs the quorum, so early damage would leave a short run without requests.
+    at_s = min(rng.uniform(*DAMAGE_EVERY_SECONDS), duration_s / 2)
+    while at_s < duration_s:
+        file, kind = next(order)
+        parameters = {"file": file, "kind": kind, "stopped": rng.random() < 0.5 or at_s + SCRUB_SECONDS > duration_s}
+        faults.append(Fault(at_s, 0.0, "damage", kind, rng.choice(("leader", "any")), rng.getrandbits(32), parameters))
+        at_s += rng.uniform(*DAMAGE_EVERY_SECONDS)
     return faults
 
 

@@ -6,6 +6,8 @@ import os
 import signal
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 from zraft.errors import ZraftError
@@ -31,6 +33,11 @@ class OwnNodes:
         """Node -> endpoint of its client port."""
         self.json_addresses = {name: ("127.0.0.1", node.json_port) for name, node in cluster.nodes.items()}
         """Node -> address of its JSON lines port."""
+
+    @cached_property
+    def directories(self) -> dict[str, Path]:
+        """Node -> its data directory."""
+        return {name: Path(node.config["data_dir"]) for name, node in self._nodes.items()}
 
     def kill(self, names: Iterable[str]) -> None:
         nodes = [self._nodes[name] for name in names if self._nodes[name].is_running]

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from zraft.chaos.schedule import MIN_KILLS
 from zraft.checker.accounts import balance_error
 from zraft.checker.history import RecordedOperation
 from zraft.checker.linearizability import Report, Verdict
+
+if TYPE_CHECKING:
+    from zraft.chaos.repairs import Repair
 
 
 class Holds(Enum):
@@ -147,6 +150,18 @@ def serves_again(after_s: float | None, limit_s: float) -> CheckResult:
     if after_s is None:
         return CheckResult("serves again", Holds.NO, f"no write was acknowledged within {limit_s:g} s after the faults")
     return CheckResult("serves again", Holds.YES, f"{after_s * 1000:.0f} ms after the faults")
+
+
+def damage_repaired(repairs: Sequence[Repair], limit_s: float) -> CheckResult:
+    """Check that every damaged node became a voter with intact files again."""
+    times = []
+    for repair in repairs:
+        if repair.end_s is None:
+            detail = f"{repair.node} was not repaired within {limit_s:g} s after the faults ({repair.damage})"
+            return CheckResult("damage repaired", Holds.NO, f"{detail}: {repair.remaining}")
+        times.append(repair.end_s - repair.start_s)
+    detail = f"{len(times)} of {len(times)}; the longest took {max(times):.1f} s" if times else "there was no damage"
+    return CheckResult("damage repaired", Holds.YES, detail)
 
 
 def no_complaints(complaints: Sequence[str]) -> CheckResult:

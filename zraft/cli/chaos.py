@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from zraft.cli.chaos_commands import damage as chaos_damage  # noqa: F401  # these add their commands
 from zraft.cli.chaos_commands import faults as chaos_faults  # noqa: F401  # these add their commands
 from zraft.cli.chaos_commands import processes as chaos_processes  # noqa: F401  # these add their commands
 from zraft.cli.chaos_commands import run as chaos_run  # noqa: F401  # these add their commands

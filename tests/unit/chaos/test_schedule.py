@@ -78,3 +78,15 @@ def test_only_requested_kinds_are_scheduled():
 )
 def test_kill_is_redirected_to_an_actor_below_the_minimum(deaths, victim):
     assert choose_victim("applier", {"applier", "frontend", "transport"}, deaths) == victim
+
+
+def test_damage_does_not_change_the_other_faults_of_a_seed():
+    others = [kind for kind in KINDS if kind != "damage"]
+    assert [fault for fault in schedule(7) if fault.kind != "damage"] == schedule(7, others)
+
+
+def test_a_long_run_has_every_kind_of_damage_and_leaves_time_to_find_it():
+    faults = schedule(7, ["damage"], 300.0)
+    assert len({(fault.parameters["file"], fault.parameters["kind"]) for fault in faults}) == 16
+    running = [fault.at_s for fault in faults if not fault.parameters["stopped"]]
+    assert 0 < len(running) < len(faults) and max(running) <= 280.0

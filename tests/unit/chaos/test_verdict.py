@@ -3,7 +3,8 @@
 import pytest
 
 from zraft.chaos import statistics, verdict
-from zraft.chaos.verdict import CheckResult, FinalState, Holds
+from zraft.chaos.repairs import Repair
+from zraft.chaos.verdict import CheckResult, FinalState, Holds, damage_repaired
 from zraft.checker.history import RecordedOperation
 
 
@@ -81,3 +82,10 @@ def test_longest_gap_counts_only_acknowledged_writes():
     gap = statistics.longest_write_gap([*operations, write("k", "ok", ret=4.0)], 0.0, 5.0)
     assert (gap.start_s, gap.end_s) == (1.0, 4.0)
     assert statistics.longest_write_gap([], 0.0, 5.0).seconds == 5.0
+
+
+def test_damage_must_be_repaired():
+    repaired, remaining = Repair("n1", "deleted meta", 1.0, 3.5), Repair("n2", "flipped a bit", 9.0, None, "a learner")
+    assert damage_repaired([repaired], 60.0)[1:] == (Holds.YES, "1 of 1; the longest took 2.5 s")
+    row = damage_repaired([repaired, remaining], 60.0)
+    assert row.holds is Holds.NO and all(fact in row.detail for fact in ("n2", "flipped a bit", "a learner"))

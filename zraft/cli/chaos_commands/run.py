@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 CHECK_SECONDS = 120.0
 """How long the checker may take."""
+REPAIRS_PER_DAY = 1_000_000
+"""The limit for a temporary cluster, whose repairs must never wait for an operator."""
 STATUSES = {Holds.YES: 0, Holds.NO: 1, Holds.UNKNOWN: 2}
 VERDICT_STATUSES = {Verdict.LINEARIZABLE: 0, Verdict.NOT_LINEARIZABLE: 1, Verdict.NONE: 2}
 
@@ -156,7 +158,7 @@ def _run_own(plan: ChaosPlan, nodes: int, directory: Path, history: Path) -> Cha
 
     echo(f"starting {nodes} nodes in {directory}", err=True)
     use_credentials("")
-    with Cluster(nodes, directory) as cluster:
+    with Cluster(nodes, directory, repairs_per_day=REPAIRS_PER_DAY) as cluster:
         cluster.start()
         actors = _actors_in(cluster.statuses().values())
         target = OwnNodes(cluster)
@@ -176,8 +178,8 @@ def _run_on(session: CliSession, plan: ChaosPlan, history: Path) -> ChaosResult:
 
     with session.connect() as client:
         reports = _members(client.status(all_members=True))
-    if "nodes" in plan.kinds or "disk" in plan.kinds:
-        text = "`nodes` and `disk` faults kill processes, so they require a temporary cluster"
+    if {"nodes", "disk", "damage"} & set(plan.kinds):
+        text = "`nodes`, `disk` and `damage` faults kill processes, so they require a temporary cluster"
         raise Failure(f"{text}: leave them out, or omit -e and -c", ExitStatus.USAGE)
     try:
         pids = {report["node"]: process_of(report).pid for report in reports} if "pauses" in plan.kinds else {}
@@ -235,7 +237,7 @@ def _print(result: ChaosResult, as_json: bool) -> None:
     gap = result.gap
     echo(
         f"{len(result.operations):,} operations: {outcomes['ok']:,} ok, {outcomes['unknown']:,} of unknown outcome, "
-        f"{outcomes['fail']:,} surely not applied"
+        f"{outcomes['fail']:,} not applied"
     )
     for kind, variants in result.fault_counts.items():
         echo(f"{kind}: {', '.join(f'{what} {count}' for what, count in variants.items()) or 'none'}")

@@ -1,0 +1,79 @@
+"""Damages the files of a real data directory, and tells when its node has repaired them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from zraft.errors import StorageError
+from zraft.faults import damage
+from zraft.offline.inspection import Condition, inspect_directory
+
+
+def inflict(directory: Path, file: str, kind: str, rng: Random) -> str:
+    """Damage one file, and describe the damage. Returns "" if there is no file of this type. Raises `OSError`.
+
+    `file` is one of `damage.FILES`, and `kind` one of `damage.KINDS`.
+    """
+    while (name := damage.pick_file(os.listdir(directory), file, rng)) is not None:
+        path = directory / name
+        try:
+            if kind == "delete":
+                path.unlink()
+                return f"deleted {path}"
+            return _overwrite(path, file, kind, rng)
+        except FileNotFoundError:
+            if os.path.lexists(path):  # otherwise a running node has just removed it, so pick another
+                raise
+    return ""
+
+
+def _overwrite(path: Path, file: str, kind: str, rng: Random) -> str:
+    """Change the file in place, so that the descriptors of a running node see the damage too."""
+    with path.open("r+b") as opened:
+        data = opened.read()
+        offset = damage.pick_offset(data, file, rng)
+        if kind == "truncate":
+            opened.truncate(offset)
+            return f"truncated {path} to {offset} bytes"
+        offset, written = damage.overwritten(data, offset, kind, rng)
+        opened.seek(offset)
+        opened.write(written)
+    return f"{'flipped a bit' if kind == 'flip' else f'zeroed {len(written)} bytes'} at byte {offset} of {path}"
+
+
+def reported_damage(report: Mapping[str, Any]) -> str:
+    """Return why a status does not show an undamaged voter, or "" if it does."""
+    if report.get("error"):
+        return "it is not responding"
+    if found := report.get("repair", {}).get("reason") or report.get("log_damage") or report.get("snapshot_damage"):
+        return str(found)
+    if report.get("role") not in ("leader", "follower") or not report.get("caught_up"):
+        return "it has not caught up with a leader"
+    is_voter = any(member["id"] == report["node"] and member["role"] == "voter" for member in report["members"])
+    return "" if is_voter and not report.get("change") else "it is a learner, or the membership is changing"
+
+
+def damage_on_disk(directory: Path, snapshot_index: int = 0) -> str:
+    """Return what is damaged in a directory, whether or not its node has noticed, or "".
+
+    `snapshot_index` is that of the snapshot on which the node relies. The files of a running node change while they
+    are read, which can look like damage, so only "" is conclusive.
+    """
+    try:
+        found = inspect_directory(directory)
+    except StorageError as error:
+        return str(error)
+    condition, reason = found.verdict
+    if condition is not Condition.INTACT:
+        return reason or found.damage[0]
+    newest = max((file.last_index for file in found.snapshots), default=0)
+    return f"{directory}: the snapshot of entry {snapshot_index} is missing" if newest < snapshot_index else ""
+
+
+def remaining_damage(report: Mapping[str, Any], directory: Path) -> str:
+    """Return why a running node with this status does not count as repaired, or "" if it does."""
+    return reported_damage(report) or damage_on_disk(directory, report["snapshot_index"])

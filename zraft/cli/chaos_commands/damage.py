@@ -1,0 +1,139 @@
+"""zraft-chaos damage: corrupts a file of a node, if the rest of the cluster can repair it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import click
+
+from zraft.cli.chaos_commands.nodes import Nodes, cli, find, survey
+from zraft.cli.chaos_commands.processes import process_of
+from zraft.cli.shared.output import echo
+from zraft.cli.shared.program import ExitStatus, Failure, how_to_run, shell_path
+from zraft.cli.shared.session import CliSession
+from zraft.config import Config, load_config
+from zraft.diagnosis import ClusterView
+from zraft.faults.damage import FILES, KINDS
+
+READS = 3
+"""How often a running node's files are read before they count as damaged, because they change meanwhile."""
+
+
+@cli.command("damage")
+@click.argument("node")
+@click.argument("file", type=click.Choice(FILES), metavar="FILE")
+@click.argument("kind", type=click.Choice(KINDS), metavar="KIND")
+@click.option("--seed", type=int, metavar="N", help="Seed for the choice of file and offset. Default: random.")
+@click.option("--force", is_flag=True, help="Proceed even if the cluster cannot repair it. This can destroy data.")
+@click.pass_obj
+def damage_command(session: CliSession, node: str, file: str, kind: str, seed: int | None, force: bool) -> None:
+    """Damage a file in the data directory of NODE.
+
+    FILE is log (any segment), log-end (the latest records), snapshot or meta. KIND is flip (one bit), zero (one page),
+    truncate or delete. `heal` cannot undo this; the node has to repair it.
+
+    The node must be on this machine and have `chaos: true`. For a stopped node, pass its configuration with -c. The
+    command refuses unless there are at least three voters, all others are healthy, and no earlier damage remains.
+
+    \b
+    Example: zraft-chaos damage n1 log flip
+             zraft-chaos -c configs/n2.yaml damage n2 log-end delete
+    """
+    # Imported here, because --help and usage errors do not need the state machine.
+    from zraft.chaos.damage import inflict
+    from zraft.storage.read_only import is_in_use
+
+    config = None if session.config is None else load_config(session.config)
+    is_stopped = config is not None and config.node == node and not is_in_use(str(config.data_dir))
+    nodes = {} if is_stopped and force else survey(session)
+    if config is None or not is_stopped:
+        config = _config_of_running(nodes, node)
+    if not config.chaos or not (is_stopped or nodes[node].get("chaos")):
+        raise Failure(f"{node} does not accept faults: set `chaos: true` in {config.source}", ExitStatus.FAILED)
+    if not force and (risk := _risk(nodes, config, is_stopped)):
+        raise Failure(f"{risk}; nothing was damaged. To risk the cluster's data, add --force", ExitStatus.FAILED)
+    done = inflict(config.data_dir, file, kind, Random(seed))
+    if not done:
+        hint = ": take one with `zraft-cli snapshot`" if file == "snapshot" else ""
+        raise Failure(f"{config.data_dir} has no {file} file{hint}", ExitStatus.FAILED)
+    start = f"start it again: {how_to_run('zraft-node')} {shell_path(config.source)}"
+    echo(f"{done}; {start if is_stopped else f'the log of {node} shows when it finds and repairs that'}")
+
+
+def _config_of_running(nodes: Nodes, node: str) -> Config:
+    if nodes.get(node, {}).get("error"):
+        text = "if it is stopped, pass its configuration file with -c"
+        raise Failure(f"{node} is not responding: {text}", ExitStatus.UNAVAILABLE)
+    return load_config(process_of(find(nodes, node)).config)
+
+
+def _risk(nodes: Nodes, config: Config, is_stopped: bool) -> str:
+    """Return why the cluster might not repair damage to this node, or ""."""
+    from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
+
+    cluster = ClusterView(list(nodes.values()))
+    voters = [name for name, member in cluster.members.items() if member["role"] == "voter"]
+    if len(voters) < MIN_VOTERS_FOR_REPAIR:
+        return f"a repair needs {MIN_VOTERS_FOR_REPAIR} voters, but the cluster has {len(voters)}"
+    for name in dict.fromkeys([*voters, config.node]):
+        if name == config.node and is_stopped:
+            problem = _stopped_problem(config, cluster)
+        else:
+            problem = _running_problem(nodes.get(name, {"error": "no status"}))
+        if problem:
+            return f"{name} is not healthy: {problem}"
+    if _recent_repairs(config) >= config.repairs_per_day:
+        return f"{config.node} has reached `repairs_per_day` ({config.repairs_per_day}), so it would wait for approval"
+    return ""
+
+
+def _running_problem(report: Mapping[str, Any]) -> str:
+    from zraft.chaos.damage import reported_damage
+
+    if not report.get("error") and "recent_repairs" not in report:
+        return f"it has not reported that it supports repairs (version {report.get('version')})"
+    if problem := reported_damage(report):
+        return problem
+    if report.get("faults"):
+        return "it has active faults, which `zraft-chaos heal` removes"
+    # The node may not have found earlier damage yet. For a node on another machine, its status is all there is.
+    with suppress(Failure):
+        return _damage_in(load_config(process_of(report).config).data_dir, report["snapshot_index"])
+    return ""
+
+
+def _stopped_problem(config: Config, cluster: ClusterView) -> str:
+    """Also check that the directory is this member's, so that the surveyed cluster is the one that holds its data."""
+    from zraft.storage.log.opening import intact_meta
+    from zraft.storage.read_only import ReadOnlyDisk
+
+    if problem := _damage_in(config.data_dir, 0):
+        return problem
+    meta = intact_meta(ReadOnlyDisk(), str(config.data_dir))
+    if meta is None or f"{meta.store_id:016x}" != cluster.members.get(config.node, {}).get("store_id"):
+        return f"{config.data_dir} is not the data directory of this cluster's {config.node}"
+    return ""
+
+
+def _damage_in(directory: Path, snapshot_index: int) -> str:
+    from zraft.chaos.damage import damage_on_disk
+
+    for _ in range(READS):
+        if not (found := damage_on_disk(directory, snapshot_index)):
+            break
+    return found
+
+
+def _recent_repairs(config: Config) -> int:
+    """Read the count from the directory, because a stopped node reports none."""
+    from zraft.storage.marker import load_marker
+    from zraft.storage.read_only import ReadOnlyDisk
+    from zraft.storage.repairs import recent_repairs
+
+    marker = load_marker(ReadOnlyDisk(), str(config.data_dir))
+    return 0 if marker is None else recent_repairs(marker, int(time.time()))
