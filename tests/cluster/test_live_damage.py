@@ -97,7 +97,7 @@ def run_cases(make_cluster, cases, roles_that_lose_everything):
             load.wait_for(20)
     print(load.check(cluster))
     logs = "".join(node.log() for node in cluster.nodes.values())
-    assert FROM_PEERS in logs and "has been replaced" in logs
+    assert FROM_PEERS in logs and "a snapshot will replace" in logs
     assert "impossible:" not in logs and "Traceback" not in logs
     slowest = max(times, key=times.get)
     print(f"longest repair: {times[slowest]:.1f} s, for {' '.join(slowest)}")

@@ -101,9 +101,7 @@ class Injector:
             await self._pause(nodes, fault.for_s)
         elif fault.kind == "stalls":
             happened.what = f"stall {fault.parameters['actor']} of"
-            if await self._watches[nodes[0]].stall_actor(fault.parameters["actor"], fault.for_s):
-                await asyncio.sleep(fault.for_s)
-            else:
+            if not await self._stall(nodes[0], fault):
                 self.injected.remove(happened)
         elif fault.kind == "disk":
             await self._break_disks(fault, nodes)
@@ -149,6 +147,16 @@ class Injector:
         for name in nodes:
             self._target.resume(name)
         self._set_stopped(nodes, False)
+
+    async def _stall(self, node: str, fault: Fault) -> bool:
+        """Stall an actor, and return whether that succeeded. A node that is restarting is stalled once it responds."""
+        end_s = self._clock() + fault.for_s
+        while (left_s := end_s - self._clock()) > 0:
+            if await self._watches[node].stall_actor(fault.parameters["actor"], left_s):
+                await asyncio.sleep(left_s)
+                return True
+            await asyncio.sleep(POLL_SECONDS)
+        return False
 
     def _set_stopped(self, nodes: Sequence[str], is_stopped: bool) -> None:
         for name in nodes:

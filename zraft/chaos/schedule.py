@@ -144,7 +144,7 @@ def _damage(rng: Random, duration_s: float) -> list[Fault]:
     order = cycle(rng.sample(pairs, len(pairs)))
     faults: list[Fault] = []
     # Until the repair, any other fault costs the quorum, so early damage would leave a short run without requests.
-    at_s = min(rng.uniform(*DAMAGE_EVERY_SECONDS), duration_s / 2)
+    at_s = min(rng.uniform(*DAMAGE_EVERY_SECONDS), duration_s * 2 / 3)
     while at_s < duration_s:
         file, kind = next(order)
         parameters = {"file": file, "kind": kind, "stopped": rng.random() < 0.5 or at_s + SCRUB_SECONDS > duration_s}
