@@ -22,7 +22,7 @@ from zraft.storage.log.meta import Meta
 from zraft.storage.log.opening import identify, intact_meta
 from zraft.storage.log.scan import Scan
 from zraft.storage.log.segment import segment_numbers
-from zraft.storage.marker import Marker, Stage, load_marker
+from zraft.storage.marker import COPY_NAME, Marker, Stage, load_marker
 from zraft.storage.read_only import ReadOnlyDisk
 from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
 
@@ -127,7 +127,8 @@ def inspect_directory(directory: Path, on_progress: Progress = ignore_progress, 
         numbers, indexes = segment_numbers(names), snapshot_indexes(names)
         marker, unfinished = load_marker(disk, path), _unfinished(names)
         if not (numbers or indexes or marker or unfinished or meta_file.NAME in names):
-            raise NoData(f"{directory}: no node data found: check the path, and that the volume is mounted")
+            hint = f"try {directory / COPY_NAME}" if COPY_NAME in names else "check the path, and mount the volume"
+            raise NoData(f"{directory}: no node data found: {hint}")
         meta, scan, damage, total = identify(disk, path, ""), None, [], len(numbers) + len(indexes)
         if intact_meta(disk, path) is None:
             damage.append(f"{directory / meta_file.NAME}: the file is missing or damaged")

@@ -199,6 +199,7 @@ def test_files_that_a_repair_set_aside_can_be_salvaged_and_restored(node, tmp_pa
         return real_open(path, flags, *more)
 
     monkeypatch.setattr(os, "open", open_read_only)
+    assert_error(run_cli("salvage", node, tmp_path / "file"), 1, f"zraft-cli: ... try {node / 'damaged'}")
     assert run_cli("inspect", node / "damaged").exit_code == 5
     assert run_cli("salvage", node / "damaged", tmp_path / "file").exit_code == 0
     assert contents(node) == before

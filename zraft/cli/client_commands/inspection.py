@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from zraft.cli.client_commands.salvage import describe_salvage, members_json, read_directory, salvage_fields
+from zraft.cli.client_commands.salvage import (
+    describe_salvage,
+    files_before_repair,
+    members_json,
+    read_directory,
+    salvage_fields,
+)
 from zraft.cli.shared.files import name_of, progress_bar, seekable_input
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionCommand
@@ -151,9 +157,7 @@ def _directory(directory: Path) -> Summary:
 
 
 def _describe_repair(found: Inspection) -> list[str]:
-    from zraft.storage.marker import COPY_NAME
-
     lines = [] if found.marker is None else [f"repair: {found.marker.stage.value}; cause: {found.marker.reason}"]
-    if any((found.directory / COPY_NAME).glob("*")):
-        lines.append(f"files from before the repair: {found.directory / COPY_NAME}")
+    if copy := files_before_repair(found.directory):
+        lines.append(f"files from before the repair: {copy}")
     return lines

@@ -42,6 +42,8 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
         raise click.UsageError(f"{file} is inside {data_dir}, which must not change: write it to another disk")
     with buffered_stdout() if to_stdout else new_file(file) as target:
         _, result, is_running = read_directory(data_dir)
+        if copy := files_before_repair(data_dir):
+            echo(f"{copy} has the files from before a repair: salvage that directory too", err=True)
         if not result.state.machine.last_applied:
             raise Failure(
                 f"{data_dir}: nothing can be salvaged, because it has neither an intact snapshot nor the beginning of "
@@ -76,6 +78,13 @@ def read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
         found = inspect_directory(directory, show)
     with progress_bar("replaying the log") as show:
         return found, salvage(found, show), is_running
+
+
+def files_before_repair(directory: Path) -> Path | None:
+    """Return the subdirectory with the files that a repair set aside, unless there are none."""
+    from zraft.storage.marker import COPY_NAME
+
+    return directory / COPY_NAME if any((directory / COPY_NAME).glob("*")) else None
 
 
 def salvage_fields(result: Salvaged) -> dict[str, Any]:
