@@ -175,13 +175,15 @@ class Injector:
             self._target.start(name)
 
     async def _damage(self, fault: Fault) -> None:
-        """Damage a node once no other fault stops it, and wait for the repair. Damage due meanwhile is skipped."""
+        """Damage a node that no other fault has stopped, and wait for the repair. Damage due meanwhile is skipped."""
         if self.damager is None or self._damage_turn.locked():
             return
         async with self._damage_turn:
-            (node,) = await self._select_nodes(fault)
-            while self._watches[node].is_stopped:
+            while not (names := sorted(name for name, watch in self._watches.items() if not watch.is_stopped)):
                 await asyncio.sleep(POLL_SECONDS)
+            # This does not wait for an election, because a short run has only one turn for damage.
+            leader = leader_of(self._watches) if fault.whom == "leader" else None
+            node = Random(fault.draw).choice(names) if leader is None else leader[0]
             file, repair = self.damager.inflict(fault, node)
             state = "stopped" if fault.parameters["stopped"] else "running"
             happened = Injected("damage", f"{fault.what} {file} of {state}", (node,), repair.start_s)
