@@ -94,7 +94,7 @@ def access_lists_differ(_: Report, cluster: ClusterView) -> Finding:
 @check("cluster", unready=True)
 def no_leader(_: Report, cluster: ClusterView) -> Finding:
     started = [report for report in cluster.responding if report.get("role") not in ("joining", "removed")]
-    if not started or any(report.get("leader") for report in cluster.responding):
+    if not started or cluster.has_leader():
         return None
     is_new = not any(report.get("last_index") for report in started)
     needed = "all members are up, which the first election requires" if is_new else "a quorum is available"

@@ -81,7 +81,7 @@ def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
 def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:
     """Return the survivors if there is no leader, all members were queried, and no quorum is running. Otherwise []."""
     cluster_id = cluster.best.get("cluster_id")
-    if any(report.get("leader") for report in cluster.responding):
+    if cluster.has_leader():
         return []
     if not cluster.members.keys() <= {cluster.name_of(report) for report in cluster.reports}:
         return []

@@ -9,6 +9,7 @@ Report = Mapping[str, Any]
 """A node's status or, if the node did not respond, its `endpoint` and an `error`. Any field may be missing."""
 
 NO_RESPONSE = "is not responding"
+NON_VOTING_ROLES = ("learner", "removed")
 
 
 class ClusterView:
@@ -38,6 +39,17 @@ class ClusterView:
     def name_of(self, report: Report) -> str:
         """Return the id of a report's node or, if that is unknown, its endpoint."""
         return str(report.get("node") or self.name_at(report["endpoint"]) or report["endpoint"])
+
+    def has_leader(self) -> bool:
+        """Return whether any node knows a leader.
+
+        A node that cannot campaign keeps reporting a dead leader, so it counts only if that one was not queried.
+        """
+        queried = {self.name_of(report) for report in self.reports}
+        return any(
+            report.get("leader") and (report.get("role") not in NON_VOTING_ROLES or report["leader"] not in queried)
+            for report in self.responding
+        )
 
     def is_former(self, report: Report) -> bool:
         """Return whether an unresponsive endpoint belongs to no current member, as after a node was removed."""

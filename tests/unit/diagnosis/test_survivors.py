@@ -73,6 +73,13 @@ def test_recovery_is_not_suggested_if_a_survivor_has_a_leader_that_this_client_c
     assert not advice(survivor("n1", 5, 2, leader="n3"), survivor("n2", 5, 2), *LOST)
 
 
+def test_a_learner_that_still_reports_the_dead_leader_does_not_hide_the_loss_of_quorum():
+    members = [member("n1"), member("n2", "learner"), member("n3"), member("n4")]
+    learner = survivor("n2", 5, 2, members=members, role="learner", leader="n3")
+    assert "survivor is n1" in advice(survivor("n1", 6, 2, members=members), learner, down("n3"), down("n4"))
+    assert "no_leader" not in [problem.name for problem in diagnose([learner])], "the leader was not queried"
+
+
 def test_recovery_is_not_suggested_before_the_first_election():
     assert not advice(survivor("n1", 0, 0, cluster_id="0" * 16), down("n2"), *LOST)
 
