@@ -132,6 +132,7 @@ def restored_state(
     is_small = backup.has_small_revisions if small_revisions is None else small_revisions
     detach(machine, is_small)
     named = Membership(0, dict(sorted(members.items())), level=machine.level, epoch=machine.highest_number)
+    named = named.succeeding(backup.members)  # configuration files may still have a member's former address
     if is_small:  # this changes the provisional id, so that nodes restored with the other kind stay apart
         named = named._replace(base_revision=max(1, machine.revision))
     shared_id = int.from_bytes(blake2b(digest + named.encode(), digest_size=8).digest(), "big") >> 2 | 1

@@ -130,7 +130,8 @@ def forced_state(
     machine.start_epoch(epoch, base)
     stores = {node: new_store_id(rng)}
     members = Membership(cluster_id, {node: address}, stores=stores, level=machine.level, epoch=epoch)
-    return old._replace(members=members._replace(base_revision=base))
+    # Configuration files still list the lost members, whose names may return at other addresses.
+    return old._replace(members=members._replace(base_revision=base).succeeding(old.members))
 
 
 # --- reading

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,6 +13,9 @@ from zraft.cli.shared.program import FILE, Parsed
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.config import Config, load_config, parse_address, parse_node_id
 from zraft.errors import ConfigError
+
+if TYPE_CHECKING:
+    from zraft.raft import Membership
 
 
 def _member(text: str) -> tuple[str, tuple[str, str]]:
@@ -115,8 +119,9 @@ def _members_for(config: Config | None, node: str, file: Path, source: str | Non
     """
     from zraft import offline
 
-    backup: Mapping[str, tuple[str, str]] = offline.members_in_backup(file).voters
-    if config is None or source == "backup" or (source is None and dict(config.cluster) == dict(backup)):
+    membership = offline.members_in_backup(file)
+    backup: Mapping[str, tuple[str, str]] = membership.voters
+    if config is None or source == "backup" or (source is None and _lists_the_voters(config, membership)):
         return backup
     if config.join:
         # The `cluster` of a node that joined has no other members.
@@ -133,6 +138,18 @@ def _members_for(config: Config | None, node: str, file: Path, source: str | Non
             "--members config"
         )
     return config.cluster
+
+
+def _lists_the_voters(config: Config, members: Membership) -> bool:
+    """Return whether the configuration has exactly these voters. Other members may have moved since it was written."""
+    return config.cluster.keys() == members.voters.keys() and all(
+        tuple(at) == members.voters[name] or (name != config.node and _is_outdated(name, at, members))
+        for name, at in config.cluster.items()
+    )
+
+
+def _is_outdated(name: str, at: tuple[str, str], members: Membership) -> bool:
+    return set(at) <= {*members.voters[name], *members.former_addresses(name)}
 
 
 def _described(members: Mapping[str, tuple[str, str]], others: Mapping[str, tuple[str, str]]) -> str:
