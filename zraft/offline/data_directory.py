@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -30,6 +31,7 @@ from zraft.storage import (
     WriteAheadLog,
 )
 from zraft.storage.disk import Disk
+from zraft.storage.log.meta import load_meta
 from zraft.storage.log.opening import LOCK_NAME, take_lock
 from zraft.storage.log.wal import SEGMENT_BYTES
 
@@ -107,6 +109,7 @@ def members_in(header: SnapshotHeader) -> Membership:
         raise CorruptSnapshot("its membership is malformed") from error
     addresses = [*members.voters.values(), *members.learners.values(), *members.outgoing.values()]
     texts = [*members.target, *members.stores, *members.quotas, *(text for at in addresses for text in at)]
+    texts += [text for pair in members.former for text in pair]
     numbers = [members.cluster_id, members.level, members.epoch, members.provisional_id, members.base_revision]
     numbers += [*members.stores.values(), *members.quotas.values()]
     if any(type(text) is not str for text in texts) or any(type(number) is not int for number in numbers):
@@ -211,19 +214,31 @@ def _move_old_data(disk: RealDisk, data_dir: Path) -> None:
         disk.rename(str(path), str(moving / path.name))
     disk.sync_directory(str(moving))
     disk.sync_directory(str(data_dir))
-    disk.rename(str(moving), str(data_dir / f"{OLD_DATA_PREFIX}{_last_number(data_dir) + 1}"))
+    disk.rename(str(moving), str(data_dir / f"{OLD_DATA_PREFIX}{max(_numbers(data_dir), default=0) + 1}"))
     disk.sync_directory(str(data_dir))
 
 
 def replaced_data(data_dir: Path) -> Path | None:
-    """Return the subdirectory with the data that a restore replaced last, or None."""
-    number = _last_number(data_dir)
-    return data_dir / f"{OLD_DATA_PREFIX}{number}" if number else None
+    """Return the subdirectory with the data that a restore replaced last, or None.
+
+    A repeated restore replaces only the result of the previous one. That is skipped, because an operator who returns
+    to the old data, or decides what to keep, needs the data of the last cluster that ran.
+    """
+    newest_first = [data_dir / f"{OLD_DATA_PREFIX}{number}" for number in sorted(_numbers(data_dir), reverse=True)]
+    return next(chain(filter(_was_in_a_cluster, newest_first), newest_first), None)
 
 
-def _last_number(data_dir: Path) -> int:
+def _was_in_a_cluster(directory: Path) -> bool:
+    try:
+        meta = load_meta(RealDisk(), str(directory))
+    except (OSError, StorageError):
+        return True  # damaged data may still be the only copy
+    return meta is None or meta.cluster_id != 0
+
+
+def _numbers(data_dir: Path) -> list[int]:
     suffixes = [path.name.removeprefix(OLD_DATA_PREFIX) for path in data_dir.glob(f"{OLD_DATA_PREFIX}*")]
-    return max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
+    return [int(suffix) for suffix in suffixes if suffix.isdecimal()]
 
 
 def _write_or_remove(disk: RealDisk, data_dir: Path, node: str, state: State, term: int) -> None:

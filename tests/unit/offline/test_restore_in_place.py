@@ -21,6 +21,8 @@ from tests.wording import mentions
 from zraft import offline
 from zraft.errors import StorageError
 from zraft.offline.data_directory import replaced_data
+from zraft.storage import RealDisk
+from zraft.storage.log.meta import load_meta, save_meta
 
 pytestmark = pytest.mark.slow
 
@@ -56,12 +58,23 @@ def test_replace_keeps_every_earlier_state(tmp_path, backup):
     assert mentions(error_message(data_dir, lambda: restore(backup, data_dir)), "--replace ... members replace")
     for number in (1, 2, 3):
         replace(backup, data_dir)
-        assert replaced_data(data_dir) == data_dir / f"before-restore-{number}"
+        assert (data_dir / f"before-restore-{number}").is_dir()
     assert RecoveredNode(data_dir).hash == in_new_cluster()
     assert RecoveredNode(data_dir / "before-restore-1").is_old
     shutil.rmtree(data_dir / "before-restore-2")
     replace(backup, data_dir)
-    assert replaced_data(data_dir) == data_dir / "before-restore-4", "the highest number is always the newest"
+    assert (data_dir / "before-restore-4").is_dir(), "the highest number is always the newest"
+
+
+def test_a_repeated_restore_names_the_data_of_the_last_cluster_that_ran(tmp_path, backup):
+    data_dir = make_node(tmp_path / "n1")
+    for _ in range(2):
+        replace(backup, data_dir)
+        assert replaced_data(data_dir) == data_dir / "before-restore-1"
+    save_meta(RealDisk(), str(data_dir), load_meta(RealDisk(), str(data_dir))._replace(cluster_id=7))
+    for _ in range(2):
+        replace(backup, data_dir)
+        assert replaced_data(data_dir) == data_dir / "before-restore-3"
 
 
 def test_replace_moves_damaged_data_and_leaves_other_files(tmp_path, backup):
