@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -89,10 +89,25 @@ def finalize_upgrade_command(session: CliSession) -> None:
         level = client.finalize_upgrade()
         with suppress(Unavailable, OutcomeUnknown):  # the level is raised regardless
             client.revision()  # waits until the leader has applied the quota
-            for problem in diagnose(client.status(all_members=True)):
+            reports = client.status(all_members=True)
+            _require_finalized(reports, level)
+            for problem in diagnose(reports):
                 if problem.name in ("quota_nearly_full", "volume_too_small"):
                     output.echo(f"warning: {problem}", err=True)
     session.print({"feature_level": level}, f"the cluster is at feature level {level}")
+
+
+def _require_finalized(reports: Sequence[Mapping[str, Any]], level: int) -> None:
+    """Raise Failure if a member supports a higher level. A leader that was not upgraded reports success at its own."""
+    supported = {
+        member["id"]: member.get("feature_level", level)
+        for report in reports
+        for member in report.get("members", ())
+        if member["id"] == report["node"]
+    }
+    if max(supported.values(), default=level) > level:
+        older = ", ".join(node for node, highest in supported.items() if highest <= level) or "the leader"
+        raise Failure(f"the cluster stays at feature level {level}: upgrade {older}, and try again", ExitStatus.FAILED)
 
 
 @click.group("leader", cls=SessionGroup)
