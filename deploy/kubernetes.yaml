@@ -13,7 +13,8 @@
 #     --dry-run=client -o yaml | kubectl replace -f -
 # In the program's container: envFrom: [{secretRef: {name: zraft-shop}}]
 # Once running, add `join: true` to node.yaml below, and apply it again. Then a node with an empty volume waits to be
-# added, whether it lost its volume (run `members remove` first) or was started by `kubectl scale`:
+# added, whether it lost its volume or was started by `kubectl scale`:
+#   zraft-cli members replace zraft-1
 #   zraft-cli members add zraft-3 --peer zraft-3.zraft:7201 --client zraft-3.zraft:7101
 apiVersion: v1
 kind: Service
