@@ -1,0 +1,43 @@
+"""Each runbook runs twice: with every step repeated, and with every step interrupted."""
+
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from tests.cluster.runbooks.manual import DEPLOY
+from tests.cluster.runbooks.terminal import Operator
+from tests.cluster.runbooks.three_machines import Site
+from tests.compatibility.released import unpack_released_code
+
+
+@pytest.fixture(params=["repeats", pytest.param("interrupts", marks=pytest.mark.long)])
+def operator(request):
+    if sys.platform != "linux":
+        pytest.skip("requires Linux")
+    failures = request.session.testsfailed
+    operator = Operator(request.param)
+    yield operator
+    assert operator.failed_repetitions == []
+    assert not operator.pending or request.session.testsfailed > failures, "these blocks were not run"
+
+
+@pytest.fixture
+def cleanup(tmp_path):
+    with ExitStack() as stack:
+        yield stack
+    for journal in sorted(tmp_path.glob("*/journal")):
+        print(f"--- {journal}", *journal.read_text().splitlines()[-15:], sep="\n")
+
+
+@pytest.fixture
+def site(tmp_path, operator, cleanup):
+    return Site(tmp_path, operator, cleanup)
+
+
+@pytest.fixture(scope="session")
+def previous_release(tmp_path_factory):
+    """A checkout of 0.3.0, with the current unit files."""
+    checkout = unpack_released_code("0.3.0", tmp_path_factory.mktemp("released"))
+    (checkout / "deploy").symlink_to(DEPLOY)
+    return checkout

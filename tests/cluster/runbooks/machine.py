@@ -1,0 +1,139 @@
+"""A machine with a stand-in for systemd, which runs the units that the manual installs."""
+
+import re
+import shlex
+import shutil
+import socket
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+from tests.cluster.runbooks.host import SECONDS, TUNING, Host, install_zraft
+from tests.cluster.runbooks.stand_in import Failed, StandIn, install
+
+PATHS = ("/etc/zraft", "/etc/systemd/", "/opt/zraft", "/var/lib/zraft")
+
+
+class Machine(Host):
+    """Its shell has the operator's credentials and the current `zraft-cli`, as the manual requires."""
+
+    def __init__(self, root, address, home):
+        super().__init__(root, address, PATHS)
+        self.home = home
+        self.config, self.data = root / "etc/zraft/node.yaml", root / "var/lib/zraft"
+        self.node = None
+        self.enabled = set()
+        self.code = None
+        self._jobs = threading.Lock()
+        (root / "etc/systemd/system").mkdir(parents=True)
+        programs = root / "bin"
+        install_zraft(programs)
+        # All processes have the user of the test.
+        install(programs, "useradd", "")
+        install(programs, "runuser", '[ "$1 $3" = "-u --" ] && exec "${@:4}"')
+        install(programs, "install", f'[ "$2" = -o ] && set -- "$1" "${{@:4}}"\nexec {shutil.which("install")} "$@"')
+        install(programs, "python3", f'[ "$1 $2" = "-m venv" ] && mkdir -p "$3/bin" && cp "{programs}/pip" "$3/bin"')
+        self.stand_ins = [StandIn(programs, "systemctl", self._systemctl), StandIn(programs, "pip", self._pip)]
+
+    def configure(self, text, node):
+        """Install a configuration from the manual, and the keys."""
+        shutil.copytree(self.home / "auth", self.config.parent / "auth", ignore=shutil.ignore_patterns("admin.key"))
+        self.config.write_text(self.localize(re.sub(r"^node: \w+", f"node: {node}", text)) + TUNING)
+
+    def copy_node_from(self, other):
+        shutil.copytree(other.data, self.data)
+        shutil.copytree(other.config.parent, self.config.parent)
+        text = other.config.read_text().replace(str(other.root), str(self.root))
+        self.config.write_text(text.replace(f'"{other.address}:', f'"{self.address}:'))
+
+    @property
+    def is_running(self):
+        return self.node is not None and self.node.poll() is None
+
+    def crash(self):
+        if self.node is not None:
+            self.node.kill()
+            self.node.wait()
+
+    def lose_disk(self):
+        self.crash()
+        shutil.rmtree(self.data)
+
+    def state(self):
+        """Return a value that changes whenever a command changes this machine."""
+        files = set()
+        with suppress(OSError):  # a file is being moved
+            files = {path for path in self.root.glob("var/lib/*/*") if path.suffix not in (".wal", ".snapshot")}
+            files.add(self.config.stat().st_mtime_ns)
+        return files, self.is_running and self.node.pid, self.code
+
+    def close(self):
+        self.crash()
+        for stand_in in self.stand_ins:
+            stand_in.close()
+        self.crash()
+
+    def _pip(self, arguments, _streams):
+        verb, checkout = arguments
+        assert verb == "install"
+        self.code = Path(checkout)
+        install_zraft(self.root / "opt/zraft/bin", self.code)
+
+    def _systemctl(self, arguments, _streams):
+        with self._jobs:
+            match arguments:
+                case ["start", "zraft"]:
+                    self._start()
+                case ["stop", "zraft"]:
+                    self._stop()
+                case ["restart", "zraft"]:
+                    self._stop()
+                    self._start()
+                case ["enable", "--now", "zraft"]:
+                    self.enabled.add("zraft")
+                    self._start()
+                case ["disable", "--now", "zraft"]:
+                    self.enabled.discard("zraft")
+                    self._stop()
+                case ["enable", "--now", timer] if timer.endswith(".timer"):
+                    assert "OnCalendar" in self._unit(timer)
+                    self.enabled.add(timer)
+                case ["start", service] if self._unit(service)["Type"] == "oneshot":
+                    if self._launch(service).wait():
+                        raise Failed(f"{service} failed")
+                case _:
+                    raise NotImplementedError(arguments)
+
+    def _unit(self, name):
+        text = self.localize((self.root / "etc/systemd/system" / name).read_text())
+        return dict(re.findall(r"^(\w+)=(.*)", text, re.MULTILINE))
+
+    def _launch(self, name, **environment):
+        unit = self._unit(name)
+        (self.root / "var/lib" / unit["StateDirectory"]).mkdir(parents=True, exist_ok=True)
+        environment |= dict(pair.split("=") for pair in unit.get("Environment", "").split())
+        credentials = self.root / "run" / name
+        credentials.mkdir(parents=True, exist_ok=True)
+        if "LoadCredential" in unit:
+            file, source = unit["LoadCredential"].split(":")
+            shutil.copy(source, credentials / file)
+        command = unit["ExecStart"].replace("${CREDENTIALS_DIRECTORY}", str(credentials))
+        return self.spawn(shlex.split(command), **environment)
+
+    def _start(self):
+        if self.is_running:
+            return
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
+            notifications.bind("")
+            notifications.settimeout(0.1)
+            self.node = self._launch("zraft.service", NOTIFY_SOCKET=f"@{notifications.getsockname()[1:].decode()}")
+            while self.is_running:
+                with suppress(TimeoutError):
+                    if b"READY=1" in notifications.recv(4096):
+                        return
+        raise Failed(f"zraft.service failed with status {self.node.returncode}")
+
+    def _stop(self):
+        if self.is_running:
+            self.node.terminate()
+            self.node.wait(SECONDS)

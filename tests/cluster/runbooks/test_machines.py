@@ -1,0 +1,169 @@
+"""The runbooks for machines with systemd."""
+
+import json
+import re
+
+import pytest
+
+from tests.cluster.runbooks.host import wait_for
+from tests.cluster.runbooks.manual import ROOT
+
+pytestmark = pytest.mark.timeout(600)
+
+
+def test_add_move_and_remove(site, operator):
+    [add] = operator.steps("Add a node")
+    stop, move = operator.steps("Move a node")
+    remove, disable = operator.steps("Remove a node")
+    m1, m2, m3 = site.start()
+
+    m4 = site.new_node("n4", 4)
+    operator.follow(m4, add, again="is already a")
+
+    operator.follow(m2, stop)
+    m5 = site.machine(5)
+    m5.copy_node_from(m2)
+    operator.follow(m5, move, again="already has these addresses")
+    site.expect_voters(n1=m1, n2=m5, n3=m3, n4=m4)
+    assert not m2.enabled and not m2.is_running
+
+    operator.follow(site.own, remove, again="not a member")
+    operator.follow(m5, disable)
+    assert not m5.enabled and not m5.is_running
+    site.expect_voters(n1=m1, n3=m3, n4=m4)
+    site.writer.verify()
+
+
+def test_replace(site, operator):
+    replace, rename = operator.steps("Replace a dead node")
+    m1, m2, m3 = site.start()
+
+    m2.lose_disk()
+    operator.once(m2, "systemctl start zraft")
+    operator.follow(site.own, replace, again="nothing to replace")
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+
+    m2.lose_disk()
+    m5 = site.new_node("n2", 5)
+    operator.once(m5, "systemctl start zraft")
+    replace_and_move = f"{replace.strip()} --peer 10.0.0.5:7201 --client 10.0.0.5:7101"
+    operator.follow(site.own, replace_and_move, again="nothing to replace")
+    site.expect_voters(n1=m1, n2=m5, n3=m3)
+
+    m5.lose_disk()
+    m4 = site.new_node("n4", 4)
+    operator.once(m4, "systemctl start zraft")
+    addresses = {f"--{kind} ADDR": f"--{kind} {m4.address}:{port}" for kind, port in (("peer", 7201), ("client", 7101))}
+    operator.follow(site.own, rename, again="is already a", **addresses)
+    site.expect_voters(n1=m1, n3=m3, n4=m4)
+    site.writer.verify()
+
+
+def test_rolling_upgrade_and_restart(site, operator, previous_release):
+    backup, upgrade, finalize = operator.steps("Rolling upgrade")
+    restart, check = operator.steps("Rolling restart")
+    machines = m1, m2, m3 = site.start(previous_release)
+
+    operator.follow(site.own, backup, again="exists")
+    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=ROOT)
+    # Unlike an upgraded leader, an old one sees no reason to refuse.
+    operator.run(site.own, "zraft-cli leader transfer n1")
+    refusal = operator.run(site.own, finalize)
+    assert refusal.status == 1 and "n1, n3" in refusal.output
+    operator.once(m2, upgrade, PATH_OF_THE_CHECKOUT=previous_release)
+    for machine in machines:
+        operator.follow(machine, upgrade, PATH_OF_THE_CHECKOUT=ROOT)
+    operator.follow(site.own, finalize)
+
+    for machine in machines:
+        before = machine.node
+        operator.follow(machine, restart)
+        assert machine.node is not before
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+    operator.follow(site.own, check)
+    assert {report["feature_level"] for report in site.writer.client.status()} == {4}
+    site.writer.verify()
+
+
+def test_backups(site, operator):
+    backup, stale = operator.steps("Backup and restore")
+    rotate, schedule = operator.steps("Scheduled backups")
+    [copy_keys] = operator.steps("Small revisions")
+    m1, m2, m3 = site.start()
+
+    def keys_in(file):
+        operator.once(site.own, f"zraft-cli export --backup {file} >keys.jsonl")
+        return {json.loads(line)["key"].encode() for line in (site.home / "keys.jsonl").read_text().splitlines()}
+
+    written = site.writer.progress()
+    operator.follow(site.own, backup, again="exists")
+    operator.follow(site.own, rotate)
+    operator.follow(site.own, schedule, PATH_OF_THE_CHECKOUT=ROOT)
+    assert "zraft-backup.timer" in site.own.enabled
+    newest = [
+        max(folder.glob("*.backup")) for folder in (site.home / "backups", site.own.root / "var/lib/zraft-backup")
+    ]
+    for file in ("cluster.backup", *newest):
+        assert written <= keys_in(file)
+    site.writer.verify()
+
+    m2.lose_disk()
+    m3.lose_disk()
+    operator.follow(site.own, stale, again="exists")
+    assert written <= keys_in("survivor.backup")
+
+    m1.lose_disk()
+    for machine in (m1, m2, m3):
+        operator.once(machine, "systemctl start zraft")
+    assert written <= site.writer.missing()
+    operator.follow(site.own, copy_keys, again="exist")
+    assert written.isdisjoint(site.writer.missing())
+
+
+def test_restore(site, operator):
+    verify, stop, restore, start, check = operator.steps("Restore")
+    [undo] = operator.steps("A restored node waits")
+    machines = m1, m2, m3 = site.start()
+    saved = site.writer.progress()
+    operator.once(site.own, "zraft-cli backup cluster.backup")
+    later = site.writer.progress() - saved
+
+    # One node is restored by mistake, and returns to its data.
+    operator.once(m2, stop)
+    kept = re.findall(r"before-restore-\d", operator.follow(m2, restore))[-1]
+    operator.once(m2, start)
+    operator.follow(m2, undo, **{"before-restore-1": kept})
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+    site.writer.verify()
+
+    operator.follow(m1, verify)
+    for machine in machines:
+        operator.follow(machine, stop)
+    before_restore = set(site.writer.acknowledged)
+    ids = {found for each in machines for found in re.findall(r"new cluster (\w+)", operator.follow(each, restore))}
+    assert len(ids) == 1
+    for machine in machines:
+        operator.follow(machine, start)
+    missing = site.writer.missing()
+    assert missing & later and missing <= before_restore - saved
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+    operator.follow(site.own, check)
+
+
+def test_quorum_loss(site, operator):
+    status, recover, reset, start, add = operator.steps("Recovering from quorum loss")
+    m1, m2, m3 = site.start()
+
+    for _ in range(2):
+        # n1 has every write once n2 is down. n2 returns later with its old data, and n3 with a new disk.
+        m2.crash()
+        site.writer.progress()
+        m3.lose_disk()
+        wait_for(lambda: "the best survivor is n1" in operator.run(site.own, status).output, "the best survivor")
+        operator.follow(m1, recover, answer="n1")
+        for machine in (m2, m3):
+            operator.follow(machine, reset)
+        operator.follow(m1, start)
+        operator.follow(site.own, add, again="is already a")
+        site.expect_voters(n1=m1, n2=m2, n3=m3)
+        assert site.writer.missing() == set()

@@ -1,0 +1,97 @@
+"""One runbook after another, with the wrong node, the wrong file, or steps out of order."""
+
+import re
+
+import pytest
+
+from tests.cluster.runbooks.host import wait_for
+from tests.cluster.runbooks.manual import blocks
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(600),
+    pytest.mark.parametrize("operator", ["once"], indirect=True),
+]
+
+
+def test_restore_after_a_move_with_a_wrong_file(site, operator):
+    stop_n2, move = blocks("Move a node")
+    _, stop, restore, start, _ = blocks("Restore")
+    m1, m2, m3 = site.start()
+    operator.once(site.own, "zraft-cli backup older.backup")
+    operator.once(m2, stop_n2)
+    m5 = site.machine(5)
+    m5.copy_node_from(m2)
+    operator.once(m5, move)
+    saved = site.writer.progress()
+    operator.once(site.own, "zraft-cli backup cluster.backup")
+
+    assert operator.run(m5, restore).status == 1, "the node is running"
+    for machine in (m1, m5, m3):
+        operator.once(machine, stop)
+    assert operator.run(m5, restore, **{"<cluster.backup": "<auth/clients"}).status == 1
+    assert operator.run(m5, restore, **{"<cluster.backup": "<older.backup"}).status != 0, "n2 was elsewhere then"
+    for machine in (m1, m5, m3):  # two of them still have the old address of n2 in their configuration
+        operator.once(machine, restore)
+    for machine in (m1, m5, m3):
+        operator.once(machine, start)
+    assert saved.isdisjoint(site.writer.missing())
+    site.expect_voters(n1=m1, n2=m5, n3=m3)
+
+    m4 = site.new_node("n4", 4)
+    operator.once(m4, *blocks("Add a node"))
+    site.expect_voters(n1=m1, n2=m5, n3=m3, n4=m4)
+
+
+def test_recovery_with_a_learner_and_a_name_at_a_new_address(site, operator):
+    status, recover, reset, start, add = blocks("Recovering from quorum loss")
+    m1, m2, m3 = site.start()
+    m4 = site.new_node("n4", 4)
+    operator.once(m4, blocks("Add a node")[0].strip() + " --learner")
+
+    assert operator.run(m1, recover, answer="n1").status == 1, "there is a quorum"
+    operator.once(m1, start)
+    site.writer.verify()
+
+    m2.lose_disk()
+    site.writer.progress()
+    m3.lose_disk()
+    best = wait_for(lambda: re.search(r"best survivor is (\w+)", operator.run(site.own, status).output), "a survivor")
+    assert best[1] == "n1"
+    assert operator.run(m1, recover, answer="n4").status == 1
+    operator.once(m1, recover, answer="n1")
+    operator.once(m1, start)  # before the other survivor is reset
+    assert site.writer.missing() == set()
+    assert operator.run(m4, recover, answer="").status == 1
+
+    m5 = site.new_node("n2", 5)
+    operator.once(m5, start)
+    for machine in (m3, m4):
+        operator.once(machine, reset)
+    operator.once(site.own, add, **{m2.address: m5.address})
+    operator.once(m4, *blocks("Add a node"))
+    site.expect_voters(n1=m1, n2=m5, n3=m3, n4=m4)
+    assert site.writer.missing() == set()
+
+
+def test_recovery_after_a_node_has_returned_to_the_data_before_a_restore(site, operator):
+    _, stop, restore, start, _ = blocks("Restore")
+    _, recover, reset, _, add = blocks("Recovering from quorum loss")
+    m1, m2, m3 = site.start()
+    operator.once(site.own, "zraft-cli backup cluster.backup")
+    for step in (stop, restore, start, *blocks("A restored node waits")):
+        operator.once(m2, step)
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+
+    m2.crash()
+    site.writer.progress()
+    assert operator.run(m1, blocks("Move a node")[0], n2="n1").status == 1, "n1 is needed for the quorum"
+    assert m1.is_running
+    m3.crash()
+    operator.once(m1, recover, answer="n1")
+    operator.once(m2, reset)
+    operator.once(m3, reset)
+    operator.once(m1, start)
+    operator.once(site.own, add)
+    site.expect_voters(n1=m1, n2=m2, n3=m3)
+    assert site.writer.missing() == set()

@@ -1,0 +1,15 @@
+"""Every command block of docs/OPERATIONS.md has a test in tests/cluster/runbooks, which fails unless it runs it."""
+
+import re
+
+from tests.cluster.runbooks import manual
+
+TESTED_ELSEWHERE = {"Inspect a data directory", "Salvage a damaged cluster"}
+STEPS = re.compile(r"^ +(.*) = operator\.steps\(\"(.*)\"\)", re.MULTILINE)
+
+
+def test_every_command_block_is_a_step_of_a_test():
+    sources = "".join(path.read_text() for path in (manual.ROOT / "tests" / "cluster" / "runbooks").glob("*.py"))
+    tested = {(title, len(names.split(","))) for names, title in STEPS.findall(sources)}
+    written = {(title, len(manual.blocks(title))) for title in manual.SECTIONS.keys() - TESTED_ELSEWHERE}
+    assert tested == {(title, count) for title, count in written if count}
