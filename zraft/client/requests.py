@@ -93,7 +93,7 @@ def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = 
     has_effect = request.kind not in KINDS_WITHOUT_EFFECT
     if has_effect and may_be_applied:
         return OutcomeUnknown(f"{request.name}: {reason}; it may have been applied, or may still be")
-    text = f"{request.name}: {reason}" + "; it was surely not applied" * has_effect
+    text = f"{request.name}: {reason}" + "; it was not applied" * has_effect
     return Closed(text) if closed else Unavailable(text)
 
 

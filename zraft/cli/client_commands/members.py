@@ -130,7 +130,7 @@ def remove_command(session: CliSession, node: str) -> None:
 
     A leader transfers leadership first. Removing a node that is still catching up cancels its addition.
     """
-    message = f"{node} is no member any more"
+    message = f"{node} is no longer a member"
     _change(session, lambda cluster: cluster.remove_member(node), lambda roles: node not in roles, message)
 
 
