@@ -274,7 +274,7 @@ class LogWriter(Actor):
     def give_up_log(self, reason: str, is_lost: bool) -> None:
         if self.repairs is None:
             raise NodeMustStop(reason)
-        self.damage_count += 1
+        self.damage_count, self.reported_damage = self.damage_count + 1, ""
         self.handlers |= dict.fromkeys(self.log_handlers(), lambda sender, message: None)  # some may be in transit
         self.damaged = self.repairs.begin(reason, is_lost, self.context.report_progress)
 
