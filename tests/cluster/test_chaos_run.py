@@ -57,18 +57,24 @@ def check_all_holds(done, kinds):
 
 
 @pytest.mark.essential
-def test_a_short_run_with_every_kind_of_fault(tmp_path):
+def test_a_short_run_with_every_kind_of_fault_but_damage(tmp_path):
+    """A repair takes one node out for so long that, on a busy machine, too few other faults would fit into the run."""
+    kinds = [kind for kind in KINDS if kind != "damage"]
     history = tmp_path / "history.jsonl"
     done = chaos(
-        "run", "--duration", f"{SHORT_SECONDS:g}", "--seed", "5", "--faults", "all", "--history", str(history),
-        "-o", "json",
+        "run", "--duration", f"{SHORT_SECONDS:g}", "--seed", "5", "--faults", ",".join(kinds),
+        "--history", str(history), "-o", "json",
     )  # fmt: skip
-    verdict = check_all_holds(done, KINDS)
+    verdict = check_all_holds(done, kinds)
     assert len(history.read_text().splitlines()) == verdict["operations"]
     checked = chaos("check", str(history))
     assert (checked.returncode, checked.stdout.split(":")[0]) == (0, "linearizable")
     folder = done.stderr.split(" nodes in ")[1].split()[0]
     assert not Path(folder).exists() and not processes_with(folder)
+
+
+def test_a_run_with_every_kind_of_fault():
+    check_all_holds(chaos("run", "--duration", "30", "--seed", "5", "--faults", "all", "-o", "json"), KINDS)
 
 
 def test_lost_fsyncs_are_detected(tmp_path):

@@ -110,6 +110,9 @@ class MemoryDisk:
             raise FileNotFoundError(errno.ENOENT, "no such file", path)
         return self._open(self.names[path])
 
+    def can_open(self):
+        return True
+
     def close(self, handle):
         inode = self.handles.pop(handle)
         if self.locked.get(inode) == handle:

@@ -101,7 +101,7 @@ class LogWriter(Actor):
             return
         self.damaged = None
         self.handlers |= self.log_handlers()
-        self.scrubber = Scrubber(self.log.scrub, self.context.now_ms())
+        self.scrubber = Scrubber(self.log.scrub, self.log.can_open, self.context.now_ms())
         self.wakeup_ms = self.scrubber.next_ms
         self.report_damage()
 

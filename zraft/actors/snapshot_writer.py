@@ -58,7 +58,7 @@ class SnapshotWriter(Actor):
 
     def on_start(self) -> None:
         self.store = self.open_store()
-        self.scrubber = Scrubber(self.store.scrub, self.context.now_ms())
+        self.scrubber = Scrubber(self.store.scrub, self.store.can_open, self.context.now_ms())
         self.wakeup_ms = self.scrubber.next_ms
         self.log_damage()
 

@@ -161,6 +161,9 @@ class SimDisk:
             raise FileNotFoundError(errno.ENOENT, "no such file", path)
         return self._open(file)
 
+    def can_open(self) -> bool:
+        return True
+
     def close(self, handle: int) -> None:
         file = self._handles.pop(handle)
         if self._locked.get(id(file)) == handle:

@@ -53,6 +53,9 @@ class Disk(Protocol):
     def open(self, path: str) -> int:
         """Open a file for reading and writing. Raises `FileNotFoundError` if it does not exist."""
 
+    def can_open(self) -> bool:
+        """Return whether a file descriptor is free. Otherwise opening a file or directory waits for one."""
+
     def close(self, handle: int) -> None:
         """Close the handle without syncing."""
 
@@ -155,6 +158,13 @@ class RealDisk:
 
     def open(self, path: str) -> int:
         return _open(path, os.O_RDWR)
+
+    def can_open(self) -> bool:
+        try:
+            os.close(os.open(os.devnull, os.O_RDONLY))
+        except OSError as error:
+            return error.errno not in (errno.EMFILE, errno.ENFILE)
+        return True
 
     def sync(self, handle: int) -> None:
         sync_data(handle)

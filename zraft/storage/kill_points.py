@@ -17,6 +17,7 @@ class KillPointDisk:
         self.list_directory = disk.list_directory
         self.lock = disk.lock
         self.open = disk.open
+        self.can_open = disk.can_open
         self.close = disk.close
         self.size = disk.size
         self.read = disk.read

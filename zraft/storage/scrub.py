@@ -18,11 +18,13 @@ CHECK_MS = 1_000
 class Scrubber:
     """Repeats passes over a store. `begin_pass` returns an iterator that verifies up to `STEP_BYTES` per step.
 
-    `next_ms` is the time at which `step` and `is_check_due` should be called again.
+    `next_ms` is the time at which `step` and `is_check_due` should be called again. Both skip their turn while
+    `can_open` is false, because waiting for a file descriptor would block writes that need none.
     """
 
-    def __init__(self, begin_pass: Callable[[], Iterator[None]], now_ms: int) -> None:
+    def __init__(self, begin_pass: Callable[[], Iterator[None]], can_open: Callable[[], bool], now_ms: int) -> None:
         self._begin_pass = begin_pass
+        self._can_open = can_open
         self._steps: Iterator[None] | None = None
         self._began_ms = now_ms
         self._step_ms = now_ms + REST_MS  # opening the store has just verified it
@@ -36,7 +38,8 @@ class Scrubber:
         if self._steps is None:
             self._steps, self._began_ms = self._begin_pass(), now_ms
         try:
-            next(self._steps)
+            if self._can_open():
+                next(self._steps)
             self._step_ms = now_ms + STEP_MS
         except StopIteration:
             took_ms, self._steps = now_ms - self._began_ms, None
@@ -49,4 +52,4 @@ class Scrubber:
             return False
         self._check_ms = now_ms + CHECK_MS
         self.next_ms = min(self._step_ms, self._check_ms)
-        return True
+        return self._can_open()

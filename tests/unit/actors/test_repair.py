@@ -92,7 +92,7 @@ def ask(scene, request):
 # --- repair from the peers
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("role", sampled(["leader", "follower"], ["leader"]))
 def test_a_node_that_lost_its_last_segment_is_repaired_twice_and_keeps_one_copy(role):
     scene = started()
     machine = scene.pick(role)
@@ -146,6 +146,7 @@ def test_a_node_starts_normally_if_its_missing_file_is_put_back():
     assert not replaced(scene)
 
 
+@pytest.mark.thorough
 def test_a_repair_that_the_cluster_has_committed_continues_although_the_file_is_put_back():
     scene = started()
     machine = scene.pick("follower")
@@ -209,6 +210,7 @@ def test_a_node_with_the_log_of_another_does_not_campaign():
     assert status(machine)["last_index"] == status(behind)["last_index"] > 0
 
 
+@pytest.mark.thorough
 def test_a_damaged_node_that_an_operator_removed_stays_out_until_it_is_added():
     scene = started()
     machine = scene.pick("follower")
@@ -241,7 +243,7 @@ def test_beyond_its_limit_a_node_waits_for_members_replace(monkeypatch, limit, r
     scene.finish()
 
 
-@pytest.mark.parametrize("joins", [False, True])
+@pytest.mark.parametrize("joins", sampled([False, True], [False]))
 def test_an_empty_directory_waits_for_members_replace(joins):
     scene = started()
     machine = scene.pick("follower")
@@ -278,6 +280,7 @@ def test_one_of_two_voters_stops_although_it_has_heard_the_leader():
     assert mentions(machine.given_up, "three voters ... recover")
 
 
+@pytest.mark.thorough
 def test_a_replacement_does_not_bootstrap_although_its_configuration_lists_only_itself():
     scene = started(NO_SNAPSHOTS._replace(nodes=1, spares=2), writes=3)
     first = scene.machines["n1"]
@@ -295,6 +298,7 @@ def test_a_replacement_does_not_bootstrap_although_its_configuration_lists_only_
     scene.finish()
 
 
+@pytest.mark.thorough
 def test_two_of_five_nodes_are_repaired_at_once():
     scene = started(CALM._replace(nodes=5))
     damaged = list(scene.machines.values())[:2]
@@ -305,7 +309,7 @@ def test_two_of_five_nodes_are_repaired_at_once():
     scene.finish()
 
 
-@pytest.mark.parametrize("delay_us", sampled(range(0, 8_000, 500), [500, 3_000]))
+@pytest.mark.parametrize("delay_us", sampled(range(0, 8_000, 500), [3_000]))
 @pytest.mark.parametrize("victim", ["power", "log_writer"])
 def test_a_repair_continues_after_a_crash_while_the_files_are_set_aside(victim, delay_us):
     scene = started(writes=15)
@@ -421,7 +425,7 @@ CASES = [(file, kind) for file in FILES for kind in KINDS]
 
 
 @pytest.mark.parametrize(("file", "kind"), sampled(CASES, [("log-end", "delete"), ("snapshot", "flip")]))
-@pytest.mark.parametrize("is_idle", [False, True])
+@pytest.mark.parametrize("is_idle", sampled([False, True], [True]))
 def test_running_nodes_replace_damaged_files_by_themselves(file, kind, is_idle):
     """All three are damaged at once, so a repair from peers would be impossible."""
     scene = started()
@@ -430,7 +434,10 @@ def test_running_nodes_replace_damaged_files_by_themselves(file, kind, is_idle):
         scene.cluster.clients.pop("c1").stop()
     for machine in scene.machines.values():
         scene.run_until(lambda machine=machine: faults._damage_file(machine, file, kind, crash_chance=0))
-    scene.run_until(lambda: not scene.cluster._has_damage(), within_ms=8_000)
+    end_ms = scene.now_ms + 8_000
+    while scene.cluster._has_damage():
+        assert scene.now_ms < end_ms
+        scene.run_for(200)
     for machine in scene.machines.values():
         machine.crash(power=True)
         machine.start()
@@ -439,6 +446,7 @@ def test_running_nodes_replace_damaged_files_by_themselves(file, kind, is_idle):
 
 
 @pytest.mark.parametrize("suffix", [".snapshot", ".wal"])
+@pytest.mark.thorough
 def test_a_leader_with_a_damaged_file_still_brings_a_new_node_up_to_date(monkeypatch, suffix):
     monkeypatch.setattr("zraft.storage.scrub.REST_MS", 1_000_000)
     monkeypatch.setattr("zraft.raft.applying.KEEP_TAIL_BYTES", 0)

@@ -176,4 +176,4 @@ def test_a_member_rolled_back_to_before_it_joined_logs_a_warning():
     cluster.run(500)
     assert node.running and role_of(node.raft) == "joining"
     [note] = [note for note in node.notes if "replaced by an older copy" in note]
-    assert mentions(note, "empty data directory ... members replace n4")
+    assert mentions(note, "aside ... members replace n4")

@@ -56,13 +56,21 @@ def test_a_pass_is_paced_and_followed_by_a_rest(steps, rest_ms):
             times.append(now_ms)
             yield
 
-    scrubber = scrub.Scrubber(one_pass, now_ms)
+    scrubber = scrub.Scrubber(one_pass, lambda: True, now_ms)
     while len(times) <= steps:
         now_ms = scrubber.next_ms
         scrubber.step(now_ms)
         scrubber.is_check_due(now_ms)
     gaps = [later - sooner for sooner, later in pairwise(times)]
     assert gaps == [scrub.STEP_MS] * (steps - 1) + [scrub.STEP_MS + rest_ms]
+
+
+def test_nothing_is_opened_without_a_free_descriptor():
+    steps = iter([None])
+    scrubber = scrub.Scrubber(lambda: steps, lambda: False, 0)
+    scrubber.step(scrub.REST_MS)
+    assert not scrubber.is_check_due(scrub.REST_MS) and scrubber.next_ms > scrub.REST_MS
+    assert list(steps) == [None]
 
 
 @pytest.fixture

@@ -32,7 +32,7 @@ def check_survivor(disk, contents, cluster_ids):
     return found
 
 
-@pytest.mark.parametrize("mode", sampled(CRASH_MODES, CRASH_MODES[:6]))
+@pytest.mark.parametrize("mode", sampled(CRASH_MODES, CRASH_MODES[:5]))
 def test_crash_at_every_disk_operation(moments, mode):
     for moment in moments:
         check_survivor(moment.image.after_crash(mode), moment.contents, moment.cluster_ids)

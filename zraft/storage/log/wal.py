@@ -60,6 +60,7 @@ class WriteAheadLog:
         self.marker = opened.marker
         self.damage = str(scan.damage[-1]) if scan.damage else ""
         self._damaged_through = scan.damaged_through
+        self.can_open = disk.can_open
         self._disk = disk
         self._directory = directory
         self._lock: int | None = lock

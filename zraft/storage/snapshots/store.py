@@ -86,6 +86,7 @@ class SnapshotStore:
     def __init__(self, disk: Disk, directory: str, indexes: list[int]) -> None:
         self.damaged: list[str] = []
         self.damaged_index = 0
+        self.can_open = disk.can_open
         self._disk = disk
         self._directory = directory
         self._checksums: dict[int, BlockChecksums] = {}  # of the valid files

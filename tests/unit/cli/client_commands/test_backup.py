@@ -183,7 +183,7 @@ def test_a_stale_backup_needs_no_quorum(client, nodes, tmp_path):
 def test_an_existing_file_is_not_overwritten(nodes, tmp_path):
     file = tmp_path / "b"
     file.write_text("mine")
-    words = f"zraft-cli: {file} ... exists ... remove"
+    words = f"zraft-cli: {file} ... exists ... another name"
     assert_error(run("backup", str(file)), 1, words)
     assert nodes.snapshot_requests == []
     file.unlink()
