@@ -89,8 +89,8 @@ def intact_meta(disk: Disk, directory: str) -> Meta | None:
 def identify(disk: Disk, directory: str, node_id: str) -> Meta | None:
     """Return the directory's identity from `meta`, or else from the segment headers, or None if nothing has it.
 
-    Headers lack the node's name, so `node_id` is assumed. That is safe, because peers check the store id.
-    Raises `UnsupportedVersion`, `OSError`.
+    Headers lack the node's name, so `node_id` is assumed. That is safe, because a node votes, campaigns and
+    acknowledges entries only with the store id that the log lists for it. Raises `UnsupportedVersion`, `OSError`.
     """
     if (meta := intact_meta(disk, directory)) is not None:
         return meta
