@@ -113,23 +113,6 @@ tests:
           - exp_labels: {severity: warning, job: zraft, instance: n2}
             exp_annotations:
               summary: "n2 is low on disk space, or could not save a snapshot."
-  - name: n1 started with a damaged file, and n2 has none
-    interval: 1m
-    input_series:
-      - series: 'zraft_damage_found_total{job="zraft", instance="n1"}'
-        values: '1x1500'
-      - series: 'zraft_damage_found_total{job="zraft", instance="n2"}'
-        values: '0x1500'
-    alert_rule_test:
-      - eval_time: 2m
-        alertname: ZraftDiskDamage
-        exp_alerts:
-          - exp_labels: {severity: warning, job: zraft, instance: n1}
-            exp_annotations:
-              summary: "n1 has found damaged files in the last 24 hours: check its disk."
-      - eval_time: 24h10m
-        alertname: ZraftDiskDamage
-        exp_alerts: []
   - name: the disk has room
     interval: 5s
     input_series:

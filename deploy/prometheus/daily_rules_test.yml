@@ -39,3 +39,20 @@ tests:
           - exp_labels: {severity: warning, job: zraft}
             exp_annotations:
               summary: "No backup of zraft has succeeded for 26 hours."
+  - name: n1 started with a damaged file, and n2 has none
+    interval: 1m
+    input_series:
+      - series: 'zraft_damage_found_total{job="zraft", instance="n1"}'
+        values: '1x1500'
+      - series: 'zraft_damage_found_total{job="zraft", instance="n2"}'
+        values: '0x1500'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ZraftDiskDamage
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft, instance: n1}
+            exp_annotations:
+              summary: "n1 has found damaged files in the last 24 hours: check its disk."
+      - eval_time: 24h10m
+        alertname: ZraftDiskDamage
+        exp_alerts: []
