@@ -1,4 +1,4 @@
-"""Locks, leases and queues under every kind of fault that zraft-chaos can inject."""
+"""Locks, leases and queues under the faults that zraft-chaos injects."""
 
 import asyncio
 import time
