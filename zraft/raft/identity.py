@@ -87,7 +87,7 @@ def on_other_store(node: RaftState, sender: str, meant_for: int) -> None:
 def shows_data(message: Any) -> bool:
     """Whether a message can only come from a cluster that has completed its first election."""
     kind = type(message)
-    return kind in FROM_LEADERS or kind is TimeoutNow or kind is RequestVote and message.last_log_index > 0
+    return kind in FROM_LEADERS or kind in (TimeoutNow, Removed) or kind is RequestVote and message.last_log_index > 0
 
 
 def wait_as_wiped(node: RaftState, sender: str) -> None:
@@ -163,7 +163,7 @@ def on_removed(node: RaftState, sender: str, message: Removed) -> bool:
     entry and is still a member. Merely having later entries proves nothing, because they may be uncommitted.
     """
     index, term = message
-    if node.is_sticky() or index <= node.commit_index:
+    if node.is_sticky() or index <= node.commit_index or not node.membership.members:
         return False
     if node.id in node.membership.members and node.log.has(index, term):
         return False

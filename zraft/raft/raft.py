@@ -267,6 +267,8 @@ class Raft(RaftState):
         if not self.may_found and founding.could_found(self, message, meant_for):
             return
         if not identity.admits(self, sender, message, store_id, meant_for):
+            if self.is_wiped and not self.membership.members:
+                self.become_follower(self.current_term, self.leader_id, "its data directory is empty")
             return
         kind = type(message)
         is_pre_vote = (kind is RequestVote or kind is VoteReply) and message.pre_vote

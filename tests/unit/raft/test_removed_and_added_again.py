@@ -187,6 +187,17 @@ def test_wiped_disk_does_not_vote__a_wiped_initial_member_waits_to_be_replaced(c
     assert "members replace n3" in output.notes[-1]
 
 
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_wiped_initial_member_that_campaigned_first_waits_to_be_replaced(cluster, step):
+    """The peers answer its pre-vote with Removed, because they do not know its store id."""
+    raft = Node("n3", ["n1", "n2", "n3"], cluster.rng).raft
+    raft.store_id = 333
+    raft.campaign()
+    for message, meant_for in [(Removed(5, 1), 333), (Heartbeat(1, 0, 0), STORES["n3"])][::step]:
+        raft.step("n1", message, STORES["n1"], meant_for)
+        assert role_of(raft) == "joining"
+
+
 def test_a_wiped_initial_member_joins_a_leader_that_its_configuration_does_not_list(cluster):
     """It restarted after `members replace`, before it had received anything."""
     raft = Node("n3", ["n1", "n2", "n3"], cluster.rng).raft
