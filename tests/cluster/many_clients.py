@@ -41,6 +41,15 @@ async def on_each(clients, action):
     return results
 
 
+async def settled_descriptors():
+    """Return the number of open files once it has stopped falling, which it does for some seconds after a burst."""
+    earlier, count = FILE_LIMIT, len(os.listdir("/dev/fd"))
+    while count < earlier:
+        await asyncio.sleep(1)
+        earlier, count = count, len(os.listdir("/dev/fd"))
+    return count
+
+
 async def main():
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(10))
     before = len(os.listdir("/dev/fd"))
@@ -49,7 +58,7 @@ async def main():
     used = len(os.listdir("/dev/fd")) - before
 
     # Other files take most of the remaining descriptors, because a node accepts only so many connections.
-    files = [os.dup(2) for _ in range(FILE_LIMIT - before - used - 50)]
+    files = [os.dup(2) for _ in range(FILE_LIMIT - await settled_descriptors() - 50)]
     extra = [new_client() for _ in range(40)]
     results = await asyncio.gather(*(call(each.get, "k", timeout=2) for each in extra), return_exceptions=True)
     errors = [repr(result) for result in results if result != b"v"]

@@ -36,6 +36,8 @@ def test_every_operation_through_every_node(cluster):
 def test_status_of_each_node(make_cluster):
     cluster = make_cluster()
     with Client(cluster.endpoints) as client:
+        client.revision()
+        at_startup = {report["node"]: report["dropped"] for report in client.status()}  # peers start at different times
         client.set("a", "b")
         cluster.wait_converged()
         reports = client.status()
@@ -49,7 +51,7 @@ def test_status_of_each_node(make_cluster):
         assert report["last_applied"] == report["commit_index"] == report["last_index"]
         assert {member["id"] for member in report["members"]} == {"n1", "n2", "n3"}
         assert all(actor["incarnation"] == 1 for actor in report["actors"].values())
-        assert report["dropped"] == 0, report
+        assert report["dropped"] == at_startup[report["node"]], report
 
 
 def test_a_watch_delivers_buffered_changes_once_after_its_client_closes(cluster):
