@@ -14,6 +14,7 @@ from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.concurrency import compute, handle_concurrently
 from zraft.etcd.feeds import Feeds
+from zraft.etcd.load import Load
 from zraft.etcd.locks import Locks
 from zraft.etcd.maintenance import VERSION as VERSION
 from zraft.etcd.maintenance import Maintenance
@@ -129,8 +130,9 @@ def _guarded_stream(answer: Callable[..., Any], store: GatewayStore) -> Callable
 class Api:
     """The etcd API. `methods` is keyed by gRPC path, such as `/etcdserverpb.KV/Range`."""
 
-    def __init__(self, store: GatewayStore, members: MemberDirectory) -> None:
+    def __init__(self, store: GatewayStore, members: MemberDirectory, load: Load | None = None) -> None:
         self._store = store
+        self._load = load or Load()
         self._client, self._ask, self._header = store.client, store.ask, store.header
         self._members = members
         self._feeds = Feeds(store)

@@ -83,7 +83,7 @@ class Gateway:
         metrics: tuple[str, int] | None = None,
     ) -> None:
         self.port = port
-        self.load = Load()
+        self.load = Load(certificates)
         self._client = client
         self._host = host
         self._gateways = gateways or {}
@@ -128,7 +128,8 @@ class Gateway:
 
     def _new_api(self, client: AsyncClient) -> Api:
         store = GatewayStore(client, self._node)
-        api = Api(store, MemberDirectory(store, self.port, self._gateways, "https" if self._certificates else "http"))
+        members = MemberDirectory(store, self.port, self._gateways, "https" if self._certificates else "http")
+        api = Api(store, members, self.load)
         api.methods |= HEALTH_METHODS
         return api
 
@@ -186,6 +187,7 @@ class Gateway:
             for problem in problems - logged:
                 log.warning("%s", problem)
             logged = problems
+            self.load.reload_errors = len(problems)
 
 
 def bind_problem(error: OSError) -> str:

@@ -8,8 +8,12 @@ import resource
 import time
 from collections import Counter, OrderedDict
 from math import ceil
+from typing import TYPE_CHECKING
 
 from zraft.etcd.errors import Code, EtcdError
+
+if TYPE_CHECKING:
+    from zraft.etcd.certificates import Certificates
 
 MAX_CONNECTIONS = 16_384
 MAX_PROBE_CONNECTIONS = 256
@@ -57,9 +61,11 @@ def incomplete_request() -> EtcdError:
 
 
 class Load:
-    """The resources in use. Whoever adds to a gauge also subtracts from it."""
+    """The resources in use, and all else that metrics report. Whoever adds to a gauge also subtracts from it."""
 
-    def __init__(self) -> None:
+    def __init__(self, certificates: Certificates | None = None) -> None:
+        self.certificates = certificates
+        self.reload_errors = 0  # the problems with TLS and identity files in the latest check
         self.connections = Connections()
         self.streams = 0
         self.requests = 0
