@@ -16,6 +16,7 @@ from zraft.auth.files import (
     AccessEntry,
     AccessList,
     parse_clients,
+    read_credentials,
     read_text,
     render_client,
     render_clients,
@@ -24,6 +25,7 @@ from zraft.auth.files import (
     write_credentials,
     write_file,
 )
+from zraft.auth.passwords import PASSWORD_SUFFIX, write_password
 from zraft.auth.prefix_text import normalize
 from zraft.auth.redaction import redact
 from zraft.auth.roles import Role
@@ -39,6 +41,13 @@ ADMIN = "admin"
 
 def credentials_path(directory: Path, name: str) -> Path:
     return directory / f"{name}{KEY_SUFFIX}"
+
+
+def password_path(directory: Path, name: str) -> Path:
+    """Return the path of a password hash. Any name of a file is valid, as it is for the gateway's identities."""
+    if not name or name.startswith(".") or "/" in name:
+        raise ConfigError(f"{redact(name)!r} is not a valid name: pass NAME for the credentials in DIR/NAME.key")
+    return directory / f"{name}{PASSWORD_SUFFIX}"
 
 
 def read_clients(directory: Path) -> AccessList:
@@ -80,6 +89,7 @@ def add(
         path = credentials_path(directory, name)
         if path.exists() or name in (client.name for client in clients.by_key.values()):
             raise ConfigError(f"{name} already has credentials: choose another name, or remove it first")
+        _delete(password_path(directory, name))  # `auth remove` of an older release leaves it behind
         pair = new_pair()
         write_credentials(path, name, pair, clients.cluster)
         text = read_text(directory / CLIENTS_FILE)
@@ -89,7 +99,7 @@ def add(
 
 
 def remove(directory: Path, name: str) -> None:
-    """Remove a client from the access list and delete its credentials file. Raises ConfigError on failure."""
+    """Remove a client from the access list and delete its files. Raises ConfigError on failure."""
     with _locked(directory):
         path = credentials_path(directory, name)
         list_path = directory / CLIENTS_FILE
@@ -102,7 +112,33 @@ def remove(directory: Path, name: str) -> None:
         if parse_clients(remaining, list_path).by_key.keys() - before.by_key.keys():
             raise ConfigError(before.errors[0])  # the public key would become valid under another name
         _write_clients(directory, remaining)
+        _delete(path)
+        _delete(password_path(directory, name))
+
+
+def set_password(directory: Path, name: str, password: str) -> Path:
+    """Set the password of existing credentials, and return the path of its hash. Raises ConfigError on failure."""
+    path = password_path(directory, name)
+    with _locked(directory):
+        read_credentials(credentials_path(directory, name))
+        write_password(path, password)
+    return path
+
+
+def remove_password(directory: Path, name: str) -> None:
+    """Delete the password of `name`. Raises ConfigError if it has none."""
+    path = password_path(directory, name)
+    with _locked(directory):
+        if not os.path.lexists(path):
+            raise ConfigError(f"{directory}: {redact(name)} has no password")
+        _delete(path)
+
+
+def _delete(path: Path) -> None:
+    try:
         path.unlink(missing_ok=True)
+    except OSError as error:
+        raise ConfigError(f"{path}: cannot delete this file: {error.strerror}") from None
 
 
 def renew(directory: Path) -> list[str]:

@@ -149,7 +149,8 @@ def _lines(text: str) -> list[tuple[int, list[str]]]:
     return [(number, words) for number, words in lines if words]
 
 
-def _fields(path: Path) -> dict[str, str]:
+def read_fields(path: Path) -> dict[str, str]:
+    """Read a secret file in which each line has a field name and one value."""
     fields = {}
     for number, words in _lines(decode_secret(_read_bytes(path))):
         if words[0].startswith("#"):  # indented, as in a copy from a YAML manifest
@@ -161,7 +162,7 @@ def _fields(path: Path) -> dict[str, str]:
 
 
 def read_cluster_key(path: Path) -> KeyPair:
-    secret = _fields(path).get("node-secret", "")
+    secret = read_fields(path).get("node-secret", "")
     warn_if_world_readable(path)
     if not is_key(secret):
         raise ConfigError(f"{path}: expected the cluster's secret key, as written by `zraft-cli auth init`")
@@ -169,7 +170,7 @@ def read_cluster_key(path: Path) -> KeyPair:
 
 
 def read_credentials(path: Path) -> ClientSecurity:
-    fields = _fields(path)
+    fields = read_fields(path)
     if "node-secret" in fields:
         raise ConfigError(f"{path}: this is the cluster's secret key; clients need a file from `zraft-cli auth add`")
     if set(fields) != {"name", "secret", "cluster"} or not (is_key(fields["secret"]) and is_key(fields["cluster"])):

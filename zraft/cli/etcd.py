@@ -15,7 +15,7 @@ from urllib.parse import SplitResult, urlsplit
 import click
 
 from zraft.cli.shared.output import echo
-from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
+from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, WholeNumber, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
 from zraft.client.credentials import find_credentials
 from zraft.config import load_config
@@ -49,20 +49,24 @@ def _address(url: SplitResult) -> tuple[str, int]:
     return host, url.port or 0
 
 
-class _TlsOptions(NamedTuple):
+class _SecurityOptions(NamedTuple):
     cert_file: Path | None
     private_key_file: Path | None
     trusted_ca_file: Path | None
     client_cert_auth: bool | None
     credentials_dir: Path | None
+    auth_token_ttl: int | None
+    anonymous_user: str | None
 
     def problem(self, listen: SplitResult, metrics: SplitResult | None) -> str:
         """Return what is inconsistent, or "". No option is ignored, since that could leave the gateway open."""
-        if self.credentials_dir and not self.client_cert_auth:
-            return "--credentials-dir requires --client-cert-auth"
+        if not self.credentials_dir and (self.auth_token_ttl is not None or self.anonymous_user is not None):
+            return "--auth-token-ttl and --anonymous-user require --credentials-dir"
+        if self.client_cert_auth and self.anonymous_user is not None:
+            return "--anonymous-user cannot be combined with --client-cert-auth"
         if self.client_cert_auth and not self.trusted_ca_file:
             return "--client-cert-auth requires --trusted-ca-file"
-        if listen.scheme == "http" and any(self):
+        if listen.scheme == "http" and (self.cert_file or self.private_key_file or self.trusted_ca_file):
             return "the TLS options require --listen https://HOST:PORT"
         if listen.scheme == "https" and not (self.cert_file and self.private_key_file):
             return "https requires --cert-file and --key-file"
@@ -70,6 +74,11 @@ class _TlsOptions(NamedTuple):
             return "--listen-metrics-urls must be an http URL; --listen serves the same paths over TLS"
         if metrics and self.credentials_dir and find_credentials(None) is None:
             return "--listen-metrics-urls requires --credentials for its health checks; the role read is enough"
+        if self.credentials_dir and not self.client_cert_auth and find_credentials(None) is None:
+            return (
+                "--credentials-dir requires --client-cert-auth, or else --credentials for the health checks of clients "
+                "that have not logged in; the role read is enough"
+            )
         return ""
 
 
@@ -104,7 +113,19 @@ def _path(text: str) -> Path:
 @click.option(
     "--credentials-dir",
     type=Parsed("DIR", _path),
-    help="Serve each client with the credentials DIR/NAME.key, where NAME is the common name of its certificate.",
+    help="Serve each client with the credentials DIR/NAME.key, where NAME is the user whose password is in "
+    "DIR/NAME.password or, with --client-cert-auth, the common name of its certificate.",
+)
+@click.option(
+    "--auth-token-ttl",
+    type=WholeNumber(0, 10**9),
+    metavar="SECONDS",
+    help="Expire tokens this long after the login. Default: 0, for never, because some clients log in only once.",
+)
+@click.option(
+    "--anonymous-user",
+    metavar="NAME",
+    help="Serve clients that have not logged in with the credentials DIR/NAME.key. Default: refuse them.",
 )
 @click.option(
     "--listen-metrics-urls",
@@ -139,25 +160,26 @@ def cli(
     """Serve the etcd v3 API from a zraft cluster, for existing etcd clients.
 
     The gateway is stateless; run one next to each node. Stop it with SIGTERM or Ctrl-C. SIGHUP reloads the
-    certificates and identities.
+    certificates, identities and passwords.
     """
     require_unix("this program")
-    tls = _TlsOptions(**options)
-    if problem := tls.problem(listen, metrics):
+    security = _SecurityOptions(**options)
+    if problem := security.problem(listen, metrics):
         raise Failure(problem, ExitStatus.USAGE)
     endpoints = session.endpoints()
     node = load_config(session.config).node if session.config else ""
     try:
         from zraft import AsyncClient
         from zraft.cli.shared.reload import check_reload
+        from zraft.etcd.authentication import Policy
         from zraft.etcd.gateway import Gateway, bind_problem, run
         from zraft.etcd.identities import CredentialsDirectory
 
         certificates = None
-        if tls.cert_file and tls.private_key_file:
+        if security.cert_file and security.private_key_file:
             from zraft.etcd.certificates import Certificates
 
-            certificates = Certificates(tls.cert_file, tls.private_key_file, tls.trusted_ca_file)
+            certificates = Certificates(security.cert_file, security.private_key_file, security.trusted_ca_file)
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("zraft"):
             raise
@@ -180,7 +202,8 @@ def cli(
         cors,
         node,
         certificates=certificates,
-        credentials=CredentialsDirectory(tls.credentials_dir, endpoints) if tls.credentials_dir else None,
+        credentials=CredentialsDirectory(security.credentials_dir, endpoints) if security.credentials_dir else None,
+        policy=Policy(bool(security.client_cert_auth), security.anonymous_user or "", security.auth_token_ttl or 0),
         metrics=_address(metrics) if metrics else None,
     )
     try:

@@ -22,6 +22,7 @@ class Code(IntEnum):
     UNIMPLEMENTED = 12
     INTERNAL = 13
     UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
 
 
 HTTP_STATUS = {
@@ -37,6 +38,7 @@ HTTP_STATUS = {
     Code.UNIMPLEMENTED: 501,
     Code.INTERNAL: 500,
     Code.UNAVAILABLE: 503,
+    Code.UNAUTHENTICATED: 401,
 }
 
 
@@ -78,6 +80,24 @@ def too_large() -> EtcdError:
 
 def permission_denied() -> EtcdError:
     return EtcdError(Code.PERMISSION_DENIED, "etcdserver: permission denied")
+
+
+def authentication_failed() -> EtcdError:
+    return invalid("etcdserver: authentication failed, invalid user ID or password")
+
+
+def no_user() -> EtcdError:
+    """Return the error for a missing token. Clients that have a password then log in."""
+    return invalid("etcdserver: user name is empty")
+
+
+def invalid_token() -> EtcdError:
+    """Return the error for an expired, revoked or malformed token. Clients then log in again."""
+    return EtcdError(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+
+
+def message_too_large(size: int, limit: int) -> EtcdError:
+    return EtcdError(Code.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({size} vs. {limit})")
 
 
 class LeaseNotFound(EtcdError):

@@ -21,10 +21,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
 from zraft import AsyncClient
 from zraft.errors import ConfigError
 from zraft.etcd.api import Api
+from zraft.etcd.authentication import Access, IdentityAccess, Policy
 from zraft.etcd.front import Factory, Front
 from zraft.etcd.health import HEALTH_METHODS
 from zraft.etcd.identities import CredentialsDirectory, Identities
@@ -54,6 +56,15 @@ LOG_INTERVAL_S = 60.0
 log = logging.getLogger(__name__)
 
 
+def _is_safe_to_log(record: logging.LogRecord) -> bool:
+    """aiohttp quotes malformed requests, which can contain a password or a token. The client gets that error too."""
+    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
+
+
+_http_log = logging.getLogger("zraft.etcd.http")
+_http_log.addFilter(_is_safe_to_log)
+
+
 class Gateway:
     """An async context manager that serves the etcd API.
 
@@ -65,7 +76,8 @@ class Gateway:
         origins: The allowed CORS origins, or "*" for all.
         node: The node id to report in response headers. Defaults to the first node that responds.
         certificates: Enables TLS.
-        credentials: The clients for the common names of client certificates. `client` then serves only `metrics`.
+        credentials: The identities of clients. `client` then serves only health checks and metrics.
+        policy: How clients prove one of these identities.
         metrics: The host and port of a listener that serves only health checks and metrics, without TLS.
     """
 
@@ -80,6 +92,7 @@ class Gateway:
         *,
         certificates: Certificates | None = None,
         credentials: CredentialsDirectory | None = None,
+        policy: Policy | None = None,
         metrics: tuple[str, int] | None = None,
     ) -> None:
         self.port = port
@@ -91,6 +104,7 @@ class Gateway:
         self._node = node
         self._certificates = certificates
         self._identities = Identities(credentials, self._new_api, self.load.connections) if credentials else None
+        self._policy = policy or Policy()
         self._metrics = metrics
         # The metrics port is unauthenticated, and must respond when the main port is full.
         self._probe_connections = Connections(MAX_PROBE_CONNECTIONS, share_of_files=0.02)
@@ -100,14 +114,15 @@ class Gateway:
         self._servers: list[asyncio.Server] = []
 
     async def __aenter__(self) -> Gateway:
-        self._rpc = RpcServer(lambda transport: self._api_of(transport).methods, self.load)
+        server = await self._bind(self._accept, self._host, self.port)
+        self.port = server.sockets[0].getsockname()[1]
+        self._api = self._new_api(self._client)
+        access = IdentityAccess(self._api, self._identities, self._policy) if self._identities else Access(self._api)
+        self._rpc = RpcServer(access, self.load)
         self._reloading = asyncio.create_task(self._reload())
         async with AsyncExitStack() as on_failure:
             on_failure.push_async_callback(self.__aexit__)
-            self._http1 = await self._http_server(Web(self._api_of, self._origins, self.load).application())
-            server = await self._bind(self._accept, self._host, self.port)
-            self.port = server.sockets[0].getsockname()[1]
-            self._api = self._new_api(self._client)
+            self._http1 = await self._http_server(Web(access, self._origins, self.load).application())
             if self._metrics is not None:
                 await self._bind_metrics(*self._metrics)
             for each in self._servers:
@@ -133,16 +148,15 @@ class Gateway:
         api.methods |= HEALTH_METHODS
         return api
 
-    def _api_of(self, transport: asyncio.BaseTransport) -> Api:
-        return self._api if self._identities is None else self._identities.api_of(transport)
-
     def _accept(self) -> asyncio.Protocol:
         front = Front(self._http1, self._rpc.connection, self.load.connections)
         return front if self._certificates is None else TlsConnection(self._certificates.context, front, self._refusals)
 
     async def _http_server(self, application: web.Application) -> Factory:
         timeout_s = SHUTDOWN_S / 2  # aiohttp waits twice
-        runner = web.AppRunner(application, handler_cancellation=True, access_log=None, shutdown_timeout=timeout_s)
+        runner = web.AppRunner(
+            application, handler_cancellation=True, access_log=None, logger=_http_log, shutdown_timeout=timeout_s
+        )
         await runner.setup()
         self._runners.append(runner)
         assert runner.server is not None
@@ -161,14 +175,20 @@ class Gateway:
             raise ConfigError(f"--listen-metrics-urls: cannot listen on port {port}: {bind_problem(error)}") from None
 
     def _warn_if_exposed(self, addresses: list[str]) -> None:
+        if self._identities is not None and self._certificates is None:
+            log.warning("passwords and tokens are sent unencrypted: use --listen https://HOST:PORT")
         if self._certificates is not None and self._certificates.context.verify_mode == ssl.CERT_REQUIRED:
             return
-        if not all(ipaddress.ip_address(address).is_loopback for address in addresses):
+        if all(ipaddress.ip_address(address).is_loopback for address in addresses):
+            return
+        if self._identities is None:
             log.warning(
                 "clients are not authenticated: anyone who can reach port %d acts with the gateway's credentials; "
-                "use https with --client-cert-auth",
+                "use https with --client-cert-auth, or passwords with --credentials-dir",
                 self.port,
             )
+        elif self._policy.anonymous:
+            log.warning("anyone who can reach port %d acts as %r without a password", self.port, self._policy.anonymous)
 
     def reload(self) -> None:
         """Check the certificates and identities now, and log their problems again."""
@@ -176,14 +196,15 @@ class Gateway:
 
     async def _reload(self) -> None:
         logged: set[str] = set()
-        while self._certificates is not None:
+        while self._certificates is not None or self._identities is not None:
             with suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(self._reload_requested.wait(), RELOAD_S)
                 self._reload_requested.clear()
                 logged.clear()
-            problems = set(self._certificates.reload())
+            problems = set(self._certificates.reload() if self._certificates else ())
             if self._identities is not None:
                 problems.update(await self._identities.reload())
+                problems.update(self._policy.problems(self._identities.directory))
             for problem in problems - logged:
                 log.warning("%s", problem)
             logged = problems

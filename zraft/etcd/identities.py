@@ -1,4 +1,4 @@
-"""Maps the common names of client certificates to zraft credentials.
+"""Maps the names of users and client certificates to zraft credentials.
 
 Each identity has its own client and its own `Api`, so the nodes check every request, and no watch or cache is shared.
 """
@@ -6,12 +6,16 @@ Each identity has its own client and its own `Api`, so the nodes check every req
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
+from typing import NamedTuple
+from weakref import WeakSet
 
 from zraft import AsyncClient
 from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_credentials
+from zraft.auth.passwords import PASSWORD_SUFFIX, PasswordHash, read_password
 from zraft.errors import ConfigError, ZraftError
+from zraft.etcd.accounts import Account, user_field
 from zraft.etcd.api import Api
 from zraft.etcd.errors import permission_denied
 from zraft.etcd.load import Connections
@@ -20,44 +24,93 @@ from zraft.net.curve import ClientSecurity
 
 
 class CredentialsDirectory:
-    """`clients` has a client for each file `NAME.key`, which connects on first use. Raises `ConfigError`."""
+    """The files NAME.key and NAME.password. Raises `ConfigError` only if the directory itself is unreadable.
+
+    Attributes:
+        clients: A client for each identity, which connects on first use.
+        accounts: The identities with a password, by `user_field`.
+        has_passwords: Whether there is any password file, even an invalid one.
+    """
 
     def __init__(self, path: Path, endpoints: Sequence[str]) -> None:
         self.path = path
         self.clients: dict[str, AsyncClient] = {}
+        self.accounts: dict[str, Account] = {}
+        self.has_passwords = False
         self._endpoints = endpoints
-        self._loaded: dict[str, ClientSecurity] = {}
-        if problems := self.reload():
-            raise ConfigError(problems[0])
+        self._credentials: dict[str, ClientSecurity] = {}
+        self._passwords: dict[str, PasswordHash] = {}
+        try:
+            self._apply(list(path.iterdir()))
+        except OSError as error:
+            raise ConfigError(self._unreadable(error)) from None
 
     def reload(self) -> list[str]:
         """Apply changed files and return any problems. An unreadable or partly written file changes nothing."""
-        problems = []
         try:
-            files = {path.stem: path for path in self.path.iterdir() if _is_identity(path)}
+            return self._apply(list(self.path.iterdir()))
         except OSError as error:
-            problems.append(f"--credentials-dir: cannot read {self.path}: {error.strerror}")
-            if not isinstance(error, FileNotFoundError):
-                return problems
-            files = {}
-        for name in self.clients.keys() - files.keys():
-            del self.clients[name], self._loaded[name]
-        for name, path in files.items():
-            try:
-                if (credentials := read_credentials(path)) != self._loaded.get(name):
-                    self.clients[name] = AsyncClient(self._endpoints, credentials=path)
-                    self._loaded[name] = credentials
-            except (ZraftError, OSError) as error:  # an exception would end all further reloads
-                problem = str(error) if isinstance(error, ZraftError) else f"{path}: {error.strerror}"
-                if name in self.clients:
-                    problem += "; the identity keeps its access until the file is replaced or removed"
-                problems.append(problem)
-        return problems
+            if isinstance(error, FileNotFoundError):
+                self._apply([])
+            return [self._unreadable(error)]
+
+    def _unreadable(self, error: OSError) -> str:
+        return f"--credentials-dir: cannot read {self.path}: {error.strerror}"
+
+    def _apply(self, entries: list[Path]) -> list[str]:
+        keys, passwords = _files(entries, KEY_SUFFIX), _files(entries, PASSWORD_SUFFIX)
+        for name in self.clients.keys() - keys.keys():
+            del self.clients[name], self._credentials[name]
+        for name in self._passwords.keys() - passwords.keys():
+            del self._passwords[name]
+        problems = [_problem(self._load_key, path, name in self.clients) for name, path in keys.items()]
+        problems += [_problem(self._load_password, path, name in self._passwords) for name, path in passwords.items()]
+        problems += [f"{path}: {name}{KEY_SUFFIX} is missing" for name, path in passwords.items() if name not in keys]
+        self.has_passwords = bool(passwords)
+        self.accounts = {user_field(name): self._account(name) for name in self._passwords if name in self.clients}
+        return [problem for problem in problems if problem]
+
+    def _load_key(self, path: Path) -> None:
+        if (credentials := read_credentials(path)) != self._credentials.get(path.stem):
+            self.clients[path.stem] = AsyncClient(self._endpoints, credentials=path)
+            self._credentials[path.stem] = credentials
+
+    def _load_password(self, path: Path) -> None:
+        self._passwords[path.stem] = read_password(path)
+
+    def _account(self, name: str) -> Account:
+        """Return the existing account, unless one of its files has changed."""
+        account, files = self.accounts.get(user_field(name)), (self._credentials[name], self._passwords[name])
+        return account if account and (account.credentials, account.password) == files else Account(name, *files)
 
 
-def _is_identity(path: Path) -> bool:
-    """Allow any common name, such as `system:apiserver`. Hidden entries belong to editors and Kubernetes volumes."""
-    return path.suffix == KEY_SUFFIX and path.name != CLUSTER_FILE and not path.name.startswith(".") and path.is_file()
+def _files(entries: list[Path], suffix: str) -> dict[str, Path]:
+    """Allow any name, such as `system:apiserver`. Hidden entries belong to editors and Kubernetes volumes."""
+    named = (path for path in entries if path.suffix == suffix and path.name != CLUSTER_FILE)
+    return {path.stem: path for path in named if not path.name.startswith(".") and _may_be_file(path)}
+
+
+def _may_be_file(path: Path) -> bool:
+    try:
+        return path.is_file()
+    except OSError:  # such as a link into a forbidden directory, which reading it will report
+        return True
+
+
+def _problem(load: Callable[[Path], None], path: Path, was_loaded: bool) -> str:
+    """Load a file, and return why that failed, or ""."""
+    try:
+        load(path)
+    except (ZraftError, OSError) as error:  # an exception would end all further reloads
+        problem = str(error) if isinstance(error, ZraftError) else f"{path}: {error.strerror}"
+        return problem + "; the identity keeps its access until the file is replaced or removed" * was_loaded
+    return ""
+
+
+class _Active(NamedTuple):
+    client: AsyncClient
+    api: Api
+    transports: WeakSet[asyncio.BaseTransport]
 
 
 class Identities:
@@ -66,41 +119,43 @@ class Identities:
     def __init__(
         self, directory: CredentialsDirectory, new_api: Callable[[AsyncClient], Api], connections: Connections
     ) -> None:
-        self._directory = directory
+        self.directory = directory
         self._new_api = new_api
         self._connections = connections
-        self._active: dict[str, tuple[AsyncClient, Api]] = {}
+        self._active: dict[str, _Active] = {}
         self._retired: list[AsyncClient] = []
         self._refusals = RefusalLog()
 
-    def api_of(self, transport: asyncio.BaseTransport) -> Api:
-        """Return the API of a connection's identity. Raises `EtcdError` if it has none."""
-        name = transport.get_extra_info("common_name")
-        if name not in self._active:
-            if (client := self._directory.clients.get(name)) is None:
-                self._refusals.add(transport, f"{self._directory.path} has no credentials for the common name {name!r}")
+    def api_of(self, name: str, transport: asyncio.BaseTransport) -> Api:
+        """Return the API of an identity, for a call on `transport`. Raises `EtcdError` if there is no such identity."""
+        if (active := self._active.get(name)) is None:
+            if (client := self.directory.clients.get(name)) is None:
+                self._refusals.add(transport, f"{self.directory.path} has no credentials for the name {name!r}")
                 raise permission_denied()
-            self._active[name] = client, self._new_api(client)
-        return self._active[name][1]
+            active = self._active[name] = _Active(client, self._new_api(client), WeakSet())
+        active.transports.add(transport)
+        return active.api
 
     async def reload(self) -> list[str]:
-        """Disconnect the identities whose file was removed or replaced, and return any problems."""
+        """Close the connections that have used a file that was removed or replaced, and return any problems."""
         await self._close_retired()  # one reload later, so that canceled lock waiters could delete their keys
-        problems = self._directory.reload()
-        for name, (client, _) in list(self._active.items()):
-            if self._directory.clients.get(name) is not client:
-                self._retire(name)
+        accounts = set(self.directory.accounts.values())
+        problems = self.directory.reload()
+        for account in accounts.difference(self.directory.accounts.values()):
+            self._disconnect(account.transports)
+        for name, active in list(self._active.items()):
+            if self.directory.clients.get(name) is not active.client:
+                self._retired.append(self._active.pop(name).client)
+                self._disconnect(active.transports)
         return problems
 
     async def close(self) -> None:
-        self._retired += [client for client, _ in self._active.values()]
+        self._retired += [active.client for active in self._active.values()]
         await self._close_retired()
 
-    def _retire(self, name: str) -> None:
-        self._retired.append(self._active.pop(name)[0])
-        for transport in list(self._connections.open):
-            if transport.get_extra_info("common_name") == name:
-                transport.abort()
+    def _disconnect(self, transports: Iterable[asyncio.BaseTransport]) -> None:
+        for transport in self._connections.open.intersection(transports):
+            transport.abort()
 
     async def _close_retired(self) -> None:
         retired, self._retired = self._retired, []

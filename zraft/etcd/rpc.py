@@ -7,14 +7,15 @@ import logging
 import math
 import string
 import struct
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 from urllib.parse import quote
 
 from google.protobuf.message import DecodeError, Message
 
-from zraft.etcd.api import MAX_REQUEST_BYTES, Method
-from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.api import MAX_REQUEST_BYTES
+from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Access
+from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.http2 import Connection, Headers
 from zraft.etcd.load import POLL_S, RECEIVE_TIMEOUT_S, Load, incomplete_request, response_dropped, too_many_requests
 
@@ -37,10 +38,10 @@ log = logging.getLogger(__name__)
 
 
 class RpcServer:
-    """Serves gRPC. `methods_of` returns a connection's methods by path, or raises `EtcdError`."""
+    """Serves gRPC."""
 
-    def __init__(self, methods_of: Callable[[asyncio.BaseTransport], Mapping[str, Method]], load: Load) -> None:
-        self.methods_of = methods_of
+    def __init__(self, access: Access, load: Load) -> None:
+        self.access = access
         self.load = load
         self.loop = asyncio.get_running_loop()
         self.long_calls: dict[asyncio.Task[None], Call] = {}  # streams and lock waiters, which may never end
@@ -100,10 +101,11 @@ class Call:
             self._unsent_headers = ((b":status", b"415"),)  # a plain HTTP client would take 200 for success
             raise EtcdError(Code.INVALID_ARGUMENT, "zraft-etcd serves only gRPC over HTTP/2: use HTTP/1.1 for JSON")
         path = headers.get(b":path", b"").decode("latin-1")
-        methods = self._server.methods_of(self._connection.transport)
-        if path not in methods:
+        if path not in self._server.access.paths:
             raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {path[1:]}")
-        self._path, self._method = path, methods[path]
+        self._path = path
+        token = headers.get(b"token") or headers.get(b"authorization", b"")
+        self._method = self._server.access.method(self._connection.transport, path, token.decode("latin-1"))
         if timeout := headers.get(b"grpc-timeout"):
             self._timeout_s = _seconds(timeout)
             self._deadline = self._server.loop.call_later(self._timeout_s, self._expire)
@@ -124,6 +126,8 @@ class Call:
         try:
             if not self._load.can_receive(self._held_bytes):
                 raise too_many_requests()
+            if self._held_bytes > MAX_PUBLIC_BYTES and self._path in PUBLIC_PATHS:
+                raise message_too_large(self._held_bytes, MAX_PUBLIC_BYTES)
             if self._method.is_stream:
                 self._readable.set()
                 return
@@ -274,8 +278,7 @@ def _take_message(buffer: bytearray, schema: type[Message]) -> Message | None:
     if is_compressed:
         raise EtcdError(Code.UNIMPLEMENTED, "zraft-etcd does not support compression: disable it in the client")
     if size > MAX_REQUEST_BYTES:
-        text = f"grpc: received message larger than max ({size} vs. {MAX_REQUEST_BYTES})"
-        raise EtcdError(Code.RESOURCE_EXHAUSTED, text)
+        raise message_too_large(size, MAX_REQUEST_BYTES)
     end = _PREFIX.size + size
     if len(buffer) < end:
         return None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from http import HTTPStatus
 from typing import Any
@@ -11,10 +11,11 @@ from typing import Any
 from aiohttp import web
 from google.protobuf.message import Message
 
-from zraft.etcd.api import HTTP_PATHS, Api, Method
+from zraft.etcd.api import HTTP_PATHS, Method
+from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Access
 from zraft.etcd.concurrency import compute
 from zraft.etcd.documents import dump, error_fields, read_all, stream_error_fields, write
-from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError
+from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
 from zraft.etcd.load import (
     RECEIVE_TIMEOUT_S,
     SLOW_READER_S,
@@ -37,13 +38,10 @@ UNSUPPORTED = ("auth/", "cluster/", "maintenance/")
 
 
 class Web:
-    """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all.
+    """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all."""
 
-    `api_of` returns the API for a connection, or raises `EtcdError`.
-    """
-
-    def __init__(self, api_of: Callable[[asyncio.BaseTransport], Api], origins: Collection[str], load: Load) -> None:
-        self._api_of = api_of
+    def __init__(self, access: Access, origins: Collection[str], load: Load) -> None:
+        self._access = access
         self._origins = origins
         self._load = load
         self._probes = Probes(load).routes
@@ -76,7 +74,7 @@ class Web:
             return _text(400, "the client has disconnected")
         self._load.connections.mark_busy(transport)
         try:
-            return await self._answer(self._api_of(transport), request, allowed)
+            return await self._answer(transport, request, allowed)
         except EtcdError as error:
             return _json(dump(error_fields(error)), HTTP_STATUS[error.code], allowed)
         except ConnectionError:
@@ -84,13 +82,15 @@ class Web:
         finally:
             self._load.connections.mark_idle(transport)
 
-    async def _answer(self, api: Api, request: web.Request, headers: dict[str, str]) -> web.StreamResponse:
+    async def _answer(
+        self, transport: asyncio.Transport, request: web.Request, headers: dict[str, str]
+    ) -> web.StreamResponse:
         if request.method == "OPTIONS":
             return web.Response(headers=headers)
         if request.path in self._probes:
             if request.method not in ("GET", "HEAD"):
                 return _text(405, "Method Not Allowed")
-            response = await self._probes[request.path](api, request)
+            response = await self._probes[request.path](self._access.public_api(transport), request)
             response.headers.update(headers)
             return response
         rest = next((request.path.removeprefix(each) for each in PREFIXES if request.path.startswith(each)), None)
@@ -102,15 +102,17 @@ class Web:
             raise EtcdError(Code.NOT_FOUND, "Not Found")
         if request.method != "POST":
             raise EtcdError(Code.UNIMPLEMENTED, "Method Not Allowed")
-        return await self._call(api, request, HTTP_PATHS[rest], headers)
+        return await self._call(transport, request, HTTP_PATHS[rest], headers)
 
-    async def _call(self, api: Api, request: web.Request, path: str, headers: dict[str, str]) -> web.StreamResponse:
-        method = api.methods[path]
-        call = _Call(request, method, headers, self._load)
+    async def _call(
+        self, transport: asyncio.Transport, request: web.Request, path: str, headers: dict[str, str]
+    ) -> web.StreamResponse:
+        call = _Call(request, headers, self._load)
         try:
-            text = await call.receive()
+            method = self._access.method(transport, path, _token(request))
+            text = await call.receive(MAX_PUBLIC_BYTES if path in PUBLIC_PATHS else MAX_BODY_BYTES)
             with self._admitted(method):
-                return await (call.stream(text) if method.is_stream else call.unary(text))
+                return await (call.stream(method, text) if method.is_stream else call.unary(method, text))
         except EtcdError as error:
             call.code = error.code
             raise
@@ -143,40 +145,38 @@ class Web:
 class _Call:
     """One call of an API method. `code` is its gRPC status, and `headers` are added to its response."""
 
-    def __init__(self, request: web.Request, method: Method, headers: dict[str, str], load: Load) -> None:
+    def __init__(self, request: web.Request, headers: dict[str, str], load: Load) -> None:
         self.code: int = Code.CANCELLED
         self.received_bytes = 0
         self._request = request
-        self._method = method
         self._headers = headers
         self._load = load
         self._needs_leader = request.headers.get("Grpc-Metadata-Hasleader") == "true"
 
-    async def receive(self) -> str:
+    async def receive(self, limit: int) -> str:
         """Return the request body. Raises `EtcdError`."""
         if self._request.content.is_eof():  # the usual case, which needs no timer
-            return await self._read()
+            return await self._read(limit)
         try:
-            return await asyncio.wait_for(self._read(), RECEIVE_TIMEOUT_S)
+            return await asyncio.wait_for(self._read(limit), RECEIVE_TIMEOUT_S)
         except asyncio.TimeoutError:
             raise incomplete_request() from None
 
-    async def _read(self) -> str:
+    async def _read(self, limit: int) -> str:
         body = bytearray()
         while part := await self._request.content.readany():
             body += part
             self.received_bytes += len(part)
             self._load.received_bytes += len(part)
-            if len(body) > MAX_BODY_BYTES:
-                text = f"grpc: received message larger than max ({MAX_BODY_BYTES} bytes)"
-                raise EtcdError(Code.RESOURCE_EXHAUSTED, text)
+            if len(body) > limit:
+                raise message_too_large(len(body), limit)
             if not self._load.can_receive(len(body)):
                 raise too_many_requests()
         return body.decode("utf-8", "replace")
 
-    async def unary(self, text: str) -> web.StreamResponse:
-        message = next(read_all(text, self._method.request))
-        document = await _document(await self._method.answer(message, self._needs_leader))
+    async def unary(self, method: Method, text: str) -> web.StreamResponse:
+        message = next(read_all(text, method.request))
+        document = await _document(await method.answer(message, self._needs_leader))
         if not self._load.can_send(len(document)):
             raise response_dropped()
         self.code = 0
@@ -187,15 +187,15 @@ class _Call:
         await self._write(response, document)
         return response
 
-    async def stream(self, text: str) -> web.StreamResponse:
+    async def stream(self, method: Method, text: str) -> web.StreamResponse:
         """Stream one response per HTTP chunk, because clients parse each chunk as a JSON document.
 
         The HTTP status is deferred until the first response.
         """
-        is_watch = self._method.request.DESCRIPTOR.name == "WatchRequest"
-        requests = _each(list(read_all(text, self._method.request)), keep_open=is_watch)
+        is_watch = method.request.DESCRIPTOR.name == "WatchRequest"
+        requests = _each(list(read_all(text, method.request)), keep_open=is_watch)
         response = web.StreamResponse(headers={"Content-Type": "application/json", **self._headers})
-        async with aclosing(self._method.answer(requests, self._needs_leader)) as answers:
+        async with aclosing(method.answer(requests, self._needs_leader)) as answers:
             try:
                 async for answer in answers:
                     await self._load.wait_to_send(answer.ByteSize())
@@ -227,6 +227,10 @@ class _Call:
             left = transport.get_write_buffer_size()
             if not self._load.evict_if_slow(transport, backlog, backlog - left):
                 self._check_reader_later(left)
+
+
+def _token(request: web.Request) -> str:
+    return request.headers.get("Grpc-Metadata-Token") or request.headers.get("Authorization", "")
 
 
 async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:

@@ -25,6 +25,8 @@ def fill(message, rng, depth=0):
                 continue
             if field.type == field.TYPE_BYTES:
                 value = rng.choice(TEXTS)
+            elif field.type == field.TYPE_STRING:
+                value = rng.choice(TEXTS).decode("latin-1")
             elif field.type == field.TYPE_ENUM:
                 value = rng.choice([*(each.number for each in field.enum_type.values), 77])
             elif field.type == field.TYPE_BOOL:

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from zraft.auth import directory
+from zraft.errors import ConfigError
 from zraft.etcd.identities import CredentialsDirectory
 
 
@@ -38,3 +39,23 @@ def test_a_client_that_cannot_be_created_is_retried(identities, monkeypatch):
     assert identities.reload() == [f"{added}: {error.strerror}"]
     assert identities.reload() == []
     assert identities.clients.keys() == {"app"}
+
+
+def test_a_file_that_cannot_be_examined_affects_only_its_identity(identities):
+    (identities.path / "app.key").symlink_to("x" * 300)  # unlike a forbidden directory, this also stops root
+    restarted = CredentialsDirectory(identities.path, [])
+    assert restarted.clients.keys() == {"admin"}
+    assert ["app.key" in problem for problem in restarted.reload()] == [True]
+
+
+def test_a_password_without_credentials_is_reported(identities):
+    (identities.path / "app.password").touch()
+    assert "app.key is missing" in identities.reload()[-1]
+
+
+def test_a_missing_directory_ends_all_identities_and_prevents_a_start(identities):
+    shutil.rmtree(identities.path)
+    assert str(identities.path) in identities.reload()[0]
+    assert identities.clients == {}
+    with pytest.raises(ConfigError, match="--credentials-dir"):
+        CredentialsDirectory(identities.path, [])

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from zraft.cli.shared.program import hidden_alias
+from zraft.cli.shared.files import read_text, stdin
+from zraft.cli.shared.program import ExitStatus, Failure, hidden_alias
 from zraft.cli.shared.session import CliSession, SessionGroup
 
 if TYPE_CHECKING:
@@ -121,7 +122,7 @@ def list_command(session: CliSession, directory: Path) -> None:
 @DIRECTORY
 @click.argument("name")
 def remove_command(directory: Path, name: str) -> None:
-    """Revoke the credentials of the client NAME. Also deletes its credentials file.
+    """Revoke the credentials of the client NAME. Also deletes its credentials file and its password.
 
     Then copy the access list (`clients`) to every node. Nodes reject the client within two seconds, even on open
     connections.
@@ -135,7 +136,7 @@ def remove_command(directory: Path, name: str) -> None:
 @DIRECTORY
 @click.pass_obj
 def rotate_command(session: CliSession, directory: Path) -> None:
-    """Replace all credentials. Clients keep their names, roles and prefixes.
+    """Replace all credentials. Clients keep their names, roles, prefixes and passwords.
 
     Do this if `cluster.key` is compromised. Then copy `cluster.key` and `clients` to every node, restart the nodes, and
     give each client its new file.
@@ -144,6 +145,43 @@ def rotate_command(session: CliSession, directory: Path) -> None:
 
     paths = [str(credentials_path(directory, name)) for name in renew(directory)]
     session.print(paths, "\n".join(paths))
+
+
+@auth_group.command("set-password", context_settings={"allow_extra_args": True, "ignore_unknown_options": True})
+@DIRECTORY
+@click.argument("name")
+@click.pass_context
+def set_password_command(context: click.Context, directory: Path, name: str) -> None:
+    """Set the password with which etcd clients log in as NAME. Prints the path of the file with its hash.
+
+    Prompts for the password, or reads one line from stdin if that is not a terminal. Then copy NAME.key and
+    NAME.password to the --credentials-dir of every zraft-etcd. Tokens for the previous password become invalid.
+    """
+    from zraft.auth.directory import set_password
+
+    if context.args:  # click's own error would print the password
+        raise Failure("expected only DIR and NAME: enter the password at the prompt or on stdin", ExitStatus.USAGE)
+    path = set_password(directory, name, _read_password())
+    context.obj.print([str(path)], path)
+
+
+def _read_password() -> str:
+    if stdin().isatty():
+        return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+    return read_text(Path("-"))[1].removesuffix("\n").removesuffix("\r")
+
+
+@auth_group.command("remove-password")
+@DIRECTORY
+@click.argument("name")
+def remove_password_command(directory: Path, name: str) -> None:
+    """Remove the password of NAME. Its credentials stay valid.
+
+    Then delete NAME.password on every zraft-etcd, which ends the tokens of NAME.
+    """
+    from zraft.auth.directory import remove_password
+
+    remove_password(directory, name)
 
 
 auth_group.add_command(hidden_alias(init_command, "new"))
