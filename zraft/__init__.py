@@ -33,8 +33,7 @@ from zraft.errors import (
     ZraftError,
 )
 from zraft.net.descriptors import shortage_as_unavailable as _shortage_as_unavailable
-
-__version__ = "0.4.0.dev0"
+from zraft.version import __version__
 
 if TYPE_CHECKING:
     from zraft import recipes as recipes

@@ -108,8 +108,10 @@ def test_neither_a_forked_worker_nor_ctrl_c_stops_the_node(application):
     assert process.communicate(timeout=50)[0].split() == ["True", "1"]
 
 
-def test_a_daemon_with_closed_standard_streams_starts_a_node(config):
-    program = "import json, os, sys, zraft; os.closerange(0, 3); zraft.start_node(json.loads(sys.argv[1])).stop()"
+@pytest.mark.parametrize("shared", [False, True])
+def test_a_daemon_with_closed_standard_streams_starts_a_node(config, shared):
+    start = f"node = zraft.start_node(json.loads(sys.argv[1]), shared={shared})"
+    program = f"import json, os, sys, zraft; os.closerange(0, 3); {start}; assert node.is_running; node.stop()"
     done = subprocess.run([sys.executable, "-c", program, json.dumps(config, default=str)], timeout=30)
     assert done.returncode == 0
 
@@ -138,9 +140,42 @@ def test_a_corrupt_meta_file_is_written_again(config):
     assert meta.read_bytes() == before
 
 
-def test_an_exit_without_a_report_is_noticed(config, monkeypatch):
+def test_the_interpreter_is_found_in_a_program_that_embeds_python(config, monkeypatch):
     monkeypatch.setattr(sys, "executable", "false")
-    with pytest.raises(zraft.ZraftError, match=facts("n1 ... status 1 ... startup")):
+    with zraft.start_node(config) as node:
+        assert node.is_running
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"executable": "false"}, "n1 ... status 1 ... startup ... false ... interpreter"),
+        ({"executable": "/missing/python"}, "n1 ... interpreter /missing/python"),
+        ({"executable": "false", "frozen": True}, "false ... frozen ... zraft-node"),
+    ],
+)
+def test_a_missing_interpreter_is_reported(config, tmp_path, monkeypatch, changes, message):
+    for name, value in {"exec_prefix": str(tmp_path), "base_exec_prefix": str(tmp_path), **changes}.items():
+        monkeypatch.setattr(sys, name, value, raising=False)
+    with pytest.raises(zraft.ZraftError, match=facts(message)):
+        zraft.start_node(config)
+
+
+def test_a_worker_that_may_not_signal_the_node_sees_it_running(application):
+    process = application("""
+        def refuse(pid, number):
+            raise PermissionError
+        if not (worker := os.fork()):
+            os.kill = refuse
+            print(node.is_running)
+            os._exit(0)
+        os.waitpid(worker, 0)
+    """)
+    assert process.communicate(timeout=50)[0] == "True\n"
+
+
+def test_a_second_owner_is_told_to_share(config):
+    with zraft.start_node(config), pytest.raises(zraft.ZraftError, match=facts("in use ... shared=True")):
         zraft.start_node(config)
 
 

@@ -1,4 +1,4 @@
-"""`start_node`: runs a node as a child process of an application. The child's side is `zraft.node.child`."""
+"""`start_node`: runs a node in a separate process beside an application. The child's side is `zraft.node.child`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from zraft.local.interpreter import python_command, python_environment
 from zraft.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
-    import fcntl
+    from zraft.node.sharing import Share, above_standard_streams
 
 STOP_SECONDS = 10.0
 
@@ -48,21 +48,19 @@ class EmbeddedNode:
             return self._process.poll() is None
         try:
             os.kill(self.pid, 0)
-        except OSError:
+        except ProcessLookupError:
             return False
+        except PermissionError:  # the worker has dropped its privileges
+            pass
         return True
 
     def stop(self) -> None:
-        """Transfer leadership and stop the node, or kill it after 10 seconds. Does nothing in a forked worker."""
-        if os.getpid() != self._owner:
-            return
-        try:
-            self._process.terminate()
-            with suppress(subprocess.TimeoutExpired):
-                self._process.wait(STOP_SECONDS)
-        finally:
-            self._process.kill()
-            self._process.wait()
+        """Transfer leadership and stop the node, or kill it after 10 seconds. Does nothing in a forked worker.
+
+        A shared node stops only if no other process uses it.
+        """
+        if os.getpid() == self._owner:
+            _stop(self._process)
 
     def __enter__(self) -> EmbeddedNode:
         return self
@@ -71,7 +69,52 @@ class EmbeddedNode:
         self.stop()
 
 
-def start_node(config: str | PathLike[str] | Mapping[str, object], *, log_level: str = "warning") -> EmbeddedNode:
+class _SharedNode(EmbeddedNode):
+    """A node that any process of the application may have started."""
+
+    def __init__(self, config: Config, plan: dict[str, Any]) -> None:
+        self._config = config
+        self._share = Share(config, plan["log_level"])
+        self._child: subprocess.Popen[bytes] | None = None
+
+        def start(lock: int) -> int:
+            shared = {"data_dir": str(config.data_dir), "description": self._share.description, "lock": lock}
+            self._child = _start_process(config.node, {**plan, "shared": shared}, lock)
+            return self._child.pid
+
+        try:
+            self._last_pid = self._share.join(start)
+        except BaseException as error:
+            self._share.close()
+            if isinstance(error, OSError):
+                advice = f"make it writable for user {os.geteuid()}, or change data_dir"
+                raise ZraftError(
+                    f"cannot use {error.filename or config.data_dir}: {error.strerror}: {advice}"
+                ) from error
+            raise
+
+    @property
+    def pid(self) -> int:
+        self._last_pid = self._share.pid or self._last_pid  # another process may have restarted the node
+        return self._last_pid
+
+    @property
+    def is_running(self) -> bool:
+        self._reap()
+        return self._share.pid is not None
+
+    def stop(self) -> None:
+        self._share.leave()
+        self._reap()
+
+    def _reap(self) -> None:
+        if self._child is not None:
+            self._child.poll()
+
+
+def start_node(
+    config: str | PathLike[str] | Mapping[str, object], *, log_level: str = "warning", shared: bool = False
+) -> EmbeddedNode:
     """Run a node as a child process that exits with this process, even after SIGKILL.
 
         with zraft.start_node("n1.yaml") as node, zraft.Client(node.endpoints) as client:
@@ -81,6 +124,9 @@ def start_node(config: str | PathLike[str] | Mapping[str, object], *, log_level:
         config: The path of a configuration file, or a dictionary with the same settings. Relative paths in a
             dictionary are resolved against the working directory.
         log_level: The minimum level that the node logs to stderr: `debug`, `info`, `warning` or `error`.
+        shared: Share the node between the processes of a server, such as gunicorn, uvicorn or uWSGI. The first call
+            starts it, and calls with the same settings use it. A call with other settings or another version of zraft
+            restarts it. It stops 5 seconds after the last of these processes and their forks has exited.
 
     Returns:
         The node, once it has bound its ports and loaded its data. The cluster may not have a quorum yet.
@@ -97,25 +143,45 @@ def start_node(config: str | PathLike[str] | Mapping[str, object], *, log_level:
     if not isinstance(source, str | dict):
         raise ConfigError(f"config: expected a path or a dictionary, got {type(config).__name__}")
     settings = parse_config(source) if isinstance(source, dict) else load_config(source)
-    read_end, write_end = map(_above_standard_streams, os.pipe())
+    plan = {"config": source, "log_level": log_level, "parent": os.getpid()}
+    return _SharedNode(settings, plan) if shared else EmbeddedNode(settings, _start_process(settings.node, plan))
+
+
+def _start_process(name: str, plan: dict[str, Any], *descriptors: int) -> subprocess.Popen[bytes]:
+    """Start `zraft.node.child`, which inherits `descriptors`, and wait until it is ready."""
+    read_end, write_end = map(above_standard_streams, os.pipe())
     with open(read_end, "rb") as reports, open(write_end, "wb"):
-        plan = {"config": source, "log_level": log_level, "parent": os.getpid(), "pipe": write_end}
-        process = subprocess.Popen(
-            python_command("zraft.node.child", json.dumps(plan)),
-            env=python_environment(),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=None if _has_stderr() else subprocess.DEVNULL,
-            pass_fds=[write_end],
-            start_new_session=True,  # after Ctrl-C, the application still needs its node to clean up
-        )
-        node = EmbeddedNode(settings, process)
+        command = python_command("zraft.node.child", json.dumps({**plan, "pipe": write_end}))
         try:
-            _wait_until_started(settings.node, process, reports)
-        except BaseException:
-            node.stop()
+            process = subprocess.Popen(
+                command,
+                env=python_environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=None if _has_stderr() else subprocess.DEVNULL,
+                pass_fds=[write_end, *descriptors],
+                start_new_session=True,  # after Ctrl-C, the application still needs its node to clean up
+            )
+        except OSError as error:
+            raise ZraftError(f"cannot start {name} with the interpreter {command[0]}: {error.strerror}") from error
+        try:
+            _wait_until_started(name, command[0], process, reports)
+        except BaseException as error:
+            # If a server interrupts a worker because the node loads slowly, the next worker can continue to wait.
+            if isinstance(error, ZraftError) or "shared" not in plan:
+                _stop(process)
             raise
-    return node
+    return process
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    try:
+        process.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(STOP_SECONDS)
+    finally:
+        process.kill()
+        process.wait()
 
 
 def _has_stderr() -> bool:
@@ -125,22 +191,15 @@ def _has_stderr() -> bool:
         return False
 
 
-def _above_standard_streams(descriptor: int) -> int:
-    """Move a descriptor above 2. A daemon may have closed its standard streams, and the child's would replace it."""
-    try:
-        return fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, 3)
-    finally:
-        os.close(descriptor)
-
-
-def _wait_until_started(name: str, process: subprocess.Popen[bytes], reports: IO[bytes]) -> None:
+def _wait_until_started(name: str, interpreter: str, process: subprocess.Popen[bytes], reports: IO[bytes]) -> None:
     # End of file cannot signal an exit, because another thread may fork while the pipe is open.
     status = None
     with selectors.DefaultSelector() as selector:
         selector.register(reports, selectors.EVENT_READ)
         while not selector.select(0.1):
             if status is not None:
-                raise ZraftError(f"{name} exited with status {status} during startup: see its log on stderr")
+                advice = f"see its log on stderr, and check that {interpreter} is a Python interpreter"
+                raise ZraftError(f"{name} exited with status {status} during startup: {advice}")
             status = process.poll()
     report = json.loads(reports.readline())
     if "error" in report:

@@ -104,7 +104,7 @@ RULES = {
 
 
 LAYERS = (
-    "errors enums levels platforms status volume linux diagnosis",
+    "errors enums levels platforms status version volume linux diagnosis",
     "messages statemachine storage checker",
     "wire raft",
     "net",

@@ -1,0 +1,176 @@
+"""The recipes of EMBEDDING.md, run by real servers."""
+
+import http.client
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import pytest
+
+import zraft
+from tests.prerequisites import missing
+from zraft.local.cluster import eventually
+from zraft.local.ports import PortReservation
+
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs/EMBEDDING.md").read_text("utf-8")
+SCRIPT, WSGI, ASGI = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+GUNICORN, PRELOAD, UWSGI, UVICORN, UVICORN_WORKERS = re.findall(r"^    (\w+ --.*:app)$", PAGE, re.MULTILINE)
+NOBODY = 65534
+
+# A route that tells the test when the workers have been replaced.
+STARTED = """
+import os, time
+started = [time.time()]
+os.register_at_fork(after_in_child=lambda: started.append(time.time()))
+"""
+WSGI += STARTED + "app.get('/started')(lambda: str(started[-1]))"
+ASGI += STARTED + "app.add_route('/started', lambda request: Response(str(started[-1])))"
+
+
+class Copy:
+    """One copy of the application, in its own directory."""
+
+    def __init__(self, folder, name, cluster, port):
+        self.folder, self.port = folder, port
+        self.endpoint = cluster[name]["client"]
+        folder.mkdir()
+        (folder / "node.yaml").write_text(json.dumps({"node": name, "data_dir": "data", "cluster": cluster}))
+        (folder / "seats.py").write_text((ROOT / "examples/own_cluster.py").read_text("utf-8"))
+        (folder / "wsgi.py").write_text(WSGI)
+        (folder / "asgi.py").write_text(ASGI)
+        self.process = None
+
+    def start(self, command):
+        program, *arguments = shlex.split(command.replace("8000", str(self.port)))
+        path = Path(sys.executable).with_name(program)
+        if not path.exists():
+            missing(f"requires {program}: .venv/bin/python -m pip install {program}")
+        environment = {**os.environ, "HOME": str(self.folder), "XDG_RUNTIME_DIR": str(self.folder)}  # gunicorn's socket
+        self.process = subprocess.Popen(
+            [path, *arguments], cwd=self.folder, env=environment, stdin=subprocess.DEVNULL, start_new_session=True
+        )
+
+    def request(self, method, path, timeout=20):
+        assert self.process.poll() is None, "the server has halted"
+        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)) as connection:
+            try:
+                connection.request(method, path)
+                response = connection.getresponse()
+                return response.status, response.read()
+            except (OSError, http.client.HTTPException):
+                return None, b""
+
+    def wait_until_healthy(self):
+        eventually("the copy is healthy", lambda: self.request("GET", "/health")[0] == 200, 60)
+
+    def book(self, seat, name):
+        def attempt():
+            status, body = self.request("POST", f"/seats/{seat}/{name}")
+            assert status in (200, 503, None), body
+            return status == 200 and json.loads(body)
+
+        return eventually("the request succeeds", attempt, 60)["booked"]
+
+    def node_pid(self):
+        with zraft.Client([self.endpoint]) as client:
+            return client.status()[0]["pid"]
+
+    def reload(self):
+        sent = time.time()
+        self.process.send_signal(signal.SIGHUP)
+
+        def is_replaced():
+            responses = [self.request("GET", "/started") for _ in range(10)]
+            return all(status == 200 and float(started) > sent for status, started in responses)
+
+        eventually("new workers respond", is_replaced, 60)
+
+    def kill(self):
+        if self.process is not None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+
+
+@pytest.fixture
+def copies():
+    """Return a function that prepares copies. Deleting their directory stops their nodes."""
+    with ExitStack() as cleanup:
+        ports = cleanup.enter_context(closing(PortReservation()))
+        folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
+        folder.chmod(0o755)  # unlike `tmp_path`, which another user cannot enter
+
+        def prepare(count):
+            names = [f"n{number + 1}" for number in range(count)]
+            cluster = {name: {use: f"127.0.0.1:{ports.take()}" for use in ("client", "peer")} for name in names}
+            made = [Copy(folder / name, name, cluster, ports.take()) for name in names]
+            for copy in made:
+                cleanup.callback(copy.kill)
+            return made
+
+        yield prepare
+
+
+def test_the_script(copies):
+    [copy] = copies(1)
+    subprocess.run([sys.executable, "-c", SCRIPT + "    assert client.get('greeting')"], cwd=copy.folder, check=True)
+
+
+@pytest.mark.parametrize(
+    "command", [GUNICORN, PRELOAD, UWSGI, UVICORN_WORKERS], ids=["gunicorn", "preload", "uwsgi", "uvicorn"]
+)
+def test_a_reload_keeps_the_node(copies, command):
+    [copy] = copies(1)
+    copy.start(command)
+    assert copy.book("12A", "alice")
+    node = copy.node_pid()
+    copy.reload()
+    assert not copy.book("12A", "bob")
+    assert copy.request("GET", "/health")[0] == 200
+    assert copy.node_pid() == node
+
+    os.kill(node, signal.SIGKILL)
+    eventually("the health check fails", lambda: copy.request("GET", "/health")[0] == 500)
+    if command != PRELOAD:
+        copy.reload()
+        assert not copy.book("12A", "carol")
+    copy.process.terminate()
+    copy.process.wait(30)
+
+
+def test_the_first_copies_wait_for_the_last_one(copies):
+    *early, last = copies(3)
+    for copy, command in zip(early, (GUNICORN, UVICORN), strict=True):
+        copy.start(command)
+    for copy in early:
+        copy.wait_until_healthy()
+        assert copy.request("POST", "/seats/1A/alice")[0] == 503
+    last.start(PRELOAD)
+    assert [copy.book("12A", copy.folder.name) for copy in (*early, last)] == [True, False, False]
+
+
+@pytest.mark.parametrize(("command", "owner"), [(GUNICORN, NOBODY), (PRELOAD, 0)], ids=["gunicorn", "preload"])
+def test_workers_of_another_user(copies, command, owner):
+    probe = [sys.executable, "-c", "import zraft"]
+    try:
+        subprocess.run(probe, user=NOBODY, group=NOBODY, check=True, capture_output=True)
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip("requires root, and a checkout and a Python that other users can read")
+    [copy] = copies(1)
+    os.chown(copy.folder, NOBODY, NOBODY)
+    copy.start(f"{command} --user {NOBODY} --group {NOBODY}")
+    assert copy.book("12A", "alice")
+    copy.reload()
+    assert copy.request("GET", "/health")[0] == 200
+    assert (copy.folder / "data/meta").stat().st_uid == owner
+    os.kill(copy.node_pid(), signal.SIGKILL)
+    eventually("the health check fails", lambda: copy.request("GET", "/health")[0] == 500)

@@ -1,0 +1,3 @@
+"""The version of zraft, for the modules that the top-level package imports."""
+
+__version__ = "0.4.0.dev0"
