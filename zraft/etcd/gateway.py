@@ -155,7 +155,12 @@ class Gateway:
     async def _http_server(self, application: web.Application) -> Factory:
         timeout_s = SHUTDOWN_S / 2  # aiohttp waits twice
         runner = web.AppRunner(
-            application, handler_cancellation=True, access_log=None, logger=_http_log, shutdown_timeout=timeout_s
+            application,
+            handler_cancellation=True,
+            access_log=None,
+            logger=_http_log,
+            auto_decompress=False,  # it would ignore the size limits
+            shutdown_timeout=timeout_s,
         )
         await runner.setup()
         self._runners.append(runner)

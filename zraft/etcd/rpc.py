@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError, Message
 
 from zraft.etcd.api import MAX_REQUEST_BYTES
 from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Access
+from zraft.etcd.compression import decompress
 from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.http2 import Connection, Headers
 from zraft.etcd.load import POLL_S, RECEIVE_TIMEOUT_S, Load, incomplete_request, response_dropped, too_many_requests
@@ -27,6 +28,9 @@ REJECT_DELAY_S = 0.05
 
 MAX_ERROR_CHARS = 1000
 """Clients limit the size of trailers, and an error message may quote the request."""
+
+MAX_SMALL_REQUEST_BYTES = 16 * 1024
+"""The decompressed size of a login, or of a request on a stream. One packet can hold hundreds of the latter."""
 
 _PREFIX = struct.Struct(">BI")  # the compression flag and the length of a message
 _UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -83,6 +87,7 @@ class Call:
         self._id = stream_id
         self._path = ""  # stays empty for unknown methods, which must not create metric labels
         self._needs_leader = headers.get(b"hasleader") == b"true"
+        self._encoding = headers.get(b"grpc-encoding", b"identity")
         self._unsent_headers: Headers = _HEADERS
         self._buffer = bytearray()
         self._held_bytes = self._unacknowledged_bytes = 0
@@ -141,8 +146,8 @@ class Call:
 
     def _next_request(self) -> Message | None:
         """Take a message from the buffer, or return None if there is no complete one. Raises `EtcdError`."""
-        request = _take_message(self._buffer, self._method.request)
-        if request is None and self._buffer:
+        message = _take_message(self._buffer)
+        if message is None and self._buffer:
             if self._half_closed:
                 raise EtcdError(Code.INTERNAL, "grpc: the request message is truncated")
             if self._receive_timeout is None:
@@ -150,7 +155,20 @@ class Call:
         elif self._receive_timeout is not None:
             self._receive_timeout.cancel()
             self._receive_timeout = None
-        return request
+        return None if message is None else self._decode(*message)
+
+    def _decode(self, is_compressed: bool, encoded: bytes) -> Message:
+        if is_compressed:
+            is_small = self._method.is_stream or self._path in PUBLIC_PATHS
+            limit = MAX_SMALL_REQUEST_BYTES if is_small else MAX_REQUEST_BYTES
+            encoded = decompress(encoded, self._encoding.decode("latin-1"), limit)
+            self._hold(len(self._buffer) + len(encoded))
+            if not self._load.can_receive(self._held_bytes):
+                raise too_many_requests()
+        try:
+            return self._method.request.FromString(encoded)
+        except DecodeError as error:
+            raise EtcdError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
 
     async def _requests(self) -> AsyncIterator[Message]:
         """Yield a stream's requests. The client's window reopens only when the handler has consumed them."""
@@ -271,12 +289,11 @@ def _seconds(timeout: bytes) -> float:
     return int(digits) * _UNITS_S[unit]
 
 
-def _take_message(buffer: bytearray, schema: type[Message]) -> Message | None:
+def _take_message(buffer: bytearray) -> tuple[bool, bytes] | None:
+    """Remove a complete message from `buffer`, and return whether it is compressed, and its bytes."""
     if len(buffer) < _PREFIX.size:
         return None
     is_compressed, size = _PREFIX.unpack_from(buffer)
-    if is_compressed:
-        raise EtcdError(Code.UNIMPLEMENTED, "zraft-etcd does not support compression: disable it in the client")
     if size > MAX_REQUEST_BYTES:
         raise message_too_large(size, MAX_REQUEST_BYTES)
     end = _PREFIX.size + size
@@ -284,10 +301,7 @@ def _take_message(buffer: bytearray, schema: type[Message]) -> Message | None:
         return None
     encoded = bytes(buffer[_PREFIX.size : end])
     del buffer[:end]
-    try:
-        return schema.FromString(encoded)
-    except DecodeError as error:
-        raise EtcdError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
+    return bool(is_compressed), encoded
 
 
 def _framed(message: Message) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from http import HTTPStatus
 from typing import Any
@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 
 from zraft.etcd.api import HTTP_PATHS, Method
 from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Access
+from zraft.etcd.compression import ENCODINGS, decompress
 from zraft.etcd.concurrency import compute
 from zraft.etcd.documents import dump, error_fields, read_all, stream_error_fields, write
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
@@ -26,6 +27,7 @@ from zraft.etcd.load import (
     too_many_requests,
 )
 from zraft.etcd.probes import Probes
+from zraft.etcd.websocket import WebSocket, is_websocket, offered_token
 
 MAX_BODY_BYTES = 8 * 1024 * 1024
 LONG_ANSWER_BYTES = 64 * 1024
@@ -35,6 +37,9 @@ PREFIXES = ("/v3/", "/v3beta/")
 
 UNSUPPORTED = ("auth/", "cluster/", "maintenance/")
 """Path prefixes of the unsupported etcd methods."""
+
+_COMPRESSIONS = (*ENCODINGS, "br", "zstd")
+"""Any other Content-Encoding is ignored, because some clients put a character set there."""
 
 
 class Web:
@@ -100,7 +105,7 @@ class Web:
             if rest.startswith(UNSUPPORTED):
                 raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {rest}")
             raise EtcdError(Code.NOT_FOUND, "Not Found")
-        if request.method != "POST":
+        if request.method != "POST" and not is_websocket(request):
             raise EtcdError(Code.UNIMPLEMENTED, "Method Not Allowed")
         return await self._call(transport, request, HTTP_PATHS[rest], headers)
 
@@ -110,6 +115,9 @@ class Web:
         call = _Call(request, headers, self._load)
         try:
             method = self._access.method(transport, path, _token(request))
+            if is_websocket(request):
+                with self._admitted(method):
+                    return await call.websocket(method)
             text = await call.receive(MAX_PUBLIC_BYTES if path in PUBLIC_PATHS else MAX_BODY_BYTES)
             with self._admitted(method):
                 return await (call.stream(method, text) if method.is_stream else call.unary(method, text))
@@ -166,13 +174,20 @@ class _Call:
         body = bytearray()
         while part := await self._request.content.readany():
             body += part
-            self.received_bytes += len(part)
-            self._load.received_bytes += len(part)
             if len(body) > limit:
                 raise message_too_large(len(body), limit)
-            if not self._load.can_receive(len(body)):
-                raise too_many_requests()
+            self._hold(len(body))
+        encoding = self._request.headers.get("Content-Encoding", "").lower()
+        if body and encoding in _COMPRESSIONS:
+            body[:] = decompress(bytes(body), encoding, limit)
+            self._hold(len(body))
         return body.decode("utf-8", "replace")
+
+    def _hold(self, size: int) -> None:
+        self._load.received_bytes += size - self.received_bytes
+        self.received_bytes = size
+        if not self._load.can_receive(size):
+            raise too_many_requests()
 
     async def unary(self, method: Method, text: str) -> web.StreamResponse:
         message = next(read_all(text, method.request))
@@ -195,29 +210,59 @@ class _Call:
         is_watch = method.request.DESCRIPTOR.name == "WatchRequest"
         requests = _each(list(read_all(text, method.request)), keep_open=is_watch)
         response = web.StreamResponse(headers={"Content-Type": "application/json", **self._headers})
-        async with aclosing(method.answer(requests, self._needs_leader)) as answers:
-            try:
-                async for answer in answers:
-                    await self._load.wait_to_send(answer.ByteSize())
-                    await self._write(response, b'{"result":%b}\n' % await _document(answer))
-                self.code = 0
-            except EtcdError as error:
-                self.code = error.code
-                status = HTTPStatus(HTTP_STATUS[error.code])
-                if not response.prepared:
-                    response.set_status(status)
-                await self._write(response, dump(stream_error_fields(error, status.phrase)) + b"\n")
+        try:
+            await self._respond(method, requests, lambda document: self._write(response, document + b"\n"))
+        except EtcdError as error:
+            self.code = error.code
+            if not response.prepared:
+                response.set_status(HTTP_STATUS[error.code])
+            await self._write(response, _stream_error(error) + b"\n")
         return response
 
+    async def websocket(self, method: Method) -> web.StreamResponse:
+        """Serve a stream over a WebSocket. An error is its last message."""
+        if not method.is_stream:
+            raise EtcdError(Code.UNIMPLEMENTED, "zraft-etcd serves only streams over WebSocket: use POST")
+        socket = WebSocket()
+
+        async def send(document: bytes) -> None:
+            with self._sending(len(document)):
+                await socket.send(document)
+
+        async def respond() -> None:
+            try:
+                await self._respond(method, socket.requests(method.request), send)
+            except EtcdError as error:
+                self.code = error.code
+                await send(_stream_error(error))
+
+        await socket.serve(self._request, respond)
+        return socket.response
+
+    async def _respond(
+        self, method: Method, requests: AsyncIterator[Message], send: Callable[[bytes], Awaitable[None]]
+    ) -> None:
+        async with aclosing(method.answer(requests, self._needs_leader)) as answers:
+            async for answer in answers:
+                await self._load.wait_to_send(answer.ByteSize())
+                await send(b'{"result":%b}' % await _document(answer))
+        self.code = 0
+
     async def _write(self, response: web.StreamResponse, data: bytes) -> None:
-        self._load.unsent_bytes += len(data)
-        self._check_reader_later(len(data))
-        try:
+        with self._sending(len(data)):
             await response.prepare(self._request)
             await response.write(data)
+
+    @contextmanager
+    def _sending(self, size: int) -> Iterator[None]:
+        """Count a response until the client has read it, and disconnect a client that is too slow."""
+        self._load.unsent_bytes += size
+        self._check_reader_later(size)
+        try:
+            yield
         finally:
             self._reader_check.cancel()
-            self._load.unsent_bytes -= len(data)
+            self._load.unsent_bytes -= size
 
     def _check_reader_later(self, backlog: int) -> None:
         self._reader_check = asyncio.get_running_loop().call_later(SLOW_READER_S, self._check_reader, backlog)
@@ -230,7 +275,11 @@ class _Call:
 
 
 def _token(request: web.Request) -> str:
-    return request.headers.get("Grpc-Metadata-Token") or request.headers.get("Authorization", "")
+    return request.headers.get("Grpc-Metadata-Token") or request.headers.get("Authorization") or offered_token(request)
+
+
+def _stream_error(error: EtcdError) -> bytes:
+    return dump(stream_error_fields(error, HTTPStatus(HTTP_STATUS[error.code]).phrase))
 
 
 async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:

@@ -97,6 +97,14 @@ class Rig:
         async with self.http.post(f"{self.url}/v3/{path}", json=fields, headers=headers, ssl=self.tls or True) as reply:
             return await self._outcome(reply)
 
+    async def websocket(self, path, token=""):
+        """Perform a handshake. A WebSocket client would not return the body of a refusal."""
+        headers = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"}
+        headers["Sec-WebSocket-Key"] = "A" * 22 + "=="
+        headers |= {"Sec-WebSocket-Protocol": f"Bearer, {token}"} if token else {}
+        async with self.http.get(f"{self.url}/v3/{path}", headers=headers) as reply:
+            return OK if reply.status == 101 else await self._outcome(reply)
+
     async def _outcome(self, reply):
         self.document = await reply.json()
         code = self.document.get("code", 0)

@@ -22,7 +22,6 @@ pytestmark = pytest.mark.slow
 LOGIN = "auth/authenticate"
 PUT = pb.PutRequest(key=b"k")
 CREATE = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k"))
-PROTOCOLS = ["grpc", "json"]
 
 
 def login(name="app", password=PASSWORD):
@@ -44,7 +43,7 @@ async def watching(rig, token):
     return client, client.bodies[stream]
 
 
-@pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.parametrize("protocol", ["grpc", "json", "websocket"])
 @with_rig
 async def test_every_method_requires_a_valid_token(rig, protocol, clock):
     await rig.start(token_ttl_s=60)
