@@ -1,5 +1,8 @@
 """Fixtures for the tests of zraft-etcd."""
 
+import shutil
+import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +15,8 @@ from zraft.auth import directory
 from zraft.auth.roles import Role
 from zraft.testing import Cluster
 
+REQUIREMENTS = Path(__file__).parent / "clients" / "requirements.txt"
+
 
 @pytest.fixture
 def gateways() -> Iterator[Gateways]:
@@ -20,6 +25,18 @@ def gateways() -> Iterator[Gateways]:
         cluster.start()
         with Gateways(cluster) as gateways:
             yield gateways
+
+
+@pytest.fixture(scope="session")
+def python() -> Iterator[str]:
+    """An interpreter with the client packages. It is world-readable, because PostgreSQL cannot run as root."""
+    folder = Path(tempfile.mkdtemp(prefix="etcd-clients-"))
+    folder.chmod(0o755)
+    subprocess.run([shutil.which("python3", path="/usr/bin") or sys.executable, "-m", "venv", folder], check=True)
+    python = str(folder / "bin" / "python")
+    subprocess.run([python, "-m", "pip", "install", "-q", "-r", REQUIREMENTS], check=True)
+    yield python
+    shutil.rmtree(folder)
 
 
 @pytest.fixture(scope="module")

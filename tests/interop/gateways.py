@@ -16,10 +16,12 @@ from zraft.testing import Cluster
 class Gateways:
     """Gateways that each prefer their own node and share a credentials file.
 
-    `urls` and `processes` are in node order. `tls` holds the options for TLS.
+    `urls` and `processes` are in node order. `tls` holds the options for TLS, and `options` any others.
     """
 
-    def __init__(self, cluster: Cluster, credentials: Path | None = None, tls: Sequence[str] = ()) -> None:
+    def __init__(
+        self, cluster: Cluster, credentials: Path | None = None, tls: Sequence[str] = (), options: Sequence[str] = ()
+    ) -> None:
         ports = PortReservation()
         self.cluster = cluster
         scheme = "https" if tls else "http"
@@ -32,7 +34,15 @@ class Gateways:
             endpoints = cluster.endpoints[number:] + cluster.endpoints[:number]
             nodes = [f"--endpoint={endpoint}" for endpoint in endpoints]
             command = [sys.executable, "-m", "zraft.cli.etcd", "--listen", url, *nodes, *members, *auth, *tls]
-            self.processes.append(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
+            self.processes.append(subprocess.Popen([*command, *options], stderr=subprocess.PIPE, text=True))
+
+    def restart(self) -> None:
+        """Kill and restart one gateway after the other."""
+        for number, process in enumerate(self.processes):
+            process.kill()
+            process.communicate()
+            self.processes[number] = subprocess.Popen(process.args, stderr=subprocess.PIPE, text=True)
+            _first_line(self.processes[number])
 
     def __enter__(self) -> Gateways:
         eventually("three gateways listen", lambda: all(map(_first_line, self.processes)))
@@ -48,5 +58,7 @@ class Gateways:
 def _first_line(process: subprocess.Popen[str]) -> str:
     assert process.stderr is not None
     line = process.stderr.readline()
+    if "passwords and tokens are sent unencrypted" in line:
+        line = process.stderr.readline()
     assert "listening on" in line, line
     return line

@@ -2,9 +2,6 @@
 
 import shutil
 import subprocess
-import sys
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,18 +16,6 @@ GO_PACKAGES = Path("/usr/share/gocode")
 """Where Debian's golang-etcd-server-dev installs its Go packages."""
 
 pytestmark = pytest.mark.timeout(600)
-
-
-@pytest.fixture(scope="module")
-def python() -> Iterator[str]:
-    """An interpreter with the client packages. It is world-readable, because PostgreSQL cannot run as root."""
-    folder = Path(tempfile.mkdtemp(prefix="etcd-clients-"))
-    folder.chmod(0o755)
-    subprocess.run([shutil.which("python3", path="/usr/bin") or sys.executable, "-m", "venv", folder], check=True)
-    python = str(folder / "bin" / "python")
-    subprocess.run([python, "-m", "pip", "install", "-q", "-r", CLIENTS / "requirements.txt"], check=True)
-    yield python
-    shutil.rmtree(folder)
 
 
 def run(*command: object) -> None:
