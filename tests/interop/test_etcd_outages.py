@@ -1,6 +1,7 @@
 """The etcd API in front of real nodes that change or lose their leader."""
 
 import asyncio
+import shutil
 from contextlib import suppress
 
 import pytest
@@ -8,16 +9,16 @@ import pytest
 pytest.importorskip("google.protobuf")
 
 from tests.unit.etcd.memory_client import api_of, call
-from tests.unit.etcd.watch_client import watching
+from tests.unit.etcd.watch_client import Stream, watching
 from zraft import AsyncClient
 from zraft.etcd.errors import EtcdError
 from zraft.etcd.store import member_id_of
 from zraft.testing import Cluster
 
 
-def run(scenario):
+def run(scenario, timeout=20):
     async def connected(cluster):
-        async with AsyncClient(cluster.endpoints, timeout=20) as client:
+        async with AsyncClient(cluster.endpoints, timeout=timeout) as client:
             await asyncio.wait_for(scenario(cluster, client, api_of(client)), 50)
 
     with Cluster() as cluster:
@@ -91,5 +92,49 @@ def test_what_works_without_a_quorum():
             with suppress(EtcdError):
                 found = await call(api, "kv/range", needs_leader=True, key=b"a")
         assert found.count == 1
+
+    run(scenario)
+
+
+def test_streams_outlast_an_outage_that_is_longer_than_the_timeout():
+    async def scenario(cluster, client, api):
+        await client.grant_lease(60, 7, timeout=20)
+        stream, renewals = await watching(api), Stream(api, path="lease/keepalive")
+        followers = [node.name for node in cluster.followers()]
+        for name in followers:
+            cluster.kill_node(name)
+        stream.send(create_request={"key": b"b"})
+        renewals.send(ID=7)
+        responses = asyncio.gather(stream.next(), renewals.next())
+        for _ in range(2):
+            with pytest.raises(EtcdError, match="timed out"):
+                await call(api, "kv/range", key=b"a", range_end=b"z")
+        cluster.restart_node(followers[0])
+        created, renewed = await responses
+        assert (created.created, created.watch_id, renewed.TTL) == (True, 1, 60)
+        revision = await client.set("a", "", timeout=20)
+        assert await stream.revisions_until(revision) == [revision]
+
+    run(scenario, timeout=2)
+
+
+@pytest.mark.parametrize("path", ["kv/put", "cluster/member/list", "maintenance/status"])
+def test_the_first_response_of_a_replaced_cluster_has_its_id(path):
+    async def scenario(cluster, client, api):
+        async def reported():
+            return (await call(api, path, **({"key": b"k"} if path == "kv/put" else {}))).header.cluster_id
+
+        def actual():
+            return int(cluster.statuses()[cluster.leader().name]["cluster_id"], 16)
+
+        await call(api, "kv/put", key=b"k")
+        assert await reported() == (old := actual())
+        for name in cluster.nodes:
+            cluster.kill_node(name)
+        for name in cluster.nodes:
+            shutil.rmtree(cluster.folder / name)
+        await asyncio.to_thread(cluster.start)
+        new = await asyncio.to_thread(actual)
+        assert await reported() == new != old
 
     run(scenario)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
-from functools import partial
 from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
@@ -12,14 +11,16 @@ from google.protobuf.message import Message
 from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
-from zraft.etcd.concurrency import compute, handle_concurrently
+from zraft.etcd.concurrency import MANY_KEYS, compute
 from zraft.etcd.feeds import Feeds
 from zraft.etcd.load import Load
 from zraft.etcd.locks import Locks
 from zraft.etcd.maintenance import VERSION as VERSION
 from zraft.etcd.maintenance import Maintenance
 from zraft.etcd.members import MemberDirectory
-from zraft.etcd.ranges import range_arguments, range_response, read
+from zraft.etcd.ranges import range_response, read_of
+from zraft.etcd.reader import RangeReader
+from zraft.etcd.renewals import RenewalStream
 from zraft.etcd.store import GatewayStore, translated
 from zraft.etcd.transactions import (
     HistoricalReads,
@@ -38,8 +39,6 @@ from zraft.etcd.watches import WatchStream
 from zraft.txn import Keys
 
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
-MANY_KEYS = 1000
-"""A response with more keys takes milliseconds to build, so it is built in a thread."""
 
 MIN_TTL_S, MAX_TTL_S = 2, 9_000_000_000
 
@@ -179,13 +178,17 @@ class Api:
     # ---- keys ----------------------------------------------------------------------------------------------------
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        reading, revision = range_arguments(request), max(0, request.revision)
+        read, revision = read_of(request), max(0, request.revision)
         ask = self._store.ask_any_node if request.serializable else self._ask
-        found = await ask(read, self._client, reading, revision, request.serializable)
-        if not found.revision:  # a new cluster, whose revision only `_ask` makes nonzero
-            found = await self._ask(read, self._client, reading, revision)
-        header = self._header(found.revision)
-        return await compute(len(found) > MANY_KEYS, range_response, request, found, header)
+        with RangeReader(self._store, self._load) as reader:
+            found = await ask(reader.read, read, revision, request.serializable)
+            if not found.revision:  # a new cluster, whose revision only `_ask` makes nonzero
+                found = await self._ask(reader.read, read, revision)
+            place, header = reader.place, self._header(found.revision)
+            response = await compute(bool(place) or len(found) > MANY_KEYS, range_response, request, found, header)
+            if place:  # the server would drop it while the response buffers are full
+                await self._load.wait_to_send(place.held_bytes)
+            return response
 
     async def put(self, request: pb.PutRequest) -> pb.PutResponse:
         check_put(request)
@@ -206,13 +209,14 @@ class Api:
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
         check(request)
-        old_reads = HistoricalReads(lambda old: self._ask(read, self._client, range_arguments(old), old.revision))
-        parts = await parts_of(request, old_reads)
         stale = is_serializable(request)
-        try:
-            done = await (self._store.ask_any_node if stale else self._ask)(self._client.txn, *parts, stale=stale)
-        except errors.EtcdError as error:
-            raise old_reads.original_error(error) from None
+        with RangeReader(self._store, self._load) as reader:
+            old_reads = HistoricalReads(lambda old: self._ask(reader.read, read_of(old), old.revision))
+            parts = await parts_of(request, old_reads)
+            try:
+                done = await (self._store.ask_any_node if stale else self._ask)(self._client.txn, *parts, stale=stale)
+            except errors.EtcdError as error:
+                raise old_reads.original_error(error) from None
         response = txn_response(done)
         response.header.CopyFrom(self._header(done.revision))
         fill_revisions(response.responses, done.revision)
@@ -242,16 +246,7 @@ class Api:
         return pb.LeaseRevokeResponse(header=self._header(await self._ask(self._client.revoke_lease, request.ID)))
 
     def keep_alive(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
-        return handle_concurrently(requests, partial(self._renew, needs_leader))
-
-    async def _renew(self, needs_leader: bool, request: pb.LeaseKeepAliveRequest) -> pb.LeaseKeepAliveResponse:
-        if needs_leader:
-            self._store.leader.require_not_lost()  # a renewal must not wait for a check
-        try:
-            lease = await self._ask(self._client.renew_lease, request.ID)
-        except errors.LeaseNotFound:  # etcd reports an expired lease as TTL 0
-            return pb.LeaseKeepAliveResponse(header=self._header(), ID=request.ID)
-        return pb.LeaseKeepAliveResponse(header=self._header(lease.revision), ID=request.ID, TTL=int(lease.ttl))
+        return RenewalStream(self._store, needs_leader).responses(requests)
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest) -> pb.LeaseTimeToLiveResponse:
         try:
@@ -275,6 +270,7 @@ class Api:
     async def member_list(self, request: pb.MemberListRequest) -> pb.MemberListResponse:
         """List the gateways."""
         members = await self._members.all()
+        await self._store.check_cluster()
         header = self._header()
         header.ClearField("revision")
         return pb.MemberListResponse(header=header, members=members)

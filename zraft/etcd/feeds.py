@@ -18,9 +18,9 @@ from zraft import Change
 from zraft.client.aio import AsyncWatch
 from zraft.client.values import ChangeBatch
 from zraft.client.watch import StreamPosition
-from zraft.etcd.concurrency import compute
+from zraft.etcd.concurrency import MANY_KEYS, compute
 from zraft.etcd.errors import ClusterReplaced, Compacted
-from zraft.etcd.ranges import FEW_KEYS, key_value
+from zraft.etcd.ranges import key_value
 from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchResponse
 from zraft.etcd.store import GatewayStore
 from zraft.statemachine.query_schema import WatchDetails
@@ -200,7 +200,7 @@ class Feeds:
         return AsyncWatch(StreamPosition(Keys(start, end), False, feed.revision, details), self.store.client._running)
 
     async def _follow(self, feed: _Feed) -> None:
-        ask = self.store.ask
+        ask = self.store.ask_until_available
         source = feed.source = await ask(self._open, feed)
         try:
             while feed.subscriptions:
@@ -208,7 +208,7 @@ class Feeds:
                     source.request_progress()
                 changes = await ask(source.next_batch, None)
                 assert changes is not None  # there is no timeout
-                self._publish(feed, await compute(len(changes.changes) > FEW_KEYS, _batch_of, changes))
+                self._publish(feed, await compute(len(changes.changes) > MANY_KEYS, _batch_of, changes))
         finally:
             await source.close()
 
@@ -225,8 +225,9 @@ class Feeds:
 
     async def _oldest_revision(self, selection: Selection) -> int:
         """Return the oldest readable revision, which nodes report only when they reject an older one."""
+        keys = Keys(selection.start, selection.end)
         try:
-            await self.store.ask(self.store.client.range, Keys(selection.start, selection.end), limit=0, revision=1)
+            await self.store.ask_until_available(self.store.client.range, keys, limit=0, revision=1)
         except Compacted as error:
             return error.oldest
         return 1

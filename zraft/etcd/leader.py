@@ -34,10 +34,6 @@ class LeaderCheck:
             self._decided.clear()
             self._task = asyncio.create_task(self._check())
         await self._decided.wait()
-        self.require_not_lost()
-
-    def require_not_lost(self) -> None:
-        """Raise `EtcdError` if an earlier check found no leader, and none has appeared since."""
         if self._is_lost:
             raise no_leader()
 

@@ -11,6 +11,7 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 from zraft.etcd.errors import Code, EtcdError
+from zraft.etcd.lists import ListQueue
 
 if TYPE_CHECKING:
     from zraft.etcd.certificates import Certificates
@@ -71,6 +72,7 @@ class Load:
         self.requests = 0
         self.received_bytes = 0
         self.unsent_bytes = 0
+        self.short_lists, self.long_lists = ListQueue(), ListQueue()
         self.handled: Counter[tuple[str, int]] = Counter()  # by gRPC path and status code
         self._abandoned = 0
         self._overloaded_until = 0.0

@@ -18,7 +18,7 @@ from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.feeds import Feeds
 from zraft.etcd.ranges import key_value
-from zraft.etcd.watches import WatchStream
+from zraft.etcd.watches import DENIED, WatchStream
 
 DEFAULT_TTL_S = 60
 """The TTL of the lease for a request that names none. As in etcd, it is not renewed."""
@@ -196,6 +196,8 @@ class Locks:
 
         async with aclosing(WatchStream(self._feeds, needs_leader).responses(requests())) as responses:
             async for response in responses:
+                if response.cancel_reason not in ("", DENIED):  # the caller would repeat the watch forever
+                    raise errors.invalid(response.cancel_reason)
                 if response.canceled:
                     return
                 for event in response.events:

@@ -9,7 +9,7 @@ from zraft.diagnosis import most_authoritative
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.errors import Code, EtcdError
-from zraft.etcd.store import GatewayStore, member_id_of
+from zraft.etcd.store import GatewayStore, cluster_id_in, member_id_of
 
 VERSION = "3.5.30"
 """The etcd version that the gateway reports. Clients parse it to choose which requests to send: from 3.5.13 on,
@@ -33,7 +33,7 @@ class Maintenance:
         # Older nodes report only their files. The size is never 0, because etcdctl divides by it.
         size = max(1, report.get("store_bytes", report.get("log_bytes", 0) + report.get("snapshot_bytes", 0)))
         return pb.StatusResponse(
-            header=self._store.header(report.get("revision")),
+            header=self._header(report),
             version=VERSION,
             dbSize=size,
             dbSizeInUse=size,
@@ -50,7 +50,7 @@ class Maintenance:
             raise EtcdError(Code.UNIMPLEMENTED, "zraft-etcd does not support activating an alarm")
         report = await self._report()
         alarms = self._alarms(report) if request.alarm in (pb.NONE, pb.NOSPACE) else []
-        return pb.AlarmResponse(header=self._store.header(report.get("revision")), alarms=alarms)
+        return pb.AlarmResponse(header=self._header(report), alarms=alarms)
 
     async def defragment(self, request: pb.DefragmentRequest) -> pb.DefragmentResponse:
         """Succeed, so that maintenance scripts continue. A delete frees its space at once."""
@@ -70,9 +70,17 @@ class Maintenance:
         report = most_authoritative(await self._store.ask_any_node(self._store.client.status, all_members=True))
         if report is None:
             raise errors.no_answer()
+        if "cluster_id" in report and not cluster_id_in(report):  # a new or restored cluster before its first election
+            raise errors.no_leader()
         if report["role"] == "leader" and report.get("revision") == 0:  # `ask` makes the revision nonzero
             return {**report, "revision": await self._store.ask(self._store.client.revision)}
         return report
+
+    def _header(self, report: Mapping[str, Any]) -> pb.ResponseHeader:
+        header = self._store.header(report.get("revision"))
+        # Status requests do not make the client notice a restore.
+        header.cluster_id = cluster_id_in(report) or header.cluster_id
+        return header
 
     def _alarms(self, report: Mapping[str, Any]) -> list[pb.AlarmMember]:
         quota = report.get("quota_bytes") or 0

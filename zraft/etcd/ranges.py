@@ -5,18 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from zraft import AsyncClient, Entries, KeyValue
-from zraft.errors import FutureRevision, RevisionCompacted
-from zraft.etcd.errors import no_key, outpaced
+from zraft import Entries, KeyValue
+from zraft.client import txn
+from zraft.etcd.errors import no_key
 from zraft.etcd.rpc_pb2 import KeyValue as EtcdKeyValue
 from zraft.etcd.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader
+from zraft.statemachine.txn_schema import Read
 from zraft.txn import Attribute, Comparison, Keys, entry
-
-FEW_KEYS, FEW_BYTES = 1000, 512 * 1024
-"""A result within these limits fits in one page, so it is read atomically. So is a single key of any size."""
-
-LARGE_RANGE_S = 60.0
-MAX_ATTEMPTS = 3
 
 _ORDERS: dict[int, Attribute[Any]] = {
     RangeRequest.VERSION: entry.version,
@@ -71,30 +66,10 @@ def _conditions(request: RangeRequest) -> Iterable[Comparison]:
         yield entry.create_revision < request.max_create_revision + 1
 
 
-async def read(client: AsyncClient, reading: Reading, revision: int, stale: bool = False) -> Entries:
-    """Read a range atomically at `revision`, or at the current revision if that is 0.
-
-    `AsyncClient.range` is consistent across pages only with an explicit revision, so a large range is read again at the
-    revision of its first page. If that revision is compacted meanwhile, the read restarts. Raises `EtcdError` after
-    `MAX_ATTEMPTS` attempts.
-    """
-    keys, limit, options = reading
-    few = FEW_KEYS if limit is None else min(limit, FEW_KEYS)
-    for _ in range(MAX_ATTEMPTS):
-        found = await client.range(keys, limit=few, **options, revision=revision, stale=stale)
-        is_all = few == limit or not found.more
-        if is_all and (len(found) < 2 or sum(len(key) + len(value) for key, value in found) <= FEW_BYTES):
-            return found
-        at = revision or found.revision
-        try:
-            whole = await client.range(keys, limit=limit, **options, revision=at, stale=stale, timeout=LARGE_RANGE_S)
-        except (RevisionCompacted, FutureRevision):  # a stale read can fail over to a lagging node
-            if revision:
-                raise
-        else:
-            whole.revision = found.revision
-            return whole
-    raise outpaced()
+def read_of(request: RangeRequest) -> Read:
+    """Convert a range request to the wire form of a zraft read. Raises `EtcdError`."""
+    keys, limit, options = range_arguments(request)
+    return txn.read(keys, limit=limit, **options)
 
 
 def range_response(request: RangeRequest, found: Entries, header: ResponseHeader) -> RangeResponse:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from hashlib import blake2b
+from math import inf
 from time import monotonic
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from zraft import AsyncClient
 from zraft.errors import (
@@ -26,9 +28,10 @@ from zraft.errors import (
     ZraftError,
 )
 from zraft.etcd import errors
-from zraft.etcd.errors import EtcdError
+from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.leader import RETRY_S, LeaderCheck
 from zraft.etcd.rpc_pb2 import ResponseHeader
+from zraft.txn import Keys
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -38,6 +41,9 @@ LOG_S = 60.0
 
 IDENTIFY_S = 3.0
 """How long the first status request is retried. Its own timeout is too short when all clients connect at once."""
+
+CHECK_CLUSTER_S = 0.5
+"""A cached response waits this long at most for the check of the cluster id."""
 
 RAFT_TERM = 1
 """The constant term in all response headers. Clients reject a server whose term decreases, to avoid lagging members. A
@@ -87,8 +93,13 @@ def member_id_of(name: str) -> int:
     return int.from_bytes(blake2b(name.encode(), digest_size=8).digest(), "big") or 1
 
 
+def cluster_id_in(report: Mapping[str, Any]) -> int:
+    """Return the cluster id in a node's status, or 0 if the node does not know it yet."""
+    return int(report.get("cluster_id") or "0", 16)
+
+
 class GatewayStore:
-    """The connection to the cluster. Call the methods of `client` only through `ask` or `ask_any_node`.
+    """The connection to the cluster. Call the methods of `client` only through `ask` and its variants.
 
     `node` is the node id to report in response headers. It defaults to the first node that responds.
     """
@@ -96,15 +107,17 @@ class GatewayStore:
     def __init__(self, client: AsyncClient, node: str = "") -> None:
         self.client = client
         self.leader = LeaderCheck(client)
-        self._node = node
+        self.last_page_at = {False: -inf, True: -inf}  # when a range read last got a page, by whether it was stale
+        self._member_id = member_id_of(node) if node else 0
+        self._cluster_id = 0
         self._is_initialized = False
-        self._ids: tuple[int, int] | None = None
         self._newest = 0
         self._logged, self._log_again_at = "", 0.0
 
     async def ask(self, method: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a client method, translating its errors to `EtcdError`."""
         try:
+            self._follow_cluster()
             if not self._is_initialized:
                 await self._initialize()
             return await method(*args, **kwargs)
@@ -121,17 +134,44 @@ class GatewayStore:
             self._log(error)
             raise translated(error) from error
 
+    async def ask_until_available(self, method: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Like `ask`, but retry during an outage. The call must be idempotent."""
+        while True:
+            try:
+                return await self.ask(method, *args, **kwargs)
+            except EtcdError as error:
+                if error.code != Code.UNAVAILABLE or isinstance(error.__cause__, Closed):
+                    raise
+            await asyncio.sleep(RETRY_S)
+
+    async def check_cluster(self) -> None:
+        """Notice a restore before a response from a cache. An idle client takes seconds to do so by itself."""
+        with suppress(ZraftError):  # the last known id is the best there is
+            await self.client.range(Keys(b"", b""), limit=0, stale=True, timeout=CHECK_CLUSTER_S)
+
+    def _follow_cluster(self) -> None:
+        """Adopt the id of the cluster that serves the client's requests. It changes with a restore."""
+        runner = self.client._runner
+        if runner is not None and (cluster_id := runner._core._cluster.cluster_id) not in (0, self._cluster_id):
+            self._cluster_id, self._newest, self._is_initialized = cluster_id, 0, False
+
+    @property
+    def _is_identified(self) -> bool:
+        return bool(self._cluster_id and self._member_id)
+
     async def _identify(self) -> None:
-        """On first use, fetch the ids for response headers."""
-        if self._ids is not None:
+        """On first use, fetch the ids for response headers. A new cluster has no id until its first election."""
+        if self._is_identified:
             return
         deadline = monotonic() + IDENTIFY_S
-        while self._ids is None:
+        while not self._is_identified:
             reports = await self.client.status()
-            if known := [report for report in reports if report.get("cluster_id")]:
-                self._ids = int(known[0]["cluster_id"], 16), member_id_of(self._node or known[0]["node"])
-            elif self._ids is None:  # otherwise a concurrent request has succeeded
-                error = Unavailable(next((str(each["error"]) for each in reports if each.get("error")), "no node"))
+            if known := next(filter(cluster_id_in, reports), None):
+                self._cluster_id = self._cluster_id or cluster_id_in(known)
+                self._member_id = self._member_id or member_id_of(known["node"])
+            elif not self._is_identified:  # otherwise a concurrent request has succeeded
+                reasons = (str(each["error"]) for each in reports if each.get("error"))
+                error = Unavailable(next(reasons, "the cluster has not elected its first leader"))
                 if monotonic() > deadline:
                     raise error
                 self._log(error)  # the client may cancel before the last attempt
@@ -165,9 +205,10 @@ class GatewayStore:
 
     def header(self, revision: int | None = None) -> ResponseHeader:
         """Return a response header for `revision`, which defaults to the latest one that this gateway has seen."""
-        assert self._ids is not None
+        self._follow_cluster()
+        assert self._is_identified
         self._newest = max(self._newest, revision or 0)
-        cluster, member = self._ids
+        revision = revision or self._newest
         return ResponseHeader(
-            cluster_id=cluster, member_id=member, revision=revision or self._newest, raft_term=RAFT_TERM
+            cluster_id=self._cluster_id, member_id=self._member_id, revision=revision, raft_term=RAFT_TERM
         )

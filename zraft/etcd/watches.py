@@ -99,27 +99,28 @@ class WatchStream:
             try:
                 revision = await self._revision_for(request)
             except EtcdError as error:
-                if error.code == Code.UNAVAILABLE and request.HasField("progress_request"):
+                if error.code == Code.UNAVAILABLE and not request.HasField("create_request"):
                     continue  # etcd also ignores a progress request that it cannot serve yet
                 raise
             await self._requests.put((request, revision))
             self._wakeup.set()
 
     async def _revision_for(self, request: WatchRequest) -> int | None:
-        """Return the current revision, or None if the request is for keys that the credentials may not read."""
-        ask, client = self._store.ask, self._store.client
+        """Return the current revision, or None if the request is for keys that the credentials may not read.
+
+        A create request waits for a quorum. Later requests wait behind it, because clients match responses by order.
+        """
+        ask, client = self._store.ask_until_available, self._store.client
         if request.HasField("cancel_request"):
             return 0
-        if request.HasField("create_request"):
-            try:
-                return (await ask(client.range, _watched_keys(request.create_request), limit=0)).revision
-            except EtcdError as error:
-                if error.code == Code.PERMISSION_DENIED:
-                    await ask(client.revision)  # revoked credentials fail the whole stream
-                    return None
-                if error.code != Code.INVALID_ARGUMENT:  # the watch itself reports an invalid range
-                    raise
-        return await ask(client.revision)
+        if not request.HasField("create_request"):
+            return await self._store.ask(client.revision)
+        try:
+            return (await ask(client.range, _watched_keys(request.create_request), limit=0)).revision
+        except EtcdError as error:
+            revision = await ask(client.revision)  # revoked credentials fail the whole stream
+            # The watch itself reports an invalid range.
+            return None if error.code == Code.PERMISSION_DENIED else revision
 
     def _mark_ready(self, watch_id: int) -> None:
         self._ready[watch_id] = None
@@ -203,9 +204,10 @@ class WatchStream:
             header = self._store.header()
             header.ClearField("revision")
             yield WatchResponse(header=header, watch_id=watch_id, canceled=True, compact_revision=error.oldest)
-        elif isinstance(error, EtcdError) and error.code == Code.PERMISSION_DENIED:
+        elif isinstance(error, EtcdError) and error.code != Code.UNAVAILABLE:
             self._remove(watch_id)
-            yield WatchResponse(header=self._store.header(), watch_id=watch_id, canceled=True, cancel_reason=DENIED)
+            reason = DENIED if error.code == Code.PERMISSION_DENIED else error.message
+            yield WatchResponse(header=self._store.header(), watch_id=watch_id, canceled=True, cancel_reason=reason)
         elif error is not None:
             raise error
         else:

@@ -4,13 +4,11 @@ import asyncio
 
 import pytest
 
-from tests.unit.etcd.memory_client import MemoryClient
+from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.client import pages
 from zraft.client.requests import READ
-from zraft.errors import RevisionCompacted
-from zraft.etcd import ranges
-from zraft.etcd.errors import EtcdError
-from zraft.etcd.ranges import range_arguments, read
+from zraft.etcd import reader
+from zraft.etcd.errors import Compacted, EtcdError
 from zraft.etcd.rpc_pb2 import RangeRequest
 
 KEYS = [b"k%d" % number for number in range(10)]
@@ -19,7 +17,6 @@ KEYS = [b"k%d" % number for number in range(10)]
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
     monkeypatch.setattr(pages, "PAGE_ENTRIES", 3)
-    monkeypatch.setattr(ranges, "FEW_KEYS", 3)
 
 
 class BusyClient(MemoryClient):
@@ -29,7 +26,7 @@ class BusyClient(MemoryClient):
 
     async def _answer(self, step, *_):
         answer = await super()._answer(step)
-        if step.kind == READ and self.compacts:
+        if self.compacts and step.kind == READ:
             compacts, *self.compacts = self.compacts
             revision = await self.set(KEYS[0], b"new")
             await self.set(KEYS[-1], b"new")
@@ -39,16 +36,17 @@ class BusyClient(MemoryClient):
 
 
 def read_range(*compacts, revision=0, **fields):
-    """Read the range, and return the result and the revision before the read."""
+    """Read the range, and return the response and the revision before the read."""
 
     async def run():
         client = BusyClient()
+        api = api_of(client)
+        await api.health_error()
         for key in KEYS:
             await client.set(key, b"old")
         before = await client.revision()
         client.compacts = compacts
-        request = RangeRequest(key=b"k", range_end=b"l", **fields)
-        return await read(client, range_arguments(request), revision and before), before
+        return await api.range(RangeRequest(key=b"k", range_end=b"l", revision=revision and before, **fields)), before
 
     return asyncio.run(run())
 
@@ -59,25 +57,24 @@ def read_range(*compacts, revision=0, **fields):
 def test_all_pages_have_the_same_revision(limit, order):
     found, revision = read_range(*[False] * 9, limit=limit, sort_order=order)
     wanted = KEYS if order == RangeRequest.ASCEND else KEYS[::-1]
-    assert [each.key for each in found] == wanted[: limit or None]
-    assert {each.value for each in found} == {b"old"}
-    assert (found.revision, found.total, found.more) == (revision, 10, 0 < limit < 10)
+    assert [each.key for each in found.kvs] == wanted[: limit or None]
+    assert {each.value for each in found.kvs} == {b"old"}
+    assert (found.header.revision, found.count, found.more) == (revision, 10, 0 < limit < 10)
 
 
-@pytest.mark.parametrize("page", range(4))
+@pytest.mark.parametrize("page", range(3))
 def test_a_read_restarts_if_its_revision_is_compacted(page):
     found, revision = read_range(*[False] * page, True)
-    assert [each.value for each in found] == [b"new"] + [b"old"] * 8 + [b"new"]
-    assert found.revision == revision + 2 * (page + 1)
+    assert [each.value for each in found.kvs] == [b"new"] + [b"old"] * 8 + [b"new"]
+    assert found.header.revision == revision + 2 * (page + 1)
 
 
-def test_a_few_large_values_are_also_read_at_one_revision(monkeypatch):
-    monkeypatch.setattr(ranges, "FEW_KEYS", 100)
-    monkeypatch.setattr(ranges, "FEW_BYTES", 10)
+def test_values_that_exceed_a_page_are_also_read_at_one_revision(monkeypatch):
+    monkeypatch.setattr(reader, "FIRST_PAGE_BYTES", 1)
     found, _ = read_range(True)
-    assert [each.value for each in found] == [b"new"] + [b"old"] * 8 + [b"new"]
+    assert [each.value for each in found.kvs] == [b"new"] + [b"old"] * 8 + [b"new"]
     found, _ = read_range(True, limit=1)
-    assert [each.value for each in found] == [b"old"], "a single one is read once"
+    assert [each.value for each in found.kvs] == [b"old"], "a single one is read once"
 
 
 def test_a_read_fails_if_every_attempt_is_compacted():
@@ -86,10 +83,10 @@ def test_a_read_fails_if_every_attempt_is_compacted():
 
 
 def test_requesting_a_compacted_revision_is_an_error():
-    with pytest.raises(RevisionCompacted):
+    with pytest.raises(Compacted):
         read_range(True, revision=True)
 
 
 def test_the_maximum_revision_filters_nothing():
     found, _ = read_range(max_mod_revision=2**63 - 1, max_create_revision=2**63 - 1)
-    assert [entry.key for entry in found] == KEYS
+    assert [entry.key for entry in found.kvs] == KEYS

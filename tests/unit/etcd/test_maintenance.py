@@ -63,3 +63,15 @@ async def test_a_client_with_a_password_is_told_that_authentication_is_disabled(
 async def test_the_first_request_survives_a_status_timeout(client, api):
     client.status = AsyncMock(side_effect=[[{"error": "timed out"}], await client.status()])
     assert (await call(api, "kv/range", key=b"a")).header.cluster_id
+
+
+@with_api
+async def test_the_cluster_id_is_not_reported_before_the_first_election(client, api, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.store.IDENTIFY_S", 0)
+    client.report = {"cluster_id": "0" * 16}
+    assert "timed out" in await api.health_error(serializable=True)
+    client.report = {}
+    assert (await call(api, "kv/put", key=b"k")).header.cluster_id == 0xFF
+    client.report = {"cluster_id": "0" * 16}  # restored
+    with pytest.raises(EtcdError, match="no leader"):
+        await call(api, "maintenance/status")

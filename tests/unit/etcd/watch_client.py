@@ -1,23 +1,24 @@
-"""A client of the Watch service that bypasses the transport."""
+"""A client of streaming methods that bypasses the transport."""
 
 import asyncio
 
-from zraft.etcd.rpc_pb2 import WatchRequest
+from zraft.etcd.api import HTTP_PATHS
 
 
 class Stream:
-    """The client's end of a watch stream. It applies backpressure between calls of `next`."""
+    """The client's end of a stream, by default of watches. It applies backpressure between calls of `next`."""
 
-    def __init__(self, api, needs_leader=False):
+    def __init__(self, api, needs_leader=False, path="watch"):
         self.requests = asyncio.Queue()
-        self.responses = api.methods["/etcdserverpb.Watch/Watch"].answer(self._requests(), needs_leader)
+        self._method = api.methods[HTTP_PATHS[path]]
+        self.responses = self._method.answer(self._requests(), needs_leader)
 
     async def _requests(self):
         while (request := await self.requests.get()) is not None:
             yield request
 
     def send(self, **request):
-        self.requests.put_nowait(WatchRequest(**request))
+        self.requests.put_nowait(self._method.request(**request))
 
     async def next(self):
         return await anext(self.responses)

@@ -1,0 +1,163 @@
+"""Concurrent range reads of several pages: their order, their memory, and the requests beside them."""
+
+import asyncio
+
+import pytest
+
+from tests.unit.etcd.memory_client import call, with_api
+from zraft import Entries
+from zraft.client import pages
+from zraft.errors import Unavailable
+from zraft.etcd import lists, load, reader
+from zraft.etcd.errors import EtcdError
+
+KEYS, VALUE_BYTES, PAGE_KEYS = 20, 1000, 2
+ENTRY_BYTES = VALUE_BYTES + 300
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_ENTRIES", PAGE_KEYS)
+    monkeypatch.setattr(reader, "SHORT_LIST_BYTES", 5 * ENTRY_BYTES)
+
+
+class Link:
+    """Counts the entries that `client` reads. While `is_open` is clear, it holds back those from the key k10 on."""
+
+    def __init__(self, client, api):
+        self.queue = api._load.long_lists
+        self.entries = self.stalled = self.most_bytes = 0
+        self.is_open = asyncio.Event()
+        self._answer, client._answer = client._answer, self.answer
+
+    async def answer(self, step, *_):
+        response = await self._answer(step)
+        if isinstance(response, Entries) and response:
+            self.entries += len(response)
+            self.most_bytes = max(self.most_bytes, self.queue.held_bytes)
+            if response[0].key >= b"k10":
+                self.stalled += 1
+                await self.is_open.wait()
+        return response
+
+
+async def filled(client, api):
+    await api.health_error()
+    for number in range(KEYS):
+        await client.set(b"k%02d" % number, bytes(VALUE_BYTES))
+    return Link(client, api)
+
+
+def start_list(api, **fields):
+    return call(api, "kv/range", key=b"k", range_end=b"l", **fields)
+
+
+async def until(condition):
+    while not condition():
+        await asyncio.sleep(0)
+
+
+async def assert_complete(tasks):
+    assert {len(response.kvs) for response in await asyncio.gather(*tasks)} == {KEYS}
+
+
+@with_api
+async def test_each_list_is_read_once_and_short_reads_overtake_them(client, api):
+    link = await filled(client, api)
+    tasks = [start_list(api) for _ in range(10)]
+    await until(lambda: link.stalled >= lists.MAX_READING)
+    for limit in (1, 4):
+        assert len((await start_list(api, limit=limit)).kvs) == limit
+    assert link.stalled == lists.MAX_READING
+    link.is_open.set()
+    await assert_complete(tasks)
+    assert link.entries == 10 * KEYS + 1 + 4
+
+
+@with_api
+async def test_lists_that_each_exceed_the_memory_limit_complete_one_by_one(client, api, monkeypatch):
+    monkeypatch.setattr(lists, "MAX_HELD_BYTES", limit := 5 * ENTRY_BYTES)
+    link = await filled(client, api)
+    link.is_open.set()
+    await assert_complete([start_list(api) for _ in range(20)])
+    assert link.most_bytes <= limit + (KEYS + PAGE_KEYS * lists.MAX_READING) * ENTRY_BYTES
+    assert (link.queue.held_bytes, link.queue.places) == (0, {})
+
+
+@with_api
+async def test_canceled_lists_make_room_in_a_full_queue(client, api, monkeypatch):
+    monkeypatch.setattr(lists, "MAX_QUEUED", 6)
+    link = await filled(client, api)
+    *canceled, last = [start_list(api) for _ in range(6)]
+    await until(lambda: link.stalled == lists.MAX_READING)
+    with pytest.raises(EtcdError, match="too many requests"):
+        await start_list(api)
+    for task in canceled:
+        task.cancel()
+    await until(lambda: link.stalled > lists.MAX_READING)
+    link.is_open.set()
+    await assert_complete([last])
+    assert (link.queue.held_bytes, link.queue.places) == (0, {})
+
+
+@with_api
+async def test_a_compaction_during_the_wait_is_not_a_failed_attempt(client, api, monkeypatch):
+    monkeypatch.setattr(reader, "MAX_ATTEMPTS", 1)
+    link = await filled(client, api)
+    *earlier, waiting = [start_list(api) for _ in range(lists.MAX_READING + 1)]
+    await until(lambda: link.stalled == lists.MAX_READING)
+    await client.compact_history(await client.set("other", ""))
+    for task in earlier:
+        task.cancel()
+    link.is_open.set()
+    await assert_complete([waiting])
+
+
+@with_api
+async def test_a_list_waits_for_room_in_the_response_buffers(client, api, monkeypatch):
+    async def wait_to_send(size):
+        assert link.queue.held_bytes >= size >= KEYS * VALUE_BYTES
+        api._load.unsent_bytes = 0
+
+    link = await filled(client, api)
+    link.is_open.set()
+    api._load.unsent_bytes = load.MAX_UNSENT_BYTES + 1
+    monkeypatch.setattr(api._load, "wait_to_send", wait_to_send)
+    assert api._load.can_send((await start_list(api)).ByteSize())
+
+
+@with_api
+async def test_the_lists_of_one_transaction_do_not_wait_for_each_other(client, api, monkeypatch):
+    monkeypatch.setattr(lists, "MAX_HELD_BYTES", 1)
+    link = await filled(client, api)
+    link.is_open.set()
+    read = {"request_range": {"key": b"k", "range_end": b"l", "revision": client.machine.revision}}
+    for done in await asyncio.gather(*(call(api, "kv/txn", success=[read] * 3) for _ in range(2))):
+        assert [len(each.response_range.kvs) for each in done.responses] == [KEYS] * 3
+    assert link.most_bytes > 2 * KEYS * VALUE_BYTES, "the earlier results still count"
+
+
+@with_api
+async def test_a_first_page_that_times_out_is_queued_only_while_other_pages_arrive(client, api, monkeypatch):
+    async def time_out_once(*_):
+        client._answer = link.answer
+        raise Unavailable("timeout")
+
+    monkeypatch.setattr(reader, "CONGESTED_S", 60)
+    link = await filled(client, api)
+    link.is_open.set()
+    await start_list(api, serializable=True)  # says nothing about the quorum
+    client._answer = time_out_once
+    with pytest.raises(EtcdError, match="request timed out"):
+        await start_list(api)
+    await start_list(api)
+    client._answer = time_out_once
+    await assert_complete([start_list(api)])
+
+
+def test_the_page_size_follows_the_speed_of_the_link():
+    queue = lists.ListQueue()
+    for bytes_per_s, expected in ((1e9, pages.PAGE_BYTES), (300e3, 128 * 1024), (1e3, pages.MIN_PAGE_BYTES)):
+        for _ in range(10):
+            queue.adapt_page_size(queue.page_bytes, queue.page_bytes / bytes_per_s)
+        assert queue.page_bytes == expected

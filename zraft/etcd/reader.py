@@ -1,0 +1,127 @@
+"""Reads a range atomically, in pages at one revision.
+
+A read has no overall timeout. The server cancels it when the caller's deadline passes, or when the caller disconnects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import inf
+from time import monotonic
+
+from zraft import Entries, KeyValue
+from zraft.client import pages
+from zraft.client.operations import Steps
+from zraft.client.requests import Request
+from zraft.errors import Closed, FutureRevision, RevisionCompacted, Unavailable
+from zraft.etcd.errors import outpaced
+from zraft.etcd.lists import Place
+from zraft.etcd.load import Load, too_many_requests
+from zraft.etcd.store import GatewayStore
+from zraft.statemachine.txn_schema import Read
+
+FIRST_PAGE_BYTES = 64 * 1024
+"""The first page is requested at once, so it must be small enough for many requests to do so at the same time."""
+
+SHORT_LIST_BYTES = 1024 * 1024
+PAGE_TIMEOUT_S = 60.0
+MAX_ATTEMPTS = 3
+
+CONGESTED_S = 2.0
+"""If a first page times out, but another page has arrived this recently, the cluster is congested rather than down."""
+
+_ENTRY_OVERHEAD_BYTES = 256
+
+
+class RangeReader:
+    """The range reads of one request. Keep the context open until the response is built, so that its memory counts.
+
+    `place` is None unless a read has needed more than one page.
+    """
+
+    def __init__(self, store: GatewayStore, load: Load) -> None:
+        self.place: Place | None = None
+        self._store = store
+        self._load = load
+
+    def __enter__(self) -> RangeReader:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self.place is not None:
+            self.place.leave()
+
+    async def read(self, read: Read, revision: int, stale: bool = False) -> Entries:
+        """Read at `revision`, or at the current revision if that is 0. Call it through the store's `ask`."""
+        first = None
+        try:
+            first = await self._page(pages._page(read, revision, FIRST_PAGE_BYTES, 0, stale), stale, None)
+            if _is_complete(first, read):
+                return first
+        except Unavailable as error:
+            if isinstance(error, Closed) or monotonic() > self._store.last_page_at[stale] + CONGESTED_S:
+                raise
+        place = self.place = self.place or self._join(first, read)
+        if not place.may_read and not place.queue.has_memory:
+            first = None  # the first pages of all waiting lists would exceed the limit
+        earlier_bytes, failures = place.held_bytes, 0
+        while failures < MAX_ATTEMPTS:
+            is_oldest = place.is_oldest
+            place.hold(earlier_bytes + _size_of(first or ()))
+            try:
+                return await self._read_rest(place, first, read, revision, stale)
+            except (RevisionCompacted, FutureRevision):  # a stale read can fail over to a lagging node
+                if revision:
+                    raise
+            first = None
+            if is_oldest:  # otherwise the cause may be the wait for other lists, and not the size of this one
+                failures += 1
+        raise outpaced()
+
+    def _join(self, first: Entries | None, read: Read) -> Place:
+        """Join the queue for the list's estimated size, so that a short list does not wait for long ones."""
+        if first is None:
+            is_short = read.end == read.start + b"\0"
+        else:
+            is_short = _size_of(first) / len(first) * min(first.total, read.limit or inf) < SHORT_LIST_BYTES
+        queue = self._load.short_lists if is_short else self._load.long_lists
+        if queue.is_full:
+            raise too_many_requests()
+        return Place(queue)
+
+    async def _read_rest(self, place: Place, found: Entries | None, read: Read, revision: int, stale: bool) -> Entries:
+        if found is None:
+            found = await self._queued_page(place, read, revision, 0, stale)
+        while not _is_complete(found, read):
+            last = found[-1].key
+            rest = read._replace(end=last) if read.descending else read._replace(start=last + b"\0")
+            page = await self._queued_page(place, rest, revision or found.revision, len(found), stale)
+            found += page
+            found.more = page.more
+        return found
+
+    async def _queued_page(self, place: Place, read: Read, revision: int, count: int, stale: bool) -> Entries:
+        await place.wait_for_turn()
+        size, sent_at = place.queue.page_bytes, monotonic()
+        page = await self._page(pages._page(read, revision, size, count, stale), stale, PAGE_TIMEOUT_S)
+        place.queue.adapt_page_size(size, monotonic() - sent_at)
+        place.hold(place.held_bytes + _size_of(page))
+        return page
+
+    async def _page(self, request: Request, stale: bool, timeout_s: float | None) -> Entries:
+        page = await self._store.client._run(_single_step(request), timeout_s)
+        self._store.last_page_at[stale] = monotonic()
+        return page
+
+
+def _single_step(request: Request) -> Steps[Entries]:
+    page: Entries = yield request
+    return page
+
+
+def _is_complete(found: Entries, read: Read) -> bool:
+    return not found.more or len(found) == read.limit
+
+
+def _size_of(entries: Iterable[KeyValue]) -> int:
+    return sum(len(key) + len(value) + _ENTRY_OVERHEAD_BYTES for key, value in entries)
