@@ -111,3 +111,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.problem }}: run `zraft-cli health`."
+  - name: zraft-etcd
+    rules:
+      # A certificate that is valid for only days or hours is reported in the last fifth of its lifetime.
+      - alert: ZraftGatewayCertificateExpiring
+        expr: |
+          zraft_etcd_certificate_expiry_timestamp_seconds - time() < clamp_max(
+            (zraft_etcd_certificate_expiry_timestamp_seconds - zraft_etcd_certificate_start_timestamp_seconds) / 5,
+            14 * 86400
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires soon, or has expired."
+      - alert: ZraftGatewayReloadFailed
+        expr: zraft_etcd_reload_errors > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load a TLS or identity file: read its log."

@@ -309,3 +309,51 @@ tests:
           - exp_labels: {severity: warning, job: zraft, instance: n1, peer: n2}
             exp_annotations:
               summary: "A member has been far behind for 5 minutes: n1 n2"
+  - name: one gateway cannot reload a file, and another sees a renewal in progress
+    interval: 1m
+    input_series:
+      - series: 'zraft_etcd_reload_errors{job="zraft-etcd", instance="g1"}'
+        values: '1x7 0'
+      - series: 'zraft_etcd_reload_errors{job="zraft-etcd", instance="g2"}'
+        values: '0x5 1 0 0'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ZraftGatewayReloadFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zraft-etcd, instance: g1}
+            exp_annotations:
+              summary: "g1 cannot load a TLS or identity file: read its log."
+      - eval_time: 8m
+        alertname: ZraftGatewayReloadFailed
+        exp_alerts: []
+  - name: a CA of one year enters its last 14 days, and a certificate of 10 minutes expires and is then renewed
+    interval: 1m
+    input_series:
+      - series: 'zraft_etcd_certificate_start_timestamp_seconds{instance="g1", use="client_ca"}'
+        values: '-30000000x12'
+      - series: 'zraft_etcd_certificate_expiry_timestamp_seconds{instance="g1", use="client_ca"}'
+        values: '1210100x12'
+      - series: 'zraft_etcd_certificate_start_timestamp_seconds{instance="g1", use="server"}'
+        values: '0x11 700'
+      - series: 'zraft_etcd_certificate_expiry_timestamp_seconds{instance="g1", use="server"}'
+        values: '600x11 1300'
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: ZraftGatewayCertificateExpiring
+        exp_alerts: []
+      - eval_time: 9m
+        alertname: ZraftGatewayCertificateExpiring
+        exp_alerts: &both-expiring
+          - &ca-expiring
+            exp_labels: {severity: warning, instance: g1, use: client_ca}
+            exp_annotations:
+              summary: "The client_ca certificate of g1 expires soon, or has expired."
+          - exp_labels: {severity: warning, instance: g1, use: server}
+            exp_annotations:
+              summary: "The server certificate of g1 expires soon, or has expired."
+      - eval_time: 11m
+        alertname: ZraftGatewayCertificateExpiring
+        exp_alerts: *both-expiring
+      - eval_time: 12m
+        alertname: ZraftGatewayCertificateExpiring
+        exp_alerts: [*ca-expiring]

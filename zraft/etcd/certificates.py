@@ -7,6 +7,7 @@ import ssl
 from contextlib import suppress
 from datetime import datetime, timezone
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 
@@ -21,10 +22,21 @@ _SERVER_USAGES = {x509.ExtendedKeyUsageOID.SERVER_AUTH, x509.ExtendedKeyUsageOID
 log = logging.getLogger(__name__)
 
 
+class Validity(NamedTuple):
+    """The period in which a certificate is valid."""
+
+    start: datetime
+    end: datetime
+
+
 class Certificates:
-    """`context` is for new connections. With `ca`, it requires a client certificate. Raises `ConfigError`."""
+    """`context` is for new connections. With `ca`, it requires a client certificate. Raises `ConfigError`.
+
+    `validity` describes the certificates in `context`, by their use: `server`, and any `intermediate` and `client_ca`.
+    """
 
     context: ssl.SSLContext
+    validity: dict[str, Validity]
 
     def __init__(self, certificate: Path, key: Path, ca: Path | None = None) -> None:
         self._certificate, self._key, self._ca = certificate, key, ca
@@ -43,12 +55,12 @@ class Certificates:
         # Comparing contents detects every kind of replacement, including Kubernetes' swaps of a symlink.
         contents = [_read("--cert-file", self._certificate), _read("--key-file", self._key)]
         chain = _parse(self._certificate, contents[0])
-        _check_server_chain(self._certificate, chain)
+        validity = _check_server_chain(self._certificate, chain)
         bundles = {self._certificate: chain}
         if self._ca is not None:
             contents.append(_read("--trusted-ca-file", self._ca))
             bundles[self._ca] = _parse(self._ca, contents[-1])
-            _check_dates(self._ca, bundles[self._ca])
+            validity["client_ca"] = _check_dates(self._ca, bundles[self._ca])
         if contents != self._loaded:
             for path, certificates in bundles.items():
                 _check_layout(path, certificates)
@@ -56,6 +68,7 @@ class Certificates:
             if self._loaded:
                 log.info("reloaded the TLS files; %s expires on %s", self._certificate, chain[0].not_valid_after_utc)
             self._loaded = contents
+        self.validity = validity
 
     def _new_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -110,15 +123,16 @@ def _check_layout(path: Path, certificates: list[x509.Certificate]) -> None:
     raise ConfigError(f"{path}: malformed PEM; each certificate needs BEGIN and END on their own lines, not indented")
 
 
-def _check_server_chain(path: Path, chain: list[x509.Certificate]) -> None:
+def _check_server_chain(path: Path, chain: list[x509.Certificate]) -> dict[str, Validity]:
     """Reject what OpenSSL would serve, but clients would not accept."""
     leaf = chain[0]
-    _check_dates(path, [leaf])
+    validity = {"server": _check_dates(path, [leaf])}
     # Further up, an expired cross-signature is harmless to clients that trust the newer root.
     if issuers := [each for each in chain[1:] if each.subject == leaf.issuer and each.subject != each.issuer]:
-        _check_dates(path, issuers, "intermediate certificate")
+        validity["intermediate"] = _check_dates(path, issuers, "intermediate certificate")
     if not _allows_server_use(leaf):
         raise ConfigError(f"{path}: not a server certificate; issue one with the extended key usage serverAuth")
+    return validity
 
 
 def _allows_server_use(certificate: x509.Certificate) -> bool:
@@ -129,12 +143,12 @@ def _allows_server_use(certificate: x509.Certificate) -> bool:
     return True
 
 
-def _check_dates(path: Path, certificates: list[x509.Certificate], kind: str = "certificate") -> None:
-    """Require one valid certificate. A CA bundle may also hold expired ones."""
+def _check_dates(path: Path, certificates: list[x509.Certificate], kind: str = "certificate") -> Validity:
+    """Require a valid certificate, and return the period of the last to expire. A bundle may also hold expired ones."""
     now = datetime.now(timezone.utc)
-    periods = [(each.not_valid_before_utc, each.not_valid_after_utc) for each in certificates]
-    if any(start <= now <= end for start, end in periods):
-        return
+    periods = [Validity(each.not_valid_before_utc, each.not_valid_after_utc) for each in certificates]
+    if valid := [each for each in periods if each.start <= now <= each.end]:
+        return max(valid, key=lambda each: each.end)
     start, end = max(periods)
     if end < now:
         raise ConfigError(f"{path}: the {kind} expired on {end:%Y-%m-%d %H:%M} UTC; renew it")

@@ -55,7 +55,9 @@ def test_the_maintenance_pod_sees_what_a_node_sees():
 
 
 def test_alerts_use_metrics_that_nodes_have():
-    rules = [rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
+    groups = yaml.safe_load(RULES.read_text())["groups"]
+    # tests/unit/etcd/test_probes.py checks the alerts for gateways.
+    rules = [rule for group in groups if group["name"] != "zraft-etcd" for rule in group["rules"]]
     assert {name for rule in rules for name in names_in(rule["expr"])} <= known_names()
 
 
