@@ -111,6 +111,13 @@ async def test_a_token_selects_its_identity_in_each_header(rig):
 
 
 @with_rig
+async def test_logins_do_not_count_toward_the_limit_on_requests(rig, monkeypatch):
+    monkeypatch.setattr("zraft.etcd.load.MAX_REQUESTS", 0)
+    await rig.start()
+    assert await rig.grpc(LOGIN, login()) == await rig.json(LOGIN, login()) == OK
+
+
+@with_rig
 async def test_health_checks_need_no_token(rig):
     await rig.start()
     for path in ("/version", "/health", "/livez", "/readyz", "/metrics"):
@@ -240,6 +247,14 @@ async def test_passwords_without_tls_are_warned_about(rig, tmp_path, caplog):
     assert not caplog.messages
     await rig.start()
     assert mentions(caplog.text, "passwords ... unencrypted ... https")
+
+
+@pytest.mark.parametrize("anonymous", ["", "plain"])
+@with_rig
+async def test_only_anonymous_access_beyond_loopback_is_warned_about(rig, anonymous, caplog):
+    await rig.start(anonymous=anonymous)
+    rig.gateway._warn_if_exposed(["192.0.2.1"])
+    assert ("anyone" in caplog.text, "'plain'" in caplog.text) == (bool(anonymous),) * 2
 
 
 @pytest.mark.parametrize("file", ["other.key", "other.password"])

@@ -10,8 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 from tests.unit.etcd.memory_client import MemoryClient
+from zraft.auth import directory
 from zraft.cli.etcd import cli
 from zraft.etcd import gateway
+from zraft.etcd.authentication import Policy
 from zraft.etcd.store import GatewayStore, member_id_of
 from zraft.local.configs import write_configs
 
@@ -71,6 +73,15 @@ def test_the_gateway_takes_its_node_id_from_the_config(tmp_path, made):
     write_configs(tmp_path, 8101)
     assert CliRunner().invoke(cli, ["-c", str(tmp_path / "n2.yaml")]).exit_code == 0
     assert made[0][-1] == "n2"
+
+
+def test_the_password_options_reach_the_gateway(tmp_path, monkeypatch):
+    monkeypatch.setattr(gateway, "Gateway", made := Mock())
+    monkeypatch.setattr(gateway, "run", AsyncMock())
+    directory.create(tmp_path)
+    options = [f"--credentials-dir={tmp_path}", "--auth-token-ttl=300", "--anonymous-user=guest"]
+    assert CliRunner().invoke(cli, options, env={"ZRAFT_CREDENTIALS": str(tmp_path / "admin.key")}).exit_code == 0
+    assert made.call_args.kwargs["policy"] == Policy(uses_certificates=False, anonymous="guest", token_ttl_s=300)
 
 
 def test_headers_identify_the_gateways_node():
