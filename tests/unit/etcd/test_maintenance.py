@@ -66,7 +66,7 @@ async def test_the_first_request_survives_a_status_timeout(client, api):
 
 
 @with_api
-async def test_the_cluster_id_is_not_reported_before_the_first_election(client, api, monkeypatch):
+async def test_the_cluster_id_is_neither_zero_nor_stale(client, api, monkeypatch):
     monkeypatch.setattr("zraft.etcd.store.IDENTIFY_S", 0)
     client.report = {"cluster_id": "0" * 16}
     assert "timed out" in await api.health_error(serializable=True)
@@ -75,3 +75,6 @@ async def test_the_cluster_id_is_not_reported_before_the_first_election(client, 
     client.report = {"cluster_id": "0" * 16}  # restored
     with pytest.raises(EtcdError, match="no leader"):
         await call(api, "maintenance/status")
+    client.report = {"cluster_id": "00000000000000aa"}
+    for path in ("maintenance/status", "maintenance/alarm"):
+        assert (await call(api, path)).header.cluster_id == 0xAA
