@@ -18,6 +18,7 @@ from zraft.recipes.mirror import AsyncMirror, Mirror
 from zraft.recipes.party import AsyncParty, Party
 from zraft.recipes.queue import AsyncItem, AsyncQueue, Item, Queue
 from zraft.recipes.replicated.api import AsyncReplicated, Replicated
+from zraft.recipes.replicated.classes import register_type
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, ResultLost, VersionMismatch
 from zraft.recipes.replicated.model import command, query
 
@@ -51,4 +52,5 @@ __all__ = [
     "VersionMismatch",
     "command",
     "query",
+    "register_type",
 ]

@@ -121,7 +121,7 @@ def _trace(model: Model, calls: list[bytes], restore: bool = False) -> Trace:
             if restore:
                 state = model.decode(data)
                 data = model.encode(state)
-            result = _observe(outcome.fingerprint, outcome.error or outcome.unwrap())
+            result = _observe(outcome.fingerprint(), outcome.error or outcome.unwrap())
             trace.append({"the result": result, "the state": _observe(data, state)})
     except Exception as error:
         trace.append(f"a replica would fail with {type(error).__name__}: {error}")

@@ -19,8 +19,8 @@ class Inflating(Journal):
         self.items.append(bytes(size))
 
     @command
-    def add_set(self):
-        self.items.append(set())
+    def add_unsupported(self):
+        self.items.append(range(3))
 
     @command
     def ignore(self, padding):

@@ -22,7 +22,6 @@ from zraft.recipes import (
     Diverged,
     ReplicaFailed,
     Replicated,
-    ResultLost,
     VersionMismatch,
     command,
 )
@@ -79,7 +78,7 @@ def test_an_exception_is_a_result_and_results_are_copies(client):
 
 def test_invalid_calls_are_not_appended(client):
     with Replicated(client, "j", Journal) as journal:
-        for arguments in [(), ({1},), (2**64,), (defaultdict(list),)]:
+        for arguments in [(), (range(3),), (2**64,), (defaultdict(list),)]:
             with pytest.raises(TypeError, match=r"Journal\.add"):
                 journal.call.add(*arguments)
         with pytest.raises(zraft.InvalidRequest, match="split it"):
@@ -94,12 +93,12 @@ def test_invalid_calls_are_not_appended(client):
 def test_an_unsupported_state_is_named_and_can_be_repaired(client):
     class Sets(Journal):
         @command
-        def add_set(self):
-            self.items.append(set())
+        def add_unsupported(self):
+            self.items.append(range(3))
 
     with Replicated(client, "j", Sets) as journal:
-        journal.call.add_set()
-        with pytest.raises(TypeError, match=r"Sets\.items .* type set"):
+        journal.call.add_unsupported()
+        with pytest.raises(TypeError, match=r"Sets\.items .* type range"):
             journal.checkpoint()
         journal.call.drop(1)
         journal.checkpoint()
@@ -107,42 +106,36 @@ def test_an_unsupported_state_is_named_and_can_be_repaired(client):
     assert client.range("j/live/log/") == []
 
 
-@pytest.mark.parametrize("failures", [1, 2])
-def test_a_local_failure_reloads_once(client, failures):
+def test_a_local_failure_reloads(client):
     attempts = count()
 
     class Fragile(Journal):
         @command
         def add(self, item):
             length = super().add(item)
-            if next(attempts) < failures:
+            if next(attempts) < 1:
                 raise MemoryError
             return length
 
     with Replicated(client, "j", Fragile) as journal:
-        if failures == 1:
-            assert journal.call.add("a") == 1
-        else:
-            with pytest.raises(ResultLost, match="MemoryError"):
-                journal.call.add("a")
-            with pytest.raises(ReplicaFailed):
-                journal.stale.read()
+        assert journal.call.add("a") == 1
     with Replicated(client, "j", Journal) as journal:
         assert journal.call.read() == ["a"]
 
 
-def test_a_permission_error_is_a_result_unless_it_comes_from_the_os(client):
+def test_a_permission_error_is_an_ordinary_result_unless_it_comes_from_the_os(client):
     class Guarded(Journal):
         @command
         def deny(self, *arguments):
+            self.items.append("denied")
             raise PermissionError(*arguments)
 
     with Replicated(client, "j", Guarded) as journal:
         with pytest.raises(PermissionError, match="not the owner"):
             journal.call.deny("not the owner")
-        assert journal.call.add("a") == 1
-        with pytest.raises(ResultLost):
+        with pytest.raises(PermissionError, match="Permission denied"):
             journal.call.deny(errno.EACCES, "Permission denied")
+        assert journal.call.read() == ["denied"]
 
 
 def test_recovery_applies_only_to_the_first_start(node):
@@ -157,22 +150,22 @@ def test_recovery_applies_only_to_the_first_start(node):
 
 
 @pytest.mark.parametrize("in_result", [True, False])
-def test_divergence_stops_every_replica_until_recovery(client, in_result):
+def test_writers_that_disagree_stop_every_replica_until_recovery(client, in_result):
     class Different(Journal):
         @command
         def add(self, item):
-            return super().add("other") + in_result
+            return super().add(item.upper()) + (in_result and item.islower())
 
-    with Replicated(client, "j", Journal, checkpoint_every=2 + in_result) as first:
-        first.call.add("a")
-        with Replicated(client, "j", Different) as second:
-            first.call.add("b")
-            eventually(lambda: isinstance(first.error, Diverged) and isinstance(second.error, Diverged))
+    with Replicated(client, "j", Journal) as first, Replicated(client, "j", Different) as second:
+        first.call.add("A")
+        second.call.add("B")
+        first.call.add("c")
+        eventually(lambda: isinstance(first.error, Diverged) and isinstance(second.error, Diverged))
     with pytest.raises(Diverged):
         Replicated(client, "j", Journal)
     Replicated(client, "j", Different, recover=True).close()
     with Replicated(client, "j", Journal) as journal:
-        assert journal.call.add("c") == 3
+        assert journal.call.add("d") == 4
 
 
 @dataclass
@@ -345,11 +338,11 @@ def test_a_checkpoint_separates_shared_references_on_every_replica(client):
 def test_a_failed_recovery_leaves_no_thread_behind(client):
     class Sets(Journal):
         @command
-        def add_set(self):
-            self.items.append(set())
+        def add_unsupported(self):
+            self.items.append(range(3))
 
     with Replicated(client, "j", Sets) as journal:
-        journal.call.add_set()
+        journal.call.add_unsupported()
     threads = set(threading.enumerate())
     with pytest.raises(TypeError):
         Replicated(client, "j", Sets, recover=True)

@@ -152,7 +152,7 @@ async def test_a_trim_that_fails_after_the_checkpoint_is_retried(node):
     async with opened(node) as journal:
         await journal.call.add("a")
         undo = before_writes_to(node, "live/log", fail)
-        await node.client.set_many({"j/live/request": b"", "j/live/head": await node.client.get("j/live/head")})
+        await node.client.txn([], [zraft.txn.put("j/live/request", b""), zraft.txn.put("j/live/head", None)])
         await asyncio.sleep(RETRY_SECONDS / 2)
         assert len(await entries(node)) == 1
         await asyncio.sleep(RETRY_SECONDS)
@@ -162,7 +162,7 @@ async def test_a_trim_that_fails_after_the_checkpoint_is_retried(node):
 @in_virtual_time
 async def test_a_state_that_cannot_be_encoded_is_logged_once_for_each_attempt(node, caplog):
     async with opened(node, checkpoint_every=3) as journal:
-        await journal.call.add_set()
+        await journal.call.add_unsupported()
         for item in "abcd":
             await journal.call.add(item)
         assert (type(journal.error), len(logged(caplog, logging.ERROR))) == (TypeError, 1)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from dataclasses import make_dataclass
 from random import Random
 
 import pytest
@@ -26,7 +27,7 @@ from tests.unit.recipes.replicated_scene import (
 from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.mirror import SILENCE_SECONDS
-from zraft.recipes.replicated import follower, loading
+from zraft.recipes.replicated import follower, lifecycle, loading
 from zraft.recipes.replicated.appender import GRACE_SECONDS
 from zraft.recipes.replicated.layout import Entry, Manifest
 from zraft.recipes.replicated.model import Model
@@ -48,9 +49,10 @@ async def test_options_are_bounded(node, option, largest):
 
 
 @in_virtual_time
-async def test_the_previous_class_must_be_older_and_have_a_migration(node):
+async def test_the_previous_class_must_be_older_and_lose_no_field(node):
     third = type("Third", (Upgraded,), {"version": 3})
-    for cls, previous in ((Upgraded, Upgraded), (Upgraded, third), (type("New", (Journal,), {"version": 2}), Journal)):
+    empty = make_dataclass("Empty", [], namespace={"version": 2})
+    for cls, previous in ((Upgraded, Upgraded), (Upgraded, third), (empty, Journal)):
         with pytest.raises(TypeError, match="migrate"):
             opened(node, cls, previous=previous)
 
@@ -109,7 +111,7 @@ async def test_changes_yields_each_new_position_until_the_object_is_closed(node)
 @in_virtual_time
 async def test_a_failed_recovery_closes_the_replica(node):
     async with opened(node) as journal:
-        await journal.call.add_set()
+        await journal.call.add_unsupported()
     recovering = opened(node, recover=True)
     with pytest.raises(TypeError):
         await recovering.start()
@@ -209,7 +211,7 @@ async def test_a_replica_that_gets_no_changes_reports_its_lag_and_then_an_outage
         await seconds_until(node, lambda: journal.error)
         assert isinstance(journal.error, zraft.Unavailable) and node.now - start < max(SILENCE_SECONDS, 6.5) + 0.2
         node.holds_watches = False
-        assert await seconds_until(node, lambda: not journal.error) < follower.RETRY_SECONDS + 0.1
+        assert await seconds_until(node, lambda: not journal.error) < lifecycle.RETRY_SECONDS + 0.1
         assert (journal.lag, journal.stale.read()) == (0, list("abcde"))
 
 
@@ -356,18 +358,6 @@ async def test_a_replica_that_missed_a_change_of_the_object_writes_nothing(node,
 
 
 @in_virtual_time
-async def test_a_replica_stops_if_the_cluster_is_replaced(node):
-    async def replaced(*_):
-        raise zraft.Compacted(1, "another")
-
-    async with opened(node) as journal:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(zraft.AsyncWatch, "next_batch", replaced)
-            await asyncio.sleep(2)
-        assert isinstance(journal.error, ReplicaFailed)
-
-
-@in_virtual_time
 async def test_each_position_may_fail_locally_once(node, caplog):
     failed = set()
 
@@ -420,7 +410,7 @@ async def test_a_slow_command_is_logged(node, caplog, share, warnings):
 
 
 @in_virtual_time
-async def test_a_replica_that_detects_a_divergence_at_its_start_stops_the_others(node):
+async def test_a_replica_that_detects_a_divergence_at_its_start_fails_alone(node):
     class Different(Journal):
         @command
         def add(self, item):
@@ -431,8 +421,8 @@ async def test_a_replica_that_detects_a_divergence_at_its_start_stops_the_others
             await journal.call.add(item)
         await seconds_to_fail(node, Diverged, opened(node, Different).start())
         await asyncio.sleep(0.1)
-        await seconds_to_fail(node, Diverged, journal.call.add("c"))
-    assert (await node.client.get_entry("j/live/diverged")).version == 2
+        assert await journal.call.add("c") == 3
+    assert (await node.client.get_entry("j/live/diverged")).version == 1
     async with opened(node, Different, recover=True) as recovered:
         assert (recovered.stale.read(), await entries(node)) == ([], [])
 

@@ -7,10 +7,11 @@ from itertools import product
 import pytest
 
 from tests.unit.recipes.journal import Journal
+from tests.wording import facts
 from zraft.recipes import Diverged, VersionMismatch, command, query
 from zraft.recipes.replicated.layout import Entry, Layout, Manifest, digest, head_value
 from zraft.recipes.replicated.model import Model
-from zraft.recipes.replicated.replica import RECENT_HASHES, Replica
+from zraft.recipes.replicated.replica import RECENT_HASHES, CallFailure, Replica
 from zraft.wire.objects import pack
 
 KIB = 1024
@@ -25,7 +26,11 @@ def new_replica(cls=Journal, checkpoint_every=1000, **models):
 def apply(replica, *calls, upgrade_to=0):
     encoded = [pack([name, list(arguments), {}]) for name, *arguments in calls]
     entry = Entry(replica.position, replica.running_hash, encoded, upgrade_to)
-    return replica.apply(entry.encode(), 100 + replica.position)
+    return apply_stored(replica, entry.encode(), 100 + replica.position)
+
+
+def apply_stored(replica, data, revision, verify=True):
+    return replica.apply(Entry.decode(data), len(data), revision, verify)
 
 
 def checkpoint_positions(replica, entries):
@@ -58,7 +63,7 @@ def test_the_stored_formats_do_not_change():
 
 def test_a_manifest_of_another_format_is_rejected():
     data = Manifest(5, 6, 7).encode()
-    for other in (b"", b"\0" + data[1:], b"\2" + data[1:], data[:-1], data + b"\0"):
+    for other in (b"", b"\0" + data[1:], b"\3" + data[1:], data[:-1], data + b"\0"):
         with pytest.raises(VersionMismatch):
             Manifest.decode(other)
 
@@ -69,7 +74,7 @@ def test_the_running_hash_covers_results_exception_types_and_checkpoints():
     apply(replica, ("add", "a"), ("drop", 2), ("drop", 0))
     expected = digest(bytes(16) + pack(1) + b"\xc1IndexError" + pack(None))
     assert replica.running_hash == expected
-    replica.apply(b"", 200)
+    apply_stored(replica, b"", 200)
     data = pack({"items": pack([])})
     expected = digest(digest(expected) + digest(data))
     assert replica.checkpoint == (Manifest(1000, 4, 1, 2, 200, 0, len(data), digest(data), expected), data, True)
@@ -127,9 +132,9 @@ def test_a_checkpoint_is_due_after_1_mib_and_a_quarter_of_the_state(checkpoint_e
     model = Model(Padded)
     manifest = Manifest(checkpoint_every, 4, 1, position=1, size=state_bytes)
     replica = Replica({1: model}, manifest, model.encode(Padded()))
-    replica.apply(padded(501), 1)
+    apply_stored(replica, padded(501), 1)
     assert replica.checkpoint is None
-    replica.apply(padded(due_bytes - 501 - 2 * 256 - missing), 2)
+    apply_stored(replica, padded(due_bytes - 501 - 2 * 256 - missing), 2)
     assert (replica.checkpoint is None) == (missing > 0)
     assert not (replica.checkpoint and replica.checkpoint.is_requested)
 
@@ -150,8 +155,8 @@ def test_only_recent_positions_are_verified():
 def test_an_entry_is_verified_unless_the_object_is_recovering():
     entry = Entry(0, b"other", []).encode()
     with pytest.raises(Diverged):
-        new_replica().apply(entry, 1)
-    assert new_replica().apply(entry, 1, verify=False) == []
+        apply_stored(new_replica(), entry, 1)
+    assert apply_stored(new_replica(), entry, 1, verify=False) == []
 
 
 @pytest.mark.parametrize("state_hash", [bytes(16), b"\xff" * 16])
@@ -180,7 +185,7 @@ def test_only_a_local_failure_of_a_checkpoint_is_fatal(error):
 
     replica = new_replica(Failing, checkpoint_every=1)
     if error is MemoryError:
-        with pytest.raises(MemoryError):
+        with pytest.raises(CallFailure, match=facts("checkpoint ... position 1 ... MemoryError")):
             apply(replica, ("add", 1))
     else:
         apply(replica, ("add", 1))

@@ -3,21 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import os
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextvars import copy_context
 from functools import partial
+from math import inf
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from zraft.client.aio import AsyncClient
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
-from zraft.client.waiting import finish
+from zraft.client.waiting import THREADS, finish
 from zraft.errors import Closed, InvalidRequest
 from zraft.recipes.adapters import awaited, check_client
 from zraft.recipes.replicated.engine import Engine
-from zraft.recipes.replicated.layout import WRITE_BYTES, Manifest, digest
+from zraft.recipes.replicated.layout import WRITE_BYTES
+from zraft.recipes.replicated.migration import check_upgrade
 from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.workers import Tasks, Threads
+
+RELOAD_SECONDS = 1.0
+"""How long a blocking stale query waits for a replica that is reloading."""
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -65,18 +74,14 @@ class _Replicated(Generic[T]):
             raise InvalidRequest(f"checkpoint_every must be a positive 32-bit int, not {checkpoint_every!r}")
         if type(chunk_bytes) is not int or not 0 < chunk_bytes <= WRITE_BYTES:
             raise InvalidRequest(f"chunk_bytes must be an int from 1 to {WRITE_BYTES}, not {chunk_bytes!r}")
-        model = Model(cls)
-        models = {model.version: model}
+        classes = [cls] if previous is None else [previous, cls]
+        models = [Model(each) for each in classes]
         if previous is not None:
-            old = Model(previous)
-            if old.version >= model.version or not hasattr(cls, "migrate"):
-                raise TypeError(f"{model.name} needs a `version` above {old.version} and the classmethod migrate(old)")
-            models[old.version] = old
-        self._methods = {name for each in models.values() for name in each.commands | each.queries}
-        data = model.encode(cls())
-        model.decode(data)  # a broken `restore` fails before anything is stored
-        self._initial = Manifest(checkpoint_every, chunk_bytes, model.version, state_hash=digest(data))
-        self._new_engine = partial(Engine, awaited(client), checked_key(name), models)
+            check_upgrade(cls, previous)
+        models[-1].decode(models[-1].initial())  # a broken `restore` fails before anything is stored
+        self._models = models
+        self._methods = {name for each in models for name in each.commands | each.queries}
+        self._new_engine = partial(Engine, awaited(client), checked_key(name), checkpoint_every, chunk_bytes)
         self._engine: Engine | None = None
 
     def _running(self) -> Engine:
@@ -129,11 +134,13 @@ class Replicated(_Replicated[T]):
         checkpoint_every: The number of log entries between checkpoints of a small state. Fixed at creation.
         chunk_bytes: The size of the values that store a checkpoint. Fixed at creation. Below the default, their
             keys may need more quota than is reserved.
-        recover: After `Diverged`, replay the log without verification and publish the result as the agreed state.
+        recover: Replay the log without verification, and publish the result as the agreed state. Use it once, when an
+            error says so.
 
     Raises:
         TypeError: The class or its initial state cannot be replicated.
-        ReplicaFailed: The object has diverged, needs another class version, or cannot be loaded.
+        InvalidRequest: The object does not exist, and other keys are in its way.
+        ReplicaFailed: The object has diverged, needs other code, or cannot be loaded.
     """
 
     def __init__(
@@ -160,15 +167,30 @@ class Replicated(_Replicated[T]):
                 raise
 
     def _start(self, recover: bool) -> None:
-        engine = self._new_engine()
-        finish(engine.load(self._initial, recover))
-        self._threads = [
-            threading.Thread(target=finish, args=(worker,), name="zraft-replicated", daemon=True)
-            for worker in engine.workers()
-        ]
-        for thread in self._threads:
-            thread.start()
-        self._engine, self._pid = engine, os.getpid()
+        engine, threads = self._new_engine({model.version: model for model in self._models}), Threads()
+        opened, errors = THREADS.signal(), list[BaseException]()
+
+        async def follow() -> None:
+            try:  # in this thread, so that a replay sees the same thread-local state as the entries that follow
+                await engine.open(recover, threads)
+            except BaseException as error:
+                errors.append(error)
+                return
+            finally:
+                opened.set()
+            await engine.follow()
+
+        threads.start(follow())
+        try:
+            finish(opened.wait(inf))
+        except BaseException:
+            finish(engine.follower.stop(Closed("it is closed")))
+            raise
+        if errors:
+            threads.join()
+            raise errors.pop()
+        self._engine, self._threads, self._pid = engine, threads, os.getpid()
+        _open_engines[engine] = self._pid
 
     def _running(self) -> Engine:
         # A fork can copy the replica in the middle of a command, so the child loads its own.
@@ -188,15 +210,21 @@ class Replicated(_Replicated[T]):
     def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
         return finish(self._running().call(name, args, kwargs)).unwrap()
 
+    def _query(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        engine = self._running()
+        if not engine.follower.is_valid and not engine.is_interrupted():
+            finish(engine.wait_until_readable(engine.follower.waiting.now() + RELOAD_SECONDS))
+        return engine.query(name, args, kwargs).unwrap()
+
     def changes(self) -> Iterator[int]:
         """Follow the replica until it is closed. Changes are merged if the reader is slow.
 
         Yields:
-            The `position`: first the current one, then each time it has advanced.
+            The `position`: first the current one, then each time it has advanced, or was reset by a restore.
         """
-        seen = -1
-        while (position := finish(self._running().next_change(seen))) is not None:
-            yield (seen := position)
+        seen: tuple[int, int] | None = (0, -1)
+        while seen and (seen := finish(self._running().next_change(seen))):
+            yield seen[1]
 
     def upgrade(self) -> None:
         """Migrate all replicas from `previous` to the new class, and wait for its checkpoint. It is idempotent."""
@@ -210,15 +238,29 @@ class Replicated(_Replicated[T]):
         """Finish a pending checkpoint, and stop this replica. The object remains in the store."""
         self._closed = True
         if self._pid == os.getpid():
-            finish(self._running().close())
-            for thread in self._threads:
-                thread.join()
+            engine = self._running()
+            _open_engines.pop(engine, None)
+            finish(engine.close())
+            if not engine.is_interrupted():
+                self._threads.join()
 
     def __enter__(self) -> Replicated[T]:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+_open_engines: WeakKeyDictionary[Engine, int] = WeakKeyDictionary()
+"""The engines of blocking replicas, and the processes that run them."""
+
+
+@atexit.register
+def _store_checksums() -> None:
+    """Let changed code open the objects of a program that ends without closing them."""
+    for engine, pid in list(_open_engines.items()):
+        if pid == os.getpid():
+            finish(engine.store_checksum())
 
 
 class AsyncReplicated(_Replicated[T]):
@@ -242,7 +284,7 @@ class AsyncReplicated(_Replicated[T]):
         check_client(self, client, AsyncClient)
         super().__init__(client, name, cls, previous, checkpoint_every, chunk_bytes)
         self._recover = recover
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks: Tasks | None = None
         self._lifecycle = asyncio.Lock()
 
     async def start(self) -> AsyncReplicated[T]:
@@ -252,10 +294,12 @@ class AsyncReplicated(_Replicated[T]):
             This object.
         """
         async with self._lifecycle:
-            if not self._tasks:
-                engine = self._new_engine()
-                await engine.load(self._initial, self._recover)
-                self._engine, self._tasks = engine, [asyncio.create_task(worker) for worker in engine.workers()]
+            if self._tasks is None:
+                context, tasks = copy_context(), Tasks()
+                engine = self._new_engine({model.version: model.running_in(context) for model in self._models})
+                await engine.open(self._recover, tasks)
+                tasks.start(engine.follow())
+                self._engine, self._tasks = engine, tasks
         if self._recover:
             try:
                 await self.checkpoint()
@@ -274,9 +318,9 @@ class AsyncReplicated(_Replicated[T]):
         return (await self._running().call(name, args, kwargs)).unwrap()
 
     async def changes(self) -> AsyncIterator[int]:
-        seen = -1
-        while (position := await self._running().next_change(seen)) is not None:
-            yield (seen := position)
+        seen: tuple[int, int] | None = (0, -1)
+        while seen and (seen := await self._running().next_change(seen)):
+            yield seen[1]
 
     async def upgrade(self) -> None:
         await self._running().upgrade()
@@ -286,10 +330,10 @@ class AsyncReplicated(_Replicated[T]):
 
     async def close(self) -> None:
         async with self._lifecycle:
-            tasks, self._tasks = self._tasks, []
-            if tasks:
+            tasks, self._tasks = self._tasks, None
+            if tasks is not None:
                 await self._running().close()
-                await asyncio.wait(tasks)  # not canceled, so that a command in flight learns whether it was committed
+                await tasks.join()
 
     async def __aenter__(self) -> AsyncReplicated[T]:
         return await self.start()

@@ -1,4 +1,7 @@
-"""Appends commands to the log. Calls that arrive while a transaction is in flight share the next entry."""
+"""Appends commands to the log. Calls that arrive while a transaction is in flight share the next entry.
+
+When the log becomes quiet, the replica that wrote its last entry stores a checksum of the state.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
 
@@ -15,8 +19,9 @@ from zraft.recipes.replicated.errors import ResultLost
 from zraft.recipes.replicated.follower import Follower
 from zraft.recipes.replicated.layout import Entry, head_value
 from zraft.recipes.replicated.loading import read_status
-from zraft.recipes.replicated.model import Outcome
+from zraft.recipes.replicated.outcome import Outcome
 from zraft.recipes.replicated.reserve import placeholder
+from zraft.recipes.replicated.values import is_extended
 
 log = logging.getLogger(__name__)
 
@@ -24,10 +29,13 @@ MAX_CALL_BYTES = 1_000_000
 BATCH_BYTES = 64 * 1024
 GRACE_SECONDS = 0.25
 """Callers outwait their transaction, whose error says whether it may have been applied."""
+QUIET_SECONDS = 0.1
+QUIET_PER_CHECKSUM_SECONDS = 20
+"""A large state waits longer, so that checksums take at most a twentieth of the time."""
 
 
 class Superseded(ZraftError):
-    """The object was upgraded first, so the entry was not appended."""
+    """The object was upgraded or restored first, so the entry was not appended."""
 
 
 @dataclass
@@ -37,6 +45,7 @@ class Batch:
     version: int
     deadline: float
     upgrade_to: int = 0
+    is_extended: bool = False
     calls: list[bytes] = field(default_factory=list)
     size: int = 0
     key: bytes = b""
@@ -49,23 +58,26 @@ class Appender:
     def __init__(self, follower: Follower, on_full: Callable[[], None]) -> None:
         self._follower = follower
         self._on_full = on_full
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
         self._queue: deque[Batch] = deque()
         self._writer = 0
         self._sequence = 0
+        self._sent: deque[Batch] = deque()
+        self._unchecked: Batch | None = None  # the last batch, until the log has become quiet after it
+        self._quiet_seconds = QUIET_SECONDS
 
-    async def call(self, version: int, call: bytes) -> Outcome:
+    async def call(self, version: int, call: bytes, deadline: float) -> Outcome:
         """Append a call for this class version, and wait until the replica has applied it in log order."""
         if len(call) > MAX_CALL_BYTES:
             raise InvalidRequest(f"a command is limited to {MAX_CALL_BYTES} bytes, not {len(call)}: split it")
-        deadline = self._follower.deadline()
-        with self._lock:
+        with self.lock:
             batch = self._queue[-1] if self._queue else None
             if batch is None or not self._fits(batch, version, call, deadline):
                 self._queue.append(batch := Batch(version, deadline))
             index = len(batch.calls)
             batch.calls.append(call)
             batch.size += len(call)
+            batch.is_extended |= is_extended(call)
         if not index:
             self._follower.changed.notify()
         await self._wait(batch)
@@ -77,12 +89,14 @@ class Appender:
     @staticmethod
     def _fits(batch: Batch, version: int, call: bytes, deadline: float) -> bool:
         is_compatible = batch.version == version and bool(batch.calls)
-        return is_compatible and batch.size + len(call) <= BATCH_BYTES and deadline - batch.deadline < GRACE_SECONDS
+        return (
+            is_compatible and batch.size + len(call) <= BATCH_BYTES and abs(deadline - batch.deadline) < GRACE_SECONDS
+        )
 
-    async def checkpoint(self, version: int, upgrade_to: int = 0) -> None:
+    async def checkpoint(self, version: int, deadline: float, upgrade_to: int = 0, extend: bool = False) -> None:
         """Append an entry without calls, at which replicas take a checkpoint after the upgrade, if any."""
-        with self._lock:
-            self._queue.append(batch := Batch(version, self._follower.deadline(), upgrade_to))
+        with self.lock:
+            self._queue.append(batch := Batch(version, deadline, upgrade_to, extend))
         self._follower.changed.notify()
         await self._wait(batch)
 
@@ -100,31 +114,58 @@ class Appender:
         await follower.changed.wait(is_settled, batch.deadline + GRACE_SECONDS)
         if batch.outcomes or batch.revision:
             return
-        with self._lock:
+        with self.lock:
             if not batch.key:
                 follower.check()
                 batch.error = batch.error or Unavailable(f"{follower.keys.title}: timed out before sending the command")
         raise copy(batch.error) or OutcomeUnknown(f"{follower.keys.title}: timed out; the command may be applied")
 
-    async def run(self) -> None:
-        follower = self._follower
-        sent: deque[Batch] = deque()
-        while await follower.wait(lambda: self._queue):
-            with self._lock:
-                batch = self._queue.popleft()
-            try:
-                await self._send(batch)
-            except ZraftError as error:
-                is_unsent = isinstance(error, OutcomeUnknown) and not batch.key
-                batch.error = (
-                    Unavailable(f"{follower.keys.title}: no response from the cluster") if is_unsent else error
-                )
-                if isinstance(error, QuotaExceeded):
-                    self._on_full()
-            follower.changed.notify()
-            sent.append(batch)
-            while sent and (sent[0].outcomes or sent[0].deadline + GRACE_SECONDS < follower.waiting.now()):
-                follower.outcomes.pop(sent.popleft().key, None)
+    def has_work(self) -> bool:
+        return bool(self._queue or self._unchecked)
+
+    async def step(self) -> None:
+        follower, sent = self._follower, self._sent
+        if not self._queue:
+            await self._check_when_quiet()
+            return
+        # A stalled replica would only lengthen the log, which must stand still for a decision to be appended.
+        await follower.wait(lambda: follower.is_valid and not follower.is_stalled, self._queue[0].deadline)
+        with self.lock:
+            batch = self._unchecked = self._queue.popleft()
+        try:
+            await self._send(batch)
+        except ZraftError as error:
+            is_unsent = isinstance(error, OutcomeUnknown) and not batch.key
+            batch.error = Unavailable(f"{follower.keys.title}: no response from the cluster") if is_unsent else error
+            if isinstance(error, QuotaExceeded):
+                self._on_full()
+        follower.changed.notify()
+        sent.append(batch)
+        while sent and (sent[0].outcomes or sent[0].deadline + GRACE_SECONDS < follower.waiting.now()):
+            follower.outcomes.pop(sent.popleft().key, None)
+
+    async def _check_when_quiet(self) -> None:
+        follower, batch = self._follower, self._unchecked
+        if await follower.wait(lambda: self._queue, follower.waiting.now() + self._quiet_seconds) or batch is None:
+            return
+        await follower.wait(lambda: self._queue or batch.outcomes or batch.error or not batch.calls, batch.deadline)
+        self._unchecked = None
+        if follower.evidence.acknowledged == follower.replica.position:  # or a later caller does it
+            await self.store_checksum(follower.client._timeout)
+
+    async def store_checksum(self, timeout: float) -> None:
+        """Record the effect of the commands that were acknowledged here, unless that has been done."""
+        follower, keys, now = self._follower, self._follower.keys, self._follower.waiting.now
+        with follower.lock:
+            if follower.failure or not follower.is_valid or follower.evidence.is_recorded:
+                return
+            started, revision = now(), follower.replica.revision
+            checksum = follower.replica.checksum()
+        self._quiet_seconds = max(QUIET_SECONDS, (now() - started) * QUIET_PER_CHECKSUM_SECONDS)
+        conditions = [*keys.writable(), key(keys.head).mod_revision == revision]
+        with suppress(ZraftError):  # only other code needs it, and that can ask for a checkpoint instead
+            await follower.client.txn(conditions, [put(keys.checksum, checksum.encode())], timeout=timeout)
+        follower.changed.notify()
 
     async def _send(self, batch: Batch) -> None:
         follower, keys = self._follower, self._follower.keys
@@ -134,20 +175,24 @@ class Appender:
                 raise await self._rejection(batch)
             self._writer = result.revision
         with follower.lock:
-            replica = follower.replica
-            # An entry that failed halfway may have left a hash that belongs to no position.
-            position = replica.position if follower.is_valid else -1
-            entry = Entry(position, replica.running_hash, batch.calls, batch.upgrade_to).encode()
-        with self._lock:
+            if not follower.is_valid:  # an entry that failed halfway may have left a hash that belongs to no position
+                if follower.waiting.now() < batch.deadline:
+                    raise Superseded
+                raise Unavailable(f"{keys.title} is reloading: retry later")
+            replica, in_history = follower.replica, follower.in_history()
+            model = follower.models[batch.upgrade_to] if batch.upgrade_to else replica.model
+            extend = not replica.is_extended and (batch.is_extended or replica.needs_extension)
+            entry = Entry(replica.position, replica.running_hash, batch.calls, batch.upgrade_to, extend).encode()
+        with self.lock:
             follower.check()
             timeout = batch.deadline - follower.waiting.now()
             if batch.error or timeout <= 0:
                 return
             self._sequence += 1
             entry_id = b"%x-%x" % (self._writer, self._sequence)
-            batch.key = keys.log + entry_id
+            batch.key = keys.log + entry_id + b"+" + model.code
         follower.outcomes[batch.key] = batch.outcomes
-        conditions = [*keys.writable(), key(keys.head).value == head_value(batch.version)]
+        conditions = [*keys.writable(), in_history, key(keys.head).value == head_value(batch.version)]
         if batch.calls:  # other entries lead to a checkpoint, so a full log accepts them
             conditions.append(key(keys.head).version < follower.manifest.max_position)
         writes = [
@@ -155,6 +200,8 @@ class Appender:
             put(keys.reserve + entry_id, placeholder(entry)),
             put(keys.head, head_value(batch.upgrade_to or batch.version)),
         ]
+        if extend or batch.upgrade_to:
+            writes.append(keys.record(model.version, model.schema))
         result = await follower.client.txn(conditions, writes, timeout=timeout)
         if not result.succeeded:
             follower.outcomes.pop(batch.key, None)
@@ -169,9 +216,11 @@ class Appender:
 
     async def _rejection(self, batch: Batch) -> ZraftError:
         follower = self._follower
-        await read_status(follower.client, follower.keys)  # raises if the object has diverged or is deleted
         await follower.catch_up()
-        if follower.replica.model.version != batch.version:
-            return Superseded()
-        reason = follower.replica.checkpoint_error or "retry later"
-        return Unavailable(f"{follower.keys.title}: the log is full until a checkpoint succeeds: {reason}")
+        status = await read_status(follower.client, follower.keys)  # raises if the object has diverged
+        is_full = batch.calls and status.position + 1 >= status.manifest.max_position
+        if is_full and follower.replica.model.version == batch.version:
+            reason = follower.replica.checkpoint_error or "retry later"
+            return Unavailable(f"{follower.keys.title}: the log is full until a checkpoint succeeds: {reason}")
+        await follower.wait(lambda: follower.manifest.position >= status.manifest.position, batch.deadline)
+        return Superseded()

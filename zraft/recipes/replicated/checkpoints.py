@@ -8,13 +8,14 @@ manifest covers are deleted. They are normally kept for one more interval, for l
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 
-from zraft.client.txn import Operation, delete, entry, key, prefix, put, txn
+from zraft.client.txn import Comparison, Operation, delete, entry, key, prefix, put, txn
 from zraft.errors import Closed, InvalidRequest, PermissionDenied, QuotaExceeded, Unavailable, ZraftError
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import NO, YES, Manifest
-from zraft.recipes.replicated.loading import read_status
+from zraft.recipes.replicated.layout import NO, YES, Entry, Manifest
+from zraft.recipes.replicated.loading import read_status, request_checkpoint
 from zraft.recipes.replicated.replica import Checkpoint
 from zraft.recipes.replicated.reserve import Reserve
 
@@ -43,47 +44,43 @@ class Checkpointer:
         self._claim = 0
         self._observed = (0, 0.0)  # the revision of another replica's claim, and when it was first seen
         self._patience = TAKEOVER_SECONDS
-        self._needs_space = self._is_trim_due = False
+        self._needs_space = self._is_trim_due = self._is_read_only = False
         self.error: ZraftError | None = None
 
     def free_space(self) -> None:
         """Trim the whole log soon. In a full store it cannot grow to the next regular checkpoint."""
         self._needs_space = True
 
-    async def request(self) -> int:
-        """Make all replicas take a checkpoint, unless one is pending. Return the revision that it will cover."""
-        keys = self._keys
-        while True:
-            status = await read_status(self._client, keys)
-            if status.position == status.manifest.position:
-                return status.manifest.revision
-            requested = status.request.mod_revision
-            if requested > max(status.manifest.revision, keys.created):
-                return requested  # still part of the log, so it must not be overwritten
-            conditions = [*keys.writable(), key(keys.request).mod_revision == requested]
-            result = await self._client.txn(conditions, [put(keys.request, b""), put(keys.head, None)])
-            if result.succeeded:
-                return result.revision
-
-    async def run(self) -> None:
+    def has_work(self) -> bool:
         follower = self._follower
-        while await follower.wait(lambda: follower.is_valid and (follower.replica.checkpoint or self._needs_space)):
-            try:
-                await self._step()
-                self.error = None
-            except ClaimLost:
-                await follower.sleep(POLL_SECONDS)
-            except (Closed, ReplicaFailed):
-                raise
-            except PermissionDenied:  # a read-only replica leaves checkpoints to the writers
-                follower.replica.checkpoint = None
-                self._needs_space = False
-            except ZraftError as error:
-                if type(error) is not type(self.error):
-                    log.warning("%s: checkpoint failed, and will be retried: %s", self._keys.title, error)
-                self.error = error
-                await follower.sleep(RETRY_SECONDS)
-            follower.changed.notify()
+        if not follower.is_valid or follower.is_stalled:
+            return False
+        replica = follower.replica
+        is_due = replica.checkpoint is not None or (replica.needs_extension and not self._is_read_only)
+        return self._needs_space or (is_due and (follower.evidence.may_publish or self._is_obsolete()))
+
+    def _is_obsolete(self) -> bool:
+        checkpoint = self._follower.replica.checkpoint
+        return checkpoint is not None and checkpoint.manifest.position <= self._follower.manifest.position
+
+    async def step(self) -> None:
+        follower = self._follower
+        try:
+            await self._step()
+            self.error = None
+        except ClaimLost:
+            await follower.sleep(POLL_SECONDS)
+        except (Closed, ReplicaFailed):
+            raise
+        except PermissionDenied:  # a read-only replica leaves checkpoints to the writers
+            follower.replica.checkpoint = None
+            self._needs_space, self._is_read_only = False, True
+        except ZraftError as error:
+            if type(error) is not type(self.error):
+                log.warning("%s: checkpoint failed, and will be retried: %s", self._keys.title, error)
+            self.error = error
+            await follower.sleep(RETRY_SECONDS)
+        follower.changed.notify()
 
     async def _step(self) -> None:
         follower = self._follower
@@ -91,26 +88,46 @@ class Checkpointer:
             await self.trim((await read_status(self._client, self._keys)).manifest)
             self._is_trim_due = False
         if self._needs_space:
-            await self.request()
+            await request_checkpoint(self._client, self._keys)
             self._needs_space = False
+        if follower.replica.needs_extension and follower.evidence.may_publish:
+            await self._extend()
         if (checkpoint := follower.replica.checkpoint) is not None:
-            if checkpoint.manifest.position > follower.manifest.position:
+            if not self._is_obsolete():
+                if not follower.evidence.may_publish:
+                    return
                 await self._write(checkpoint)
             self._patience = TAKEOVER_SECONDS
             with follower.lock:
                 if follower.replica.checkpoint is checkpoint:
                     follower.replica.checkpoint = None
 
+    async def _extend(self) -> None:
+        """Switch the object to the extended format. Commands do that too, so a busy log needs no more attempts."""
+        follower = self._follower
+        with follower.lock:
+            replica = follower.replica
+            position, schema = replica.position, self._keys.record(replica.model.version, replica.model.schema)
+            entry = Entry(position, replica.running_hash, [], is_extended=True)
+            conditions, writes = self._keys.append_after(position, replica.revision, entry)
+            if not follower.is_valid or not replica.needs_extension:
+                return
+            conditions.append(follower.in_history())
+        await self._client.txn(conditions, [schema, *writes])
+        await follower.wait(lambda: follower.replica.position != position, follower.waiting.now() + RETRY_SECONDS)
+
     async def _write(self, checkpoint: Checkpoint) -> None:
+        follower, replica = self._follower, self._follower.replica
         status = await read_status(self._client, self._keys)
         if status.manifest.position >= checkpoint.manifest.position:
             return
         # An interrupted writer may have spent the placeholders of a later checkpoint on this slot.
-        follower = self._follower
         await follower.wait(lambda: follower.is_valid and follower.replica.position >= status.position)
-        if (latest := follower.replica.checkpoint) and latest.manifest.position > checkpoint.manifest.position:
-            checkpoint = latest
-        await self._acquire(status.claim.mod_revision, status.claim.value == YES)
+        with follower.lock:
+            if not follower.is_valid or follower.replica is not replica or replica.checkpoint is None:
+                return  # the log has skipped a call that the checkpoint includes, or was restored
+            checkpoint, in_history = replica.checkpoint, follower.in_history()
+        await self._acquire(status.claim.mod_revision, status.claim.value == YES, in_history)
         await self.trim(status.manifest)
         manifest = checkpoint.manifest._replace(slot=status.manifest.spare.slot)
         await self._publish(manifest, await self._upload(manifest, checkpoint.data))
@@ -123,7 +140,7 @@ class Checkpointer:
         await self._shrink(manifest.spare)
         await self._fenced([], claimed=NO)
 
-    async def _acquire(self, claim: int, is_held: bool) -> None:
+    async def _acquire(self, claim: int, is_held: bool, in_history: Comparison) -> None:
         if is_held and claim != self._claim:
             now = self._follower.waiting.now()
             if self._observed[0] != claim:
@@ -132,11 +149,11 @@ class Checkpointer:
                 raise ClaimLost
             self._patience *= 2  # or writers on a slow link would preempt each other forever
         self._claim = claim
-        await self._fenced([])
+        await self._fenced([], also=[in_history])
 
-    async def _fenced(self, operations: list[Operation], claimed: bytes = YES) -> None:
+    async def _fenced(self, operations: list[Operation], claimed: bytes = YES, also: Sequence[Comparison] = ()) -> None:
         self._follower.check()
-        conditions = [*self._keys.writable(), key(self._keys.claim).mod_revision == self._claim]
+        conditions = [*self._keys.writable(), key(self._keys.claim).mod_revision == self._claim, *also]
         result = await self._client.txn(conditions, [*operations, put(self._keys.claim, claimed)])
         if not result.succeeded:
             raise ClaimLost
@@ -188,18 +205,20 @@ class Checkpointer:
         if await self._reserve.allocate(published.spare, sources):
             return  # they have all been exchanged for chunks
         for source in sources:
-            await self._delete(source, published.revision)
+            await self._delete(source, published)
         # The remainder is newer than the checkpoint. If no entry follows, it would only keep the next one out.
         is_log_empty = key(keys.head).mod_revision == published.revision
         await self._client.txn([*keys.writable(), is_log_empty], [delete(keys.remainder)])
 
-    async def _delete(self, source: bytes, revision: int) -> None:
-        covered = await self._client.range(source, keys_only=True, where=[entry.mod_revision < revision + 1])
+    async def _delete(self, source: bytes, published: Manifest) -> None:
+        covered = await self._client.range(source, keys_only=True, where=[entry.mod_revision < published.revision + 1])
+        # After a restore, the entries may be needed again.
+        conditions = [*self._keys.writable(), key(self._keys.manifest).value == published.encode()]
         count = DELETE_KEYS
         while covered:
             self._follower.check()
             try:
-                await self._client.txn(self._keys.writable(), [delete(each.key) for each in covered[:count]])
+                await self._client.txn(conditions, [delete(each.key) for each in covered[:count]])
                 del covered[:count]
             except InvalidRequest:  # feature level 2 limits the bytes that a transaction deletes
                 if count == 1:

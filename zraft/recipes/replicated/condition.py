@@ -14,12 +14,15 @@ class Condition:
     def __init__(self, waiting: Waiting) -> None:
         self._waiting = waiting
         self._waiters: dict[Signal, Callable[[], object]] = {}
+        self.listeners: list[Callable[[], None]] = []
 
     def notify(self) -> None:
-        """Wake the waiters whose predicates hold."""
+        """Wake the waiters whose predicates hold, and call the listeners."""
         for signal, predicate in self._waiters.copy().items():
             if predicate():
                 signal.set()
+        for listener in self.listeners:
+            listener()
 
     async def wait(self, predicate: Callable[[], object], deadline: float = inf) -> bool:
         """Return True once `predicate` holds, or False at the deadline."""

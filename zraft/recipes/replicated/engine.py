@@ -3,70 +3,91 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from copy import deepcopy
-from typing import Any
+from functools import partial
 
 from zraft.client.aio import AsyncClient
 from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
-from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.appender import Appender, Superseded
 from zraft.recipes.replicated.checkpoints import TAKEOVER_SECONDS, Checkpointer
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.follower import Follower
-from zraft.recipes.replicated.layout import NO, YES, Layout, Manifest
-from zraft.recipes.replicated.model import Model, Outcome
+from zraft.recipes.replicated.layout import Layout
+from zraft.recipes.replicated.lifecycle import MIN_CHECKPOINT_BYTES_PER_SECOND, Lifecycle
+from zraft.recipes.replicated.loading import request_checkpoint
+from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.outcome import Outcome
 from zraft.recipes.replicated.replica import Replica
+from zraft.recipes.replicated.workers import Runner, Worker
 
 log = logging.getLogger(__name__)
 
-MIN_CHECKPOINT_BYTES_PER_SECOND = 1024 * 1024
+CHECKSUM_SECONDS = 2.0
+"""How long closing waits for the cluster to take a checksum."""
 
 
 class Engine:
-    """One replica with its workers, from `load` to `close`."""
+    """One replica with its workers, from `open` to `close`."""
 
-    def __init__(self, client: AsyncClient, name: bytes, models: Mapping[int, Model]) -> None:
+    def __init__(
+        self, client: AsyncClient, name: bytes, checkpoint_every: int, chunk_bytes: int, models: Mapping[int, Model]
+    ) -> None:
         self.follower = Follower(client, Layout(name), models)
         self.checkpointer = Checkpointer(self.follower)
+        self._lifecycle = Lifecycle(self.follower, checkpoint_every, chunk_bytes)
         self._appender = Appender(self.follower, self.checkpointer.free_space)
         self._title = self.follower.keys.title
 
-    async def load(self, initial: Manifest, recover: bool) -> None:
-        follower, keys = self.follower, self.follower.keys
-        keys.created = await loading.create(follower.client, keys, initial)
-        if recover:
-            await follower.client.cas(keys.diverged, YES, NO)
+    async def open(self, recover: bool, runner: Runner) -> None:
+        """Load the replica. `follow` must run next."""
         try:
-            await follower.load(verify=not recover)
-        except ReplicaFailed as error:
-            await follower.stop(error)
-        follower.check()
+            await self._lifecycle.open(recover)
+        except BaseException:
+            await self.follower.unwatch()
+            raise
+        for each in (self._appender, self.checkpointer):
+            worker = Worker(runner, partial(self._is_due, each.has_work), partial(self._supervise, each.step))
+            self.follower.changed.listeners.append(worker.wake)
+        self.follower.changed.notify()
 
-    def workers(self) -> list[Coroutine[Any, Any, None]]:
-        return [self._supervise(worker.run) for worker in (self.follower, self._appender, self.checkpointer)]
+    async def follow(self) -> None:
+        await self._supervise(self._lifecycle.run)
+
+    def _is_due(self, has_work: Callable[[], bool]) -> bool:
+        return self.follower.failure is None and has_work()
 
     async def _supervise(self, work: Callable[[], Awaitable[None]]) -> None:
-        failure: ZraftError = ReplicaFailed("a background worker was interrupted: open the object again")
         try:
             await work()
         except ZraftError as error:
-            failure = error
             if self.follower.failure is None and not isinstance(error, Closed):
                 log.error("%s has stopped: %s", self._title, error)
-        finally:
-            await self.follower.stop(failure)
+            await self.follower.stop(error)
+        except BaseException:
+            await self.follower.stop(ReplicaFailed("a background worker was interrupted: open the object again"))
+            raise
+
+    def is_interrupted(self) -> bool:
+        """Return whether this thread is inside the replica, as in a signal handler. It must not wait for a worker."""
+        return any(lock._is_owned() for lock in (self.follower.lock, self._appender.lock))  # type: ignore[attr-defined]
+
+    async def store_checksum(self) -> None:
+        if not self.follower.outage:
+            await self._appender.store_checksum(CHECKSUM_SECONDS)
 
     async def close(self) -> None:
         follower = self.follower
 
         def is_finished() -> object:
-            return follower.failure or follower.outage or self.checkpointer.error or not follower.replica.checkpoint
+            is_busy = self.checkpointer.has_work() and follower.replica.checkpoint
+            return follower.failure or follower.outage or self.checkpointer.error or not is_busy
 
         try:
-            # Otherwise an object that only short-lived processes use would never be trimmed.
-            await follower.changed.wait(is_finished, self._checkpoint_deadline())
+            if not self.is_interrupted():
+                await self.store_checksum()
+                # Otherwise an object that only short-lived processes use would never be trimmed.
+                await follower.changed.wait(is_finished, self._checkpoint_deadline())
         finally:
             await follower.stop(Closed("it is closed"))
 
@@ -77,22 +98,30 @@ class Engine:
 
     async def call(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
         follower = self.follower
+        deadline = follower.deadline()
         while True:
             follower.check()
             if name not in follower.replica.model.commands:
                 await follower.catch_up()  # may also reach an upgrade that adds the command
             model = follower.replica.model
-            if name not in model.commands:
+            if name in model.commands:
+                with suppress(Superseded):
+                    return await self._appender.call(model.version, model.encode_call(name, args, kwargs), deadline)
+            elif name not in model.queries and model.schema.successor == max(follower.models):
+                await self.upgrade()  # 0.3.0 created an object at the newest version, so programs may rely on that
+            else:
+                await self.wait_until_readable(deadline)
                 return self.query(name, args, kwargs)
-            with suppress(Superseded):
-                return await self._appender.call(model.version, model.encode_call(name, args, kwargs))
+
+    async def wait_until_readable(self, deadline: float) -> None:
+        await self.follower.wait(lambda: self.follower.is_valid, deadline)
 
     def query(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
         with self.follower.lock:
             replica = self._readable()
             if name in replica.model.commands:
                 raise TypeError(f"{replica.model.name}.{name} is a command: use `call`, not `stale`")
-            return replica.model.run(replica.state, replica.model.encode_call(name, args, kwargs))
+            return replica.model.query(replica.state, replica.model.encode_call(name, args, kwargs))
 
     def _readable(self) -> Replica:
         self.follower.check()
@@ -100,27 +129,30 @@ class Engine:
             raise Unavailable(f"{self._title} is reloading: retry later")
         return self.follower.replica
 
-    async def next_change(self, position: int) -> int | None:
-        """Wait for a later position and return it, or None once the object is closed."""
+    async def next_change(self, seen: tuple[int, int]) -> tuple[int, int] | None:
+        """Wait for a later number of restores and position. Return them, or None once the object is closed."""
         follower = self.follower
         try:
-            await follower.wait(lambda: follower.is_valid and follower.replica.position > position)
+            await follower.wait(lambda: follower.is_valid and (follower.restores, follower.replica.position) > seen)
         except Closed:
             return None
-        return follower.replica.position
+        return follower.restores, follower.replica.position
 
     async def upgrade(self) -> None:
         follower = self.follower
         new = follower.models[max(follower.models)]
-        await follower.catch_up()
-        with follower.lock:
-            replica = self._readable()
-            old = replica.model
-            if old is not new:  # a dry run, because a committed migration that fails stops every replica
-                new.decode(new.encode(new.migrate(deepcopy(replica.state))))
-        if old is not new:
+        deadline = follower.deadline()
+        while True:
+            await follower.catch_up()
+            with follower.lock:
+                replica = self._readable()
+                if (version := replica.model.version) == new.version:
+                    break
+                started = follower.waiting.now()
+                extend = new.try_migration(replica.state)  # a committed migration that fails stops every replica
+                deadline += follower.waiting.now() - started
             with suppress(Superseded):
-                await self._appender.checkpoint(old.version, upgrade_to=new.version)
+                await self._appender.checkpoint(version, deadline, new.version, extend)
         await self._wait_for_checkpoint(lambda: follower.manifest.version == new.version)
 
     async def checkpoint(self) -> None:
@@ -137,15 +169,20 @@ class Engine:
             # The request key may hold the failed attempt. An entry without calls makes another.
             version = follower.replica.model.version
             with suppress(Superseded, QuotaExceeded):
-                await self._appender.checkpoint(version)
-        revision = await self.checkpointer.request()
+                await self._appender.checkpoint(version, follower.deadline())
+        revision = await request_checkpoint(follower.client, follower.keys)
         await self._wait_for_checkpoint(lambda: follower.manifest.revision >= revision)
 
     async def _wait_for_checkpoint(self, is_published: Callable[[], bool]) -> None:
         follower = self.follower
         await follower.catch_up()
-        error = follower.replica.checkpoint_error
-        if error is not None and not is_published():
-            raise error
-        if not await follower.wait(is_published, self._checkpoint_deadline()):
+        deadline = self._checkpoint_deadline()
+        # The replicas whose code wrote the log go first. If they are gone, the caller's request decides.
+        takeover = follower.waiting.now() + TAKEOVER_SECONDS
+        if not await follower.wait(lambda: is_published() or follower.evidence.may_publish, takeover):
+            follower.evidence.verify(follower.replica.position)
+            follower.changed.notify()
+        if not await follower.wait(lambda: is_published() or follower.replica.checkpoint_error, deadline):
             raise OutcomeUnknown(f"{self._title}: the checkpoint is pending: {self.checkpointer.error or 'timed out'}")
+        if (error := follower.replica.checkpoint_error) is not None and not is_published():
+            raise error

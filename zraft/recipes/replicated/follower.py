@@ -4,35 +4,55 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import groupby
 from math import inf
 
 from zraft.client.aio import AsyncClient, AsyncWatch
-from zraft.client.txn import put
-from zraft.client.values import Change
-from zraft.errors import Closed, Compacted, InvalidRequest, Unavailable, ZraftError
+from zraft.client.txn import Comparison, key, put
+from zraft.client.values import Change, KeyValue
+from zraft.errors import Unavailable, ZraftError
 from zraft.recipes.adapters import waiting_for
-from zraft.recipes.mirror import SILENCE_SECONDS
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.condition import Condition
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
-from zraft.recipes.replicated.layout import YES, Layout, Manifest
-from zraft.recipes.replicated.model import Model, Outcome
-from zraft.recipes.replicated.replica import Replica
+from zraft.recipes.replicated.evidence import Evidence
+from zraft.recipes.replicated.layout import LOADING, YES, Checksum, Entry, Layout, Manifest, Schema, code_of
+from zraft.recipes.replicated.model import Model
+from zraft.recipes.replicated.outcome import Outcome, detached
+from zraft.recipes.replicated.replica import LocalFailure, Place, Replica, skipped_by
 
 log = logging.getLogger(__name__)
 
-RETRY_SECONDS = 0.5
 SLOW_SECONDS = 1.0
 
 
-class LocalFailure(ReplicaFailed):
-    """User code failed in a way that a reload may cure."""
+class Overruled(ZraftError):
+    """The log says that a call has failed, although it succeeded here. The replica must be loaded again."""
+
+
+class Restored(ZraftError):
+    """The object now has another history, from a backup or a dump."""
+
+
+def skips_in(entries: Sequence[KeyValue], position: int) -> set[Place]:
+    """Return the calls that are skipped according to these entries, which follow `position`."""
+    numbered = enumerate(entries, position + 1)
+    return {place for number, entry in numbered for place in skipped_by(Entry.decode(entry.value), number)}
 
 
 class Follower:
-    """Owns the replica. `lock` guards it, and is never held across an `await`."""
+    """Owns the replica. `lock` guards it, and is never held across an `await`.
+
+    Attributes:
+        is_valid: Whether the replica can be read.
+        is_stalled: Whether the next entry has a call that fails here.
+        restores: How often the object's history was replaced.
+        outcomes: The lists to fill when the entries with these keys are applied.
+        errors: What the calls that are to be skipped have raised here.
+    """
 
     replica: Replica
     manifest: Manifest  # the latest that is known to be published
@@ -44,14 +64,17 @@ class Follower:
         self.waiting = waiting_for(client)
         self.lock = threading.RLock()
         self.changed = Condition(self.waiting)
-        self.is_valid = False
-        self.head = 0
+        self.evidence = Evidence()
+        self.is_valid = self.is_stalled = False
+        self.head = self.restores = 0
         self.outage: ZraftError | None = None
         self.failure: ZraftError | None = None
         self.outcomes: dict[bytes, list[Outcome]] = {}
-        """The lists to fill when the entries with these keys are applied."""
-        self._watch: AsyncWatch | None = None
-        self._failed_at = -1
+        self.errors: dict[Place, BaseException] = {}
+        self.last_key = b""
+        self.watch: AsyncWatch | None = None
+
+    # ---- for callers and workers -----------------------------------------------------------------------------------
 
     def check(self) -> None:
         """Raise the error that stopped this replica, if any."""
@@ -71,10 +94,30 @@ class Follower:
         await self.changed.wait(lambda: self.failure, self.waiting.now() + seconds)
 
     async def read_head(self) -> int:
-        head = await self.client.get_entry(self.keys.head)
-        if head is None or head.create_revision != self.keys.created:
-            raise ReplicaFailed(f"{self.keys.title}: {loading.DELETED}")
-        return head.version - 1
+        """Return the position of the last entry. After a restore, first wait for the replica to be reloaded."""
+        deadline = self.deadline()
+        while True:
+            restores, position = self.restores, self.replica.position if self.is_valid else 0
+            head = await self.client.get_entry(self.keys.head)
+            if head is None or head.create_revision != self.keys.created:
+                error: ZraftError = ReplicaFailed(f"{self.keys.title}: {loading.DELETED}")
+            elif self._follows(head, position) and restores == self.restores:
+                return head.version - 1
+            else:
+                error = Unavailable(f"{self.keys.title} was restored, and is reloading: retry later")
+            if not await self.wait(partial(self._is_reloaded, restores), deadline):
+                raise (
+                    error if restores == self.restores else Unavailable(f"{self.keys.title} is reloading: retry later")
+                )
+
+    def _is_reloaded(self, restores: int) -> bool:
+        return self.is_valid and self.restores != restores
+
+    def _follows(self, head: KeyValue, position: int) -> bool:
+        """Return False if the head belongs to a restored object, of which the watch has yet to learn."""
+        with self.lock:
+            is_same_place = self.is_valid and 0 < self.replica.position == head.version - 1
+            return head.mod_revision == self.replica.revision if is_same_place else head.version > position
 
     async def catch_up(self) -> None:
         """Wait until the replica includes every command that was committed before this call."""
@@ -85,33 +128,88 @@ class Follower:
         if not await self.wait(lambda: self.is_valid and self.replica.position >= head, deadline):
             raise Unavailable(f"{self.keys.title}: timed out at position {self.replica.position} of {head}")
 
+    def in_history(self) -> Comparison:
+        """Return a condition that fails in a restored object that lacks what this replica has applied."""
+        if self.replica.position <= self.manifest.position:
+            return key(self.keys.manifest).value == self.manifest.encode()
+        return key(self.last_key).mod_revision == self.replica.revision
+
+    # ---- applying the log --------------------------------------------------------------------------------------------
+
+    async def read(self) -> loading.Loaded:
+        """Read what the replica lacks."""
+        position, revision = (self.replica.position, self.replica.revision) if self.is_valid else (None, 0)
+        return await loading.load(self.client, self.keys, position, revision)
+
     async def load(self, verify: bool = True) -> None:
         """Catch up by reading keys, and watch from there."""
-        position, revision = (self.replica.position, self.replica.revision) if self.is_valid else (None, 0)
-        status, data, entries = await loading.load(self.client, self.keys, position, revision)
+        loaded = await self.read()
+        self.replay(loaded, verify)
+        self.is_stalled = False
+        self.watch = await self.client.watch(self.keys.live, prefix=True, since=loaded.status.revision)
+        self.changed.notify()
+
+    def replay(self, loaded: loading.Loaded, verify: bool, until: float = inf) -> None:
+        """Apply the loaded entries up to the position `until`."""
+        status = loaded.status
         self.head = max(self.head, status.position)
         with self._updating():
-            if data is not None:
-                self.replica = Replica(self.models, status.manifest, data)
-            for entry in entries:
+            if loaded.data is not None:
+                self.replica = Replica(self.models, status.manifest, loaded.data, status.schemas)
+                self.evidence.restart(status.manifest.position)
+            for version, schema in status.schemas.items():
+                self.replica.add_schema(version, schema)
+            self.replica.skips |= skips_in(loaded.entries, self.replica.position)
+            for entry in loaded.entries:
+                if self.replica.position >= until:
+                    break
                 self.apply(entry.key, entry.value, entry.mod_revision, verify)
+                if verify and self.replica.position == status.checksum.position:
+                    self._compare(status.checksum)
             self._published(status.manifest)
-        self._watch = await self.client.watch(self.keys.live, prefix=True, since=status.revision)
 
-    def apply(self, key: bytes, entry: bytes, revision: int, verify: bool = True) -> None:
-        replica = self.replica
+    def apply(self, key: bytes, data: bytes, revision: int, verify: bool = True) -> None:
+        replica, entry = self.replica, Entry.decode(data)
         if revision <= replica.revision:
             return
+        if overruled := replica.overruled_by(entry):
+            position = min(overruled).position
+            if self.evidence.acknowledged >= position:
+                raise Diverged(f"a command at position {position} succeeded here, but failed on other replicas")
+            self.evidence.applied = position - 1
+            raise Overruled(f"a command at position {position} succeeded here, but failed for its caller")
         started, earlier_error = self.waiting.now(), replica.checkpoint_error
-        outcomes = replica.apply(entry, revision, verify)
-        self.outcomes.pop(key, []).extend(outcomes)
+        outcomes = replica.apply(entry, len(data), revision, verify)
+        self.last_key = key
+        self.evidence.record(replica.position, code_of(key), replica.model.code)
+        if (waiting := self.outcomes.pop(key, None)) is not None:
+            self.evidence.acknowledged = replica.position
+            waiting.extend([self._for_caller(each, index) for index, each in enumerate(outcomes)])
+        if entry.skips:
+            self.errors = {place: error for place, error in self.errors.items() if place not in replica.skips}
         if (seconds := self.waiting.now() - started) > SLOW_SECONDS:
             log.warning("%s: applying entry %d took %.1f s", self.keys.title, replica.position, seconds)
         if replica.checkpoint_error not in (None, earlier_error):
             log.error("%s: checkpoint failed: %s", self.keys.title, replica.checkpoint_error)
 
+    def _for_caller(self, outcome: Outcome, index: int) -> Outcome:
+        if outcome.is_skipped:
+            place = Place(self.replica.position, index)
+            message = f"the command at position {place.position} failed on another replica, and was not applied"
+            return Outcome(error=self.errors.get(place) or Unavailable(f"{self.keys.title}: {message}"))
+        return outcome
+
+    def _compare(self, checksum: Checksum) -> None:
+        if self.replica.checksum() != checksum:
+            # 0.3.0 allowed a lone replica a snapshot whose order varies, such as a list made from a set.
+            if not self.replica.model.has_snapshot or not self.evidence.is_confirmed:
+                raise Diverged(f"replicas disagree on the state at position {checksum.position}")
+            log.warning("%s: `snapshot` differs between processes: sort what comes from sets", self.keys.title)
+        self.evidence.verify(checksum.position)
+
     def _published(self, manifest: Manifest) -> None:
         self.replica.verify(manifest.position, manifest.running_hash)
+        self.evidence.verify(min(manifest.position, self.replica.position))
         self.manifest = manifest
 
     @contextmanager
@@ -121,69 +219,76 @@ class Follower:
             self.is_valid = False
             try:
                 yield
-            except ReplicaFailed:
+            except (ReplicaFailed, Overruled, Restored):
                 raise
             except (Exception, SystemExit) as error:
-                raise LocalFailure(f"applying the log raised {error!r}: fix the class or its environment") from error
+                raise LocalFailure(f"applying the log raised {error!r}") from detached(error)
             self.is_valid = True
         self.changed.notify()
 
-    async def run(self) -> None:
-        while self.failure is None:
-            try:
-                await (self.load() if self._watch is None else self._follow(self._watch))
-                self.outage = None
-            except Compacted as error:
-                if error.cluster:
-                    raise ReplicaFailed(loading.DELETED) from error
-                await self._unwatch()
-            except LocalFailure as error:
-                if self.replica.position <= self._failed_at:
-                    raise
-                log.warning("%s is reloading: %s", self.keys.title, error)
-                self._failed_at = self.replica.position
-                await self._unwatch()
-            except (Closed, InvalidRequest, ReplicaFailed):
-                raise
-            except ZraftError as error:
-                self.outage = error
-                await self.sleep(RETRY_SECONDS)
-
-    async def _follow(self, watch: AsyncWatch) -> None:
-        batch = await watch.next_batch(SILENCE_SECONDS)
+    async def follow(self, watch: AsyncWatch, timeout: float) -> bool:
+        """Apply the next batch of changes. Return False if none arrived in time."""
+        batch = await watch.next_batch(timeout)
         if batch is None:
-            raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")
+            return False
         with self._updating():
-            head = self.replica.position
-            for change in batch.changes:
-                self._handle(change)
-                if change.key == self.keys.head:
-                    head = change.version - 1
-            if head != self.replica.position:
-                raise LocalFailure(f"the log has {self.replica.position} entries, but its head counts {head}")
+            for _, changes in groupby(batch.changes, key=lambda change: change.revision):
+                self._handle({change.key: change for change in changes})
+        return True
 
-    def _handle(self, change: Change) -> None:
-        keys = self.keys
-        if change.value is None:
-            if change.key == keys.head:
-                raise ReplicaFailed(loading.DELETED)
-        elif change.key.startswith(keys.log) or change.key == keys.request:
-            self.apply(change.key, change.value, change.revision)
-        elif change.key == keys.manifest:
-            self._published(Manifest.decode(change.value))
-        elif change.key == keys.diverged and change.value == YES:
+    def _handle(self, changes: Mapping[bytes, Change]) -> None:
+        """Apply one transaction."""
+        keys, values = self.keys, {name: each.value for name, each in changes.items() if each.value is not None}
+        if values.get(keys.manifest) == LOADING:
+            raise Restored("a dump is being loaded")
+        if keys.head in changes and keys.head not in values:
+            raise ReplicaFailed(loading.DELETED)
+        if values.get(keys.diverged) == YES:
             raise Diverged(loading.DIVERGED)
+        entries = [changes[name] for name in values if name.startswith(keys.log) or name == keys.request]
+        if keys.diverged in values or not self._is_append(entries, changes.get(keys.head)):
+            raise ReplicaFailed(loading.DAMAGED)
+        for name in [name for name in values if name.startswith(keys.schemas)]:
+            self.replica.add_schema(keys.version_of(name), Schema.decode(values[name]))
+        for entry in entries:
+            self.apply(entry.key, values[entry.key], entry.revision)
+        if keys.manifest in values:
+            self._published(Manifest.decode(values[keys.manifest]))
+        if keys.checksum in values:
+            checksum = Checksum.decode(values[keys.checksum])
+            if checksum.position != self.replica.position:
+                raise ReplicaFailed(loading.DAMAGED)
+            if not self.evidence.is_confirmed:  # with the same code, it is not worth encoding the state
+                self._compare(checksum)
+            self.evidence.verify(checksum.position)
 
-    async def _unwatch(self) -> None:
-        watch, self._watch = self._watch, None
+    def _is_append(self, entries: list[Change], head: Change | None) -> bool:
+        """Return whether a transaction adds one new entry and counts it, or leaves the log alone."""
+        if head is None or len(entries) != 1:
+            return head is None and not entries
+        return head.version == self.replica.position + 2 and (entries[0].version == 1 or not entries[0].value)
+
+    async def unwatch(self) -> None:
+        watch, self.watch = self.watch, None
         if watch is not None:
             await watch.close()
 
     async def stop(self, failure: ZraftError) -> None:
-        """Stop all workers, and fail all calls. A divergence that was detected here stops the other replicas too."""
+        """Stop all workers, and fail all calls."""
         if self.failure is None and isinstance(failure, Diverged) and str(failure) != loading.DIVERGED:
-            with suppress(ZraftError):  # for example with read-only credentials
-                await self.client.txn(self.keys.writable(), [put(self.keys.diverged, YES)])
+            failure = await self._report(failure)
         self.failure = self.failure or failure
         self.changed.notify()
-        await self._unwatch()
+        await self.unwatch()
+
+    async def _report(self, divergence: Diverged) -> Diverged:
+        """Stop the other replicas too, but only if callers of this one have been told what the log contradicts."""
+        if not self.evidence.acknowledged:
+            return Diverged(
+                f"{divergence}, so only this process has stopped: run the previous code, or give the changed class "
+                "a new version; if only Python or a library has changed, run `zraft-cli objects checkpoint` beside "
+                "the previous code"
+            )
+        with suppress(ZraftError):
+            await self.client.txn(self.keys.writable(), [put(self.keys.diverged, YES)])
+        return Diverged(f"{divergence}: make the class deterministic, and open it once with recover=True")

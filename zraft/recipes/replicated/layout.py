@@ -1,31 +1,42 @@
 """The keys of a replicated object, and their values. This is stored data, so it must stay readable.
 
     NAME/live/head        the class version; rewritten with each entry, so its own version counts the entries
-    NAME/live/log/ID      an `Entry`; revisions order the entries, so writers never conflict
+    NAME/live/log/ID+CODE an `Entry`, and the id of its caller's code; revisions order the entries, so none conflict
     NAME/live/request     an empty entry that requests a checkpoint; overwritten in place, so it needs no quota
     NAME/live/manifest    the `Manifest` of the published checkpoint
     NAME/live/diverged    set after a divergence, which stops appends and trimming
+    NAME/live/checksum    a `Checksum` of the state after the last entry, against which a replay is verified
+    NAME/live/schema/N    the `Schema` of version N of the class
     NAME/chunks/SLOT/N    the encoded state; checkpoints alternate between two slots
     NAME/reserve/ID       a placeholder that reserves quota for what entry ID adds to the state
     NAME/claim            its revision is the fencing token of the replica that writes a checkpoint
     NAME/ids              rewritten to obtain a revision as a unique writer id
 
 Replicas watch only `live/`, so they do not download each other's checkpoints.
+
+An object starts in the *basic format*, which it shares with replicas of 0.3.0. Those write no code ids, checksums or
+schemas, and ignore them. The first entry that needs the *extended format* switches the object to it for good. 0.3.0
+cannot decode that entry or any later manifest, so it stops.
 """
 
 from __future__ import annotations
 
 import hashlib
 import struct
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from zraft.client.txn import Comparison, key
+from zraft.client.txn import Comparison, Keys, Operation, key, prefix, put, txn
 from zraft.recipes.replicated.errors import VersionMismatch
+from zraft.recipes.replicated.values import EXTENDED, Layouts, is_extended
 from zraft.wire.objects import pack, unpack
 
 # Flags, like the manifest and the head, have a fixed size, so that a full store accepts their updates.
 NO, YES = b"0", b"1"
-_FORMAT = b"\x01"
+LOADING = b"loading"
+"""The manifest of an object that is being loaded from a dump."""
+_BASIC_FORMAT, _EXTENDED_FORMAT = b"\x01", b"\x02"
+_CHECKSUM = struct.Struct(">Q16s")
 _MANIFEST = struct.Struct(">7Q16s16s")
 WRITE_BYTES = 512 * 1024
 WRITE_CHUNKS = 16
@@ -39,19 +50,71 @@ def head_value(version: int) -> bytes:
     return b"%010d" % version
 
 
+def code_of(log_key: bytes) -> bytes:
+    """Return the code id in the key of an entry, or nothing if it has none."""
+    return log_key.rpartition(b"/")[2].partition(b"+")[2]
+
+
 class Entry(NamedTuple):
-    """Calls from one replica, with the position and running hash that it had when it sent them."""
+    """Calls from one replica, with the position and running hash that it had when it sent them.
+
+    `skips` decides that earlier calls have failed. Each is given as the number of entries back, and its index there.
+    """
 
     position: int
     running_hash: bytes
     calls: list[bytes]
     upgrade_to: int = 0
+    is_extended: bool = False
+    skips: Sequence[tuple[int, int]] = ()
+
+    def encode(self) -> bytes:
+        return EXTENDED + pack([*self[:4], list(self.skips)]) if self.is_extended else pack(list(self[:4]))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Entry:
+        if not data:  # a request for a checkpoint
+            return cls(-1, b"", [])
+        if not is_extended(data):
+            return cls(*unpack(data))
+        position, running_hash, calls, upgrade_to, skips = unpack(data[1:])
+        return cls(position, running_hash, calls, upgrade_to, True, skips)
+
+
+class Checksum(NamedTuple):
+    """Covers the results of the first `position` entries, and the state after them."""
+
+    position: int = 0
+    value: bytes = bytes(16)
+
+    def encode(self) -> bytes:
+        return _CHECKSUM.pack(*self)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Checksum:
+        return cls(*_CHECKSUM.unpack(data))
+
+
+class Schema(NamedTuple):
+    """What every process with one version of the class knows.
+
+    Attributes:
+        commands: The names of each command's parameters.
+        fields: The fields of the state, in the order in which they are stored.
+        classes: The other classes that can be stored.
+        successor: The next version, if the process that created the object already had it.
+    """
+
+    commands: Mapping[str, list[str]]
+    fields: list[str]
+    classes: Layouts
+    successor: int = 0
 
     def encode(self) -> bytes:
         return pack(list(self))
 
     @classmethod
-    def decode(cls, data: bytes) -> Entry:
+    def decode(cls, data: bytes) -> Schema:
         return cls(*unpack(data))
 
 
@@ -67,6 +130,7 @@ class Manifest(NamedTuple):
     size: int = 0
     state_hash: bytes = b""
     running_hash: bytes = bytes(16)
+    is_extended: bool = False
 
     @property
     def chunks(self) -> int:
@@ -88,13 +152,13 @@ class Manifest(NamedTuple):
         return self.position + 16 * max(self.checkpoint_every, 1000, self.size // 1024)
 
     def encode(self) -> bytes:
-        return _FORMAT + _MANIFEST.pack(*self)
+        return (_EXTENDED_FORMAT if self.is_extended else _BASIC_FORMAT) + _MANIFEST.pack(*self[:-1])
 
     @classmethod
     def decode(cls, data: bytes) -> Manifest:
-        if data[:1] != _FORMAT or len(data) != 1 + _MANIFEST.size:
+        if data[:1] not in (_BASIC_FORMAT, _EXTENDED_FORMAT) or len(data) != 1 + _MANIFEST.size:
             raise VersionMismatch("the manifest has an unknown format: upgrade zraft, or use another name")
-        return cls(*_MANIFEST.unpack(data[1:]))
+        return cls._make([*_MANIFEST.unpack(data[1:]), data[:1] == _EXTENDED_FORMAT])
 
 
 class Layout:
@@ -109,11 +173,23 @@ class Layout:
         self.request = self.live + b"request"
         self.manifest = self.live + b"manifest"
         self.diverged = self.live + b"diverged"
+        self.checksum = self.live + b"checksum"
+        self.schemas = self.live + b"schema/"
         self.claim = name + b"/claim"
         self.ids = name + b"/ids"
         self.reserve = name + b"/reserve/"
         self.remainder = self.reserve + b"-"
         self._chunks = name + b"/chunks/"
+
+    def schema(self, version: int) -> bytes:
+        return self.schemas + b"%d" % version
+
+    def version_of(self, schema_key: bytes) -> int:
+        return int(schema_key[len(self.schemas) :])
+
+    def owned(self) -> list[Keys]:
+        """Return all keys that the object may write or delete."""
+        return [prefix(self.live), prefix(self._chunks), prefix(self.reserve), key(self.claim), key(self.ids)]
 
     def slot(self, slot: int) -> bytes:
         return self._chunks + b"%d/" % slot
@@ -124,3 +200,12 @@ class Layout:
     def writable(self) -> list[Comparison]:
         """The conditions of every write: this is still the same object, and it has not diverged."""
         return [key(self.head).create_revision == self.created, key(self.diverged).value == NO]
+
+    def record(self, version: int, schema: Schema) -> Operation:
+        """Store the schema of a version, unless it has one."""
+        return txn([key(self.schema(version)).version == 0], [put(self.schema(version), schema.encode())])
+
+    def append_after(self, position: int, revision: int, entry: Entry) -> tuple[list[Comparison], list[Operation]]:
+        """Return a transaction that appends an entry only at the next position. `revision` is from that position."""
+        conditions = [*self.writable(), key(self.head).version == position + 1]
+        return conditions, [put(self.log + b"%x" % revision, entry.encode()), put(self.head, None)]

@@ -11,12 +11,17 @@ from typing import NamedTuple
 from zraft.client import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.values import KeyValue
+from zraft.errors import InvalidRequest, Unavailable
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
-from zraft.recipes.replicated.layout import NO, YES, Layout, Manifest, digest, head_value
+from zraft.recipes.replicated.layout import LOADING, NO, YES, Checksum, Layout, Manifest, Schema, digest, head_value
 
 READ_BYTES = 1024 * 1024
 DELETED = "it was deleted or replaced: open it again"
 DIVERGED = "its replicas have diverged: make the class deterministic, and open it once with recover=True"
+DAMAGED = (
+    "its keys were copied, imported, overwritten or deleted: "
+    "restore the cluster from a backup, or the object with `zraft-cli objects load`"
+)
 
 
 class Status(NamedTuple):
@@ -27,6 +32,9 @@ class Status(NamedTuple):
     manifest: Manifest
     request: KeyValue
     claim: KeyValue
+    checksum: Checksum
+    schemas: dict[int, Schema]
+    is_diverged: bool
 
 
 class Loaded(NamedTuple):
@@ -37,37 +45,63 @@ class Loaded(NamedTuple):
     entries: list[KeyValue]
 
 
-async def create(client: AsyncClient, keys: Layout, manifest: Manifest) -> int:
-    """Create the object unless it exists, and return the revision of its creation."""
-    values = {
+def initial_keys(keys: Layout, manifest: Manifest) -> dict[bytes, bytes]:
+    return {
         keys.head: head_value(manifest.version),
         keys.manifest: manifest.encode(),
         keys.request: b"",
+        keys.checksum: Checksum().encode(),
         keys.ids: b"",
         keys.claim: NO,
         keys.diverged: NO,
         keys.chunk(0, 0): bytes(manifest.chunk_bytes),
         keys.chunk(1, 0): bytes(manifest.chunk_bytes),
     }
-    while (head := await client.get_entry(keys.head)) is None:
-        await client.txn([txn.key(keys.head).version == 0], [txn.put(*item) for item in values.items()])
-    return head.create_revision
 
 
-async def read_status(client: AsyncClient, keys: Layout) -> Status:
+async def create(client: AsyncClient, keys: Layout, values: dict[bytes, bytes]) -> None:
+    """Write the first keys of an object, unless it exists. Raises if they would replace other keys."""
+    result = await client.txn(
+        [each.count == 0 for each in keys.owned()],
+        [txn.put(*item) for item in values.items()],
+        [txn.range(each, limit=1, keys_only=True) for each in (txn.key(keys.head), *keys.owned())],
+    )
+    if not result.succeeded and not result.results[0]:
+        name = next(found[0].key for found in result.results if found).decode(errors="replace")
+        raise InvalidRequest(f"{keys.title} cannot be created, because the key {name!r} exists: use another name")
+
+
+async def read_status(client: AsyncClient, keys: Layout, accept_diverged: bool = False) -> Status:
     names = (keys.head, keys.manifest, keys.request, keys.claim, keys.diverged)
-    result = await client.txn([], [txn.range(txn.key(name)) for name in names])
-    if not all(result.results) or result.results[0][0].create_revision != keys.created:
+    reads = [*map(txn.key, names), txn.key(keys.checksum), txn.prefix(keys.schemas)]
+    result = await client.txn([], [txn.range(each) for each in reads])
+    *fixed, checksum, schemas = result.results
+    if fixed[1] and fixed[1][0].value == LOADING:
+        raise Unavailable(f"{keys.title} is being loaded from a dump: wait, or repeat `zraft-cli objects load`")
+    if not fixed[0] or fixed[0][0].create_revision != keys.created:
         raise ReplicaFailed(DELETED)
-    head, manifest, request, claim, diverged = (found[0] for found in result.results)
-    if diverged.value == YES:
+    if not all(found and found[0].mod_revision >= keys.created for found in fixed):
+        raise ReplicaFailed(DAMAGED)
+    head, manifest, request, claim, diverged = (found[0] for found in fixed)
+    if diverged.value == YES and not accept_diverged:
         raise Diverged(DIVERGED)
-    return Status(result.revision, head.version - 1, Manifest.decode(manifest.value), request, claim)
+    return Status(
+        result.revision,
+        head.version - 1,
+        Manifest.decode(manifest.value),
+        request,
+        claim,
+        Checksum.decode(checksum[0].value) if checksum else Checksum(),
+        {keys.version_of(each.key): Schema.decode(each.value) for each in schemas},
+        diverged.value == YES,
+    )
 
 
-async def load(client: AsyncClient, keys: Layout, position: int | None, revision: int) -> Loaded:
+async def load(
+    client: AsyncClient, keys: Layout, position: int | None = None, revision: int = 0, accept_diverged: bool = False
+) -> Loaded:
     """Read what a replica at `position` and `revision` lacks. A new replica has no position."""
-    status = await read_status(client, keys)
+    status = await read_status(client, keys, accept_diverged)
     while True:
         manifest = status.manifest
         if position is not None:
@@ -78,9 +112,9 @@ async def load(client: AsyncClient, keys: Layout, position: int | None, revision
         data = await _read_chunks(client, keys, manifest) if manifest.position else b""
         if is_complete(entries, status.position - manifest.position) and is_intact(manifest, data):
             return Loaded(status, data, entries)
-        status = await read_status(client, keys)
+        status = await read_status(client, keys, accept_diverged)
         if status.manifest == manifest:  # only a newer checkpoint explains missing data
-            raise ReplicaFailed("some of its keys were changed or deleted: restore them from a backup")
+            raise ReplicaFailed(DAMAGED)
 
 
 def is_complete(entries: list[KeyValue], count: int) -> bool:
@@ -92,10 +126,21 @@ def is_intact(manifest: Manifest, data: bytes) -> bool:
 
 
 async def _read_log(client: AsyncClient, keys: Layout, status: Status, after: int) -> list[KeyValue]:
+    found = await client.range(keys.log, where=[txn.entry.mod_revision > after])
+    _check_metadata(keys, status, found)
     after = max(after, keys.created)
-    found = [*await client.range(keys.log, where=[txn.entry.mod_revision > after]), status.request]
-    entries = [entry for entry in found if after < entry.mod_revision <= status.revision]
+    entries = [entry for entry in [*found, status.request] if after < entry.mod_revision <= status.revision]
     return sorted(entries, key=lambda entry: entry.mod_revision)
+
+
+def _check_metadata(keys: Layout, status: Status, entries: list[KeyValue]) -> None:
+    """The order and the count of the entries come from revisions and versions, which no copy of the keys keeps."""
+    revisions = {entry.mod_revision for entry in entries}
+    # 0.3.0 could create an object over the log of a deleted one, and has ignored that log since.
+    is_copied = keys.created in revisions or (not status.position and any(each < keys.created for each in revisions))
+    is_overwritten = any(entry.version != 1 for entry in entries) or len(revisions) < len(entries)
+    if is_copied or is_overwritten or status.checksum.position > status.position:
+        raise ReplicaFailed(DAMAGED)
 
 
 async def _read_chunks(client: AsyncClient, keys: Layout, manifest: Manifest) -> bytes:
@@ -105,3 +150,18 @@ async def _read_chunks(client: AsyncClient, keys: Layout, manifest: Manifest) ->
         end = min(first + step, manifest.chunks)
         chunks += await client.range(txn.between(keys.chunk(manifest.slot, first), keys.chunk(manifest.slot, end)))
     return b"".join(chunk.value for chunk in chunks)[: manifest.size]
+
+
+async def request_checkpoint(client: AsyncClient, keys: Layout) -> int:
+    """Make all replicas take a checkpoint, unless one is pending. Return the revision that it will cover."""
+    while True:
+        status = await read_status(client, keys)
+        if status.position == status.manifest.position:
+            return status.manifest.revision
+        requested = status.request.mod_revision
+        if requested > max(status.manifest.revision, keys.created):
+            return requested  # still part of the log, so it must not be overwritten
+        conditions = [*keys.writable(), txn.key(keys.request).mod_revision == requested]
+        result = await client.txn(conditions, [txn.put(keys.request, b""), txn.put(keys.head, None)])
+        if result.succeeded:
+            return result.revision

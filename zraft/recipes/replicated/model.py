@@ -1,20 +1,32 @@
-"""Inspects a user's class, runs its methods and encodes its state."""
+"""Inspects a user's class, and runs its code."""
 
 from __future__ import annotations
 
 import dataclasses
+import decimal
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from contextvars import Context
+from copy import copy, deepcopy
+from typing import Any, TypeVar
 
-from zraft.wire.objects import pack, unpack
+from zraft.recipes.replicated import migration
+from zraft.recipes.replicated.annotations import annotated_classes, unstorable_fields, unstored_attributes
+from zraft.recipes.replicated.classes import cached_names, field_names
+from zraft.recipes.replicated.code import code_id
+from zraft.recipes.replicated.errors import VersionMismatch
+from zraft.recipes.replicated.layout import Schema
+from zraft.recipes.replicated.outcome import Outcome, detached
+from zraft.recipes.replicated.state import FieldState, SnapshotState
+from zraft.recipes.replicated.values import MAX_ARGUMENT_DEPTH, Codec, is_extended, is_too_deep
 
 F = TypeVar("F", bound=Callable[..., Any])
+T = TypeVar("T")
 
 LOCAL_FAILURES = (MemoryError, RecursionError, OSError, ImportError)
-"""These depend on the process rather than on the log, so they cannot be the result of a command."""
+"""These may depend on the process rather than on the log, so one replica cannot take them for a command's result."""
 _APPLICATION_ERRORS = (PermissionError, FileExistsError, FileNotFoundError)
-"""Commands raise these to reject a call, which must not stop every replica. Those from the OS have an `errno`."""
+"""Commands raise these to reject a call. Those from the OS have an `errno`."""
 
 
 def command(method: F) -> F:
@@ -49,25 +61,15 @@ def _mark(method: F, kind: str) -> F:
     return method
 
 
-class Outcome(NamedTuple):
-    """The encoded result of a method, or its exception."""
-
-    value: bytes = pack(None)
-    error: Exception | None = None
-
-    @property
-    def fingerprint(self) -> bytes:
-        """What replicas must agree on. Exception messages are left out, because they vary between Python versions."""
-        return self.value if self.error is None else b"\xc1" + type(self.error).__name__.encode()
-
-    def unwrap(self) -> Any:
-        if self.error is not None:
-            raise self.error
-        return unpack(self.value)
+def _detached(outcome: Outcome) -> Outcome:
+    return outcome if outcome.error is None else Outcome(error=detached(outcome.error))
 
 
 class Model:
-    """One version of a user's class. Raises `TypeError` if the class cannot be replicated."""
+    """One version of a user's class. Raises `TypeError` if the class cannot be replicated.
+
+    All of its code except queries runs in a new copy of one context, so that it cannot tell a replay from a live entry.
+    """
 
     def __init__(self, cls: type[Any]) -> None:
         if not isinstance(cls, type):
@@ -79,29 +81,115 @@ class Model:
             raise TypeError(f"{self.name}.version is reserved for the class version, and must be a positive int")
         self.commands, self.queries = self._methods("command"), self._methods("query")
         self._signatures = {name: inspect.signature(each) for name, each in (self.commands | self.queries).items()}
-        self._is_custom = all(hasattr(cls, name) and name not in self._signatures for name in ("snapshot", "restore"))
-        if not self._is_custom and not dataclasses.is_dataclass(cls):
+        self.has_snapshot = all(hasattr(cls, name) and name not in self._signatures for name in ("snapshot", "restore"))
+        if not self.has_snapshot and not dataclasses.is_dataclass(cls):
             raise TypeError(f"{self.name} must be a dataclass, or define snapshot() and the classmethod restore(data)")
+        self.code = code_id(cls, self.commands.values())
+        self._context = Context()
+        self._decimal: decimal.Context | None = None
+        self._query_codec = Codec(annotated_classes(cls, (self.commands | self.queries).values()))
+        commands = {name: list(self._signatures[name].parameters) for name in self.commands}
+        fields = [] if self.has_snapshot else field_names(cls)
+        self.schema = Schema(commands, fields, self._query_codec.layouts)
+        self._use(self.schema)
 
     def _methods(self, kind: str) -> dict[str, Callable[..., Any]]:
         return dict(inspect.getmembers(self.cls, lambda member: getattr(member, "_zraft_kind", None) == kind))
+
+    def _use(self, schema: Schema) -> None:
+        self.schema = schema
+        self._codec = codec = self._query_codec.restricted_to(schema.classes)
+        self._state = (
+            SnapshotState(self.cls, codec) if self.has_snapshot else FieldState(self.cls, codec, schema.fields)
+        )
+
+    def restricted_to(self, schema: Schema) -> Model:
+        """Return a model that writes only what processes with this schema of the same version can read."""
+        if sorted(schema.fields) != sorted(self.schema.fields):
+            raise VersionMismatch(f"the fields of {self.name} have changed: give it a new version, and upgrade")
+        model = copy(self)
+        model._use(schema)
+        return model
+
+    def running_in(self, context: Context) -> Model:
+        """Return a model whose code sees these context variables instead of none."""
+        model = copy(self)
+        model._context = context
+        model._decimal = next((each.copy() for each in context.values() if type(each) is decimal.Context), None)
+        return model
+
+    def _isolated(self, function: Callable[..., T], *arguments: object) -> T:
+        context = self._context.copy()
+        if self._decimal is not None:  # it is mutable, so a copy of the variable is not enough
+            context.run(decimal.setcontext, self._decimal.copy())
+        return context.run(function, *arguments)
+
+    # ---- calls ---------------------------------------------------------------------------------------------------
 
     def encode_call(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Validate and encode a call."""
         if name not in self._signatures:
             raise AttributeError(f"{self.name} (version {self.version}) has no @command or @query named {name!r}")
         try:
-            self._signatures[name].bind(None, *args, **kwargs)
+            bound = self._signatures[name].bind(None, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{self.name}.{name}: {error}") from None
-        return pack([name, list(args), dict(kwargs)], f"an argument of {self.name}.{name}")
+        call, where = [name, list(args), dict(kwargs)], f"an argument of {self.name}.{name}"
+        if name not in self.commands:
+            return self._query_codec.pack(call, where)
+        self._check_recorded(name, bound, kwargs)
+        data = self._codec.pack(call, where)
+        try:
+            if len(data) > MAX_ARGUMENT_DEPTH and is_too_deep(call):
+                raise ValueError(f"it is nested more than {MAX_ARGUMENT_DEPTH} levels deep")
+            self._isolated(self._codec.unpack, data)
+        except Exception as error:
+            raise TypeError(f"{where} cannot be replicated: {error or type(error).__name__}") from error
+        return data
+
+    def _check_recorded(self, name: str, bound: inspect.BoundArguments, kwargs: Mapping[str, object]) -> None:
+        """Refuse a command that other processes with the same version do not know, because it would stop them."""
+        recorded, own = self.schema.commands.get(name), list(bound.signature.parameters)
+        if recorded == own:
+            return
+        what = f"the command {self.name}.{name}"
+        if recorded is not None:
+            known = {*recorded, *(each for each in own[: len(recorded)] if each not in kwargs)}
+            if not (added := [each for each in bound.arguments if each not in known]):
+                return
+            what = f"the parameter {added[0]!r} of {self.name}.{name}"
+        raise VersionMismatch(
+            f"{what} is not part of version {self.version}: give the class a new version, and upgrade"
+        )
+
+    def decode_call(self, call: bytes) -> tuple[str, list[Any], dict[str, Any]]:
+        name, args, kwargs = self._codec.unpack(call)
+        return name, args, kwargs
 
     def run(self, state: object, call: bytes) -> Outcome:
-        """Execute a call. Raises only local failures, which include a method that this code lacks."""
-        name, args, kwargs = unpack(call)
-        method = getattr(state, name)
+        """Execute a call from the log. Raises only local failures, which include a call that this code cannot read."""
+        return _detached(self._isolated(self._run, state, call, self._codec))
+
+    def query(self, state: object, call: bytes) -> Outcome:
+        """Execute a query in the caller's context."""
+        variables = getattr(state, "__dict__", {})
+        uncached = cached_names(self.cls).difference(variables)
         try:
-            return Outcome(pack(method(*args, **kwargs), f"{self.name}.{name} was executed, but its result"))
+            outcome = self._run(state, call, self._query_codec)
+        except LOCAL_FAILURES as error:
+            outcome = Outcome(error=error)
+        finally:
+            for name in uncached:  # or this replica alone would keep a value that later commands outdate
+                variables.pop(name, None)
+        return _detached(outcome)
+
+    def _run(self, state: object, call: bytes, codec: Codec) -> Outcome:
+        name, args, kwargs = codec.unpack(call)
+        if not hasattr(state, name):
+            raise VersionMismatch(f"the log calls {self.name}.{name}, which this code lacks: deploy the class with it")
+        try:
+            result = getattr(state, name)(*args, **kwargs)
+            return Outcome(codec.pack(result, f"{self.name}.{name} was executed, but its result"), codec=codec)
         except LOCAL_FAILURES as error:
             if isinstance(error, _APPLICATION_ERRORS) and error.errno is None:
                 return Outcome(error=error)
@@ -109,27 +197,34 @@ class Model:
         except Exception as error:
             return Outcome(error=error)
 
+    # ---- the state -----------------------------------------------------------------------------------------------
+
+    def initial(self, is_basic_format: bool = False) -> bytes:
+        """Return the encoded state of a new object. 0.3.0 has stored a bytearray in it as bytes."""
+        return self._isolated(lambda: self._state.encode(self.cls(), keep_buffers=not is_basic_format))
+
     def encode(self, state: Any) -> bytes:
-        if self._is_custom:
-            return pack(state.snapshot(), f"the result of {self.name}.snapshot")
-        names = [field.name for field in dataclasses.fields(state)]
-        if undeclared := sorted(set(getattr(state, "__dict__", ())) - set(names)):
-            raise TypeError(f"{self.name}.{undeclared[0]} cannot be replicated: declare it as a dataclass field")
-        return pack({name: pack(getattr(state, name), f"{self.name}.{name}") for name in names})
+        return self._isolated(self._state.encode, state)
 
     def decode(self, data: bytes) -> Any:
-        saved = unpack(data)
-        if self._is_custom:
-            return self.cls.restore(saved)
-        if saved.keys() != {field.name for field in dataclasses.fields(self.cls)}:
-            raise TypeError(f"the fields of {self.name} have changed: give it a new version, and upgrade")
-        state = object.__new__(self.cls)  # `__post_init__` must not run a second time
-        for name, value in saved.items():
-            object.__setattr__(state, name, unpack(value))
-        return state
+        return self._isolated(self._state.decode, data)
+
+    def problems(self) -> list[str]:
+        """Describe the parts of the state that checkpoints would fail on, or lose."""
+        if self.has_snapshot:
+            return []
+        return [*unstorable_fields(self.cls()), *unstored_attributes(self.cls, self.commands.values())]
 
     def migrate(self, old: object) -> Any:
-        state = self.cls.migrate(old)
-        if not isinstance(state, self.cls):
-            raise TypeError(f"{self.name}.migrate must return a {self.name}, not {type(state).__name__}")
-        return state
+        """Return the state of this version that follows `old`, which may be changed."""
+        return self._isolated(migration.migrate, self.cls, old)[0]
+
+    def try_migration(self, old: object) -> bool:
+        """Migrate copies of a state, and return whether the upgrade needs the extended format."""
+        state, is_as_released = self._isolated(migration.migrate, self.cls, deepcopy(old))
+        data = self.encode(state)
+        self.decode(data)
+        # A snapshot of an equal state may have another order.
+        if not self.has_snapshot and self.encode(self.migrate(deepcopy(old))) != data:
+            raise TypeError(f"two migrations to {self.name} differ: make `migrate` and the new defaults deterministic")
+        return is_extended(data) or not is_as_released

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
-from zraft.recipes.replicated.errors import Diverged, VersionMismatch
-from zraft.recipes.replicated.layout import Entry, Manifest, digest
-from zraft.recipes.replicated.model import LOCAL_FAILURES, Model, Outcome
+from zraft.recipes.replicated.errors import Diverged, ReplicaFailed, VersionMismatch
+from zraft.recipes.replicated.layout import Checksum, Entry, Manifest, Schema, digest
+from zraft.recipes.replicated.model import LOCAL_FAILURES, Model
+from zraft.recipes.replicated.outcome import Outcome, detached
+from zraft.recipes.replicated.state import unpack_parts
+from zraft.recipes.replicated.values import is_extended, name_of_call
 
 CHECKPOINT_LOG_BYTES = 1024 * 1024
 ENTRY_OVERHEAD_BYTES = 256
@@ -20,84 +24,181 @@ class Checkpoint(NamedTuple):
     is_requested: bool
 
 
-class Replica:
-    """The state after `position` entries. If `apply` raises, the replica must be discarded."""
+class Place(NamedTuple):
+    """Where a call is in the log. The index after the last call of an entry stands for the checkpoint there."""
 
-    def __init__(self, models: Mapping[int, Model], manifest: Manifest, data: bytes) -> None:
+    position: int
+    index: int  # type: ignore[assignment]
+
+
+def skipped_by(entry: Entry, position: int) -> list[Place]:
+    return [Place(position - distance, index) for distance, index in entry.skips]
+
+
+class LocalFailure(ReplicaFailed):
+    """User code failed in a way that a reload may cure."""
+
+
+class CallFailure(LocalFailure):
+    """A call raised an error that may or may not occur on the other replicas."""
+
+    def __init__(self, place: Place, what: str, error: BaseException) -> None:
+        super().__init__(f"{what} at position {place.position} raised {error!r}")
+        self.place = place
+        self.error = error
+
+
+class Replica:
+    """The state after `position` entries. If `apply` raises, the replica must be discarded.
+
+    Attributes:
+        skips: The calls that must not run, because a later entry says that they failed.
+        schemas: The stored schemas, by version.
+        needs_extension: Whether the state cannot be stored in the basic format, in which the object still is.
+    """
+
+    def __init__(
+        self, models: Mapping[int, Model], manifest: Manifest, data: bytes, schemas: Mapping[int, Schema] | None = None
+    ) -> None:
         self._models = models
         self._manifest = manifest
-        self.model = self._model(manifest.version)
-        self.position = manifest.position
+        self.schemas = dict(schemas or {})
+        self.model = self._model(manifest.version, data)
+        self.position = self._loaded_position = manifest.position
         self.revision = manifest.revision
         self.running_hash = manifest.running_hash
+        self.is_extended = manifest.is_extended
+        self.needs_extension = False
         if not manifest.position:
-            data = self.model.encode(self.model.cls())
+            data = self.model.initial(is_basic_format=not self.is_extended)
             if digest(data) != manifest.state_hash:
                 raise VersionMismatch(
-                    f"the initial state of {self.model.name} differs from the stored one: "
-                    "make its defaults deterministic, or give the changed class a new version"
+                    f"the initial state of {self.model.name} differs from the stored one: make its defaults "
+                    "deterministic, give the changed class a new version, or delete the keys of an unused object"
                 )
         self.state = self.model.decode(data)
+        self.skips: set[Place] = set()
         self.checkpoint: Checkpoint | None = None
         self.checkpoint_error: Exception | None = None
         self._hashes = {self.position: self.running_hash}
         self._log_entries = self._log_bytes = 0
 
-    def _model(self, version: int) -> Model:
+    def _model(self, version: int, data: bytes = b"") -> Model:
         if version not in self._models:
             advice = "deploy the new class" if version > max(self._models) else "pass that class as `previous`"
             raise VersionMismatch(f"version {version} of the class is required: {advice}")
-        return self._models[version]
+        model = self._models[version]
+        if version in self.schemas:
+            return model.restricted_to(self.schemas[version])
+        if data and not model.has_snapshot:  # without a schema, only the checkpoint knows the order of the fields
+            return model.restricted_to(model.schema._replace(fields=list(unpack_parts(data))))
+        return model
+
+    def add_schema(self, version: int, schema: Schema) -> None:
+        self.schemas[version] = schema
+        if version == self.model.version:
+            self.model = self._model(version)
 
     def verify(self, position: int, running_hash: bytes) -> None:
         """Raise `Diverged` if another replica's hash differs from the one that this replica had at that position."""
         if self._hashes.get(position, running_hash) != running_hash:
-            raise Diverged(f"replicas disagree at position {position}: make {self.model.name} deterministic")
+            raise Diverged(f"replicas disagree at position {position}")
 
-    def apply(self, data: bytes, revision: int, verify: bool = True) -> list[Outcome]:
-        """Apply the next entry, and return the outcome of each call in it."""
-        entry = Entry.decode(data) if data else Entry(self.position, self.running_hash, [])
+    def checksum(self) -> Checksum:
+        """Hash the results so far and the current state. This takes time in proportion to the size of the state."""
+        data = b""
+        with suppress(Exception):  # the next checkpoint reports it
+            data = self.model.encode(self.state)
+        self.needs_extension |= is_extended(data) and not self.is_extended
+        return Checksum(self.position, digest(self.running_hash + digest(data)))
+
+    def overruled_by(self, entry: Entry) -> list[Place]:
+        """Return the calls that this replica has run, although the next entry says that they failed."""
+        places = skipped_by(entry, self.position + 1)
+        return [place for place in places if place not in self.skips and place.position > self._loaded_position]
+
+    def apply(self, entry: Entry, size: int, revision: int, verify: bool = True) -> list[Outcome]:
+        """Apply the next entry, which was stored in `size` bytes, and return the outcome of each call in it."""
         if verify:
             self.verify(entry.position, entry.running_hash)
+        is_switch = entry.is_extended and not self.is_extended
+        if is_switch:
+            self.is_extended, self.needs_extension = True, False
         if entry.upgrade_to:
             model = self._model(entry.upgrade_to)
             self.state, self.model = model.migrate(self.state), model
-        outcomes = [self.model.run(self.state, call) for call in entry.calls]
-        self.running_hash = digest(b"".join([self.running_hash, *(each.fingerprint for each in outcomes)]))
+        outcomes = [self._run(call, index) for index, call in enumerate(entry.calls)]
+        fingerprints = [each.fingerprint(is_basic_format=not self.is_extended) for each in outcomes]
+        self.running_hash = digest(b"".join([self.running_hash, *fingerprints]))
+        self._log_entries += 1 + len(entry.calls) // 8  # batches count extra, to bound the replay
+        self._log_bytes += size + ENTRY_OVERHEAD_BYTES
+        if not entry.calls or is_switch or self._is_checkpoint_due():
+            self._take_checkpoint(revision, len(entry.calls))
         self.position += 1
         self.revision = revision
-        self._log_entries += 1 + len(entry.calls) // 8  # batches count extra, to bound the replay
-        self._log_bytes += len(data) + ENTRY_OVERHEAD_BYTES
-        if not entry.calls or self._is_checkpoint_due():
-            self._take_checkpoint(is_requested=not entry.calls)
         self._hashes[self.position] = self.running_hash
         self._hashes.pop(self.position - RECENT_HASHES, None)
+        if entry.skips:  # a writer on which those calls succeeded may still send a hash that includes them
+            for position in range(min(skipped_by(entry, self.position)).position, self.position):
+                self._hashes.pop(position, None)
         return outcomes
+
+    def _run(self, call: bytes, index: int) -> Outcome:
+        if self.skips and (self.position + 1, index) in self.skips:
+            return Outcome(is_skipped=True)
+        try:
+            return self.model.run(self.state, call)
+        except VersionMismatch as error:
+            raise VersionMismatch(f"at position {self.position + 1}, {error}") from None
+        except (Exception, SystemExit) as error:
+            return self._failed(index, f"{self.model.name}.{name_of_call(call)}", error)
+
+    def _failed(self, index: int, what: str, error: BaseException) -> Outcome:
+        raise CallFailure(Place(self.position + 1, index), what, detached(error)) from error
 
     def _is_checkpoint_due(self) -> bool:
         """Depends only on the log, so all replicas agree. A large state waits longer, to bound write amplification."""
         is_long = self._log_entries >= self._manifest.checkpoint_every or self._log_bytes >= CHECKPOINT_LOG_BYTES
         return is_long and self._log_bytes >= self._manifest.size // 4
 
-    def _take_checkpoint(self, is_requested: bool) -> None:
+    def _take_checkpoint(self, revision: int, calls: int) -> None:
         self._log_entries = self._log_bytes = 0
+        position, what = self.position + 1, f"the checkpoint of {self.model.name}"
+        if (position, calls) in self.skips:
+            self.checkpoint_error = TypeError(f"{what} at position {position} failed: repair the state")
+            return
         try:
             data = self.model.encode(self.state)
+            if is_extended(data) and not self.is_extended:  # 0.3.0 takes no checkpoint here either
+                self.needs_extension = True
+                return
             # Encoding separates shared references. Running replicas must behave like those that load this checkpoint.
             self.state = self.model.decode(data)
-        except LOCAL_FAILURES:
-            raise
+        except LOCAL_FAILURES as error:
+            self._failed(calls, what, error)
+            return
         except Exception as error:  # not fatal, so that a later command or an upgrade can repair the state
-            self.checkpoint_error = error
+            self.checkpoint_error = detached(error)
             return
         state_hash = digest(data)
         self.running_hash = digest(self.running_hash + state_hash)
         self._manifest = self._manifest._replace(
             version=self.model.version,
-            position=self.position,
-            revision=self.revision,
+            position=position,
+            revision=revision,
             size=len(data),
             state_hash=state_hash,
             running_hash=self.running_hash,
+            is_extended=self.is_extended,
         )
-        self.checkpoint, self.checkpoint_error = Checkpoint(self._manifest, data, is_requested), None
+        self.checkpoint, self.checkpoint_error = Checkpoint(self._manifest, data, not calls), None
+
+
+class Probe(Replica):
+    """Continues after failures, to find all of them in one pass. Its state is of no use."""
+
+    failures: dict[Place, BaseException]
+
+    def _failed(self, index: int, what: str, error: BaseException) -> Outcome:
+        self.failures[Place(self.position + 1, index)] = detached(error)
+        return Outcome(is_skipped=True)

@@ -1,0 +1,175 @@
+"""How instances of a user's classes are taken apart and rebuilt: dataclasses, named tuples, enums and hooks."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable
+from enum import Enum, Flag
+from functools import cached_property
+from typing import Any, NamedTuple, TypeVar
+
+T = TypeVar("T")
+
+
+class Hook(NamedTuple):
+    encode: Callable[[Any], object]
+    decode: Callable[[Any, Any], object]
+
+
+_hooks: dict[type, Hook] = {}
+
+
+def register_type(cls: type[T], *, encode: Callable[[T], object], decode: Callable[[type[T], Any], T]) -> None:
+    """Allow a class and its subclasses in the arguments, results and fields of replicated objects.
+
+        register_type(BaseModel, encode=lambda model: model.model_dump(), decode=lambda cls, data: cls(**data))
+
+    Call it in the module that defines the replicated class. As with dataclasses, an annotation must name each class.
+
+    Args:
+        cls: The class.
+        encode: Converts an instance to supported types. Equal instances must give equal results in every process.
+        decode: Takes the annotated class and a result of `encode`, and returns the instance.
+
+    Raises:
+        TypeError: `cls` is not a class, or a hook is not callable.
+    """
+    if not isinstance(cls, type) or not callable(encode) or not callable(decode):
+        raise TypeError("register_type takes a class, and the functions encode(value) and decode(cls, data)")
+    _hooks[cls] = Hook(encode, decode)
+
+
+class StoredClass:
+    """A class that can be stored. `parts` are the names of the fields or members that stored values may use."""
+
+    kind = ""
+
+    def __init__(self, cls: type[Any], parts: Iterable[str] = ()) -> None:
+        self.cls = cls
+        self.parts = sorted(parts)
+
+    def encode(self, value: Any) -> object:
+        raise NotImplementedError
+
+    def decode(self, data: Any) -> object:
+        raise NotImplementedError
+
+
+class HookedClass(StoredClass):
+    kind = "hook"
+
+    def __init__(self, cls: type[Any], hook: Hook) -> None:
+        super().__init__(cls)
+        self._hook = hook
+
+    def encode(self, value: Any) -> object:
+        return self._hook.encode(value)
+
+    def decode(self, data: Any) -> object:
+        return self._hook.decode(self.cls, data)
+
+
+class EnumClass(StoredClass):
+    """Stores names, because the values from `auto()` change with the order of the members."""
+
+    kind = "enum"
+
+    def encode(self, value: Any) -> object:
+        if not isinstance(value, Flag):
+            names = [value.name]
+        else:
+            members = self.cls.__members__.items()
+            names = sorted(name for name, flag in members if flag.value.bit_count() == 1 and flag in value)
+            if self.decode(names) != value:
+                raise TypeError(f"{value!r} has bits without a name")
+        if added := [name for name in names if name not in self.parts]:
+            raise TypeError(f"{self.cls.__name__}.{added[0]} was added without a new version")
+        return names if isinstance(value, Flag) else names[0]
+
+    def decode(self, data: Any) -> object:
+        if isinstance(data, str):
+            return self._member(data)
+        return self.cls(sum({self._member(name).value for name in data}))
+
+    def _member(self, name: str) -> Any:
+        if name not in self.cls.__members__:
+            raise TypeError(f"the stored member {self.cls.__name__}.{name} was removed or renamed: keep it")
+        return self.cls[name]
+
+
+class RecordClass(StoredClass):
+    """A dataclass or named tuple. Fields outside `parts` are new, and keep their defaults until an upgrade."""
+
+    kind = "record"
+
+    def __init__(self, cls: type[Any]) -> None:
+        self._is_tuple = issubclass(cls, tuple)
+        self._fields = list(cls._fields) if self._is_tuple else field_names(cls)
+        super().__init__(cls, self._fields)
+
+    def encode(self, value: Any) -> object:
+        if not self._is_tuple:
+            check_declared(value, self._fields, ignored=cached_names(self.cls))
+        for name in self._fields:
+            if name not in self.parts and getattr(value, name) != self._default(name):
+                raise TypeError(f"{self.cls.__name__}.{name} was added without a new version")
+        return {name: getattr(value, name) for name in self.parts if name in self._fields}
+
+    def decode(self, data: Any) -> object:
+        if removed := data.keys() - self._fields:
+            raise TypeError(f"the stored field {self.cls.__name__}.{min(removed)} was removed or renamed: keep it")
+        values = {name: data[name] if name in data else self._default(name) for name in self._fields}
+        return self.cls._make(values.values()) if self._is_tuple else assemble(self.cls, values)
+
+    def _default(self, name: str) -> object:
+        if self._is_tuple:
+            if name in self.cls._field_defaults:
+                return self.cls._field_defaults[name]
+        else:
+            field = self.cls.__dataclass_fields__[name]
+            if field.default is not dataclasses.MISSING:
+                return field.default
+            if field.default_factory is not dataclasses.MISSING:
+                return field.default_factory()
+        raise TypeError(f"stored values lack the field {self.cls.__name__}.{name}: give it a default")
+
+
+def stored_class(cls: type[Any]) -> StoredClass | None:
+    """Return how a user's class is stored, or None if it cannot be."""
+    if hook := next((_hooks[base] for base in cls.__mro__ if base in _hooks), None):
+        return HookedClass(cls, hook)
+    if issubclass(cls, Enum):
+        return EnumClass(cls, cls.__members__)
+    if dataclasses.is_dataclass(cls) or (issubclass(cls, tuple) and hasattr(cls, "_fields")):
+        return RecordClass(cls)
+    return None
+
+
+def field_names(cls: type[Any]) -> list[str]:
+    return [field.name for field in dataclasses.fields(cls)]
+
+
+_cached_names: dict[type, frozenset[str]] = {}
+
+
+def cached_names(cls: type[Any]) -> frozenset[str]:
+    """Return the attributes that are not state: those of `cached_property`, and the one that `Generic` adds."""
+    if cls not in _cached_names:
+        names = [name for base in cls.__mro__ for name, each in vars(base).items() if isinstance(each, cached_property)]
+        _cached_names[cls] = frozenset([*names, "__orig_class__"])
+    return _cached_names[cls]
+
+
+def check_declared(value: object, fields: Iterable[str], ignored: Iterable[str]) -> None:
+    """Raise `TypeError` if a dataclass instance has an attribute that storing its fields would lose."""
+    if undeclared := set(getattr(value, "__dict__", ())).difference(fields, ignored):
+        name = f"{type(value).__name__}.{min(undeclared)}"
+        raise TypeError(f"{name} cannot be replicated: declare it as a dataclass field")
+
+
+def assemble(cls: type[T], values: dict[str, object]) -> T:
+    """Build a dataclass instance without running `__post_init__` a second time."""
+    instance = cls.__new__(cls)
+    for name, value in values.items():
+        object.__setattr__(instance, name, value)
+    return instance

@@ -1,0 +1,103 @@
+"""Identifies the code of a class's commands, so that a log entry can say which code its caller ran.
+
+A different id does not mean different behavior: it only makes a replica look for proof that the two agree.
+"""
+
+from __future__ import annotations
+
+import dis
+import hashlib
+import inspect
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from decimal import Decimal
+from enum import Enum
+from types import CodeType, FunctionType
+from typing import Any
+
+_PYTHON = b"%d.%d:" % sys.version_info[:2]
+
+
+def code_id(cls: type, methods: Iterable[Callable[..., Any]]) -> bytes:
+    """Hash these methods, and the functions and constants of the application that they refer to by name.
+
+    Comments, formatting, annotations and the names of local variables do not count.
+    """
+    reader = _Reader(cls)
+    text = "\n".join(line for method in methods for line in reader.describe(method))
+    return _PYTHON + hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:12].encode()
+
+
+def is_comparable(code: bytes) -> bool:
+    """Bytecode changes with the version of Python."""
+    return code.startswith(_PYTHON)
+
+
+class _Reader:
+    def __init__(self, cls: type) -> None:
+        self._cls = cls
+        self._packages = {_package(base) for base in cls.__mro__} - set(sys.stdlib_module_names)
+        self._seen: set[int] = set()
+
+    def describe(self, value: Any) -> Iterator[str]:
+        value = getattr(value, "__func__", value.fget if isinstance(value, property) else value)
+        if _is_constant(value):
+            yield _constant(value)
+        elif isinstance(value, FunctionType | type) and id(value) not in self._seen:
+            self._seen.add(id(value))
+            if _package(value) not in self._packages:
+                return
+            if isinstance(value, FunctionType):
+                yield from self._function(value)
+            elif value not in self._cls.__mro__:
+                for _, member in sorted(vars(value).items()):
+                    # Generated methods are left out, because they change with the order of the fields.
+                    if inspect.isfunction(member) and not inspect.unwrap(member).__code__.co_filename.startswith("<"):
+                        yield from self.describe(member)
+
+    def _function(self, function: FunctionType) -> Iterator[str]:
+        for default in [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]:
+            yield from self.describe(default)
+        yield from self._code(function.__code__, function.__globals__)
+        if wrapped := getattr(function, "__wrapped__", None):
+            yield from self.describe(wrapped)
+
+    def _code(self, code: CodeType, variables: dict[str, Any]) -> Iterator[str]:
+        for instruction in dis.get_instructions(code):
+            value = instruction.argval
+            if isinstance(value, CodeType):
+                yield from self._code(value, variables)
+            elif instruction.opcode in dis.hasconst:
+                yield f"{instruction.opname} {_constant(value)}"
+            elif instruction.opcode in dis.hasname:
+                yield f"{instruction.opname} {value}"
+                for each in self._named(value, variables, is_global=instruction.opname == "LOAD_GLOBAL"):
+                    yield from self.describe(each)
+            else:
+                yield f"{instruction.opname} {instruction.arg}"
+
+    def _named(self, name: str, variables: dict[str, Any], is_global: bool) -> list[object]:
+        if not is_global:
+            return [vars(base)[name] for base in self._cls.__mro__ if name in vars(base) and name[:2] != "__"]
+        # Other globals, such as a host name for log messages, may differ between processes with the same code.
+        value = variables.get(name)
+        is_setting = name.isupper() and isinstance(value, int | float | Decimal)
+        return [value] if is_setting or isinstance(value, FunctionType | type) else []
+
+
+def _package(value: type | FunctionType) -> str:
+    return str(value.__module__).partition(".")[0]
+
+
+def _is_constant(value: object) -> bool:
+    if type(value) in (tuple, frozenset):
+        return all(map(_is_constant, value))  # type: ignore[call-overload]
+    return isinstance(value, Enum) or type(value) in (type(None), bool, int, float, str, bytes, Decimal)
+
+
+def _constant(value: Any) -> str:
+    if type(value) is frozenset:
+        return f"{{{sorted(map(_constant, value))}}}"
+    if type(value) is tuple:
+        return f"({list(map(_constant, value))})"
+    return str(value.name) if isinstance(value, Enum) else repr(value)

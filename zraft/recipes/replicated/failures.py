@@ -1,0 +1,128 @@
+"""Decides what becomes of a call that repeatedly raises an error such as `OSError` or `RecursionError`.
+
+Its argument may be the cause, and then every replica fails. Or the cause may be local, and others have applied it. So
+the replica waits before the call, and requests a checkpoint. If another replica publishes one, it continues from there.
+If none does, it appends an entry that tells all replicas to skip the call, and the caller gets the error.
+
+A skipped call has no effect at all, because how far it got may differ between processes. It must not have been
+acknowledged, which only its caller's process knows for sure. Other processes decide only if that one has left no sign
+of success, ran the same code, and the error is one that arguments cause.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+
+from zraft.client.txn import key, put
+from zraft.client.values import KeyValue
+from zraft.errors import PermissionDenied
+from zraft.recipes.replicated import loading
+from zraft.recipes.replicated.errors import ReplicaFailed
+from zraft.recipes.replicated.follower import Follower, skips_in
+from zraft.recipes.replicated.layout import NO, YES, Entry, code_of
+from zraft.recipes.replicated.replica import CallFailure, Place, Probe
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS = 0.05
+CALLER_SECONDS = 0.5
+"""How long the caller's process waits for a sign that another replica has applied the call."""
+WITNESS_SECONDS = 2.0
+"""How long other processes wait, for that sign or for the caller's decision."""
+GIVE_UP_SECONDS = 10.0
+_ARGUMENT_ERRNOS = {None, errno.EDOM, errno.EILSEQ, errno.EINVAL, errno.EOVERFLOW, errno.ERANGE}
+
+
+class Resolution:
+    """Resolves one failure. The follower is invalid at the start, and can be loaded again at the end."""
+
+    def __init__(self, follower: Follower, failure: CallFailure, recover: bool) -> None:
+        self._follower = follower
+        self._failure = failure
+        self._position = failure.place.position
+        self._recover = recover
+
+    async def run(self) -> None:
+        """Return once the call is skipped or behind a checkpoint. Raises `ReplicaFailed` if neither happens."""
+        follower, now = self._follower, self._follower.waiting.now
+        follower.is_stalled = True
+        started, loaded = now(), await follower.read()
+        if loaded.status.manifest.position >= self._position:
+            return
+        # The failures after the first may be its consequences, so each of them has to repeat as well.
+        first = self._probe(loaded)
+        errors = {place: error for place, error in self._probe(loaded).items() if place in first}
+        errors[self._failure.place] = self._failure.error
+        follower.errors |= errors
+        follower.replay(loaded, verify=not self._recover, until=self._position - 1)  # so that stale queries work
+        margin = now() - started  # a healthy replica needs about as long for its checkpoint
+        claim, quiet_since = None, 0.0
+        while True:
+            follower.check()
+            status, data, entries = await follower.read()
+            if data is not None or status.manifest.position >= self._position:
+                follower.is_valid = False
+                return
+            if self._failure.place in skips_in(entries, self._position - 1):
+                return
+            if status.claim.mod_revision != claim:  # a checkpoint is making progress
+                claim, quiet_since = status.claim.mod_revision, now()
+                with suppress(PermissionDenied):
+                    await loading.request_checkpoint(follower.client, follower.keys)
+            waited = now() - quiet_since - margin
+            if self._failure.place in (places := self._decidable(errors, status, entries, waited)):
+                with suppress(PermissionDenied):
+                    await self._skip(places, status)
+            if waited > GIVE_UP_SECONDS:
+                advice = "fix the class or its environment, or open it once with recover=True to skip the command"
+                raise ReplicaFailed(f"{self._failure}: {advice}") from self._failure.error
+            await follower.sleep(POLL_SECONDS)
+
+    def _probe(self, loaded: loading.Loaded) -> dict[Place, BaseException]:
+        status = loaded.status
+        probe = Probe(self._follower.models, status.manifest, loaded.data or b"", status.schemas)
+        probe.failures, probe.skips = {}, skips_in(loaded.entries, probe.position)
+        with suppress(Exception):  # for example a later upgrade, which the replica will report when it gets there
+            for each in loaded.entries:
+                probe.apply(Entry.decode(each.value), len(each.value), each.mod_revision, verify=False)
+        return probe.failures
+
+    def _decidable(
+        self, errors: Mapping[Place, BaseException], status: loading.Status, entries: list[KeyValue], waited: float
+    ) -> list[Place]:
+        """Return the calls that this process may skip now. The entries start with the first failure."""
+        follower = self._follower
+        seen = [Entry.decode(each.value).position for each in entries]
+        if max(follower.evidence.applied, status.checksum.position, *seen) >= self._position:
+            return []  # it has succeeded somewhere
+        is_callers = entries[0].key in follower.outcomes and status.claim.value != YES
+        if waited < (CALLER_SECONDS if is_callers else WITNESS_SECONDS):
+            return []
+        return [
+            place for place in errors if self._may_skip(entries[place.position - self._position].key, errors[place])
+        ]
+
+    def _may_skip(self, log_key: bytes, error: BaseException) -> bool:
+        follower = self._follower
+        if log_key in follower.outcomes:
+            return True
+        if self._recover:
+            return not isinstance(error, ImportError)
+        is_same_code = code_of(log_key) in (b"", follower.replica.model.code)
+        if isinstance(error, OSError):
+            return is_same_code and error.errno in _ARGUMENT_ERRNOS
+        return is_same_code and isinstance(error, RecursionError | ValueError)  # the latter if it cannot be decoded
+
+    async def _skip(self, places: list[Place], status: loading.Status) -> None:
+        follower, keys = self._follower, self._follower.keys
+        skips = [(status.position + 1 - place.position, place.index) for place in places]
+        entry = Entry(-1, b"", [], is_extended=True, skips=skips)
+        # Rewriting the claim fences a replica that has just started to publish a state with these calls.
+        conditions, writes = keys.append_after(status.position, status.revision, entry)
+        conditions.append(key(keys.claim).mod_revision == status.claim.mod_revision)
+        if (await follower.client.txn(conditions, [*writes, put(keys.claim, NO)])).succeeded:
+            others = f", and so were {len(places) - 1} later ones" if len(places) > 1 else ""
+            log.error("%s: %s; it was skipped%s", keys.title, self._failure, others)

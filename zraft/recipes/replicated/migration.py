@@ -1,0 +1,68 @@
+"""Converts the state of one version of a class to the next."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from copy import deepcopy
+from typing import Any
+
+from zraft.recipes.replicated.state import attributes, defining_class
+
+
+def check_upgrade(cls: type[Any], previous: type[Any]) -> None:
+    """Raise `TypeError` if `cls` cannot follow `previous`."""
+    old_version = getattr(previous, "version", 1)
+    if getattr(cls, "version", 1) <= old_version:
+        raise TypeError(f"{cls.__name__} needs a `version` above {old_version} to migrate from {previous.__name__}")
+    if not hasattr(cls, "migrate"):
+        _copy_fields(cls, previous())
+
+
+def migrate(cls: type[Any], old: object) -> tuple[Any, bool]:
+    """Return the new state, and whether 0.3.0, which runs any `migrate` that it finds, would compute the same."""
+    owner = defining_class(cls, "migrate")
+    if owner is None:
+        return _copy_fields(cls, old), True
+    is_of_earlier_version = 1 < getattr(owner, "version", 1) < cls.version
+    if not is_of_earlier_version and not isinstance(old, owner):
+        return _run(cls, old), True
+    # The hook is inherited. One that looks at the version was written for all of them, but may predate a field.
+    code = getattr(getattr(cls.migrate, "__func__", cls.migrate), "__code__", None)
+    is_general = not is_of_earlier_version or "version" in getattr(code, "co_names", ())
+    try:
+        new = _run(cls, deepcopy(old))
+    except (AttributeError, LookupError, TypeError, ValueError):
+        if is_general:
+            raise
+        return _copy_fields(cls, old), False
+    before, after, defaults = _fields(old), _fields(new), _fields(cls())
+    changed = [name for name in before if name in after and after[name] != before[name]]
+    if not is_general:
+        return (_copy_fields(cls, old), False) if changed or before.keys() - after.keys() else (new, True)
+    dropped = [name for name in changed if name in defaults and after[name] == defaults[name]]
+    for name in dropped:
+        object.__setattr__(new, name, before[name])
+    return new, not dropped
+
+
+def _run(cls: type[Any], old: object) -> Any:
+    state = cls.migrate(old)
+    if not isinstance(state, cls):
+        raise TypeError(f"{cls.__name__}.migrate must return a {cls.__name__}, not {type(state).__name__}")
+    return state
+
+
+def _fields(state: object) -> Mapping[str, Any]:
+    return {name: value for name, value in attributes(state).items() if name != "version"}
+
+
+def _copy_fields(cls: type[Any], old: object) -> Any:
+    new, values = cls(), _fields(old)
+    # Other classes can gain attributes after `__init__`, so only a subclass is known to use all of them.
+    is_open = issubclass(cls, type(old)) and not dataclasses.is_dataclass(cls)
+    if not is_open and (removed := values.keys() - _fields(new).keys()):
+        raise TypeError(f"{cls.__name__} has no field {min(removed)!r}: give it its own classmethod migrate(old)")
+    for name, value in values.items():
+        object.__setattr__(new, name, value)
+    return new

@@ -1,0 +1,108 @@
+"""Encodes the state of a replicated object: the fields of a dataclass, or the result of its `snapshot`."""
+
+from __future__ import annotations
+
+import dataclasses
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+
+from zraft.recipes.replicated.classes import assemble, cached_names, check_declared, field_names
+from zraft.recipes.replicated.values import EXTENDED, Codec, is_extended
+from zraft.wire.objects import pack, unpack
+
+_MISSING = object()
+
+
+def attributes(state: object) -> dict[str, Any]:
+    """Return the fields of a dataclass instance, or else its attributes."""
+    cls = type(state)
+    if dataclasses.is_dataclass(cls):
+        names = field_names(cls)
+    else:
+        slots = [name for base in cls.__mro__ for name, each in vars(base).items() if _is_slot(each)]
+        names = [name for name in [*slots, *getattr(state, "__dict__", ())] if name not in cached_names(cls)]
+    return {name: getattr(state, name) for name in names if hasattr(state, name)}
+
+
+def _is_slot(member: object) -> bool:
+    return type(member).__name__ == "member_descriptor"
+
+
+def defining_class(cls: type, name: str) -> type | None:
+    return next((base for base in cls.__mro__ if name in vars(base)), None)
+
+
+def unpack_parts(data: bytes) -> Any:
+    """Return the outer structure of a state, whose parts are encoded separately."""
+    return unpack(data.removeprefix(EXTENDED))
+
+
+class FieldState:
+    """Stores each field of a dataclass, in the order of `fields`."""
+
+    def __init__(self, cls: type[Any], codec: Codec, fields: list[str]) -> None:
+        self._cls = cls
+        self._codec = codec
+        self._fields = fields
+
+    def encode(self, state: Any, keep_buffers: bool = True) -> bytes:
+        check_declared(state, self._fields, ignored=cached_names(self._cls))
+        parts = {
+            name: self._codec.pack(getattr(state, name), f"{self._cls.__name__}.{name}", keep_buffers)
+            for name in self._fields
+        }
+        has_cache = any(name not in parts for name in getattr(state, "__dict__", ()))  # which 0.3.0 rejects
+        return EXTENDED * (has_cache or any(map(is_extended, parts.values()))) + pack(parts)
+
+    def decode(self, data: bytes) -> Any:
+        parts = unpack_parts(data)
+        if parts.keys() != set(self._fields):
+            raise TypeError(f"the fields of {self._cls.__name__} have changed: give it a new version, and upgrade")
+        return assemble(self._cls, {name: self._codec.unpack(part) for name, part in parts.items()})
+
+
+class SnapshotState:
+    """Stores the result of `snapshot`, and beside it the fields of subclasses that the inherited hooks would lose."""
+
+    def __init__(self, cls: type[Any], codec: Codec) -> None:
+        self._cls = cls
+        self._codec = codec
+        owners = {defining_class(cls, "snapshot"), defining_class(cls, "restore")} - {cls}
+        self._covered = set.intersection(*map(_declared_by, owners)) if owners else None
+
+    def encode(self, state: Any, keep_buffers: bool = True) -> bytes:
+        name = self._cls.__name__
+        snapshot = self._codec.pack(state.snapshot(), f"the result of {name}.snapshot")
+        lost = {
+            field: self._codec.pack(value, f"{name}.{field}, which the inherited snapshot leaves out,", keep_buffers)
+            for field, value in sorted(self._lost(state, snapshot).items())
+        }
+        return EXTENDED + pack([snapshot, lost]) if lost or is_extended(snapshot) else snapshot
+
+    def _lost(self, state: object, snapshot: bytes) -> dict[str, object]:
+        if self._covered is None:
+            return {}
+        added = {name: value for name, value in attributes(state).items() if name not in self._covered}
+        restored = self._cls.restore(self._codec.unpack(snapshot)) if added else None
+        return {name: value for name, value in added.items() if _differs(value, getattr(restored, name, _MISSING))}
+
+    def decode(self, data: bytes) -> Any:
+        snapshot, lost = unpack_parts(data) if is_extended(data) else (data, {})
+        state = self._cls.restore(self._codec.unpack(snapshot))
+        for name, part in lost.items():
+            object.__setattr__(state, name, self._codec.unpack(part))
+        return state
+
+
+def _declared_by(owner: type | None) -> set[str]:
+    if owner is not None and dataclasses.is_dataclass(owner):
+        return set(field_names(owner))
+    with suppress(TypeError):  # an abstract class, or one whose constructor takes arguments
+        return set(attributes(owner())) if owner else set()
+    return set()
+
+
+def _differs(value: object, restored: object) -> bool:
+    is_comparable = type(value).__eq__ is not object.__eq__ or value is None or isinstance(value, Enum)
+    return bool(value != restored) if is_comparable else type(value) is not type(restored)

@@ -1,0 +1,217 @@
+"""Encodes values canonically. This is stored data, so it must stay readable.
+
+Values of the basic types use `zraft.wire.objects`, which every release reads. Any other value is *extended*: it starts
+with a byte that msgpack never uses, so that 0.3.0 cannot misread it. In it, an array that starts with a tag is a value
+of another type.
+
+The encoding follows the values, not the annotations. Libraries that convert by annotation would turn a tuple into a
+list or an int into a float, and sort either both sets and dictionaries or neither.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable, Mapping
+from copy import copy
+from datetime import date, datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
+from typing import Any, NamedTuple
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgpack
+
+from zraft.recipes.replicated.classes import HookedClass, StoredClass, stored_class
+from zraft.wire import objects
+
+EXTENDED = b"\xc1"
+MAX_ARGUMENT_DEPTH = 400
+"""Below the limit of msgpack, so that a state that contains an argument can still be stored."""
+
+Layouts = Mapping[str, list[str]]
+"""The kind of each class, followed by its parts."""
+
+
+class _Buffer(NamedTuple):
+    """Stands in for a bytearray, which msgpack would pack as bytes."""
+
+    data: bytes
+
+
+class _Standard(NamedTuple):
+    tag: int
+    encode: Callable[[Any], list[Any]]
+    decode: Callable[..., object]
+
+
+def _encode_time(value: datetime | time) -> list[Any]:
+    zone: object = value.tzinfo
+    if isinstance(zone, ZoneInfo) and zone.key:
+        zone = zone.key
+    elif isinstance(zone, tzinfo) and (zone := zone.utcoffset(None)) is None:
+        raise TypeError(f"unsupported time zone {value.tzinfo!r}: use zoneinfo.ZoneInfo or a fixed offset")
+    return [value.replace(tzinfo=None).isoformat(), zone, value.fold]
+
+
+def _time_decoder(cls: type[datetime] | type[time]) -> Callable[..., object]:
+    def decode(text: str, zone: str | timedelta | None, fold: int) -> object:
+        info = None if zone is None else ZoneInfo(zone) if isinstance(zone, str) else timezone(zone)
+        return cls.fromisoformat(text).replace(tzinfo=info, fold=fold)
+
+    return decode
+
+
+_STANDARD: dict[type, _Standard] = {
+    tuple: _Standard(0, list, lambda *items: items),
+    set: _Standard(1, list, lambda *items: set(items)),
+    frozenset: _Standard(2, list, lambda *items: frozenset(items)),
+    datetime: _Standard(3, _encode_time, _time_decoder(datetime)),
+    date: _Standard(4, lambda value: [value.isoformat()], date.fromisoformat),
+    time: _Standard(5, _encode_time, _time_decoder(time)),
+    timedelta: _Standard(6, lambda value: [value.days, value.seconds, value.microseconds], timedelta),
+    Decimal: _Standard(7, lambda value: [str(value).upper()], Decimal),  # the context decides the case of "E"
+    UUID: _Standard(8, lambda value: [value.bytes], lambda data: UUID(bytes=data)),
+    _Buffer: _Standard(9, list, bytearray),
+}
+_CLASS_TAG = 10
+_DECODERS = {standard.tag: standard.decode for standard in _STANDARD.values()}
+_TAGS = [msgpack.ExtType(tag, b"") for tag in range(_CLASS_TAG + 1)]
+_CONTAINERS = frozenset([list, tuple, dict])
+
+BUILT_IN = frozenset([type(None), bool, int, float, str, bytes, bytearray, *_CONTAINERS, *_STANDARD])
+"""The types that need no annotation."""
+
+
+def is_extended(data: bytes) -> bool:
+    return data[:1] == EXTENDED
+
+
+def name_of_call(call: bytes) -> str:
+    """Read the name of the method, even if the arguments cannot be decoded."""
+    reader = msgpack.Unpacker()
+    reader.feed(call.removeprefix(EXTENDED))
+    reader.read_array_header()
+    return str(reader.unpack())
+
+
+class Codec:
+    """Encodes the built-in types and the given classes. Stored names select among these, and are never imported."""
+
+    def __init__(self, classes: Mapping[str, StoredClass], unrecorded: frozenset[type] = frozenset()) -> None:
+        self._classes = classes
+        self._names = {stored.cls: name for name, stored in classes.items()}
+        self._unrecorded = unrecorded
+
+    @property
+    def layouts(self) -> Layouts:
+        return {name: [stored.kind, *stored.parts] for name, stored in self._classes.items()}
+
+    def restricted_to(self, recorded: Layouts) -> Codec:
+        """Return a codec that writes only what the classes of `recorded` can read, and follows renamed classes."""
+        new = {name: layout for name, layout in self.layouts.items() if name not in recorded}
+        classes = {}
+        for name, layout in recorded.items():
+            candidates = [name] if name in self._classes else [other for other in new if new[other] == layout]
+            if len(candidates) == 1:
+                classes[name] = copy(self._classes[candidates[0]])
+                classes[name].parts = layout[1:]
+        return Codec(classes, frozenset(self._names) - {stored.cls for stored in classes.values()})
+
+    def pack(self, value: object, where: str, keep_buffers: bool = False) -> bytes:
+        """Encode a value. Raises a `TypeError` that starts with `where` if it cannot be stored.
+
+        Without `keep_buffers`, a bytearray among basic types becomes bytes.
+        """
+        try:
+            data = objects.pack(value)
+            if not keep_buffers or not _has_buffers(value):
+                return data
+        except TypeError:
+            pass
+        try:
+            return EXTENDED + self._pack_extended(value)
+        except (TypeError, ValueError, OverflowError) as error:
+            raise TypeError(f"{where} cannot be replicated: {error}") from None
+
+    def _pack_extended(self, value: object) -> bytes:
+        packed: bytes = msgpack.packb(_wrap_buffers(value), strict_types=True, default=self._tagged)
+        return packed
+
+    def _tagged(self, value: Any) -> list[Any]:
+        cls = type(value)
+        if cls not in _STANDARD:
+            name = self._names.get(cls) or self._name_of_base(value)
+            return [_TAGS[_CLASS_TAG], name, _wrap_buffers(self._classes[name].encode(value))]
+        items = _STANDARD[cls].encode(value)
+        if cls is set or cls is frozenset:
+            items.sort(key=None if set(map(type, items)) in ({str}, {int}) else self._pack_extended)
+        return [_TAGS[_STANDARD[cls].tag], *items]
+
+    def _name_of_base(self, value: object) -> str:
+        """Find the annotated base class that decodes to the value's class, as `Path` does for `PosixPath`."""
+        cls = type(value)
+        for name, stored in self._classes.items():
+            is_hooked = isinstance(stored, HookedClass) and isinstance(value, stored.cls)
+            if is_hooked and type(stored.decode(stored.encode(value))) is cls:
+                return name
+        if cls is int:
+            raise TypeError("an int is limited to 64 bits")
+        if cls in self._unrecorded:
+            raise TypeError(f"the class {cls.__name__} was added without a new version")
+        if stored_class(cls):
+            raise TypeError(f"name the class {cls.__name__} in the annotation of a field, parameter or result")
+        raise TypeError(f"unsupported type {cls.__name__}: convert it, or call zraft.recipes.register_type")
+
+    def unpack(self, data: bytes) -> Any:
+        if not is_extended(data):
+            return objects.unpack(data)
+        return msgpack.unpackb(memoryview(data)[1:], strict_map_key=False, list_hook=self._untagged)
+
+    def _untagged(self, items: list[Any]) -> object:
+        if not items or type(items[0]) is not msgpack.ExtType:
+            return items
+        if (tag := items[0].code) == _CLASS_TAG:
+            return self.instance(items[1], items[2])
+        if tag not in _DECODERS:
+            raise TypeError(f"a stored value has the unknown tag {tag}: upgrade zraft")
+        return _DECODERS[tag](*items[1:])
+
+    def instance(self, name: str, data: object) -> object:
+        if name not in self._classes:
+            raise TypeError(f"stored values use the class {name}, which no annotation names: keep it")
+        return self._classes[name].decode(data)
+
+
+def _children(level: list[object]) -> list[object]:
+    """Return the items of the basic containers among these values. This is much faster than recursion."""
+    return gc.get_referents(*[each for each in level if type(each) in _CONTAINERS])
+
+
+def is_too_deep(value: object) -> bool:
+    """Return whether a value that has been packed is nested too deeply for an argument."""
+    level = [value]
+    for _ in range(MAX_ARGUMENT_DEPTH):
+        level = _children(level)
+        if not level:
+            return False
+    return True
+
+
+def _has_buffers(value: object) -> bool:
+    level: list[object] = [value]
+    seen: set[int] = set()  # the value may contain itself
+    while level:
+        if bytearray in set(map(type, level)):
+            return True
+        containers = {id(each): each for each in level if type(each) in _CONTAINERS and id(each) not in seen}
+        seen.update(containers)
+        level = gc.get_referents(*containers.values())
+    return False
+
+
+def _wrap_buffers(value: Any) -> object:
+    if not _has_buffers(value):
+        return value
+    if type(value) is dict:
+        return {key: _wrap_buffers(item) for key, item in value.items()}
+    return _Buffer(bytes(value)) if type(value) is bytearray else type(value)(map(_wrap_buffers, value))
