@@ -33,6 +33,7 @@ COMMANDS = {
     "lock": "locks:lock_command",
     "locks": "locks:locks_command",
     "members": "members:members_group",
+    "objects": "objects:objects_group",
     "range": "key_values:range_command",
     "recover": "recover:recover_command",
     "restore": "restore:restore_command",

@@ -80,7 +80,9 @@ RULES = {
     "ZeroMQ stays at the edges": Reserved(
         ("zmq",), ("zraft/net/", "zraft/bus/", "zraft/ports/", "zraft/client/", "zraft/node/")
     ),
-    "only codecs use msgpack": Reserved(("msgpack",), ("zraft/wire/", "zraft/statemachine/codec.py")),
+    "only codecs use msgpack": Reserved(
+        ("msgpack",), ("zraft/wire/", "zraft/statemachine/codec.py", "zraft/recipes/replicated/values.py")
+    ),
     "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),
     "threading is restricted": Reserved(
         ("threading", "_thread", "concurrent.futures", "multiprocessing"),

@@ -65,9 +65,21 @@ def export_command(session: CliSession, backup: Path | None, revision: int | Non
 
 
 def _print_lines(entries: Iterable[KeyValue]) -> None:
+    from zraft.recipes.replicated.layout import object_name
+
+    objects = []
     for entry in entries:
+        if (name := object_name(*entry)) is not None:
+            objects.append(name)
         fields = {"key": output.json_bytes(entry.key), "value": output.json_bytes(entry.value)}
         output.print_json({**fields, "lease": entry.lease} if entry.lease else fields)
+    if objects:
+        output.echo(f"`import` cannot restore {_objects(objects)}: use `zraft-cli objects dump`", err=True)
+
+
+def _objects(names: list[bytes]) -> str:
+    others = f" and {len(names) - 1} more" if len(names) > 1 else ""
+    return f"the replicated object '{output.printable(names[0])}'{others}"
 
 
 def _entries_of(client: Client, prefix: bytes, revision: int) -> Iterator[KeyValue]:
@@ -121,7 +133,7 @@ def import_command(
     --continue-revisions, which requires the admin role and ends running watches.
 
     The whole input is validated first, but a large import is not atomic. Other keys are left unchanged. Keys that were
-    attached to a lease are skipped; their owners must set them again.
+    attached to a lease are skipped; their owners must set them again. For replicated objects, use `objects load`.
     """
     from zraft.txn import put
 
@@ -145,8 +157,9 @@ def import_command(
                     f"the keys got revisions below etcd's ({records.etcd_revision}), so clients that resume from one "
                     "would miss changes: to migrate such clients, repeat the import with --continue-revisions"
                 )
+            kept = _existing_objects(client, records.objects, warnings)
             try:
-                for puts in _batches(records.puts()):
+                for puts in _batches(each for each in records.puts() if not _is_owned(each[0], kept)):
                     client.txn([], [put(key, value) for key, value in puts.items()], **given(fence=fence))
                     done += len(puts)
                     show(done, total)
@@ -157,6 +170,28 @@ def import_command(
     session.print({"imported": done}, f"imported {done} keys")
     for warning in warnings:
         click.echo(warning, err=True)
+
+
+def _existing_objects(client: Client, names: list[bytes], warnings: list[str]) -> set[bytes]:
+    """Return the objects whose keys must not be overwritten, and add a warning about them and about the others."""
+    from zraft.recipes.replicated.layout import Layout
+
+    existing = [name for name in names if client.get(Layout(name).manifest) is not None]
+    advice = "use `zraft-cli objects dump` and `load`"
+    if existing:
+        warnings.append(f"the keys of {_objects(existing)} were skipped, because it exists: {advice}")
+    if copied := sorted(set(names) - set(existing)):
+        warnings.append(f"{_objects(copied)} cannot be opened, because an import changes revisions: {advice}")
+    return set(existing)
+
+
+def _is_owned(key: bytes, objects: set[bytes]) -> bool:
+    if not objects:
+        return False
+    from zraft.recipes.replicated.layout import Layout
+
+    names = [key[:at] for at, byte in enumerate(key) if byte == ord("/")]
+    return any(name in objects and Layout(name).owns(key) for name in names)
 
 
 def _batches(puts: Iterable[tuple[bytes, bytes]]) -> Iterator[dict[bytes, bytes]]:

@@ -38,10 +38,13 @@ class ImportFile:
         self._allow_empty_values = allow_empty_values
         self.etcd_revision = 0
         """After `check`, the highest revision in the headers of an etcd export; otherwise 0."""
+        self.objects: list[bytes] = []
+        """After `check`, the names of the replicated objects whose keys are in the file."""
 
     def check(self) -> tuple[int, list[str]]:
         """Return the number of keys to import, and warnings. Raises Failure for invalid or ambiguous input."""
         from zraft.client.requests import checked_key, checked_value
+        from zraft.recipes.replicated.layout import object_name
 
         detector = Base64Detector(_is_native_layout(self._path))
         total = leased = flagged = value_bytes = 0
@@ -58,6 +61,8 @@ class ImportFile:
                     with checked_at(""):
                         checked_key(record.key)
                         checked_value(record.value)
+                if (name := object_name(record.key, record.value)) is not None:
+                    self.objects.append(name)
                 total += 1
                 flagged += record.has_flags
                 value_bytes += len(record.value)

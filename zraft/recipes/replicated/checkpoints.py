@@ -159,13 +159,6 @@ class Checkpointer:
             raise ClaimLost
         self._claim = result.revision
 
-    def _puts(self, manifest: Manifest, numbers: range, data: bytes) -> list[Operation]:
-        size = manifest.chunk_bytes
-        return [
-            put(self._keys.chunk(manifest.slot, number), data[number * size : (number + 1) * size].ljust(size, b"\0"))
-            for number in numbers
-        ]
-
     async def _upload(self, manifest: Manifest, data: bytes) -> list[Operation]:
         """Write the chunks, and return those beyond the quota, for which `_publish` may find room."""
         missing = await self._reserve.allocate(manifest, [self._keys.reserve])
@@ -173,8 +166,8 @@ class Checkpointer:
             raise _too_large(manifest)
         allocated = manifest.chunks - missing
         for group in manifest.groups(0, allocated):
-            await self._fenced(self._puts(manifest, group, data))
-        return self._puts(manifest, range(allocated, manifest.chunks), data)
+            await self._fenced(self._keys.chunk_puts(manifest, group, data))
+        return self._keys.chunk_puts(manifest, range(allocated, manifest.chunks), data)
 
     async def _publish(self, manifest: Manifest, chunks: list[Operation]) -> None:
         keys = self._keys

@@ -36,6 +36,7 @@ NO, YES = b"0", b"1"
 LOADING = b"loading"
 """The manifest of an object that is being loaded from a dump."""
 _BASIC_FORMAT, _EXTENDED_FORMAT = b"\x01", b"\x02"
+_MANIFEST_KEY = b"/live/manifest"
 _CHECKSUM = struct.Struct(">Q16s")
 _MANIFEST = struct.Struct(">7Q16s16s")
 WRITE_BYTES = 512 * 1024
@@ -161,6 +162,12 @@ class Manifest(NamedTuple):
         return cls._make([*_MANIFEST.unpack(data[1:]), data[:1] == _EXTENDED_FORMAT])
 
 
+def object_name(name: bytes, value: bytes) -> bytes | None:
+    """Return the name of the object whose manifest this key and value are, if they are one."""
+    is_manifest = name.endswith(_MANIFEST_KEY) and (value == LOADING or len(value) == 1 + _MANIFEST.size)
+    return name.removesuffix(_MANIFEST_KEY) if is_manifest else None
+
+
 class Layout:
     """The keys of one object. `created` tells it apart from a later object with the same name."""
 
@@ -171,7 +178,7 @@ class Layout:
         self.head = self.live + b"head"
         self.log = self.live + b"log/"
         self.request = self.live + b"request"
-        self.manifest = self.live + b"manifest"
+        self.manifest = name + _MANIFEST_KEY
         self.diverged = self.live + b"diverged"
         self.checksum = self.live + b"checksum"
         self.schemas = self.live + b"schema/"
@@ -191,11 +198,21 @@ class Layout:
         """Return all keys that the object may write or delete."""
         return [prefix(self.live), prefix(self._chunks), prefix(self.reserve), key(self.claim), key(self.ids)]
 
+    def owns(self, name: bytes) -> bool:
+        return name.startswith((self.live, self._chunks, self.reserve)) or name in (self.claim, self.ids)
+
     def slot(self, slot: int) -> bytes:
         return self._chunks + b"%d/" % slot
 
     def chunk(self, slot: int, number: int) -> bytes:
         return self.slot(slot) + b"%08d" % number
+
+    def chunk_puts(self, manifest: Manifest, numbers: range, data: bytes) -> list[Operation]:
+        size = manifest.chunk_bytes
+        return [
+            put(self.chunk(manifest.slot, number), data[number * size : (number + 1) * size].ljust(size, b"\0"))
+            for number in numbers
+        ]
 
     def writable(self) -> list[Comparison]:
         """The conditions of every write: this is still the same object, and it has not diverged."""

@@ -69,13 +69,12 @@ class Lifecycle:
         """Create the object unless it exists. During an upgrade, it gets the version that all processes have."""
         client, keys, models = self._follower.client, self._follower.keys, self._follower.models
         problems = [problem for model in models.values() for problem in model.problems()]
-        while (head := await client.get_entry(keys.head)) is None:
+        while not await loading.find(client, keys):
             if problems:
                 raise TypeError(problems[0])
             await loading.create(client, keys, self._first_keys(models))
         for problem in dict.fromkeys(problems):
             log.warning("%s: %s", keys.title, problem)
-        keys.created = head.create_revision
 
     def _first_keys(self, models: Mapping[int, Model]) -> dict[bytes, bytes]:
         keys, model = self._follower.keys, models[min(models)]

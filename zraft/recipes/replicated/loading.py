@@ -59,6 +59,20 @@ def initial_keys(keys: Layout, manifest: Manifest) -> dict[bytes, bytes]:
     }
 
 
+async def find(client: AsyncClient, keys: Layout) -> bool:
+    """Bind `keys` to the object that has their name now. Return False if there is none."""
+    head, manifest = (await client.txn([], [txn.range(txn.key(keys.head)), txn.get(keys.manifest)])).results
+    _check_not_loading(keys, manifest)
+    if head:
+        keys.created = head[0].create_revision
+    return bool(head)
+
+
+def _check_not_loading(keys: Layout, manifest: bytes | None) -> None:
+    if manifest == LOADING:
+        raise Unavailable(f"{keys.title} is being loaded from a dump: wait, or repeat `zraft-cli objects load`")
+
+
 async def create(client: AsyncClient, keys: Layout, values: dict[bytes, bytes]) -> None:
     """Write the first keys of an object, unless it exists. Raises if they would replace other keys."""
     result = await client.txn(
@@ -76,8 +90,7 @@ async def read_status(client: AsyncClient, keys: Layout, accept_diverged: bool =
     reads = [*map(txn.key, names), txn.key(keys.checksum), txn.prefix(keys.schemas)]
     result = await client.txn([], [txn.range(each) for each in reads])
     *fixed, checksum, schemas = result.results
-    if fixed[1] and fixed[1][0].value == LOADING:
-        raise Unavailable(f"{keys.title} is being loaded from a dump: wait, or repeat `zraft-cli objects load`")
+    _check_not_loading(keys, fixed[1][0].value if fixed[1] else None)
     if not fixed[0] or fixed[0][0].create_revision != keys.created:
         raise ReplicaFailed(DELETED)
     if not all(found and found[0].mod_revision >= keys.created for found in fixed):

@@ -1,0 +1,100 @@
+"""Describes an object as JSON data, without its class."""
+
+from __future__ import annotations
+
+import base64
+import json
+import math
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from zraft.recipes.replicated.follower import skips_in
+from zraft.recipes.replicated.layout import Entry, code_of
+from zraft.recipes.replicated.loading import Loaded
+from zraft.recipes.replicated.state import unpack_parts
+from zraft.recipes.replicated.values import Codec, is_extended, name_of_call
+
+
+@dataclass(eq=False)
+class _Instance:
+    name: str
+    data: object
+
+
+class _Reader(Codec):
+    def instance(self, name: str, data: object) -> object:
+        return _Instance(name, data)
+
+
+_reader = _Reader({})
+
+
+def summary(loaded: Loaded) -> dict[str, Any]:
+    status, manifest = loaded.status, loaded.status.manifest
+    entries = [Entry.decode(each.value) for each in loaded.entries]
+    version = max([manifest.version, *(entry.upgrade_to for entry in entries)])
+    schema = status.schemas.get(version)
+    return {
+        "version": version,
+        "format": "extended" if manifest.is_extended or any(entry.is_extended for entry in entries) else "basic",
+        "diverged": status.is_diverged,
+        "position": status.position,
+        "checksum_position": max(status.checksum.position, manifest.position),
+        "checkpoint_position": manifest.position,
+        "checkpoint_bytes": manifest.size,
+        "log_bytes": sum(len(each.value) for each in loaded.entries),
+        "commands": sorted(schema.commands) if schema else None,
+    }
+
+
+def checkpoint_state(loaded: Loaded) -> object:
+    """Return the fields or the snapshot in the last checkpoint, or None if there is none."""
+    if not loaded.data:
+        return None
+    parts, schema = unpack_parts(loaded.data), loaded.status.schemas.get(loaded.status.manifest.version)
+    if is_extended(loaded.data) and isinstance(parts, list):
+        snapshot, fields = _as_json(_reader.unpack(parts[0])), _fields(parts[1])
+        return {"snapshot": snapshot, **fields} if fields else snapshot
+    if schema is None or schema.fields:
+        with suppress(AttributeError, TypeError, ValueError):  # without a schema, it may be a snapshot
+            return _fields(parts)
+    return _as_json(parts)
+
+
+def _fields(parts: dict[str, bytes]) -> dict[str, object]:
+    return {name: _as_json(_reader.unpack(part)) for name, part in parts.items()}
+
+
+def calls(loaded: Loaded) -> list[dict[str, object]]:
+    """Describe the commands after the last checkpoint."""
+    start = loaded.status.manifest.position
+    skips, found = skips_in(loaded.entries, start), []
+    for position, stored in enumerate(loaded.entries, start + 1):
+        for index, call in enumerate(Entry.decode(stored.value).calls):
+            row: dict[str, object] = {"position": position, "command": name_of_call(call), "args": None, "kwargs": None}
+            with suppress(RecursionError, TypeError, ValueError):  # such a call may be why the operator is looking
+                _, row["args"], row["kwargs"] = map(_as_json, _reader.unpack(call))
+            code = code_of(stored.key).decode(errors="replace") or None
+            found.append(row | {"code": code, "skipped": (position, index) in skips})
+    return found
+
+
+def _as_json(value: Any) -> object:
+    if isinstance(value, _Instance):
+        return {value.name: _as_json(value.data)}
+    if isinstance(value, dict):
+        return {_as_key(key): _as_json(item) for key, item in value.items()}
+    if isinstance(value, set | frozenset):
+        return sorted(map(_as_json, value), key=json.dumps)
+    if isinstance(value, list | tuple):
+        return list(map(_as_json, value))
+    if isinstance(value, bytes | bytearray):
+        return {"base64": base64.b64encode(value).decode()}
+    is_native = value is None or isinstance(value, int | str) or (isinstance(value, float) and math.isfinite(value))
+    return value if is_native else str(value)
+
+
+def _as_key(key: object) -> str:
+    shown = _as_json(key)
+    return shown if isinstance(shown, str) else json.dumps(shown)
