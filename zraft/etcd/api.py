@@ -275,8 +275,13 @@ class Api:
         header.ClearField("revision")
         return pb.MemberListResponse(header=header, members=members)
 
+    async def header(self) -> pb.ResponseHeader:
+        """Return a header for a response that the gateway produces by itself. This needs no quorum."""
+        await self._store.ask_any_node(self._store.check_cluster)
+        return self._header()
+
     async def authenticate(self, request: pb.AuthenticateRequest) -> pb.AuthenticateResponse:
-        """Fail with the error that makes a client with a password continue without a token."""
+        """Make a client continue without a token. If there are passwords, `authentication.py` replaces this."""
         raise errors.EtcdError(errors.Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 
     async def auth_status(self, request: pb.AuthStatusRequest) -> pb.AuthStatusResponse:

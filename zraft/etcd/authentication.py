@@ -112,11 +112,12 @@ class IdentityAccess(Access):
     async def _authenticate(
         self, transport: asyncio.BaseTransport, request: pb.AuthenticateRequest, needs_leader: bool
     ) -> pb.AuthenticateResponse:
-        """Issue a token. This does not involve the nodes, so clients can log in and resume watches during an outage."""
+        """Issue a token. Unlike in etcd, this needs no quorum, so clients can query the status during an outage."""
         account = self._directory.accounts.get(user_field(request.name))
         host = (transport.get_extra_info("peername") or ("",))[0]
         if await self._logins.check(host, account, request.password.encode()) and account is not None:
-            return pb.AuthenticateResponse(token=account.issue_token(self._policy.token_ttl_s))
+            header = await self._identities.api_of(account.name, transport).header()
+            return pb.AuthenticateResponse(header=header, token=account.issue_token(self._policy.token_ttl_s))
         if account is not None:
             reason = f"wrong password for {account.name!r}"
         elif request.name in self._directory.clients:

@@ -102,6 +102,7 @@ async def test_a_malformed_http_request_is_not_logged(rig, caplog):
 async def test_a_token_selects_its_identity_in_each_header(rig):
     await rig.start()
     token = await rig.login()
+    assert rig.document["header"]["cluster_id"] == "255"
     assert (await rig.served_as(token), await rig.served_as(await rig.login("other"))) == (["app"], ["other"])
     for value in (token, f"Bearer {token}"):
         assert await rig.grpc("kv/put", PUT, value) == await rig.grpc("kv/put", PUT, value, "authorization") == OK
