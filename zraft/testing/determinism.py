@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from zraft.client.durations import Duration, to_seconds
 from zraft.local.interpreter import python_command, python_environment
+from zraft.recipes.replicated.migration import check_upgrade
 from zraft.recipes.replicated.model import Model
-from zraft.testing import replay
-from zraft.wire.objects import pack, unpack
+from zraft.testing import importing, replay
+from zraft.testing.replay import Action, Plan, Report, Step, shorten
 
 TIME_ZONES = ("UTC0", "EAST-13", "WEST+11", "HALF-5:30")
 """One for each process."""
@@ -24,25 +23,37 @@ CLOCK_STEP_SECONDS = 400 * 86_400 + 7 * 3_600 + 11 * 60 + 13.5
 """Changes every component of a date and time."""
 
 CAUSES = {
-    "first": "between processes: do not use clocks, random values, hash(), id() or the order of a set",
+    "first": "between processes: do not use clocks, the local time zone, random values, hash(), id() or set order",
     "second": "between two replays in one process: do not use random values, global variables or class attributes",
     "restored": "after a restore from a checkpoint: store no list or dict in two places, and snapshot all state",
 }
 
 
-def check(cls: type, calls: Iterable[tuple[Any, ...] | partial[Any]], *, timeout: Duration = 60.0) -> None:
+def check(
+    cls: type,
+    calls: Iterable[tuple[Any, ...] | partial[Any] | Literal["upgrade"]],
+    *,
+    previous: type | None = None,
+    setup: Callable[[], object] | None = None,
+    timeout: Duration = 60.0,
+) -> None:
     """Test that a class is deterministic enough for `Replicated`. No cluster is needed.
 
         check(Seats, [(Seats.book, "12A", "alice"), (Seats.owner, "12A")])
 
-    The calls are replayed in four processes with different hash seeds, clocks and time zones, and with a restore from
-    a checkpoint after every call. Results and states must agree, and queries must change nothing. An exception counts
-    as a result. Only the code that these calls reach is tested.
+    The calls are replayed in four processes with different hash seeds, clocks and time zones, with sets in several
+    orders, and with a restore from a checkpoint after every call. Results and states must agree, only queries may read
+    the clock, and queries must change nothing. An exception counts as a result. Only the code that these calls reach is
+    tested.
 
     Args:
         cls: A class at the top level of a module or script, which each process imports.
         calls: Tuples of a method or its name, followed by its arguments. For keyword arguments, use
             ``functools.partial(Seats.book, "12A", name="alice")``.
+        previous: The preceding version of the class. It runs the calls up to the string ``"upgrade"``, or all of them
+            if there is none. The state is then migrated to `cls`.
+        setup: A top-level function that each process calls before it imports the class. By default, Django is set up
+            if this process has done so with a settings module.
         timeout: The time limit for each process.
 
     Raises:
@@ -51,77 +62,106 @@ def check(cls: type, calls: Iterable[tuple[Any, ...] | partial[Any]], *, timeout
         AttributeError: A method is neither a command nor a query.
     """
     __tracebackhide__ = True  # pytest shows the caller instead
-    if replay.interrupt_import():
+    if importing.interrupt_import():
         return
     seconds = to_seconds(timeout, "timeout")
-    model = Model(cls)
-    encoded = [_encode(model, call) for call in calls]
-    if not encoded:
+    models = [Model(each) for each in (previous, cls) if each is not None]
+    if previous is not None:
+        check_upgrade(cls, previous)
+    actions = _actions(models, list(calls))
+    classes = [importing.locate(model.cls) for model in models]
+    plan = Plan(classes, None if setup is None else importing.locate(setup), importing.django_settings(), actions)
+    for expected, actual, cause in _comparisons(plan, seconds):
+        for action, ours, theirs in zip(actions, expected, actual, strict=True):
+            if problem := theirs.problem or _difference(ours, theirs, cause):
+                raise AssertionError(f"{action.description}: {problem}")
+
+
+def _actions(models: list[Model], calls: list[Any]) -> list[Action]:
+    upgrades = sum(call == "upgrade" for call in calls)
+    if upgrades >= len(models):
+        raise TypeError('"upgrade" requires `previous`, and can occur only once in calls')
+    if len(models) > 1 and not upgrades:
+        calls = [*calls, "upgrade"]
+    if not calls:
         raise TypeError("calls is empty: pass at least one call")
-    plan = {**_locate(cls), "calls": encoded}
-    expected = None
-    for number in range(len(TIME_ZONES)):
-        traces = _replay_in_subprocess(plan, number, seconds)
-        expected = expected or traces["first"]
-        for variant, cause in CAUSES.items():
-            if difference := _first_difference(expected, traces[variant], cause):
-                step, problem = difference
-                raise AssertionError(f"{_describe(model, encoded, step)}: {problem}")
+    model = models[0]
+    actions = [Action("create", f"{model.name}()")]
+    for number, call in enumerate(calls, 1):
+        if call == "upgrade":
+            model = models[-1]
+            actions.append(Action("upgrade", f"the upgrade from {models[0].name} to {model.name}"))
+            continue
+        name, args, kwargs = _parts(call)
+        if model is not models[-1] and name not in model.commands | model.queries:
+            raise AttributeError(
+                f'{model.name} has no @command or @query named {name!r}: put "upgrade" before the call'
+            )
+        arguments = [*map(shorten, args), *(f"{key}={shorten(value)}" for key, value in kwargs.items())]
+        description = f"call {number}, {model.name}.{name}({', '.join(arguments)})"
+        encoded = model.encode_call(name, args, kwargs)
+        actions.append(Action("query" if name in model.queries else "command", description, encoded))
+    return actions
 
 
-def _encode(model: Model, call: object) -> bytes:
+def _parts(call: object) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
     if isinstance(call, partial):
-        return model.encode_call(call.func.__name__, call.args, call.keywords)
+        return call.func.__name__, call.args, call.keywords
     if not isinstance(call, tuple | list) or not call:
         raise TypeError(f"expected each call as a tuple (method, argument, ...), got {call!r}")
-    return model.encode_call(getattr(call[0], "__name__", str(call[0])), call[1:], {})
+    return getattr(call[0], "__name__", str(call[0])), tuple(call[1:]), {}
 
 
-def _locate(cls: type) -> dict[str, str]:
-    module = sys.modules.get(cls.__module__)
-    file = getattr(module, "__file__", None)
-    if module is None or file in (None, "<stdin>") or "<locals>" in cls.__qualname__:
-        raise TypeError(f"other processes cannot import {cls.__qualname__}: define it at the top level of a file")
-    name = module.__spec__.name if module.__spec__ else cls.__module__  # they differ under `python -m`
-    return {"module": name, "file": os.path.abspath(str(file)), "class": cls.__qualname__}
+def _comparisons(plan: Plan, timeout: float) -> Iterator[tuple[list[Step], list[Step], str]]:
+    """Yield pairs of traces that must agree, and the cause if they do not. Specific causes come before vague ones."""
+    now = time.time()
+    first = _replay(plan._replace(now=now), 0, timeout)
+    expected = first.traces["first"]
+    for variant in ("first", "second"):
+        yield expected, first.traces[variant], CAUSES[variant]
+    second = _replay(plan._replace(now=now + CLOCK_STEP_SECONDS, instrumented=first.executed), 1, timeout)
+    for variant, trace in second.traces.items():
+        if variant not in CAUSES and not any(step.problem for step in second.traces["first"]):
+            yield second.traces["first"], trace, "with the order of a set"
+    yield expected, first.traces["restored"], CAUSES["restored"]
+    yield from ((expected, second.traces[variant], cause) for variant, cause in CAUSES.items())
+    # These clocks are before and after any time that a test is likely to compare them with.
+    for number, extreme in enumerate((1.0, now + 100 * CLOCK_STEP_SECONDS), 2):
+        traces = _replay(plan._replace(now=extreme), number, timeout).traces
+        yield from ((expected, traces[variant], cause) for variant, cause in CAUSES.items())
 
 
-def _replay_in_subprocess(plan: dict[str, Any], number: int, timeout: float) -> Any:
+def _replay(plan: Plan, number: int, timeout: float) -> Report:
+    _, file, name = plan.classes[-1]
     with tempfile.TemporaryDirectory(prefix="zraft-check-") as directory:
-        output = Path(directory, "traces")  # not stdout, because the user's code may print
-        now = time.time() + number * CLOCK_STEP_SECONDS
+        output = Path(directory, "report")  # not stdout, because the user's code may print
         try:
             done = subprocess.run(
-                python_command(replay.__name__),
-                input=pack({**plan, "now": now, "output": str(output)}),
+                python_command(replay.__name__, str(output)),
+                input=replay.encode(plan),
                 env=python_environment(PYTHONHASHSEED=str(number + 1), TZ=TIME_ZONES[number]),
                 capture_output=True,
                 timeout=timeout,
             )
         except subprocess.TimeoutExpired:
             advice = "fix the method that does not return, or raise `timeout`"
-            raise AssertionError(f"the replay of {plan['class']} timed out after {timeout:g} s: {advice}") from None
+            raise AssertionError(f"the replay of {name} timed out after {timeout:g} s: {advice}") from None
         if not output.exists():
             lines = done.stderr.decode(errors="replace").strip().splitlines() or [f"exit status {done.returncode}"]
-            raise TypeError(f"cannot replay {plan['class']} from {plan['file']} in another process: {lines[-1]}")
-        return unpack(output.read_bytes())
+            advice = "" if plan.setup else " (if importing it needs preparation, pass `setup`)"
+            raise TypeError(f"cannot replay {name} from {file} in another process{advice}: {lines[-1]}")
+        return Report.decode(output.read_bytes())
 
 
-def _first_difference(expected: Any, actual: replay.Trace, cause: str) -> tuple[int, str] | None:
-    for step, (ours, theirs) in enumerate(zip(expected, actual, strict=True)):
-        if isinstance(theirs, str):
-            return step, theirs
-        for what, (digest, text) in theirs.items():
-            expected_digest, expected_text = ours[what]
-            if digest != expected_digest:
-                values = f" ({expected_text} != {text})" if text != expected_text else ""
-                return step, f"{what} differs{values} {cause}"
-    return None
-
-
-def _describe(model: Model, calls: list[bytes], step: int) -> str:
-    if step == 0:
-        return f"{model.name}()"
-    name, args, kwargs = unpack(calls[step - 1])
-    arguments = [*map(replay.shorten, args), *(f"{key}={replay.shorten(value)}" for key, value in kwargs.items())]
-    return f"call {step}, {model.name}.{name}({', '.join(arguments)})"
+def _difference(ours: Step, theirs: Step, cause: str) -> str:
+    for what, value in theirs.values.items():
+        expected = ours.values.get(what, value)
+        if value.digest != expected.digest:
+            values = f" ({expected.text} != {value.text})" if value.text != expected.text else ""
+            if theirs.set_places:
+                cause += f", which is used at {' and '.join(theirs.set_places)}: sort its members"
+            elif theirs.reads:
+                readers = dict.fromkeys(read.description for read in theirs.reads)
+                cause += f"; the clock is read by {' and '.join(readers)}"
+            return f"{what} differs{values} {cause}"
+    return ""

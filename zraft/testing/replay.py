@@ -1,96 +1,90 @@
-"""A subprocess of `check`: imports a user's class, and records what its calls do under a fake clock."""
+"""A subprocess of `check`: imports a user's class, and records what its calls do."""
 
 from __future__ import annotations
 
-import datetime
 import hashlib
-import importlib.util
-import inspect
 import random
 import sys
-import time
+from collections.abc import Sequence
 from contextlib import suppress
-from functools import reduce
-from importlib.machinery import SourceFileLoader
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, NamedTuple
 
 from zraft.recipes.replicated.model import Model
+from zraft.testing import importing
+from zraft.testing.clocks import Clock, Read
+from zraft.testing.set_order import ORDERS, Order, SetOrder
+from zraft.testing.sources import Sources
 from zraft.wire.objects import pack, unpack
 
-Step = dict[str, tuple[bytes, str]]
-"""The hash and a short representation of a call's result, and of the state after it."""
-Trace = list[Step | str]
-"""The initial state and a step for each call. If a rule was broken, it ends with a message."""
 
-_importing: tuple[str, str] | None = None
-
-
-class _Defined(BaseException):
-    """Ends an import early, and carries the class."""
+class Action(NamedTuple):
+    kind: Literal["create", "command", "query", "upgrade"]
+    description: str
+    call: bytes = b""
 
 
-def interrupt_import() -> bool:
-    """Return whether this is a replay process. If its class is already defined, end the import instead.
+class Plan(NamedTuple):
+    classes: list[importing.Address]
+    """The versions of the class, oldest first."""
+    setup: importing.Address | None
+    django_settings: str | None
+    actions: list[Action]
+    now: float = 0.0
+    instrumented: Sequence[str] = ()
+    """The files in which to rearrange sets."""
 
-    Otherwise a script that calls `check` without a `__main__` guard would start processes recursively.
-    """
-    if _importing is not None and (cls := _find(*_importing)):
-        raise _Defined(cls)
-    return _importing is not None
-
-
-def _find(module: str, qualified_name: str) -> Any:
-    return reduce(lambda outer, name: getattr(outer, name, None), qualified_name.split("."), sys.modules.get(module))
-
-
-def _import_class(module: str, file: str, name: str) -> Any:
-    global _importing
-    module = "__zraft_main__" if module == "__main__" else module
-    _importing = module, name
-    try:
-        spec = None
-        with suppress(ImportError):
-            spec = importlib.util.find_spec(module)
-        if spec is not None and spec.origin == file:
-            importlib.import_module(module)
-        else:  # a script, or a test module that is not on `sys.path`
-            loader = SourceFileLoader(module, file)
-            spec = importlib.util.spec_from_file_location(module, file, loader=loader)
-            assert spec is not None
-            sys.modules[module] = importlib.util.module_from_spec(spec)
-            loader.exec_module(sys.modules[module])
-    except _Defined as defined:
-        return defined.args[0]
-    return _find(module, name) or sys.exit("define the class at the top level, outside the `__main__` guard")
+    @classmethod
+    def decode(cls, data: bytes) -> Plan:
+        classes, setup, django_settings, actions, now, instrumented = unpack(data)
+        classes = [importing.Address(*each) for each in classes]
+        setup = setup and importing.Address(*setup)
+        return cls(classes, setup, django_settings, [Action(*each) for each in actions], now, instrumented)
 
 
-def _freeze_clocks(now: float, model: Model) -> None:
-    """Replace the clock functions, including those that the class's modules have imported by name."""
-    real = datetime.datetime
+class Value(NamedTuple):
+    digest: bytes
+    text: str
 
-    class AcceptsReal(type):
-        def __instancecheck__(cls, instance: object) -> bool:
-            return isinstance(instance, real)
 
-    class Frozen(datetime.datetime, metaclass=AcceptsReal):
-        @classmethod
-        def now(cls, tz: datetime.tzinfo | None = None) -> Any:
-            return real.fromtimestamp(now, tz)
+class Step(NamedTuple):
+    """What an action did. A step with a `problem` is the last of its trace."""
 
-        @classmethod
-        def utcnow(cls) -> Any:
-            return cls.now(datetime.timezone.utc).replace(tzinfo=None)
+    values: dict[str, Value]
+    reads: list[Read]
+    set_places: list[str]
+    problem: str = ""
 
-    fakes: list[tuple[object, object]] = [(real, Frozen)]
-    for clock in ("time", "monotonic", "perf_counter"):
-        fakes += [(getattr(time, clock), lambda: now), (getattr(time, f"{clock}_ns"), lambda: int(now * 1e9))]
-    for convert in (time.gmtime, time.localtime, time.ctime):
-        fakes.append((convert, lambda seconds=None, convert=convert: convert(now if seconds is None else seconds)))
-    fake_of = {id(original): fake for original, fake in fakes}
-    methods = (model.commands | model.queries).values()
-    for namespace in (vars(time), vars(datetime), *(inspect.unwrap(method).__globals__ for method in methods)):
-        namespace.update({name: fake_of[id(value)] for name, value in namespace.items() if id(value) in fake_of})
+    @classmethod
+    def of(cls, values: dict[str, Any], reads: list[Any], set_places: list[str], problem: str) -> Step:
+        named = {what: Value(*value) for what, value in values.items()}
+        return cls(named, [Read(*read) for read in reads], set_places, problem)
+
+
+class Report(NamedTuple):
+    traces: dict[str, list[Step]]
+    executed: list[str]
+    """The user's files that the actions ran."""
+
+    @classmethod
+    def decode(cls, data: bytes) -> Report:
+        traces, executed = unpack(data)
+        return cls({variant: [Step.of(*step) for step in trace] for variant, trace in traces.items()}, executed)
+
+
+def encode(message: Plan | Report) -> bytes:
+    return pack(_plain(message))
+
+
+def _plain(value: object) -> object:
+    """Convert named tuples to lists, because `pack` accepts no subclasses."""
+    if isinstance(value, dict):
+        return {key: _plain(item) for key, item in value.items()}
+    return [_plain(item) for item in value] if isinstance(value, list | tuple) else value
+
+
+class _BrokenRule(Exception):
+    pass
 
 
 def shorten(value: object) -> str:
@@ -98,39 +92,102 @@ def shorten(value: object) -> str:
     return text if len(text) <= 80 else f"{text[:38]}...{text[-38:]}"
 
 
-def _observe(data: bytes, value: object) -> tuple[bytes, str]:
-    return hashlib.sha256(data).digest(), shorten(value)
+def _value(data: bytes, value: object) -> Value:
+    return Value(hashlib.sha256(data).digest(), shorten(value))
 
 
-def _trace(model: Model, calls: list[bytes], restore: bool = False) -> Trace:
-    trace: Trace = []
-    try:
-        data = model.encode(model.cls())
-        state = model.decode(data)  # as in a new replica
-        trace.append({"the state": _observe(data, state)})
-        for call in calls:
+class _Replica:
+    """Performs actions as a replica does. With `restores`, it loads a checkpoint after each one."""
+
+    def __init__(self, models: list[Model], restores: bool) -> None:
+        self._model, self._newest = models[0], models[-1]
+        self._restores = restores
+        self.state: Any = None
+        self.data = b""
+
+    def perform(self, action: Action) -> tuple[bytes, object]:
+        """Return the fingerprint and the value of the result."""
+        result: tuple[bytes, object] = b"", None
+        if action.kind == "create":
+            self.state = self._model.decode(self._model.initial())
+        elif action.kind == "upgrade":
+            self._newest.try_migration(self.state)
+            self._model = self._newest
+            self.state = self._model.decode(self._model.encode(self._model.migrate(self.state)))
+        else:
             generator = random.getstate()
-            outcome = model.run(state, call)
+            outcome = (self._model.query if action.kind == "query" else self._model.run)(self.state, action.call)
             if random.getstate() != generator:  # replays can agree by chance
-                return [*trace, "it used the `random` module: pass random values as arguments"]
+                raise _BrokenRule("it used the `random` module: pass random values as arguments")
             if isinstance(outcome.error, TypeError) and "cannot be replicated" in str(outcome.error):
                 raise outcome.error
-            before, data = data, model.encode(state)
-            if unpack(call)[0] in model.queries and data != before:
-                return [*trace, "the query changed the state: make it a @command"]
-            if restore:
-                state = model.decode(data)
-                data = model.encode(state)
-            result = _observe(outcome.fingerprint(), outcome.error or outcome.unwrap())
-            trace.append({"the result": result, "the state": _observe(data, state)})
-    except Exception as error:
-        trace.append(f"a replica would fail with {type(error).__name__}: {error}")
-    return trace
+            result = outcome.fingerprint(), outcome.error or outcome.unwrap()
+        if action.kind in ("create", "upgrade") and (problems := self._model.problems()):
+            raise _BrokenRule(problems[0])
+        before, self.data = self.data, self._model.encode(self.state)
+        if action.kind == "query" and self.data != before:
+            raise _BrokenRule("the query changed the state: make it a @command")
+        if self._restores:
+            self.state = self._model.decode(self.data)
+            self.data = self._model.encode(self.state)
+        return result
+
+
+class _Recorder:
+    def __init__(self, plan: Plan) -> None:
+        self._actions = plan.actions
+        self.sources = Sources(address.module for address in plan.classes)
+        self._clock = Clock(plan.now, self.sources)
+        self._set_order = SetOrder(plan.instrumented)
+        self._models = [Model(cls) for cls in _load_classes(plan)]
+
+    def trace(self, restores: bool = False, order: Order | None = None) -> list[Step]:
+        replica, steps = _Replica(self._models, restores), []
+        for action in self._actions:
+            steps.append(self._step(replica, action, order))
+            if steps[-1].problem:
+                break
+        return steps
+
+    def _step(self, replica: _Replica, action: Action, order: Order | None) -> Step:
+        is_local = action.kind == "query"  # it runs on one replica, so it need not be deterministic
+        with self._clock.observing() as reads, self._set_order.imposing(None if is_local else order) as places:
+            try:
+                result, problem = replica.perform(action), ""
+            except _BrokenRule as error:
+                problem = str(error)
+            except Exception as error:
+                problem = f"a replica would fail with {type(error).__name__}: {error}"
+        if not is_local and (direct := [read for read in reads if read.is_direct]):
+            problem = f"it reads the clock with {direct[0].description}: pass the time to a command as an argument"
+        if problem:
+            return Step({}, reads, places, problem)
+        values = {} if is_local and reads else {"the result": _value(*result)}
+        return Step({**values, "the state": _value(replica.data, replica.state)}, reads, places)
+
+
+def _load_classes(plan: Plan) -> list[type]:
+    if plan.setup:
+        importing.load(plan.setup)()
+    elif plan.django_settings:
+        try:
+            importing.set_up_django(plan.django_settings)
+        except Exception as error:
+            with suppress(Exception):  # the class may not need Django
+                return [importing.load(address) for address in plan.classes]
+            sys.exit(f"django.setup() failed with {error!r}: pass a function that works as `setup`")
+    return [importing.load(address) for address in plan.classes]
 
 
 def main() -> None:
-    plan = unpack(sys.stdin.buffer.read())
-    model, calls = Model(_import_class(plan["module"], plan["file"], plan["class"])), plan["calls"]
-    _freeze_clocks(plan["now"], model)  # after the import, because extension modules need the real `datetime`
-    traces = {"first": _trace(model, calls), "second": _trace(model, calls), "restored": _trace(model, calls, True)}
-    Path(plan["output"]).write_bytes(pack(traces))
+    plan = Plan.decode(sys.stdin.buffer.read())
+    importing.expect([*plan.classes, *filter(None, [plan.setup])])
+    output = Path(sys.argv[1])
+    del sys.argv[1:]  # a script may parse its arguments when it is imported
+    recorder = _Recorder(plan)
+    with recorder.sources.recording():
+        traces = {"first": recorder.trace()}
+    traces |= {"second": recorder.trace(), "restored": recorder.trace(restores=True)}
+    if plan.instrumented:
+        traces |= {f"order {number}": recorder.trace(order=order) for number, order in enumerate(ORDERS)}
+    output.write_bytes(encode(Report(traces, sorted(recorder.sources.executed))))

@@ -25,7 +25,7 @@ SOURCES = {
     "random": random.random,
     "rare": lambda: random.random() < 1e-9,
     "global": IDS.__next__,
-    "set": set,
+    "object": object,
     "import": lambda: __import__("zraft.missing"),
     "hang": lambda: time.sleep(60),
 }
@@ -70,9 +70,9 @@ def test_deterministic_calls_pass_even_if_they_raise():
 @pytest.mark.parametrize(
     ("calls", "message"),
     [
-        ([("add", 1), ("store", "set order")], r"^call 2, Sample.store\('set order'\): the state .* between processes"),
-        pytest.param([("give", "day")], "the result differs .* between processes", marks=pytest.mark.thorough),
-        pytest.param([("give", "year")], "the result differs .* between processes", marks=pytest.mark.thorough),
+        ([("add", 1), ("store", "set order")], r"^call 2, Sample.store\('set order'\): the state .* order of a set"),
+        pytest.param([("give", "day")], r"reads the clock with time.time\(\)", marks=pytest.mark.thorough),
+        pytest.param([("give", "year")], r"reads the clock with datetime.now\(\)", marks=pytest.mark.thorough),
         pytest.param([("give", "time zone")], r"differs \(0 != 13\) between processes", marks=pytest.mark.thorough),
         ([("store", "random")], "random values"),
         pytest.param([("give", "rare")], "random values", marks=pytest.mark.thorough),
@@ -80,9 +80,9 @@ def test_deterministic_calls_pass_even_if_they_raise():
         ([("share",), ("add", 1)], "^call 2, .* after a restore"),
         ([("add", 2), ("add", 1), ("smallest",)], "^call 3, .* the query changed the state"),
         pytest.param(
-            [("store", "set"), ("pop",)], "^call 1, .* Sample.items cannot be replicated", marks=pytest.mark.thorough
+            [("store", "object"), ("pop",)], "^call 1, .* Sample.items cannot be replicated", marks=pytest.mark.thorough
         ),
-        pytest.param([("give", "set")], "its result cannot be replicated", marks=pytest.mark.thorough),
+        pytest.param([("give", "object")], "its result cannot be replicated", marks=pytest.mark.thorough),
         pytest.param([("give", "import")], "would fail with ModuleNotFoundError", marks=pytest.mark.thorough),
     ],
 )

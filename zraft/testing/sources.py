@@ -1,0 +1,51 @@
+"""Tells the user's code from libraries, in a subprocess of `check`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+
+_STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
+_INSTALLED = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
+
+
+def package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def location(frame: FrameType) -> str:
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+
+
+class Sources:
+    """The user's code is that of the `modules`' packages, and everything that is not installed."""
+
+    def __init__(self, modules: Iterable[str]) -> None:
+        self._packages = {module.partition(".")[0] for module in modules}
+        self.executed: set[str] = set()
+        """The user's files that ran while `recording`."""
+
+    def is_own(self, frame: FrameType) -> bool:
+        package, file = package_of(frame), frame.f_code.co_filename
+        if package in self._packages:
+            return True
+        return not (package == "zraft" or file.startswith(_STANDARD_LIBRARY) or any(map(file.__contains__, _INSTALLED)))
+
+    @contextmanager
+    def recording(self) -> Iterator[None]:
+        def on_call(frame: FrameType, _event: str, _argument: object) -> None:
+            if (file := frame.f_code.co_filename) not in seen:
+                seen.add(file)
+                if self.is_own(frame):
+                    self.executed.add(file)
+
+        seen: set[str] = set()
+        previous = sys.gettrace()
+        sys.settrace(on_call)
+        try:
+            yield
+        finally:
+            sys.settrace(previous)
