@@ -6,6 +6,7 @@
   load completely;
 - test_old_credentials: credential files of 0.2.0 still authenticate;
 - test_shared_recipes: clients of 0.2.0 and current clients share locks and queues, on nodes of either version;
+- test_shared_objects: replicas of 0.3.0 and current ones share replicated objects;
 - test_rolling_upgrade: nodes are replaced one at a time while clients of both versions work.
 
 If one of these fails, fix the code, not the test. Only a corrected wrong result may change what is expected.

@@ -110,3 +110,8 @@ def raising(error):
 
 def logged(caplog, level):
     return [each for each in caplog.records if each.levelno == level and "replicated" in each.name]
+
+
+async def crash(replica):
+    """Stop a replica as a killed process would, without a checksum or a checkpoint."""
+    await replica._running().follower.stop(zraft.Closed("killed"))

@@ -1,6 +1,7 @@
 """A node and a client in virtual time, so that tests of timeouts are exact and do not wait."""
 
 import inspect
+from copy import deepcopy
 from functools import wraps
 from types import SimpleNamespace
 
@@ -40,6 +41,16 @@ class VirtualNode:
     def block(self, seconds):
         """Let time pass within a callback."""
         self._scheduler.now_us += int(seconds * 1e6)
+
+    def backup(self):
+        return deepcopy(self.store.machine)
+
+    def restore(self, backup):
+        """Go back to a backup, without telling the client. Return the first revision of the new history."""
+        revision = self.store.machine.revision + 1000
+        self.store.machine = deepcopy(backup)
+        self.store.machine.start_epoch(revision)
+        return revision
 
     def run(self, main):
         shared = SimpleNamespace(

@@ -49,6 +49,7 @@ class Resolution:
         """Return once the call is skipped or behind a checkpoint. Raises `ReplicaFailed` if neither happens."""
         follower, now = self._follower, self._follower.waiting.now
         follower.is_stalled = True
+        await self._request_checkpoint()  # first, because it may be one of the failures
         started, loaded = now(), await follower.read()
         if loaded.status.manifest.position >= self._position:
             return
@@ -70,8 +71,7 @@ class Resolution:
                 return
             if status.claim.mod_revision != claim:  # a checkpoint is making progress
                 claim, quiet_since = status.claim.mod_revision, now()
-                with suppress(PermissionDenied):
-                    await loading.request_checkpoint(follower.client, follower.keys)
+                await self._request_checkpoint()
             waited = now() - quiet_since - margin
             if self._failure.place in (places := self._decidable(errors, status, entries, waited)):
                 with suppress(PermissionDenied):
@@ -80,6 +80,10 @@ class Resolution:
                 advice = "fix the class or its environment, or open it once with recover=True to skip the command"
                 raise ReplicaFailed(f"{self._failure}: {advice}") from self._failure.error
             await follower.sleep(POLL_SECONDS)
+
+    async def _request_checkpoint(self) -> None:
+        with suppress(PermissionDenied):
+            await loading.request_checkpoint(self._follower.client, self._follower.keys)
 
     def _probe(self, loaded: loading.Loaded) -> dict[Place, BaseException]:
         status = loaded.status
@@ -107,7 +111,7 @@ class Resolution:
 
     def _may_skip(self, log_key: bytes, error: BaseException) -> bool:
         follower = self._follower
-        if log_key in follower.outcomes:
+        if log_key in follower.outcomes or log_key == follower.keys.request:
             return True
         if self._recover:
             return not isinstance(error, ImportError)

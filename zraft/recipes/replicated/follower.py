@@ -6,7 +6,6 @@ import logging
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 from itertools import groupby
 from math import inf
 
@@ -49,7 +48,7 @@ class Follower:
     Attributes:
         is_valid: Whether the replica can be read.
         is_stalled: Whether the next entry has a call that fails here.
-        restores: How often the object's history was replaced.
+        restores: How often the object's history was replaced. `is_restoring` holds until the new one is loaded.
         outcomes: The lists to fill when the entries with these keys are applied.
         errors: What the calls that are to be skipped have raised here.
     """
@@ -65,7 +64,7 @@ class Follower:
         self.lock = threading.RLock()
         self.changed = Condition(self.waiting)
         self.evidence = Evidence()
-        self.is_valid = self.is_stalled = False
+        self.is_valid = self.is_stalled = self.is_restoring = False
         self.head = self.restores = 0
         self.outage: ZraftError | None = None
         self.failure: ZraftError | None = None
@@ -96,22 +95,21 @@ class Follower:
     async def read_head(self) -> int:
         """Return the position of the last entry. After a restore, first wait for the replica to be reloaded."""
         deadline = self.deadline()
-        while True:
-            restores, position = self.restores, self.replica.position if self.is_valid else 0
+        while await self.wait(lambda: not self.is_restoring, deadline):
+            with self.lock:
+                restores, position = self.restores, self.replica.position if self.is_valid else 0
             head = await self.client.get_entry(self.keys.head)
             if head is None or head.create_revision != self.keys.created:
-                error: ZraftError = ReplicaFailed(f"{self.keys.title}: {loading.DELETED}")
-            elif self._follows(head, position) and restores == self.restores:
+                if not await self._wait_for_restore(restores, deadline):
+                    raise ReplicaFailed(f"{self.keys.title}: {loading.DELETED}")
+            elif self._follows(head, position) and restores == self.restores and not self.is_restoring:
                 return head.version - 1
-            else:
-                error = Unavailable(f"{self.keys.title} was restored, and is reloading: retry later")
-            if not await self.wait(partial(self._is_reloaded, restores), deadline):
-                raise (
-                    error if restores == self.restores else Unavailable(f"{self.keys.title} is reloading: retry later")
-                )
+            elif not await self._wait_for_restore(restores, deadline):
+                break
+        raise Unavailable(f"{self.keys.title} was restored, and is reloading: retry later")
 
-    def _is_reloaded(self, restores: int) -> bool:
-        return self.is_valid and self.restores != restores
+    async def _wait_for_restore(self, restores: int, deadline: float) -> bool:
+        return await self.wait(lambda: self.is_restoring or self.restores != restores, deadline)
 
     def _follows(self, head: KeyValue, position: int) -> bool:
         """Return False if the head belongs to a restored object, of which the watch has yet to learn."""
@@ -145,7 +143,7 @@ class Follower:
         """Catch up by reading keys, and watch from there."""
         loaded = await self.read()
         self.replay(loaded, verify)
-        self.is_stalled = False
+        self.is_stalled = self.is_restoring = False
         self.watch = await self.client.watch(self.keys.live, prefix=True, since=loaded.status.revision)
         self.changed.notify()
 
@@ -253,7 +251,10 @@ class Follower:
         for entry in entries:
             self.apply(entry.key, values[entry.key], entry.revision)
         if keys.manifest in values:
-            self._published(Manifest.decode(values[keys.manifest]))
+            manifest = Manifest.decode(values[keys.manifest])
+            if not self.manifest.position < manifest.position <= self.replica.position:
+                raise ReplicaFailed(loading.DAMAGED)
+            self._published(manifest)
         if keys.checksum in values:
             checksum = Checksum.decode(values[keys.checksum])
             if checksum.position != self.replica.position:

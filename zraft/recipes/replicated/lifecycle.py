@@ -35,7 +35,7 @@ class Lifecycle:
         self._follower = follower
         self._options = (checkpoint_every, chunk_bytes)
         self._failed: set[Place] = set()
-        self._is_recovering = self._is_restored = False
+        self._is_recovering = False
 
     async def open(self, recover: bool) -> None:
         follower, keys = self._follower, self._follower.keys
@@ -92,11 +92,10 @@ class Lifecycle:
         try:
             if follower.watch is not None:
                 return await follower.follow(follower.watch, timeout)
-            if self._is_restored:
+            if is_restoring := follower.is_restoring:
                 await self._find()
             await follower.load(verify=not self._is_recovering)
-            if self._is_restored:
-                self._is_restored = False
+            if is_restoring:
                 log.warning("%s continues from position %d", follower.keys.title, follower.replica.position)
         except Compacted as error:
             await (self._start_over("the cluster was replaced") if error.cluster else follower.unwatch())
@@ -114,7 +113,7 @@ class Lifecycle:
         follower = self._follower
         log.warning("%s is reloading, and may lose its latest commands: %s", follower.keys.title, reason)
         with follower.lock:
-            follower.is_valid, self._is_restored, self._failed = False, True, set()
+            follower.is_valid, follower.is_restoring, self._failed = False, True, set()
             follower.evidence, follower.head, follower.errors = Evidence(), 0, {}
             follower.restores += 1
         await follower.unwatch()

@@ -224,7 +224,7 @@ class Model:
         state, is_as_released = self._isolated(migration.migrate, self.cls, deepcopy(old))
         data = self.encode(state)
         self.decode(data)
-        # A snapshot of an equal state may have another order.
-        if not self.has_snapshot and self.encode(self.migrate(deepcopy(old))) != data:
+        again = self.migrate(deepcopy(old))
+        if self.encode(again) != data and again != state:  # a snapshot of an equal state may have another order
             raise TypeError(f"two migrations to {self.name} differ: make `migrate` and the new defaults deterministic")
         return is_extended(data) or not is_as_released

@@ -132,7 +132,8 @@ class Replica:
         self.running_hash = digest(b"".join([self.running_hash, *fingerprints]))
         self._log_entries += 1 + len(entry.calls) // 8  # batches count extra, to bound the replay
         self._log_bytes += size + ENTRY_OVERHEAD_BYTES
-        if not entry.calls or is_switch or self._is_checkpoint_due():
+        # A decision takes no checkpoint, which could fail in turn and need another decision.
+        if not entry.skips and (not entry.calls or is_switch or self._is_checkpoint_due()):
             self._take_checkpoint(revision, len(entry.calls))
         self.position += 1
         self.revision = revision

@@ -130,7 +130,7 @@ class Codec:
             pass
         try:
             return EXTENDED + self._pack_extended(value)
-        except (TypeError, ValueError, OverflowError) as error:
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise TypeError(f"{where} cannot be replicated: {error}") from None
 
     def _pack_extended(self, value: object) -> bytes:

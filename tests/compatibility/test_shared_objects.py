@@ -1,0 +1,118 @@
+"""Replicas of 0.3.0 and current ones share an object with basic types. With anything else, the old ones stop."""
+
+import pytest
+
+from tests.compatibility.released import CURRENT_CODE, Cluster, interpreter
+from zraft.local.cluster import eventually
+
+
+@pytest.fixture(scope="module")
+def programs(releases):
+    with Cluster(releases["0.3.0"], nodes=1) as cluster:
+        cluster.start()
+        with interpreter(releases["0.3.0"], cluster) as old, interpreter(CURRENT_CODE, cluster) as new:
+            for program in (old, new):
+                program("(g := import_module('gallery')).__name__")
+            yield old, new
+
+
+@pytest.fixture
+def pair(programs, request):
+    """The old and the new program, in which `name` is unique to the test."""
+    for program in programs:
+        program(f"(name := {request.node.name!r})")
+    return programs
+
+
+def open_in(program, cls="Gallery", options=""):
+    return program(f"(replica := Replicated(client, name, g.{cls}, checkpoint_every=4, {options})).position")
+
+
+def assert_stops_without_divergence(old, new):
+    eventually("the old replica stops", lambda: old("replica.error and type(replica.error).__name__"))
+    assert old("type(replica.error).__name__") in ("LocalFailure", "VersionMismatch")
+    assert (new("client.get(name + '/live/diverged')"), new("replica.error")) == ("0", None)
+
+
+@pytest.mark.parametrize("creator", [0, 1])
+def test_both_versions_call_checkpoint_upgrade_and_reopen(pair, creator):
+    order = pair[:: -1 if creator else 1]
+    for program in order:
+        open_in(program)
+    items = []
+    for number in range(14):
+        program = order[number % 2]
+        items.append((number, [1.0, None, {b"k": "v"}]))
+        assert program(f"replica.call.add({items[-1]!r})") == len(items)
+        if number % 5 == 0:
+            program("replica.checkpoint(), replica.close()")
+            open_in(program)
+    for cls, previous in (("General", "Gallery"), ("AfterGeneral", "General")):
+        for program in order:
+            program("replica.close()")
+            open_in(program, cls, f"previous=g.{previous}")
+        order[cls == "General"]("replica.upgrade()")
+        for program in order:
+            assert program("replica.call.read()") == [repr(items), []]
+
+
+def test_exceptions_and_extended_results_have_the_same_hash(pair):
+    old, new = pair
+    for program in pair:
+        open_in(program)
+        assert program("g.error_of(replica.call.pop)") == "IndexError"
+    for _ in range(3):
+        assert (old("g.error_of(replica.call.distinct)"), new("replica.call.distinct()")) == ("TypeError", "set()")
+    assert [program("replica.call.add(1)") for program in pair] == [1, 2]
+
+
+@pytest.mark.parametrize("call", ["add({1})", "frame('a')", "add_day(1_800_000_000 * 10**9)"])
+def test_the_old_replica_stops_at_what_it_cannot_follow(pair, call):
+    old, new = pair
+    for program in pair:
+        open_in(program)
+    old("replica.call.add('a')")
+    new(f"g.error_of(lambda: replica.call.{call})")
+    assert_stops_without_divergence(old, new)
+    assert new("replica.call.add('b')") == 2 + call.startswith("add(")
+    assert old("g.error_of(Replicated, client, name, g.Gallery)") in ("LocalFailure", "VersionMismatch")
+    assert (new("replica.call.read()") != [], new("client.get(name + '/live/diverged')")) == (True, "0")
+
+
+def test_the_old_replica_stops_at_an_upgrade_in_which_it_would_drop_a_field(pair):
+    old, new = pair
+    open_in(old, "Second")
+    old("replica.call.note('kept'), replica.close()")
+    for program in pair:
+        open_in(program, "Third", "previous=g.Second")
+    new("replica.upgrade()")
+    assert_stops_without_divergence(old, new)
+    assert new("replica.call.note('new')") == ["kept", "new"]
+
+
+def test_an_object_whose_checkpoints_failed_opens_whole_and_is_trimmed(pair):
+    old, new = pair
+    open_in(old)
+    old("[replica.call.frame(name) for name in 'abcdefghij'], replica.close()")
+    assert open_in(new) >= 10
+    assert new("replica.checkpoint(), replica.call.read()")[1] == ["[]", list("abcdefghij")]
+    assert new("len(client.range(name + '/live/log/'))") == 0
+
+
+@pytest.mark.parametrize("argument", ["1_800_000_000 * 10**9", "nested"])
+def test_an_object_that_a_bad_argument_has_stopped_opens_again(pair, argument):
+    old, new = pair
+    open_in(old)
+    old("replica.call.add('a'), (nested := import_module('functools').reduce(lambda v, _: [v], range(1022), [])) and 0")
+    if old(f"g.error_of(replica.call.add_day, {argument})") != "ResultLost":
+        pytest.skip("this platform or msgpack rejects the argument")
+    open_in(new)
+    assert new("replica.call.add('b')") == 2
+
+
+def test_an_object_with_a_bytearray_opens(pair):
+    old, new = pair
+    open_in(old, "Buffered")
+    old("replica.call.extend(b'ab'), replica.close()")
+    open_in(new, "Buffered")
+    assert new("replica.call.extend(b'c'), replica.checkpoint()") == [3, None]

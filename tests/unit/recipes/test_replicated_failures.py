@@ -1,0 +1,269 @@
+"""Commands that raise errors which may be local, such as `OSError`: who decides, and what the other replicas do."""
+
+import asyncio
+import errno
+import logging
+
+import pytest
+
+import zraft
+from tests.unit.recipes.journal import Journal
+from tests.unit.recipes.replicated_scene import (
+    before_writes_to,
+    crash,
+    entries,
+    logged,
+    opened,
+    published,
+    raising,
+    seconds_to_fail,
+    seconds_until,
+)
+from tests.unit.recipes.virtual_node import in_virtual_time
+from tests.wording import facts
+from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
+from zraft.recipes.replicated.failures import CALLER_SECONDS, GIVE_UP_SECONDS, WITNESS_SECONDS
+from zraft.recipes.replicated.layout import Entry
+from zraft.txn import put
+from zraft.wire.objects import pack
+
+pytestmark = pytest.mark.slow
+
+ERRORS = {
+    "overflow": lambda: OSError(errno.EOVERFLOW, "too large"),
+    "recursion": RecursionError,
+    "memory": MemoryError,
+    "file": lambda: OSError(errno.ENOENT, "missing"),
+    "import": ImportError,
+    "exit": SystemExit,
+}
+
+
+def release(*failing):
+    """Return a class whose `add` fails for these items. All such classes have the same code id."""
+
+    class Fragile(Journal):
+        @command
+        def add(self, item):
+            self.items.append(item)
+            if item in failing:
+                raise ERRORS[item]()
+            return len(self.items)
+
+    return Fragile
+
+
+EVERYWHERE, NOWHERE = release(*ERRORS), release()
+
+
+async def append(node, call, name="left"):
+    """Append a call as a process that then dies."""
+    writes = [put(f"j/live/log/{name}", Entry(-1, b"", [call]).encode()), put("j/live/head", None)]
+    await node.client.txn([], writes)
+
+
+def add(item):
+    return pack(["add", [item], {}])
+
+
+async def failure_of(call):
+    try:
+        return await call
+    except (Exception, SystemExit) as error:
+        return type(error)
+
+
+@pytest.mark.parametrize("item", ERRORS)
+@in_virtual_time
+async def test_an_error_that_repeats_everywhere_is_the_result_and_has_no_effect(node, caplog, item):
+    async with opened(node, EVERYWHERE) as caller, opened(node, EVERYWHERE) as other:
+        for length in (1, 3):
+            start = node.now
+            calls = [caller.call.add("before"), caller.call.add(item), caller.call.add("after")]
+            assert await asyncio.gather(*map(failure_of, calls)) == [length, type(ERRORS[item]()), length + 1]
+            assert CALLER_SECONDS < node.now - start < CALLER_SECONDS + 0.3
+        async with opened(node, NOWHERE) as late:
+            assert late.stale.read() == await other.call.read() == ["before", "after"] * 2
+        assert (caller.error, other.error, caller._running().follower.errors) == (None, None, {})
+    [first, _] = logged(caplog, logging.ERROR)
+    assert "Fragile.add at position 1" in first.getMessage()
+
+
+@in_virtual_time
+async def test_a_replay_skips_the_call_before_any_checkpoint_covers_it(node):
+    async with opened(node, EVERYWHERE) as caller:
+        before_writes_to(node, "live/manifest", raising(zraft.Unavailable("down")))
+        assert await failure_of(caller.call.add("overflow")) is OSError
+        await caller.call.add("a")
+        async with opened(node, NOWHERE) as late:
+            assert (late.stale.read(), (await published(node)).position) == (["a"], 0)
+
+
+@in_virtual_time
+async def test_during_the_decision_stale_queries_work_and_commands_wait(node):
+    async with opened(node, EVERYWHERE) as caller, opened(node, EVERYWHERE) as other:
+        await caller.call.add("a")
+        failing = asyncio.Task(failure_of(caller.call.add("overflow")))
+        await asyncio.sleep(CALLER_SECONDS / 2)
+        waiting = asyncio.Task(other.call.add("b"))
+        await asyncio.sleep(0.1)
+        assert (caller.stale.read(), other.stale.read(), len(await entries(node))) == (["a"], ["a"], 2)
+        assert [await failing, await waiting] == [OSError, 2]
+
+
+@in_virtual_time
+async def test_many_bad_calls_are_decided_at_once(node):
+    async with opened(node, EVERYWHERE) as first, opened(node, EVERYWHERE) as second:
+        start = node.now
+        calls = [each.call.add(item) for each in (first, second) for item in ["overflow", "a"] * 100]
+        results = await asyncio.gather(*map(failure_of, calls))
+        assert (results[::2], sorted(results[1::2])) == ([OSError] * 200, list(range(1, 201)))
+        assert node.now - start < CALLER_SECONDS + 0.4
+
+
+@pytest.mark.parametrize("is_callers", [True, False])
+@in_virtual_time
+async def test_a_local_failure_is_not_recorded_and_its_replica_continues_from_a_checkpoint(node, is_callers):
+    async with opened(node, release("overflow")) as broken, opened(node, NOWHERE) as healthy:
+        result = await failure_of((broken if is_callers else healthy).call.add("overflow"))
+        assert result == (ResultLost if is_callers else 1)
+        assert await broken.call.add("a") == 2
+        assert await healthy.call.read() == ["overflow", "a"]
+    assert not any(entry.is_extended for entry in await entries(node))
+
+
+@pytest.mark.parametrize("sign", ["checksum", "later entry"])
+@pytest.mark.parametrize("recover", [False, True])
+@in_virtual_time
+async def test_an_acknowledged_command_is_never_skipped(node, sign, recover):
+    healthy = await opened(node, NOWHERE).start()
+    await healthy.call.add("overflow")
+    if sign == "checksum":
+        await healthy.close()
+    else:
+        await healthy.call.drop(0)
+        await crash(healthy)
+    with pytest.raises(ReplicaFailed, match=facts("Fragile.add ... position 1 ... too large")):
+        await opened(node, EVERYWHERE, recover=recover).start()
+    async with opened(node, NOWHERE) as late:
+        assert late.stale.read() == ["overflow"]
+
+
+@in_virtual_time
+async def test_a_replica_does_not_skip_what_it_has_applied_before(node):
+    failing = []
+
+    class Fickle(Journal):
+        @command
+        def add(self, item):
+            if failing:
+                raise RecursionError
+            return super().add(item)
+
+    async with opened(node, Fickle) as journal:
+        await append(node, add("a"))
+        await asyncio.sleep(0.1)
+        failing.append(True)
+        await append(node, add("b"), "next")
+        assert await seconds_until(node, lambda: journal.error) > GIVE_UP_SECONDS
+    assert not any(entry.skips for entry in await entries(node))
+
+
+@pytest.mark.parametrize(
+    ("item", "needs"),
+    [("overflow", None), ("recursion", None), ("memory", "recover"), ("file", "recover"), ("import", "a fix")],
+)
+@in_virtual_time
+async def test_without_its_caller_only_an_error_that_arguments_cause_is_recorded(node, item, needs):
+    async with opened(node, EVERYWHERE) as journal:
+        await append(node, add(item))
+        await asyncio.sleep(WITNESS_SECONDS - 0.1)
+        assert journal.position == 0
+        await asyncio.sleep(GIVE_UP_SECONDS)
+        assert type(journal.error) is (ReplicaFailed if needs else type(None))
+    if needs == "a fix":
+        await seconds_to_fail(node, ReplicaFailed, opened(node, EVERYWHERE, recover=True).start())
+        return
+    async with opened(node, EVERYWHERE, recover=bool(needs)) as journal:
+        assert await journal.call.add("a") == 1
+
+
+@in_virtual_time
+async def test_other_code_does_not_decide(node):
+    class Canary(Journal):
+        @command
+        def add(self, item):
+            raise RecursionError
+
+    journal = await opened(node, Journal).start()
+    await journal.call.add("a")
+    await crash(journal)
+    await seconds_to_fail(node, ReplicaFailed, opened(node, Canary).start())
+    assert (await opened(node, Journal).start()).stale.read() == ["a"]
+
+
+@in_virtual_time
+async def test_a_stored_call_that_cannot_be_decoded_is_skipped(node):
+    await (await opened(node, Journal).start()).close()
+    await append(node, b"\x93\xa3add" + b"\x91" * 2000 + b"\x90\x80")
+    async with opened(node, Journal) as journal:
+        assert await journal.call.add("a") == 1
+
+
+@pytest.mark.parametrize("has_acknowledged", [False, True])
+@in_virtual_time
+async def test_a_replica_that_succeeded_too_late_follows_the_decision_or_stops_all(node, has_acknowledged):
+    async with opened(node, EVERYWHERE) as caller, opened(node, NOWHERE) as slow:
+        await asyncio.gather(caller.call.drop(0), slow.call.drop(0))
+        await asyncio.sleep(1)
+        slow._running().checkpointer._step = raising(zraft.Unavailable("too slow"))
+        slow._running()._appender.store_checksum = lambda _: asyncio.sleep(0)
+        calls = [caller.call.add("overflow"), *([slow.call.add("a")] if has_acknowledged else [])]
+        results = await asyncio.gather(*map(failure_of, calls))
+        await asyncio.sleep(0.5)
+        if has_acknowledged:
+            assert (results[1], type(slow.error), type(caller.error)) == (2, Diverged, Diverged)
+        else:
+            assert (results, await slow.call.add("a"), await caller.call.read()) == ([OSError], 1, ["a"])
+
+
+@in_virtual_time
+async def test_the_hash_of_a_replica_that_missed_the_decision_is_ignored(node):
+    async with opened(node, EVERYWHERE) as caller:
+        assert await failure_of(caller.call.add("overflow")) is OSError
+        stale = Entry(1, b"with the call", [add("a")]).encode()
+        await node.client.txn([], [put("j/live/log/late", stale), put("j/live/head", None)])
+        assert await caller.call.read() == ["a"]
+
+
+@in_virtual_time
+async def test_a_decision_fences_a_checkpoint_that_includes_the_call(node):
+    async with opened(node, EVERYWHERE) as caller, opened(node, NOWHERE) as slow:
+
+        async def delay():
+            undo()
+            await asyncio.sleep(2 * CALLER_SECONDS)
+
+        undo = before_writes_to(node, "j/claim", delay)
+        assert await failure_of(caller.call.add("overflow")) is OSError
+        await crash(caller)
+        await asyncio.sleep(2 * WITNESS_SECONDS)
+        assert slow.stale.read() == (await opened(node, NOWHERE).start()).stale.read() == []
+
+
+@in_virtual_time
+async def test_a_checkpoint_that_fails_everywhere_does_not_stop_the_object(node):
+    class Deep(Journal):
+        def snapshot(self):
+            if "deep" in self.items:
+                raise RecursionError
+            return self.items
+
+        restore = classmethod(lambda cls, data: cls(data))
+
+    async with opened(node, Deep, checkpoint_every=1) as journal:
+        assert await journal.call.add("deep") == 1
+        assert isinstance(journal.error, TypeError)
+        await journal.call.drop(1)
+        await journal.checkpoint()
+        assert journal.error is None

@@ -1,0 +1,291 @@
+"""An object goes through random commands, checkpoints, upgrades, mistaken deploys, crashes and rollbacks.
+
+Every replica that serves has the state of a plain Python model. A mistake is refused, and changes nothing.
+"""
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass, replace
+from datetime import datetime, timezone
+from decimal import Decimal
+from functools import cache
+from random import Random
+
+import pytest
+
+from tests.sampling import sampled
+from tests.unit.client.fake_node import Store
+from tests.unit.recipes import virtual_node
+from tests.unit.recipes.replicated_scene import crash
+from zraft.recipes import AsyncReplicated, ReplicaFailed
+from zraft.recipes.replicated import loading
+from zraft.recipes.replicated.transfer import Dump, Loader, locate
+
+pytestmark = pytest.mark.slow
+
+HEADER = """
+import enum
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from decimal import Decimal
+from zraft.recipes import command, query
+
+class Kind(enum.Enum):
+    CASH = 1
+    CARD = 2
+
+@dataclass(frozen=True)
+class {payment}:
+    amount: Decimal
+    kind: Kind
+
+@dataclass
+class V1:
+    {fields}
+    {hooks}
+
+    @command
+    def deposit(self, amount):
+        {deposit}
+
+    @command
+    def pay(self, amount: Decimal, is_cash):
+        self.payments.append({payment}(amount, Kind.CASH if is_cash else Kind.CARD))
+        return self.payments[-1]
+
+    @command
+    def visit(self, when):
+        self.balance += 1
+        self.days = sorted({{*self.days, datetime.fromtimestamp(when, timezone.utc).day}})
+
+    @command
+    def append(self, name, value):
+        getattr(self, name).append(value)
+    {command}
+
+    @query
+    def state(self) -> list[{payment}]:
+        return vars(self) | {{"payments": [(each.amount, each.kind.name) for each in self.payments]}}
+"""
+FIELDS = [
+    "balance: int = 0",
+    "days: list = field(default_factory=list)",
+    "payments: list = field(default_factory=list)",
+]
+HOOKS = """
+    def snapshot(self):
+        return self.balance, self.days, self.payments
+
+    @classmethod
+    def restore(cls, data):
+        return cls(balance=data[0], days=data[1], payments=data[2])
+"""
+STEPS = {
+    "command": "@command\n    def noop{version}(self): pass",
+    "field": "list{version}: list = field(default_factory=list)",
+    # Written as for the first upgrade, so it forgets the fields of later versions if they inherit it.
+    "migration": "@classmethod\n    def migrate(cls, old):\n"
+    "        return cls(**{{name: getattr(old, name) for name in {names}}} | {{'balance': 2 * old.balance}})",
+}
+MISTAKES = ["edited", "new command", "new field", "no previous", "rollback", "clock in migration"]
+
+
+@dataclass(frozen=True)
+class Release:
+    """The source of the application. `steps` has what each version after the first adds."""
+
+    has_hooks: bool
+    steps: tuple = ()
+    is_refactored: bool = False
+    mistake: str = ""
+
+    @property
+    def version(self):
+        return 1 + len(self.steps)
+
+
+@cache
+def classes_of(release):
+    fields = FIELDS[:: -1 if release.is_refactored else 1] + ["extra: int = 0"] * (release.mistake == "new field")
+    fee = 2 if release.mistake == "edited" else 1
+    source = HEADER.format(
+        payment="Transfer" if release.is_refactored else "Payment",
+        fields="\n    ".join(fields),
+        hooks=HOOKS if release.has_hooks else "",
+        deposit=f"self.balance += -{fee} + amount" if release.is_refactored else f"self.balance += amount - {fee}",
+        command="\n    @command\n    def reset(self): self.balance = 0" * (release.mistake == "new command"),
+    )
+    names = ["balance", "days", "payments"]
+    for version, step in enumerate(release.steps, 2):
+        body = STEPS[step].format(version=version, names=names)
+        source += f"\n@dataclass\nclass V{version}(V{version - 1}):\n    version = {version}\n    {body}\n"
+        names += [f"list{version}"] * (step == "field")
+    if release.mistake == "clock in migration":
+        source += (
+            f"\n@dataclass\nclass V{release.version + 1}(V{release.version}):\n    version = {release.version + 1}"
+        )
+        source += "\n    since: int = field(default_factory=__import__('time').perf_counter_ns)\n"
+    found = {"__name__": __name__}
+    exec(compile(source, "application.py", "exec"), found)
+    return found
+
+
+class Lifetime:
+    """Runs the steps. `expected` is the model: a dictionary that each step updates by hand."""
+
+    def __init__(self, node, seed):
+        self.node, self.rng, self.counts = node, Random(seed), Counter()
+        self.release = Release(has_hooks=seed % 3 == 0)
+        self.expected = {"balance": 0, "days": [], "payments": []}
+        self.replicas = []
+        self.checkpoint_every = self.rng.choice([3, 10, 1000])
+        self.saved = None
+
+    async def start(self, release, version=None, previous=None):
+        classes = classes_of(release)
+        options = {"previous": classes.get(f"V{previous}"), "checkpoint_every": self.checkpoint_every}
+        return await AsyncReplicated(
+            self.node.client, "j", classes[f"V{version or release.version}"], **options
+        ).start()
+
+    async def run(self, steps):
+        self.replicas = [await self.start(self.release)]
+        weights = {self.call: 12, self.bad_call: 1, self.checkpoint: 1, self.restart: 2, self.refactor: 1}
+        weights |= {self.upgrade: 1, self.abandon_upgrade: 1, self.mistake: 4, self.dump_or_load: 1}
+        for _ in range(steps):
+            [step] = self.rng.choices(list(weights), list(weights.values()))
+            self.counts[step.__name__] += 1
+            await step()
+            await asyncio.sleep(self.rng.choice([0, 0, 0.3]))
+            for replica in self.replicas:
+                assert await replica.call.state() == self.expected
+
+    async def call(self, replica=None):
+        call, number = (replica or self.rng.choice(self.replicas)).call, self.rng.randrange(1, 10**9)
+        name = self.rng.choice(["balance", "balance", *self.expected])
+        if name == "balance":
+            await call.deposit(number)
+            self.expected[name] += number - 1
+        elif name == "days":
+            await call.visit(number)
+            self.expected["balance"] += 1
+            self.expected[name] = sorted({*self.expected[name], datetime.fromtimestamp(number, timezone.utc).day})
+        elif name == "payments":
+            assert (await call.pay(Decimal(number) / 100, number % 2)).amount == Decimal(number) / 100
+            self.expected[name].append((Decimal(number) / 100, "CASH" if number % 2 else "CARD"))
+        else:
+            await call.append(name, number)
+            self.expected[name].append(number)
+
+    async def bad_call(self):
+        with pytest.raises((OSError, ValueError)) as raised:
+            await self.rng.choice(self.replicas).call.visit(1_800_000_000 * 10**9)
+        self.expected["balance"] += raised.type is ValueError  # the error depends on the platform
+
+    async def checkpoint(self):
+        await self.rng.choice(self.replicas).checkpoint()
+
+    async def stop_all(self, may_crash):
+        for replica in self.replicas:
+            await (crash(replica) if may_crash and self.rng.random() < 0.5 else replica.close())
+        self.replicas = []
+
+    async def restart(self):
+        """Start the same code, after a crash at the worst time. A mistake may come in between."""
+        await self.call()
+        await self.stop_all(may_crash=True)
+        if self.rng.random() < 0.5:
+            await self.mistake()
+        self.replicas = [await self.start(self.release) for _ in range(self.rng.randint(1, 2))]
+
+    async def roll_out(self, release, **versions):
+        """Start the new processes beside the old ones, use both, and stop the old ones."""
+        old, self.replicas = (
+            self.replicas,
+            [await self.start(release, **versions) for _ in range(self.rng.randint(1, 2))],
+        )
+        for replica in [*old, *self.replicas]:
+            await self.call(replica)
+        for replica in old:
+            await replica.close()
+
+    async def refactor(self):
+        self.release = replace(self.release, is_refactored=not self.release.is_refactored)
+        await self.roll_out(self.release)
+
+    def next_release(self):
+        return replace(self.release, steps=(*self.release.steps, self.rng.choice(list(STEPS))))
+
+    async def upgrade(self):
+        self.release = release = self.next_release()
+        await self.roll_out(release, previous=release.version - 1)
+        await self.rng.choice(self.replicas).upgrade()
+        if release.steps[-1] == "field":
+            self.expected[f"list{release.version}"] = []
+        elif release.steps[-1] == "migration":
+            self.expected["balance"] *= 2
+
+    async def abandon_upgrade(self):
+        await self.roll_out(self.next_release(), previous=self.release.version)
+        await self.roll_out(self.release)
+
+    async def mistake(self):
+        mistake, version = self.rng.choice(MISTAKES), self.release.version
+        release, versions = replace(self.release, mistake=mistake), {}
+        if mistake == "no previous":
+            release = self.next_release()
+        elif mistake == "rollback":
+            versions = {"version": max(1, version - 1)}
+        elif mistake == "clock in migration":
+            versions = {"version": version + 1, "previous": version}
+        try:
+            canary = await self.start(release, **versions)
+        except ReplicaFailed:
+            self.counts[f"refused: {mistake}"] += 1
+            return
+        assert mistake != "no previous" and (mistake != "rollback" or version == 1)
+        state = await canary.call.state()
+        assert {name: state[name] for name in self.expected} == self.expected
+        if mistake in ("new command", "clock in migration"):
+            with pytest.raises((ReplicaFailed, TypeError)):
+                await (canary.call.reset() if mistake == "new command" else canary.upgrade())
+        elif self.replicas:  # it had nothing to disagree on, and now watches the others
+            for _ in range(3):
+                await self.call()
+            await asyncio.sleep(0.5)
+            with suppress(ReplicaFailed):
+                assert (await canary.call.state())["balance"] == self.expected["balance"]
+        await canary.close()
+
+    async def dump_or_load(self):
+        client = self.node.client
+        if self.saved and self.saved[0] == self.release:
+            await Loader(client, b"j").load(self.saved[1], True, lambda done, total: None)
+            self.expected = deepcopy(self.saved[2])
+        else:
+            dump = Dump.of(await loading.load(client, await locate(client, b"j")))
+            self.saved = self.release, dump, deepcopy(self.expected)
+
+
+def live(seed, steps, monkeypatch):
+    monkeypatch.setattr(virtual_node, "MAX_SECONDS", 20 * steps)
+    monkeypatch.setattr(virtual_node, "MAX_FRAMES", 1000 * steps)
+    node = virtual_node.VirtualNode(Store(level=3))
+    lifetime = Lifetime(node, seed)
+    node.run(lambda: lifetime.run(steps))
+    return lifetime.counts
+
+
+@pytest.mark.parametrize("seed", sampled(range(30), every=10))
+def test_the_state_equals_the_model_or_the_mistake_is_refused(seed, monkeypatch):
+    counts = live(seed, 60, monkeypatch)
+    assert counts["call"] and counts["mistake"]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_many_lifetimes_meet_every_refusal(monkeypatch):
+    counts = sum((live(seed, 100, monkeypatch) for seed in range(100, 400)), Counter())
+    assert all(counts[f"refused: {mistake}"] for mistake in ("edited", "new field", "no previous", "rollback")), counts
