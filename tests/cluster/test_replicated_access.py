@@ -2,7 +2,9 @@
 
 import asyncio
 import re
-from pathlib import Path
+from datetime import datetime
+from decimal import Decimal
+from pathlib import Path, PurePosixPath
 
 import pytest
 
@@ -37,6 +39,11 @@ def test_examples_run_inside_a_prefix_and_a_reader_follows(monkeypatch):
         run("async def book")
         assert asyncio.run(book())
         run("class SeatsV2")
+        run("class Jobs")
+        job = names["Job"](PurePosixPath("a/b"), datetime(2026, 1, 2), Decimal("1.50"))
+        with zraft.Client() as client, Replicated(client, "seats/jobs", names["Jobs"]) as jobs:
+            assert jobs.call.submit(job) == 1
+            jobs.checkpoint()
         with (
             zraft.Client() as seller,
             zraft.Client(credentials=keys / "viewer.key") as viewer,

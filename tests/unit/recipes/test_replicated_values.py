@@ -148,8 +148,9 @@ def test_an_extended_value_cannot_be_read_as_a_basic_one():
 @pytest.mark.parametrize("items", [[8, 0, 16], [(8,), 8, 0, 32, 64, 1.5]])
 def test_equal_sets_have_equal_encodings(items):
     model = Model(Box)
-    assert list(set(items)) != list(set(items[::-1]))
-    assert model.encode(Box([set(items)])) == model.encode(Box([set(items[::-1])]))
+    one, other = map(set, (items, items[::-1]))
+    assert list(one) != list(other)
+    assert model.encode(Box([one])) == model.encode(Box([other]))
 
 
 def test_a_decimal_is_exact_in_any_context():
