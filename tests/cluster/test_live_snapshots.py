@@ -1,7 +1,6 @@
 """Snapshots with real processes: taken, installed, lost, damaged, backed up and restored."""
 
 import json
-import shutil
 import subprocess
 import sys
 import time
@@ -12,6 +11,7 @@ import pytest
 from tests.cluster.cluster import eventually
 from tests.cluster.probe import fill
 from tests.cluster.recorded_load import RecordedLoad
+from tests.cluster.restoring import wipe_and_restore
 from tests.wording import mentions
 from zraft import Client, Compacted, LockLost
 from zraft.client import txn, writes
@@ -170,21 +170,6 @@ def test_all_nodes_start_from_snapshots_and_from_the_older_one_if_the_newest_is_
     leader.start()  # the first segment of its log still exists
     cluster.wait_converged()
     assert contents(cluster.endpoints) == before
-
-
-def wipe_and_restore(cluster, file):
-    """Kill all nodes, and make a new cluster from the backup. Return the output of the restores."""
-    for node in cluster.nodes.values():
-        node.kill()
-        shutil.rmtree(node.config["data_dir"])
-    printed = [
-        cluster.run("zraft-cli", "-c", str(node.config_path), "restore", str(file)).stdout
-        for node in cluster.nodes.values()
-    ]
-    for node in cluster.nodes.values():
-        node.start()
-    cluster.leader()
-    return printed
 
 
 @pytest.mark.essential

@@ -9,7 +9,7 @@ from enum import Enum
 
 import pytest
 
-from tests.cluster.test_live_snapshots import wipe_and_restore
+from tests.cluster.restoring import wipe_and_restore
 from tests.unit.cli.programs import assert_error, run_cli
 from tests.unit.recipes.journal import Journal
 from zraft.local.cluster import eventually

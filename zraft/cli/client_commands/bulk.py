@@ -69,7 +69,7 @@ def _print_lines(entries: Iterable[KeyValue]) -> None:
 
     objects = []
     for entry in entries:
-        if (name := object_name(*entry)) is not None:
+        if (name := object_name(entry.key, entry.value)) is not None:
             objects.append(name)
         fields = {"key": output.json_bytes(entry.key), "value": output.json_bytes(entry.value)}
         output.print_json({**fields, "lease": entry.lease} if entry.lease else fields)
