@@ -185,6 +185,29 @@ async def test_a_closing_replica_covers_its_commands_although_the_last_caller_cr
 
 
 @in_virtual_time
+async def test_a_checksum_is_not_stored_after_a_later_entry(node):
+    async with opened(node, Account) as first, opened(node, Account) as second:
+
+        async def overtake():
+            undo()
+            await second.call.deposit(2)
+
+        undo = before_writes_to(node, "live/checksum", overtake)
+        await first.call.deposit(2)
+        await asyncio.sleep(1)
+        assert (await checksum_position(node), first.error, second.error) == (2, None, None)
+
+
+@in_virtual_time
+async def test_a_caller_publishes_checkpoints_although_other_code_shares_the_log(node):
+    async with opened(node, Account, checkpoint_every=2) as account, opened(node, Refactored) as other:
+        await account.call.deposit(2)
+        await other.call.deposit(2)
+        await asyncio.sleep(QUIET_SECONDS / 2)
+        assert (await published(node)).position == 2
+
+
+@in_virtual_time
 async def test_a_large_state_gets_fewer_checksums(node):
     class Large(Account):
         def snapshot(self):
@@ -215,6 +238,14 @@ async def test_the_same_code_with_a_snapshot_in_varying_order_still_opens(node, 
     orders.append(-1)
     async with opened(node, Unsorted) as journal:
         assert (journal.stale.read(), len(logged(caplog, logging.WARNING))) == (["a", "b"], 1)
+
+    class Changed(Unsorted):
+        @command
+        def add(self, item):
+            self.items.append("other")
+            return len(self.items)
+
+    await seconds_to_fail(node, Diverged, opened(node, Changed).start())
 
 
 @in_virtual_time
@@ -409,3 +440,15 @@ async def test_extended_results_are_compared_in_the_extended_format(node):
         await journal.call.add(frozenset())
         await journal.call.as_set()
     await seconds_to_fail(node, Diverged, opened(node, Other).start())
+
+
+@in_virtual_time
+async def test_a_command_switches_the_format_and_records_a_missing_schema(node):
+    await (await opened(node, Typed, checkpoint_every=1).start()).close()
+    await node.client.delete_prefix("j/live/schema/")
+    async with opened(node, Typed) as journal:
+        journal._running().checkpointer._extend = lambda: asyncio.sleep(0.1)  # as if other entries always came first
+        await journal.call.add_set()
+        await journal.call.add("a")
+        await asyncio.sleep(0.5)
+        assert ((await published(node)).is_extended, await keys(node, "j/live/schema/")) == (True, [b"j/live/schema/1"])

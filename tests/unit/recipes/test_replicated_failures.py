@@ -251,12 +251,13 @@ async def test_a_decision_fences_a_checkpoint_that_includes_the_call(node):
         assert slow.stale.read() == (await opened(node, NOWHERE).start()).stale.read() == []
 
 
+@pytest.mark.parametrize("error", [RecursionError, MemoryError])
 @in_virtual_time
-async def test_a_checkpoint_that_fails_everywhere_does_not_stop_the_object(node):
+async def test_a_checkpoint_that_fails_everywhere_does_not_stop_the_object(node, error):
     class Deep(Journal):
         def snapshot(self):
             if "deep" in self.items:
-                raise RecursionError
+                raise error
             return self.items
 
         restore = classmethod(lambda cls, data: cls(data))
@@ -267,3 +268,94 @@ async def test_a_checkpoint_that_fails_everywhere_does_not_stop_the_object(node)
         await journal.call.drop(1)
         await journal.checkpoint()
         assert journal.error is None
+
+
+def has_decision(found):
+    return any(entry.skips for entry in found)
+
+
+@in_virtual_time
+async def test_a_checkpoint_that_makes_progress_delays_the_decision(node):
+    async with opened(node, EVERYWHERE) as caller:
+        failing = asyncio.Task(failure_of(caller.call.add("overflow")))
+        for _ in range(3):
+            await node.client.set("j/claim", "1")
+            await asyncio.sleep(WITNESS_SECONDS - 0.2)
+            assert not has_decision(await entries(node))
+        assert await seconds_until(node, lambda: caller.position) < 0.4
+        await failing
+
+
+@in_virtual_time
+async def test_a_checkpoint_that_starts_during_the_decision_prevents_it(node):
+    async with opened(node, EVERYWHERE) as caller:
+
+        async def claim():
+            undo()
+            await node.client.set("j/claim", "1")
+
+        undo = before_writes_to(node, "j/claim", claim)
+        await failure_of(caller.call.add("overflow"))
+        assert await node.client.get("j/claim") == b"1" and not has_decision(await entries(node))
+
+
+@in_virtual_time
+async def test_a_slow_replay_gives_the_other_replicas_more_time(node):
+    class Slow(EVERYWHERE):
+        @command
+        def work(self):
+            node.block(0.2)
+
+    async with opened(node, Slow) as caller:
+        await caller.call.work()
+        start = node.now
+        assert await failure_of(caller.call.add("overflow")) in (OSError, ResultLost)
+        # One reload, then two probes and a replay, whose time is granted again.
+        assert node.now - start > 0.2 + 2 * 0.6 + CALLER_SECONDS
+
+
+@in_virtual_time
+async def test_a_later_call_that_fails_only_once_is_not_skipped(node):
+    attempts = []
+
+    class Flaky(EVERYWHERE):
+        @command
+        def flaky(self):
+            attempts.append(None)
+            if len(attempts) == 2:
+                raise MemoryError
+            return "applied"
+
+    async with opened(node, Flaky) as caller:
+        calls = [caller.call.add("overflow"), caller.call.flaky()]
+        assert await asyncio.gather(*map(failure_of, calls)) == [OSError, "applied"]
+
+
+@in_virtual_time
+async def test_a_call_that_fails_only_in_the_replica_itself_is_decided(node):
+    """A `RecursionError` can depend on one frame more or less."""
+    attempts = []
+
+    class Borderline(Journal):
+        @command
+        def add(self, item):
+            attempts.append(None)
+            if len(attempts) not in (3, 4):
+                raise RecursionError
+
+    async with opened(node, Borderline) as caller:
+        assert await failure_of(caller.call.add("a")) is RecursionError
+
+
+@in_virtual_time
+async def test_what_an_overruled_replica_has_applied_no_longer_counts_as_success(node):
+    async with opened(node, EVERYWHERE) as caller, opened(node, NOWHERE) as slow:
+        slow._running().checkpointer._step = raising(zraft.Unavailable("too slow"))
+        failing = asyncio.Task(failure_of(caller.call.add("overflow")))
+        await asyncio.sleep(0.1)
+        evidence = slow._running().follower.evidence
+        assert evidence.applied == 2
+        slow._running().follower.load = lambda verify: raising(zraft.Unavailable("down"))()
+        await failing
+        await asyncio.sleep(0.1)
+        assert evidence.applied == 0

@@ -11,6 +11,7 @@ import pytest
 from tests.unit.eventually import eventually
 from tests.unit.recipes.journal import Journal
 from zraft.recipes import Replicated, command, query
+from zraft.recipes.replicated import api
 from zraft.recipes.replicated.layout import Checksum
 
 pytestmark = pytest.mark.slow
@@ -45,7 +46,7 @@ def test_a_replay_sees_the_same_thread_local_state_as_a_live_entry(client):
             assert first.stale.read() == second.stale.read() == [None]
 
 
-def test_a_signal_handler_can_close_the_replica_during_a_query(client):
+def test_a_signal_handler_can_close_the_replica_during_a_query(client, monkeypatch):
     class Interrupted(Journal):
         @query
         def wait_for_a_signal(self):
@@ -56,9 +57,28 @@ def test_a_signal_handler_can_close_the_replica_during_a_query(client):
     with Replicated(client, "j", Journal) as writer, Replicated(client, "j", Interrupted) as journal:
         handler = signal.signal(signal.SIGUSR1, lambda *_: journal.close())
         try:
-            assert journal.stale.wait_for_a_signal() == "finished"
+            with monkeypatch.context() as patch:
+                patch.setattr(journal._running(), "store_checksum", None)  # it would read the state in mid-query
+                assert journal.stale.wait_for_a_signal() == "finished"
         finally:
             signal.signal(signal.SIGUSR1, handler)
+
+
+def test_a_stale_query_waits_for_a_short_reload(client, monkeypatch):
+    monkeypatch.setattr(api, "RELOAD_SECONDS", 60)
+    with Replicated(client, "j", Journal) as journal:
+        follower, is_reloading = journal._running().follower, threading.Event()
+        load = follower.load
+
+        async def slow_load(**options):
+            is_reloading.set()
+            eventually(lambda: follower.changed._waiters)
+            await load(**options)
+
+        follower.load = slow_load
+        follower._handle = lambda _: delattr(follower, "_handle") or 1 / 0
+        client.set("j/live/other", "")
+        assert is_reloading.wait(60) and journal.stale.read() == []
 
 
 def test_a_command_works_while_no_thread_can_be_started(client, monkeypatch):

@@ -27,6 +27,7 @@ from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.layout import Entry
 from zraft.recipes.replicated.transfer import Dump, Loader, _moved, locate
 from zraft.txn import put
+from zraft.wire.objects import pack
 
 pytestmark = pytest.mark.slow
 
@@ -79,6 +80,27 @@ async def test_running_replicas_stop_before_they_apply_overwritten_keys(node, pa
         assert journal._running().follower.replica.state.items == [0, "b"]
     if head or part == "j/":
         await seconds_to_fail(node, ReplicaFailed, loaded(node))
+
+
+@pytest.mark.parametrize("copied", ["backwards", "all but the log", "the log first", "two entries"])
+@in_virtual_time
+async def test_a_partial_copy_is_refused(node, copied):
+    await fill(node, 2)
+    found = await node.client.range("j/")
+    log = [put(*each) for each in found if b"/log/" in each.key]
+    rest = [put(*each) for each in found if b"/log/" not in each.key and b"checksum" not in each.key]
+    checksum, head = put("j/live/checksum", await node.client.get("j/live/checksum")), put("j/live/head", None)
+    groups = {
+        "backwards": [[each] for each in rest[::-1]],
+        "all but the log": [[*rest, checksum]],
+        "the log first": [log[:1], log[1:], rest],
+        "two entries": [rest, [*log, head], [head]],
+    }
+    await node.client.delete_prefix("j/")
+    for group in groups[copied]:
+        await node.client.txn([], group)
+    with pytest.raises(ReplicaFailed, match="imported"):
+        await loaded(node)
 
 
 # ---- dumps ---------------------------------------------------------------------------------------------------------
@@ -264,3 +286,29 @@ async def test_a_restore_during_a_checkpoint_trims_nothing(node):
         assert node.holds_watches_below
         await crash(journal)
     assert await loaded(node) == [0, 1]
+
+
+@pytest.mark.parametrize(("part", "item"), [("j/claim", "a"), ("j/live/schema", {1})])
+@in_virtual_time
+async def test_a_state_from_before_a_restore_is_not_published(node, part, item):
+    class Converting(Journal):
+        @command
+        def store(self):
+            self.items.append(item)
+
+    await (await opened(node, Converting, checkpoint_every=1).start()).close()
+    backup = node.backup()
+    async with opened(node, Converting) as journal:
+
+        async def restore():
+            undo()
+            node.holds_watches_below = node.restore(backup)
+            await node.client.txn([], [put("j/live/log/new", other), put("j/live/head", None)])
+
+        other = Entry(-1, b"", [pack(["add", ["restored"], {}])]).encode()
+        undo = before_writes_to(node, part, restore)
+        with suppress(zraft.ZraftError):
+            await journal.call.store()
+        await asyncio.sleep(0.5)
+        await crash(journal)
+    assert (await opened(node, Converting).start()).stale.read() == ["restored"]
