@@ -30,20 +30,6 @@ class Account:
         self.password = password
         self.transports: WeakSet[asyncio.BaseTransport] = WeakSet()
         self._key = hmac.digest(credentials.pair.secret.encode(), b"zraft-etcd token " + password.digest, "sha256")
-        self._verified = b""
-
-    def verify(self, password: bytes) -> bool:
-        """Check a password against the slow hash, and remember it for `was_verified`."""
-        if matches := self.password.matches(password):
-            self._verified = self._fingerprint(password)
-        return matches
-
-    def was_verified(self, password: bytes) -> bool:
-        """Quickly recognize the correct password. Go clients log in again for every stream that they open."""
-        return hmac.compare_digest(self._fingerprint(password), self._verified)
-
-    def _fingerprint(self, password: bytes) -> bytes:
-        return hmac.digest(self._key, b"password " + password, "sha256")
 
     def issue_token(self, ttl_s: int) -> str:
         """Return a token that expires after `ttl_s`, or never if that is 0."""

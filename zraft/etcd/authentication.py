@@ -115,7 +115,8 @@ class IdentityAccess(Access):
         """Issue a token. Unlike in etcd, this needs no quorum, so clients can query the status during an outage."""
         account = self._directory.accounts.get(user_field(request.name))
         host = (transport.get_extra_info("peername") or ("",))[0]
-        if await self._logins.check(host, account, request.password.encode()) and account is not None:
+        expected = account.password if account else None
+        if await self._logins.check(host, request.name, request.password.encode(), expected) and account is not None:
             header = await self._identities.api_of(account.name, transport).header()
             return pb.AuthenticateResponse(header=header, token=account.issue_token(self._policy.token_ttl_s))
         if account is not None:

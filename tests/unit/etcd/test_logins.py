@@ -9,9 +9,7 @@ import pytest
 from tests.unit.etcd.raw_client import until
 from zraft.auth.passwords import PasswordHash
 from zraft.etcd import logins
-from zraft.etcd.accounts import Account
 from zraft.etcd.errors import EtcdError
-from zraft.net.curve import ClientSecurity, new_pair
 
 
 class Hashing:
@@ -20,15 +18,15 @@ class Hashing:
     def __init__(self):
         self.started, self.permits = [], Semaphore(0)
         self.logins = logins.Logins()
-        self.account = Account("app", ClientSecurity(new_pair(), ""), PasswordHash(b"salt", b"right"))
+        self.hashes = {"app": PasswordHash(b"salt", b"right")}
 
     def scrypt(self, password, salt):
         self.started.append(password)
         assert self.permits.acquire(timeout=30)
         return password
 
-    def login(self, host, password, is_known=True):
-        return asyncio.create_task(self.logins.check(host, self.account if is_known else None, password))
+    def login(self, host, password, user="app"):
+        return asyncio.create_task(self.logins.check(host, user, password, self.hashes.get(user)))
 
 
 @pytest.fixture
@@ -48,13 +46,33 @@ def scenario(test):
 
 
 @scenario
-async def test_only_a_repeated_correct_password_skips_the_hash(hashing):
+async def test_only_a_repeated_attempt_skips_the_hash_whether_or_not_the_user_exists(hashing):
     hashing.permits.release(10)
     for _ in range(2):
         assert await hashing.login("a", b"right")
-        assert not await hashing.login("a", b"wrong")
-        assert not await hashing.login("a", b"unknown", is_known=False)
-    assert hashing.started == [b"right", b"wrong", b"unknown", b"wrong", b"unknown"]
+        for user in ("app", "unknown", "also unknown"):
+            assert not await hashing.login("a", b"wrong", user)
+    assert hashing.started == [b"right", b"wrong", b"wrong", b"wrong"]
+
+
+@scenario
+async def test_clients_with_the_old_password_cost_one_hash_after_a_rotation(hashing):
+    hashing.permits.release(1000)
+    assert [await hashing.login("a", each) for each in (b"right", b"new")] == [True, False]
+    hashing.hashes["app"] = PasswordHash(b"salt", b"new")
+    outdated = [hashing.login("a", b"right") for _ in range(400)]
+    assert await hashing.login("a", b"new")
+    assert not any(await asyncio.gather(*outdated))
+    assert len(hashing.started) == 4
+
+
+@scenario
+async def test_the_oldest_result_is_evicted(hashing, monkeypatch):
+    monkeypatch.setattr(logins, "MAX_RESULTS", 2)
+    hashing.permits.release(10)
+    for password in (b"1", b"2", b"3", b"2", b"1"):
+        await hashing.login("a", password)
+    assert hashing.started == [b"1", b"2", b"3", b"1"]
 
 
 @scenario
