@@ -15,6 +15,11 @@ from zraft.etcd.documents import read_all
 MAX_MESSAGE_BYTES = 32 * 1024
 """Enough for a watch with the longest keys. aiohttp buffers partial messages where `Load` cannot count them."""
 
+MAX_QUEUED_BYTES = 128 * 1024
+"""Requests wait during an outage. Pings arrive behind them, and clients disconnect if those get no response."""
+
+_MESSAGE_OVERHEAD_BYTES = 64
+
 BEARER = "Bearer"
 
 # Its only warning lists the subprotocols that a client has offered, which can include a token.
@@ -37,7 +42,9 @@ class WebSocket:
     def __init__(self) -> None:
         # Compression would take about 300 KiB for each connection.
         self.response = web.WebSocketResponse(protocols=[BEARER], compress=False, max_msg_size=MAX_MESSAGE_BYTES)
-        self._received: asyncio.Queue[str] = asyncio.Queue(1)
+        self._received: asyncio.Queue[str] = asyncio.Queue()
+        self._queued_bytes = 0
+        self._was_taken = asyncio.Event()
 
     async def serve(self, request: web.Request, respond: Callable[[], Awaitable[None]]) -> None:
         """Accept the connection, and run `respond` until it returns or the client closes the WebSocket."""
@@ -57,7 +64,10 @@ class WebSocket:
     async def requests(self, schema: type[Message]) -> AsyncIterator[Message]:
         """Yield the client's requests. Raises `EtcdError` for an invalid one."""
         while True:
-            for request in read_all(await self._received.get(), schema):
+            text = await self._received.get()
+            self._queued_bytes -= len(text) + _MESSAGE_OVERHEAD_BYTES
+            self._was_taken.set()
+            for request in read_all(text, schema):
                 yield request
 
     async def send(self, document: bytes) -> None:
@@ -66,9 +76,18 @@ class WebSocket:
     async def _receive(self) -> None:
         async for message in self.response:
             if message.type == WSMsgType.TEXT:
-                await self._received.put(message.data)
+                await self._enqueue(message.data)
             elif message.type == WSMsgType.BINARY:
-                await self._received.put(message.data.decode("utf-8", "replace"))
+                await self._enqueue(message.data.decode("utf-8", "replace"))
+
+    async def _enqueue(self, text: str) -> None:
+        if not text.strip():  # terminal clients send blank lines, which etcd ignores
+            return
+        self._received.put_nowait(text)
+        self._queued_bytes += len(text) + _MESSAGE_OVERHEAD_BYTES
+        while self._queued_bytes > MAX_QUEUED_BYTES:
+            self._was_taken.clear()
+            await self._was_taken.wait()
 
 
 async def _until_disconnected(work: Callable[[], Awaitable[None]]) -> None:

@@ -38,6 +38,7 @@ async def refusal(rig, path="watch", **options):
 async def test_a_client_can_keep_sending_on_a_watch_stream(rig):
     await rig.start(anonymous="plain")
     socket = await connect(rig)
+    await socket.send_str("\r\n")
     assert (await ask(socket, CREATE))["created"]
     assert await rig.json("kv/put", pb.PutRequest(key=b"k")) == OK
     changed = (await socket.receive_json())["result"]
@@ -65,6 +66,28 @@ async def test_the_other_streams_are_served_but_unary_methods_are_not(rig):
     await leaders.ping()  # the handler no longer reads requests
     assert (await leaders.receive()).type == aiohttp.WSMsgType.PONG
     assert await refusal(rig, "kv/range") == 501
+
+
+@pytest.mark.parametrize(("requests", "is_answered"), [(400, True), (2000, False)])
+@with_rig
+async def test_pings_are_answered_while_a_bounded_number_of_requests_wait(rig, monkeypatch, requests, is_answered):
+    await rig.start(anonymous="plain")
+    quorum, read = asyncio.Event(), rig.stores["plain"].range
+
+    async def read_with_quorum(*args, **kwargs):
+        await quorum.wait()
+        return await read(*args, **kwargs)
+
+    monkeypatch.setattr(rig.stores["plain"], "range", read_with_quorum)
+    socket = await connect(rig, autoping=False)
+    await socket.send_json(CREATE)
+    for _ in range(requests):
+        await socket.send_json({"cancel_request": {"watch_id": 9}})
+    await socket.ping()
+    first = asyncio.create_task(socket.receive())
+    assert bool((await asyncio.wait([first], timeout=30 if is_answered else 0.1))[0]) == is_answered
+    quorum.set()
+    assert {(await first).type, (await socket.receive()).type} == {aiohttp.WSMsgType.PONG, aiohttp.WSMsgType.TEXT}
 
 
 @with_rig
