@@ -187,7 +187,7 @@ class Api:
             place, header = reader.place, self._header(found.revision)
             response = await compute(bool(place) or len(found) > MANY_KEYS, range_response, request, found, header)
             if place:  # the server would drop it while the response buffers are full
-                await self._load.wait_to_send(place.held_bytes)
+                await self._load.wait_to_send_list(place.held_bytes)
             return response
 
     async def put(self, request: pb.PutRequest) -> pb.PutResponse:
@@ -270,14 +270,13 @@ class Api:
     async def member_list(self, request: pb.MemberListRequest) -> pb.MemberListResponse:
         """List the gateways."""
         members = await self._members.all()
-        await self._store.check_cluster()
-        header = self._header()
+        header = await self.header()
         header.ClearField("revision")
         return pb.MemberListResponse(header=header, members=members)
 
     async def header(self) -> pb.ResponseHeader:
         """Return a header for a response that the gateway produces by itself. This needs no quorum."""
-        await self._store.ask_any_node(self._store.check_cluster)
+        await self._store.refresh_ids()
         return self._header()
 
     async def authenticate(self, request: pb.AuthenticateRequest) -> pb.AuthenticateResponse:

@@ -33,6 +33,9 @@ on `MAX_ABANDONED` requests that nobody waits for, that becomes the limit for re
 
 MAX_RECEIVED_BYTES = MAX_UNSENT_BYTES = 128 * 1024 * 1024
 
+MAX_ENCODING_BYTES = 8 * 1024 * 1024
+"""Encoding a response as JSON takes four times its size, and is slower than reading it. Beyond this, lists wait."""
+
 SMALL_BYTES = 4096
 """Smaller messages are limited only in number, so that large ones cannot crowd out lease renewals."""
 
@@ -72,6 +75,7 @@ class Load:
         self.requests = 0
         self.received_bytes = 0
         self.unsent_bytes = 0
+        self.encoding_bytes = 0
         self.short_lists, self.long_lists = ListQueue(), ListQueue()
         self.handled: Counter[tuple[str, int]] = Counter()  # by gRPC path and status code
         self._abandoned = 0
@@ -115,6 +119,11 @@ class Load:
     async def wait_to_send(self, size: int) -> None:
         """Wait until a response may be buffered. Streams do so, because they cannot drop a response."""
         while not self.can_send(size):
+            await asyncio.sleep(POLL_S)
+
+    async def wait_to_send_list(self, size: int) -> None:
+        """Wait until a list may leave its queue, which no longer bounds its memory from then on."""
+        while not self.can_send(size) or self.encoding_bytes > MAX_ENCODING_BYTES:
             await asyncio.sleep(POLL_S)
 
     def evict_if_slow(self, transport: asyncio.Transport, backlog: int, sent: int) -> bool:

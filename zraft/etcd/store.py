@@ -144,8 +144,12 @@ class GatewayStore:
                     raise
             await asyncio.sleep(RETRY_S)
 
-    async def check_cluster(self) -> None:
-        """Notice a restore before a response from a cache. An idle client takes seconds to do so by itself."""
+    async def refresh_ids(self) -> None:
+        """Notice a restore before a response that the gateway produces by itself. An idle client takes seconds to."""
+        if not self._is_identified:
+            # These ids are fresh. With a node down, a check too would exceed the 2 s that etcdctl allows for a login.
+            await self.ask_any_node(self._identify)
+            return
         with suppress(ZraftError):  # the last known id is the best there is
             await self.client.range(Keys(b"", b""), limit=0, stale=True, timeout=CHECK_CLUSTER_S)
 

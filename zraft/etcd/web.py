@@ -191,9 +191,7 @@ class _Call:
 
     async def unary(self, method: Method, text: str) -> web.StreamResponse:
         message = next(read_all(text, method.request))
-        document = await _document(await method.answer(message, self._needs_leader))
-        if not self._load.can_send(len(document)):
-            raise response_dropped()
+        document = await self._encode(await method.answer(message, self._needs_leader))
         self.code = 0
         if len(document) <= SMALL_BYTES:
             return _json(document, 200, self._headers)
@@ -201,6 +199,17 @@ class _Call:
         response.content_length = len(document)
         await self._write(response, document)
         return response
+
+    async def _encode(self, answer: Message) -> bytes:
+        """Check for room first. A list has just waited for it, and must not be dropped once it is encoded."""
+        size = answer.ByteSize()
+        if not self._load.can_send(size):
+            raise response_dropped()
+        self._load.encoding_bytes += size
+        try:
+            return await _document(answer)
+        finally:
+            self._load.encoding_bytes -= size
 
     async def stream(self, method: Method, text: str) -> web.StreamResponse:
         """Stream one response per HTTP chunk, because clients parse each chunk as a JSON document.

@@ -5,11 +5,13 @@ import asyncio
 import pytest
 
 from tests.unit.etcd.memory_client import call, with_api
+from tests.unit.etcd.password_rig import OK, with_rig
 from zraft import Entries
 from zraft.client import pages
 from zraft.errors import Unavailable
-from zraft.etcd import lists, load, reader
+from zraft.etcd import lists, load, reader, web
 from zraft.etcd.errors import EtcdError
+from zraft.etcd.rpc_pb2 import RangeRequest
 
 KEYS, VALUE_BYTES, PAGE_KEYS = 20, 1000, 2
 ENTRY_BYTES = VALUE_BYTES + 300
@@ -113,17 +115,19 @@ async def test_a_compaction_during_the_wait_is_not_a_failed_attempt(client, api,
     await assert_complete([waiting])
 
 
+@pytest.mark.parametrize("gauge", ["unsent_bytes", "encoding_bytes"])
 @with_api
-async def test_a_list_waits_for_room_in_the_response_buffers(client, api, monkeypatch):
-    async def wait_to_send(size):
-        assert link.queue.held_bytes >= size >= KEYS * VALUE_BYTES
-        api._load.unsent_bytes = 0
-
+async def test_a_list_keeps_its_place_until_there_is_room_for_its_response(client, api, monkeypatch, gauge):
+    monkeypatch.setattr(load, "POLL_S", 0)
     link = await filled(client, api)
     link.is_open.set()
-    api._load.unsent_bytes = load.MAX_UNSENT_BYTES + 1
-    monkeypatch.setattr(api._load, "wait_to_send", wait_to_send)
-    assert api._load.can_send((await start_list(api)).ByteSize())
+    setattr(api._load, gauge, load.MAX_UNSENT_BYTES + 1)
+    task = start_list(api)
+    await until(lambda: link.entries == KEYS)
+    assert not (await asyncio.wait([task], timeout=0.03))[0]
+    assert link.queue.held_bytes >= KEYS * VALUE_BYTES
+    setattr(api._load, gauge, 0)
+    await assert_complete([task])
 
 
 @with_api
@@ -161,3 +165,20 @@ def test_the_page_size_follows_the_speed_of_the_link():
         for _ in range(10):
             queue.adapt_page_size(queue.page_bytes, queue.page_bytes / bytes_per_s)
         assert queue.page_bytes == expected
+
+
+@pytest.mark.slow
+@with_rig
+async def test_a_json_list_counts_while_it_is_encoded_and_is_not_dropped_afterwards(rig, monkeypatch):
+    async def encode_while_the_buffers_fill(answer):
+        assert rig.gateway.load.encoding_bytes > KEYS * VALUE_BYTES
+        monkeypatch.setattr(load, "MAX_UNSENT_BYTES", -1)
+        return await encode(answer)
+
+    encode = web._document
+    await rig.start(anonymous="plain")
+    for number in range(KEYS):
+        await rig.stores["plain"].set(b"k%02d" % number, bytes(VALUE_BYTES))
+    monkeypatch.setattr(web, "_document", encode_while_the_buffers_fill)
+    assert await rig.json("kv/range", RangeRequest(key=b"k", range_end=b"l")) == OK
+    assert (len(rig.document["kvs"]), rig.gateway.load.encoding_bytes) == (KEYS, 0)

@@ -78,3 +78,11 @@ async def test_the_cluster_id_is_neither_zero_nor_stale(client, api, monkeypatch
     client.report = {"cluster_id": "00000000000000aa"}
     for path in ("maintenance/status", "maintenance/alarm"):
         assert (await call(api, path)).header.cluster_id == 0xAA
+
+
+@with_api
+async def test_the_header_of_a_login_costs_one_request(client, api):
+    client.status, client.range = AsyncMock(wraps=client.status), AsyncMock(wraps=client.range)
+    for checks in (0, 1):
+        assert (await api.header()).cluster_id == 0xFF
+        assert (client.status.call_count, client.range.call_count) == (1, checks)
