@@ -15,6 +15,7 @@ import logging
 import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -254,14 +255,16 @@ def _parse_restricted(words: list[str], where: str) -> AccessEntry:
     return client
 
 
-def write_file(path: Path, text: str, is_secret: bool) -> None:
-    """Replace the file at `path` atomically."""
+def write_file(path: Path, text: str, is_secret: bool, owner_of: Path | None = None) -> None:
+    """Replace the file at `path` atomically. If permitted, it gets the owner and group of the file `owner_of`."""
     temporary = path.with_name(f".{path.name}.new")
     try:
         temporary.unlink(missing_ok=True)
         handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_secret else 0o644)
         try:
             with os.fdopen(handle, "w", encoding="utf-8", errors="surrogateescape") as file:
+                if owner_of is not None:
+                    _copy_owner(owner_of.stat(), handle)
                 file.write(text)
                 file.flush()
                 os.fsync(file.fileno())
@@ -270,6 +273,12 @@ def write_file(path: Path, text: str, is_secret: bool) -> None:
             temporary.unlink(missing_ok=True)
     except OSError as error:
         raise ConfigError(f"{redact(path)}: cannot write this file: {error.strerror}") from None
+
+
+def _copy_owner(source: os.stat_result, handle: int) -> None:
+    with suppress(OSError):  # only root can give a file away, and then the group's permission must not be copied either
+        os.fchown(handle, source.st_uid, source.st_gid)
+        os.fchmod(handle, 0o600 | source.st_mode & 0o040)
 
 
 def write_cluster_key(directory: Path, pair: KeyPair) -> None:

@@ -12,7 +12,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from zraft.auth.files import read_fields, write_file
+from zraft.auth.files import KEY_SUFFIX, read_fields, write_file
 from zraft.errors import ConfigError
 
 PASSWORD_SUFFIX = ".password"
@@ -59,7 +59,8 @@ def write_password(path: Path, password: str) -> None:
         raise ConfigError("the password must be a single line of text")
     salt = os.urandom(SALT_BYTES)
     text = _TEXT.format(algorithm=ALGORITHM, salt=salt.hex(), digest=_scrypt(encoded, salt).hex())
-    write_file(path, text, is_secret=True)
+    # A gateway that cannot read the new hash keeps accepting the old password.
+    write_file(path, text, is_secret=True, owner_of=path.with_suffix(KEY_SUFFIX))
 
 
 def read_password(path: Path) -> PasswordHash:

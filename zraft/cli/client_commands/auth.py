@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -161,14 +162,17 @@ def set_password_command(context: click.Context, directory: Path, name: str) -> 
 
     if context.args:  # click's own error would print the password
         raise Failure("expected only DIR and NAME: enter the password at the prompt or on stdin", ExitStatus.USAGE)
-    path = set_password(directory, name, _read_password())
+    password = _read_password()
+    path = set_password(directory, name, password)
+    if password != password.strip():  # Windows' `echo secret | ...` adds a space
+        click.echo("warning: the password begins or ends with whitespace, which clients must send too", err=True)
     context.obj.print([str(path)], path)
 
 
 def _read_password() -> str:
     if stdin().isatty():
         return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
-    return read_text(Path("-"))[1].removesuffix("\n").removesuffix("\r")
+    return re.sub(r"[\r\n]\s*\Z", "", read_text(Path("-"))[1])
 
 
 @auth_group.command("remove-password")

@@ -5,6 +5,7 @@ import os
 import pty
 import subprocess
 import sys
+from unittest.mock import ANY, Mock
 
 import pytest
 
@@ -48,15 +49,18 @@ def test_the_prompt_hides_the_password_and_the_file_holds_its_scrypt_hash(folder
 
 
 @pytest.mark.parametrize(
-    ("ending", "encoding"), [("", "utf-8"), ("\n", "utf-8"), ("\r\n", "utf-8-sig"), ("\r\n", "utf-16")]
+    ("ending", "encoding"),
+    [("", "utf-8"), ("\n", "utf-8"), ("\n\n \n", "utf-8"), ("\r\n", "utf-8-sig"), ("\r\n", "utf-16")],
 )
 def test_a_password_is_read_from_stdin(folder, fast_hash, ending, encoding):
     path = folder / "admin.password"
     result = run("auth", "set-password", folder, "admin", stdin=f" pä ss {ending}".encode(encoding))
-    assert (result.exit_code, result.output) == (0, f"{path}\n")
+    assert (result.exit_code, result.stdout) == (0, f"{path}\n")
+    assert "whitespace" in result.stderr
     assert read_password(path).matches(" pä ss ".encode())
     assert not read_password(path).matches("pä ss".encode())
     assert path.stat().st_mode & 0o777 == 0o600
+    assert not run("auth", "set-password", folder, "admin", stdin=f"pä ss{ending}".encode(encoding)).stderr
 
 
 @pytest.mark.parametrize(
@@ -78,6 +82,15 @@ def test_bad_input_changes_nothing_and_is_not_printed(folder, arguments, stdin, 
     assert_error(result, 2, f"zraft-cli ... {template}")
     assert "hunter2" not in result.output
     assert not list(folder.glob("*.password"))
+
+
+@pytest.mark.parametrize(("error", "mode"), [(None, 0o640), (PermissionError, 0o600)])
+def test_whoever_can_read_the_credentials_can_read_the_hash(folder, fast_hash, monkeypatch, error, mode):
+    monkeypatch.setattr(os, "fchown", fchown := Mock(side_effect=error))
+    (folder / "admin.key").chmod(0o644)
+    assert directory.set_password(folder, "admin", "hunter2").stat().st_mode & 0o777 == mode
+    key = (folder / "admin.key").stat()
+    fchown.assert_called_once_with(ANY, key.st_uid, key.st_gid)
 
 
 def test_a_password_survives_a_rotation_but_not_its_identity(folder, fast_hash):
