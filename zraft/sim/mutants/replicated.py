@@ -34,8 +34,7 @@ async def _queries_without_the_head(original: Any, self: Any) -> int:
 
 
 @mutant("applies-own-command-early", "replicas-follow-the-log", scenario="replicated")
-@instead_of(Appender, "_committed")
-def _applies_own_command_early(original: Any, self: Any, key: bytes, entry: Any, revision: int) -> None:
+def _applies_own_command_early(patch: Any) -> None:
     """Applies a command when it is acknowledged, ahead of earlier commands that the watch has yet to deliver."""
-    original(self, key, entry, revision)
-    self._follower.apply(key, entry, revision)
+    patch(Appender, "_committed", lambda self, key, entry, revision: self._follower.apply(key, entry, revision))
+    patch(Follower, "_is_append", lambda *_arguments: True)  # which would notice that the position is ahead
