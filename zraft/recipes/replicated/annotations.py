@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import dataclasses
 import dis
 import inspect
@@ -9,12 +10,26 @@ import sys
 import typing
 from collections import ChainMap, Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from types import CodeType
 from typing import Any
 
-from zraft.recipes.replicated.classes import RecordClass, StoredClass, field_names, stored_class
+from zraft.recipes.replicated.classes import RecordClass, StoredClass, field_names, is_pydantic_model, stored_class
 from zraft.recipes.replicated.values import BUILT_IN
 
 _ABSTRACT_MODULES = ("typing", "typing_extensions", "collections.abc", "numbers", "types")
+
+if sys.version_info >= (3, 14):  # reading annotations evaluates them, which fails for names that only type checkers see
+    from annotationlib import Format
+
+    def signature_of(method: Callable[..., Any]) -> inspect.Signature:
+        return inspect.signature(method, annotation_format=Format.FORWARDREF)
+
+    def _own_annotations(cls: type) -> dict[str, Any]:
+        return inspect.get_annotations(cls, format=Format.FORWARDREF)
+
+else:
+    signature_of, _own_annotations = inspect.signature, inspect.get_annotations
 
 
 def _namespace(cls: type) -> Mapping[str, Any]:
@@ -22,17 +37,28 @@ def _namespace(cls: type) -> Mapping[str, Any]:
     return ChainMap({cls.__name__: cls}, *modules, *map(dict, map(vars, cls.__mro__)))
 
 
-def _field_annotations(cls: type) -> dict[str, object]:
+def _field_annotations(cls: type[Any]) -> dict[str, object]:
     if dataclasses.is_dataclass(cls):
         return {field.name: field.type for field in dataclasses.fields(cls)}
-    try:
-        return {name: each for base in cls.__mro__[::-1] for name, each in inspect.get_annotations(base).items()}
-    except NameError:  # since Python 3.14, reading annotations evaluates them
-        return {}
+    if is_pydantic_model(cls):
+        return {name: field.annotation for name, field in cls.model_fields.items()}
+    return {name: each for base in cls.__mro__[::-1] for name, each in _own_annotations(base).items()}
+
+
+def _evaluated(annotation: str, namespace: Mapping[str, Any]) -> Iterable[object]:
+    """Return the annotation's value or, if it uses a name that only type checkers see, its other names."""
+    with suppress(Exception):
+        return [eval(annotation, {}, namespace)]
+    with suppress(SyntaxError):
+        nodes = ast.walk(ast.parse(annotation, mode="eval"))
+        return [ast.unparse(node) for node in nodes if isinstance(node, ast.Name | ast.Attribute)]
+    return []
 
 
 def _classes(annotation: Any, namespace: Mapping[str, Any], seen: dict[object, object]) -> Iterator[type]:
     """Yield the classes in an annotation, and in the fields of those classes."""
+    for resolved in (getattr(annotation, "__extra_names__", None) or {}).values():  # the known parts, in Python 3.14
+        yield from _classes(resolved, namespace, seen)
     annotation = getattr(annotation, "__forward_arg__", annotation)
     identity = (annotation, namespace.get("__name__")) if isinstance(annotation, str) else id(annotation)
     if identity in seen:
@@ -41,10 +67,7 @@ def _classes(annotation: Any, namespace: Mapping[str, Any], seen: dict[object, o
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     parts: Iterable[object] = ()
     if isinstance(annotation, str):
-        try:
-            parts = [eval(annotation, {}, namespace)]
-        except Exception:  # such as a name that is imported only for type checkers
-            return
+        parts = _evaluated(annotation, namespace)
     elif origin is typing.Literal:
         parts = map(type, arguments)
     elif origin is typing.Annotated:
@@ -71,7 +94,7 @@ def annotated_classes(cls: type, methods: Iterable[Callable[..., Any]]) -> dict[
     for annotation in _field_annotations(cls).values():
         found += _classes(annotation, _namespace(cls), {})
     for method in methods:
-        signature, namespace = inspect.signature(method), getattr(inspect.unwrap(method), "__globals__", {})
+        signature, namespace = signature_of(method), getattr(inspect.unwrap(method), "__globals__", {})
         for annotation in [signature.return_annotation, *(each.annotation for each in signature.parameters.values())]:
             found += _classes(annotation, ChainMap(namespace, dict(_namespace(cls))), {})
     classes = [stored for each in dict.fromkeys(found) if each not in BUILT_IN and (stored := stored_class(each))]
@@ -96,6 +119,7 @@ def unstorable_fields(state: object) -> Iterator[str]:
 
 def _is_storable(cls: type) -> bool:
     is_abstract = cls is object or cls.__module__ in _ABSTRACT_MODULES or getattr(cls, "_is_protocol", False)
+    is_abstract = is_abstract or hasattr(cls, "__get_pydantic_core_schema__")  # the values of `EmailStr` are strings
     return cls in BUILT_IN or is_abstract or _is_typed_dict(cls) or stored_class(cls) is not None
 
 
@@ -105,11 +129,22 @@ def _stands_in_for(default: object, cls: type) -> bool:
     return issubclass(cls, type(default)) if is_container else default is not None
 
 
+def _uses_of_self(code: CodeType) -> Iterator[tuple[str, bool]]:
+    """Yield the attributes of `self` that a method uses, each with whether it is assigned."""
+    is_self = is_augmented = False
+    for each in dis.get_instructions(code):
+        if is_self and each.opname in ("LOAD_ATTR", "STORE_ATTR"):
+            yield each.argval, is_augmented or each.opname == "STORE_ATTR"
+        is_augmented = is_self and each.opname in ("COPY", "DUP_TOP")  # as in `self.count += 1`
+        is_variable = "LOAD_FAST" in each.opname or each.opname == "LOAD_DEREF"
+        loaded = each.argval[-1:] if isinstance(each.argval, tuple) else (each.argval,)  # 3.13 loads two at once
+        is_self = is_augmented or (is_variable and loaded == code.co_varnames[:1])
+
+
 def unstored_attributes(cls: type, commands: Iterable[Callable[..., Any]]) -> Iterator[str]:
     """Describe the class attributes of a dataclass that were meant to be fields. Constants are left alone."""
-    instructions = [each for method in commands for each in dis.get_instructions(inspect.unwrap(method))]
-    assigned = {each.argval for each in instructions if each.opname == "STORE_ATTR"}
-    used = {each.argval for each in instructions if each.opname == "LOAD_ATTR"}
+    uses = [each for method in commands for each in _uses_of_self(inspect.unwrap(method).__code__)]
+    used, assigned = {name for name, _ in uses}, {name for name, is_assigned in uses if is_assigned}
     for name in sorted({name for base in cls.__mro__[:-1] for name in vars(base)} - set(field_names(cls))):
         value = inspect.getattr_static(cls, name)
         is_container = isinstance(value, dict | list | set) and not value and name in used and not name.isupper()

@@ -80,7 +80,7 @@ class _Replicated(Generic[T]):
             check_upgrade(cls, previous)
         models[-1].decode(models[-1].initial())  # a broken `restore` fails before anything is stored
         self._models = models
-        self._methods = {name for each in models for name in each.commands | each.queries}
+        self._methods = {name for each in models for name in each.methods}
         self._new_engine = partial(Engine, awaited(client), checked_key(name), checkpoint_every, chunk_bytes)
         self._engine: Engine | None = None
 

@@ -1,4 +1,4 @@
-"""How instances of a user's classes are taken apart and rebuilt: dataclasses, named tuples, enums and hooks."""
+"""How instances of a user's classes are taken apart and rebuilt: records, enums and hooks."""
 
 from __future__ import annotations
 
@@ -22,14 +22,15 @@ _hooks: dict[type, Hook] = {}
 def register_type(cls: type[T], *, encode: Callable[[T], object], decode: Callable[[type[T], Any], T]) -> None:
     """Allow a class and its subclasses in the arguments, results and fields of replicated objects.
 
-        register_type(BaseModel, encode=lambda model: model.model_dump(), decode=lambda cls, data: cls(**data))
+        register_type(PurePosixPath, encode=str, decode=lambda cls, text: cls(text))
 
     Call it in the module that defines the replicated class. As with dataclasses, an annotation must name each class.
 
     Args:
         cls: The class.
         encode: Converts an instance to supported types. Equal instances must give equal results in every process.
-        decode: Takes the annotated class and a result of `encode`, and returns the instance.
+        decode: Takes the annotated class and a result of `encode`, and returns an equal instance. It runs at every
+            replay and checkpoint, so it must not depend on the time.
 
     Raises:
         TypeError: `cls` is not a class, or a hook is not callable.
@@ -98,40 +99,79 @@ class EnumClass(StoredClass):
 
 
 class RecordClass(StoredClass):
-    """A dataclass or named tuple. Fields outside `parts` are new, and keep their defaults until an upgrade."""
+    """A class with named fields. Fields outside `parts` are new, and keep their defaults until an upgrade."""
 
     kind = "record"
 
-    def __init__(self, cls: type[Any]) -> None:
-        self._is_tuple = issubclass(cls, tuple)
-        self._fields = list(cls._fields) if self._is_tuple else field_names(cls)
+    def __init__(self, cls: type[Any], fields: Iterable[str]) -> None:
+        self._fields = list(fields)
         super().__init__(cls, self._fields)
 
-    def encode(self, value: Any) -> object:
-        if not self._is_tuple:
-            check_declared(value, self._fields, ignored=cached_names(self.cls))
+    def encode(self, value: Any) -> dict[str, object]:
+        check_declared(value, self._fields, ignored=cached_names(self.cls))
         for name in self._fields:
-            if name not in self.parts and getattr(value, name) != self._default(name):
+            if name not in self.parts and getattr(value, name) != self._checked_default(name):
                 raise TypeError(f"{self.cls.__name__}.{name} was added without a new version")
         return {name: getattr(value, name) for name in self.parts if name in self._fields}
 
-    def decode(self, data: Any) -> object:
+    def _values(self, data: dict[str, object]) -> dict[str, object]:
         if removed := data.keys() - self._fields:
             raise TypeError(f"the stored field {self.cls.__name__}.{min(removed)} was removed or renamed: keep it")
-        values = {name: data[name] if name in data else self._default(name) for name in self._fields}
-        return self.cls._make(values.values()) if self._is_tuple else assemble(self.cls, values)
+        return {name: data[name] if name in data else self._checked_default(name) for name in self._fields}
+
+    def _checked_default(self, name: str) -> object:
+        if (default := self._default(name)) is dataclasses.MISSING:
+            raise TypeError(f"stored values lack the field {self.cls.__name__}.{name}: give it a default")
+        return default
 
     def _default(self, name: str) -> object:
-        if self._is_tuple:
-            if name in self.cls._field_defaults:
-                return self.cls._field_defaults[name]
-        else:
-            field = self.cls.__dataclass_fields__[name]
-            if field.default is not dataclasses.MISSING:
-                return field.default
-            if field.default_factory is not dataclasses.MISSING:
-                return field.default_factory()
-        raise TypeError(f"stored values lack the field {self.cls.__name__}.{name}: give it a default")
+        raise NotImplementedError
+
+
+class DataClass(RecordClass):
+    def decode(self, data: Any) -> object:
+        return assemble(self.cls, self._values(data))
+
+    def _default(self, name: str) -> object:
+        field = self.cls.__dataclass_fields__[name]
+        return field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
+
+
+class TupleClass(RecordClass):
+    def decode(self, data: Any) -> object:
+        return self.cls._make(self._values(data).values())
+
+    def _default(self, name: str) -> object:
+        return self.cls._field_defaults.get(name, dataclasses.MISSING)
+
+
+class PydanticClass(RecordClass):
+    """Copies a model as pickle would. Dumping and validating it would drop fields, and run validators again."""
+
+    _EXTRA, _PRIVATE, _GIVEN = "__pydantic_extra__", "__pydantic_private__", "__pydantic_fields_set__"
+
+    def encode(self, value: Any) -> dict[str, object]:
+        data = super().encode(value)
+        if given := sorted(data.keys() & value.model_fields_set):
+            data[self._GIVEN] = given
+        return data | {
+            name: part for name in (self._EXTRA, self._PRIVATE) if (part := getattr(value, name)) is not None
+        }
+
+    def decode(self, data: Any) -> object:
+        extra, private, given = data.pop(self._EXTRA, None), data.pop(self._PRIVATE, None), data.pop(self._GIVEN, [])
+        state = {self._EXTRA: extra, self._PRIVATE: private, self._GIVEN: {*given, *(extra or ())}}
+        instance = object.__new__(self.cls)
+        instance.__setstate__(state | {"__dict__": self._values(data)})
+        return instance
+
+    def _default(self, name: str) -> object:
+        field = self.cls.model_fields[name]
+        return dataclasses.MISSING if field.is_required() else field.get_default(call_default_factory=True)
+
+
+def is_pydantic_model(cls: type[Any]) -> bool:
+    return hasattr(cls, "__pydantic_fields_set__") and hasattr(cls, "model_fields")
 
 
 def stored_class(cls: type[Any]) -> StoredClass | None:
@@ -140,9 +180,11 @@ def stored_class(cls: type[Any]) -> StoredClass | None:
         return HookedClass(cls, hook)
     if issubclass(cls, Enum):
         return EnumClass(cls, cls.__members__)
-    if dataclasses.is_dataclass(cls) or (issubclass(cls, tuple) and hasattr(cls, "_fields")):
-        return RecordClass(cls)
-    return None
+    if dataclasses.is_dataclass(cls):
+        return DataClass(cls, field_names(cls))
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return TupleClass(cls, cls._fields)
+    return PydanticClass(cls, cls.model_fields) if is_pydantic_model(cls) else None
 
 
 def field_names(cls: type[Any]) -> list[str]:

@@ -51,8 +51,7 @@ class _Reader:
                 yield from self._function(value)
             elif value not in self._cls.__mro__:
                 for _, member in sorted(vars(value).items()):
-                    # Generated methods are left out, because they change with the order of the fields.
-                    if inspect.isfunction(member) and not inspect.unwrap(member).__code__.co_filename.startswith("<"):
+                    if inspect.isfunction(member) and not _is_generated(member):
                         yield from self.describe(member)
 
     def _function(self, function: FunctionType) -> Iterator[str]:
@@ -83,6 +82,12 @@ class _Reader:
         value = variables.get(name)
         is_setting = name.isupper() and isinstance(value, int | float | Decimal)
         return [value] if is_setting or isinstance(value, FunctionType | type) else []
+
+
+def _is_generated(method: FunctionType) -> bool:
+    """Such methods change with the order of the fields."""
+    code = getattr(inspect.unwrap(method), "__code__", method.__code__)
+    return code.co_filename.startswith("<") or code.co_name == "__annotate__"
 
 
 def _package(value: type | FunctionType) -> str:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import dis
+import inspect
 from collections.abc import Mapping
 from copy import deepcopy
+from itertools import pairwise
 from typing import Any
 
 from zraft.recipes.replicated.state import attributes, defining_class
@@ -24,12 +27,11 @@ def migrate(cls: type[Any], old: object) -> tuple[Any, bool]:
     owner = defining_class(cls, "migrate")
     if owner is None:
         return _copy_fields(cls, old), True
-    is_of_earlier_version = 1 < getattr(owner, "version", 1) < cls.version
+    is_of_earlier_version = 1 < getattr(owner, "version", 1) <= getattr(type(old), "version", 1)
     if not is_of_earlier_version and not isinstance(old, owner):
         return _run(cls, old), True
     # The hook is inherited. One that looks at the version was written for all of them, but may predate a field.
-    code = getattr(getattr(cls.migrate, "__func__", cls.migrate), "__code__", None)
-    is_general = not is_of_earlier_version or "version" in getattr(code, "co_names", ())
+    is_general = not is_of_earlier_version or _reads_version(cls.migrate)
     try:
         new = _run(cls, deepcopy(old))
     except (AttributeError, LookupError, TypeError, ValueError):
@@ -44,6 +46,19 @@ def migrate(cls: type[Any], old: object) -> tuple[Any, bool]:
     for name in dropped:
         object.__setattr__(new, name, before[name])
     return new, not dropped
+
+
+def _reads_version(hook: Any) -> bool:
+    """Return whether it reads the `version` of `cls` or `old`. That of a stored item, as in `row.version`, is data."""
+    code = getattr(inspect.unwrap(getattr(hook, "__func__", hook)), "__code__", None)
+    if code is None:
+        return False
+    operands: list[object] = []
+    for each in dis.get_instructions(code):
+        if each.opname.startswith("LOAD_") and each.argval != "__class__":
+            operands += each.argval if "FAST" in each.opname and isinstance(each.argval, tuple) else [each.argval]
+    parameters = code.co_varnames[: code.co_argcount]
+    return any(owner in parameters and name == "version" for owner, name in pairwise(operands))
 
 
 def _run(cls: type[Any], old: object) -> Any:

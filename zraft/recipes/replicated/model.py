@@ -5,13 +5,14 @@ from __future__ import annotations
 import dataclasses
 import decimal
 import inspect
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from copy import copy, deepcopy
 from typing import Any, TypeVar
 
 from zraft.recipes.replicated import migration
-from zraft.recipes.replicated.annotations import annotated_classes, unstorable_fields, unstored_attributes
+from zraft.recipes.replicated.annotations import annotated_classes, signature_of, unstorable_fields, unstored_attributes
 from zraft.recipes.replicated.classes import cached_names, field_names
 from zraft.recipes.replicated.code import code_id
 from zraft.recipes.replicated.errors import VersionMismatch
@@ -62,7 +63,10 @@ def _mark(method: F, kind: str) -> F:
 
 
 def _detached(outcome: Outcome) -> Outcome:
-    return outcome if outcome.error is None else Outcome(error=detached(outcome.error))
+    if outcome.error is None:
+        return outcome
+    # An exception that the caller is handling becomes the context of this one, but is not ours to change.
+    return Outcome(error=detached(outcome.error, seen=frozenset([id(sys.exc_info()[1])])))
 
 
 class Model:
@@ -80,7 +84,8 @@ class Model:
         if type(self.version) is not int or not 0 < self.version < 2**32:
             raise TypeError(f"{self.name}.version is reserved for the class version, and must be a positive int")
         self.commands, self.queries = self._methods("command"), self._methods("query")
-        self._signatures = {name: inspect.signature(each) for name, each in (self.commands | self.queries).items()}
+        self.methods = {*self.commands, *self.queries}
+        self._signatures = {name: signature_of(each) for name, each in (self.commands | self.queries).items()}
         self.has_snapshot = all(hasattr(cls, name) and name not in self._signatures for name in ("snapshot", "restore"))
         if not self.has_snapshot and not dataclasses.is_dataclass(cls):
             raise TypeError(f"{self.name} must be a dataclass, or define snapshot() and the classmethod restore(data)")
@@ -110,6 +115,13 @@ class Model:
         model = copy(self)
         model._use(schema)
         return model
+
+    def check_nested_fields(self, schema: Schema) -> None:
+        """Refuse code that lacks a recorded field. It would encode the same values differently, and diverge."""
+        for name, (kind, *parts) in self.schema.classes.items():
+            if kind == "record" and (missing := set(schema.classes.get(name, [])[1:]) - set(parts)):
+                advice = "deploy the code that has it; only an upgrade to another class can remove a field"
+                raise VersionMismatch(f"the object stores the field {name}.{min(missing)}: {advice}")
 
     def running_in(self, context: Context) -> Model:
         """Return a model whose code sees these context variables instead of none."""

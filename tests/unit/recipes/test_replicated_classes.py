@@ -1,0 +1,146 @@
+"""Ordinary ways to write a replicated class, which must be neither refused nor misread."""
+
+import sys
+import threading
+from dataclasses import dataclass, field, make_dataclass
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.unit.recipes.replicated_scene import opened
+from tests.unit.recipes.virtual_node import in_virtual_time
+from zraft.recipes import VersionMismatch, command, query
+from zraft.recipes.replicated.model import Model
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+@dataclass
+class Page:
+    cents: int = 0
+    version: int = 0
+
+
+@dataclass
+class Wiki:
+    pages: "Mapping[str, Page]" = field(default_factory=dict)
+
+    @query
+    def read(self, name):
+        return self.pages[name]
+
+
+def test_a_name_that_only_type_checkers_see_does_not_hide_the_rest_of_an_annotation():
+    model, state = Model(Wiki), Wiki({"a": Page()})
+    assert model.decode(model.encode(state)) == state
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated lazily since Python 3.14")
+def test_such_a_name_needs_no_quotes():
+    @dataclass
+    class Lazy:
+        @command
+        def count(self, pages: Mapping[str, Page]) -> int:
+            return len(pages)
+
+    model = Model(Lazy)
+    assert model.run(Lazy(), model.encode_call("count", [{"a": Page()}], {})).unwrap() == 1
+
+
+def test_an_attribute_of_an_item_is_not_taken_for_a_class_variable():
+    @dataclass
+    class Versioned(Wiki):
+        version = 2
+        edits = 0
+        last = None
+
+        @command
+        def edit(self, name):
+            page = self.pages[name]
+            page.version += self.version
+            self.edits += 1
+            self.last = name
+
+    assert [each.split()[0] for each in Model(Versioned).problems()] == ["Versioned.edits", "Versioned.last"]
+
+
+def test_a_failed_query_leaves_alone_the_exception_that_its_caller_is_handling():
+    model, lock = Model(Wiki), threading.Lock()
+    try:
+        raise ValueError(lock)
+    except ValueError as handled:
+        outcome = model.query(Wiki(), model.encode_call("read", ["missing"], {}))
+        assert (type(outcome.error), handled.args) == (KeyError, (lock,))  # noqa: PT017
+
+
+@in_virtual_time
+async def test_code_that_lacks_a_recorded_field_of_a_nested_class_is_refused(node):
+    older = make_dataclass("Wiki", [("pages", make_dataclass("Page", ["cents"]), field(default_factory=dict))])
+    async with opened(node, Wiki):
+        with pytest.raises(VersionMismatch, match=r"Page\.version"):
+            await opened(node, older).start()
+
+
+@in_virtual_time
+async def test_a_nested_field_is_renamed_by_keeping_the_old_class_under_another_name(node):
+    def release(page, **members):
+        @command
+        def put(self, name, cents):
+            self.pages[name] = page(cents)
+
+        fields = [("pages", dict[str, page], field(default_factory=dict))]
+        return make_dataclass("Wiki", fields, bases=(Wiki,), namespace={"put": put, **members})
+
+    async with opened(node, release(make_dataclass("Page", ["cents"]))) as wiki:
+        await wiki.call.put("a", 1)
+        await wiki.checkpoint()
+    renamed = make_dataclass("Page", ["price"])
+    migrate = classmethod(lambda cls, old: cls({name: renamed(page.cents) for name, page in old.pages.items()}))
+    previous = release(make_dataclass("OldPage", ["cents"]))
+    async with opened(node, release(renamed, version=2, migrate=migrate), previous=previous) as wiki:
+        await wiki.upgrade()
+        assert await wiki.call.read("a") == renamed(1)
+
+
+# ---- inherited migrations ------------------------------------------------------------------------------------------
+
+
+def versions(migrate):
+    second = type("Second", (Wiki,), {"version": 2, "migrate": classmethod(migrate)})
+    return second, Model(type("Third", (second,), {"version": 3}))
+
+
+def to_cents(cls, old):
+    return cls({name: Page(page.cents * 100, page.version) for name, page in old.pages.items()})
+
+
+def to_cents_in_a_loop(cls, old):
+    for page in old.pages.values():
+        page.cents *= 100
+        page.version += 0
+    return cls(old.pages)
+
+
+def test_an_object_that_skips_a_version_runs_its_migration():
+    _, third = versions(lambda cls, old: to_cents(cls, old))
+    assert third.migrate(Wiki({"a": Page(1)})).pages == {"a": Page(100)}
+
+
+def test_reading_the_version_of_an_item_does_not_make_a_migration_run_again():
+    second, third = versions(to_cents_in_a_loop)
+    assert third.migrate(second({"a": Page(100)})).pages == {"a": Page(100)}
+
+
+@pytest.mark.parametrize(
+    "migrate",
+    [
+        lambda cls, old: to_cents(cls, old) if getattr(old, "version", 1) == 2 else None,
+        lambda cls, old: to_cents(cls, old) if type(old).version == 2 else None,
+        lambda cls, old: to_cents(cls, old) if old.__class__.version == 2 else None,
+        lambda cls, old: to_cents(cls, old) if cls.version == 3 else None,
+    ],
+)
+def test_a_migration_that_reads_the_version_of_its_class_runs_again(migrate):
+    second, third = versions(migrate)
+    assert third.migrate(second({"a": Page(1)})).pages == {"a": Page(100)}
