@@ -150,7 +150,8 @@ class Appender:
             return
         await follower.wait(lambda: self._queue or batch.outcomes or batch.error or not batch.calls, batch.deadline)
         self._unchecked = None
-        if follower.evidence.acknowledged == follower.replica.position:  # or a later caller does it
+        # A later caller does it instead. A request has no caller, and its checkpoint may fail.
+        if follower.evidence.acknowledged == follower.replica.position or follower.last_key == follower.keys.request:
             await self.store_checksum(follower.client._timeout)
 
     async def store_checksum(self, timeout: float) -> None:
@@ -189,15 +190,14 @@ class Appender:
             if batch.error or timeout <= 0:
                 return
             self._sequence += 1
-            entry_id = b"%x-%x" % (self._writer, self._sequence)
-            batch.key = keys.log + entry_id + b"+" + model.code
+            batch.key = keys.log + b"%x-%x+%s" % (self._writer, self._sequence, model.code)
         follower.outcomes[batch.key] = batch.outcomes
         conditions = [*keys.writable(), in_history, key(keys.head).value == head_value(batch.version)]
         if batch.calls:  # other entries lead to a checkpoint, so a full log accepts them
             conditions.append(key(keys.head).version < follower.manifest.max_position)
         writes = [
             put(batch.key, entry),
-            put(keys.reserve + entry_id, placeholder(entry)),
+            put(keys.placeholder_of(batch.key), placeholder(entry)),
             put(keys.head, head_value(batch.upgrade_to or batch.version)),
         ]
         if extend or batch.upgrade_to:

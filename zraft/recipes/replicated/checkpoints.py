@@ -122,7 +122,10 @@ class Checkpointer:
         if status.manifest.position >= checkpoint.manifest.position:
             return
         # An interrupted writer may have spent the placeholders of a later checkpoint on this slot.
-        await follower.wait(lambda: follower.is_valid and follower.replica.position >= status.position)
+        # A reload ends the wait, because a restored object may never reach that position.
+        await follower.wait(
+            lambda: follower.is_valid and (follower.replica is not replica or replica.position >= status.position)
+        )
         with follower.lock:
             if not follower.is_valid or follower.replica is not replica or replica.checkpoint is None:
                 return  # the log has skipped a call that the checkpoint includes, or was restored

@@ -98,20 +98,24 @@ class Engine:
 
     async def call(self, name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Outcome:
         follower = self.follower
-        deadline = follower.deadline()
+        deadline, newest = follower.deadline(), follower.models[max(follower.models)]
         while True:
             follower.check()
-            if name not in follower.replica.model.commands:
-                await follower.catch_up()  # may also reach an upgrade that adds the command
-            model = follower.replica.model
+            model, head = follower.replica.model, 0
+            if name not in model.commands:
+                head = await follower.catch_up()  # may also reach an upgrade that adds the command
+                model = follower.replica.model
             if name in model.commands:
                 with suppress(Superseded):
                     return await self._appender.call(model.version, model.encode_call(name, args, kwargs), deadline)
-            elif name not in model.queries and model.schema.successor == max(follower.models):
+            elif model.schema.successor == newest.version and name in newest.methods - model.methods:
                 await self.upgrade()  # 0.3.0 created an object at the newest version, so programs may rely on that
             else:
-                await self.wait_until_readable(deadline)
-                return self.query(name, args, kwargs)
+                with follower.lock:  # a reload since `catch_up` may have stalled at an earlier position
+                    if follower.is_valid and follower.replica.position >= head:
+                        return self.query(name, args, kwargs)
+                if follower.waiting.now() >= deadline:
+                    raise Unavailable(f"{self._title} is reloading: retry later")
 
     async def wait_until_readable(self, deadline: float) -> None:
         await self.follower.wait(lambda: self.follower.is_valid, deadline)

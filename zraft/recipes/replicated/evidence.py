@@ -45,6 +45,11 @@ class Evidence:
         return self.acknowledged <= self.verified
 
     @property
+    def is_bystander(self) -> bool:
+        """Whether a disagreement can only concern the commands of other processes."""
+        return not self.acknowledged or (self.is_recorded and not self.is_confirmed)
+
+    @property
     def may_publish(self) -> bool:
         """A process that has only watched other code must not make its own state the official one."""
         return self.is_confirmed or not self.is_recorded

@@ -16,9 +16,9 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 
-from zraft.client.txn import key, put
+from zraft.client.txn import delete, key, put
 from zraft.client.values import KeyValue
-from zraft.errors import PermissionDenied
+from zraft.errors import PermissionDenied, QuotaExceeded
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.errors import ReplicaFailed
 from zraft.recipes.replicated.follower import Follower, skips_in
@@ -75,7 +75,7 @@ class Resolution:
             waited = now() - quiet_since - margin
             if self._failure.place in (places := self._decidable(errors, status, entries, waited)):
                 with suppress(PermissionDenied):
-                    await self._skip(places, status)
+                    await self._skip(places, status, entries[0].key)
             if waited > GIVE_UP_SECONDS:
                 advice = "fix the class or its environment, or open it once with recover=True to skip the command"
                 raise ReplicaFailed(f"{self._failure}: {advice}") from self._failure.error
@@ -120,13 +120,18 @@ class Resolution:
             return is_same_code and error.errno in _ARGUMENT_ERRNOS
         return is_same_code and isinstance(error, RecursionError | ValueError)  # the latter if it cannot be decoded
 
-    async def _skip(self, places: list[Place], status: loading.Status) -> None:
+    async def _skip(self, places: list[Place], status: loading.Status, log_key: bytes) -> None:
         follower, keys = self._follower, self._follower.keys
         skips = [(status.position + 1 - place.position, place.index) for place in places]
         entry = Entry(-1, b"", [], is_extended=True, skips=skips)
         # Rewriting the claim fences a replica that has just started to publish a state with these calls.
         conditions, writes = keys.append_after(status.position, status.revision, entry)
         conditions.append(key(keys.claim).mod_revision == status.claim.mod_revision)
-        if (await follower.client.txn(conditions, [*writes, put(keys.claim, NO)])).succeeded:
+        writes.append(put(keys.claim, NO))
+        try:
+            result = await follower.client.txn(conditions, writes)
+        except QuotaExceeded:  # the decision takes the room that was reserved for the failed entry
+            result = await follower.client.txn(conditions, [*writes, delete(keys.placeholder_of(log_key))])
+        if result.succeeded:
             others = f", and so were {len(places) - 1} later ones" if len(places) > 1 else ""
             log.error("%s: %s; it was skipped%s", keys.title, self._failure, others)

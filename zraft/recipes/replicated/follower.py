@@ -117,14 +117,15 @@ class Follower:
             is_same_place = self.is_valid and 0 < self.replica.position == head.version - 1
             return head.mod_revision == self.replica.revision if is_same_place else head.version > position
 
-    async def catch_up(self) -> None:
-        """Wait until the replica includes every command that was committed before this call."""
+    async def catch_up(self) -> int:
+        """Wait until the replica includes every command that was committed before this call. Return that position."""
         self.check()
         deadline = self.deadline()
         head = await self.read_head()
         self.head = max(self.head, head)
         if not await self.wait(lambda: self.is_valid and self.replica.position >= head, deadline):
             raise Unavailable(f"{self.keys.title}: timed out at position {self.replica.position} of {head}")
+        return head
 
     def in_history(self) -> Comparison:
         """Return a condition that fails in a restored object that lacks what this replica has applied."""
@@ -284,7 +285,7 @@ class Follower:
 
     async def _report(self, divergence: Diverged) -> Diverged:
         """Stop the other replicas too, but only if callers of this one have been told what the log contradicts."""
-        if not self.evidence.acknowledged:
+        if self.evidence.is_bystander:
             return Diverged(
                 f"{divergence}, so only this process has stopped: run the previous code, or give the changed class "
                 "a new version; if only Python or a library has changed, run `zraft-cli objects checkpoint` beside "

@@ -194,6 +194,9 @@ class Layout:
     def version_of(self, schema_key: bytes) -> int:
         return int(schema_key[len(self.schemas) :])
 
+    def placeholder_of(self, log_key: bytes) -> bytes:
+        return self.reserve + log_key.removeprefix(self.log).partition(b"+")[0]
+
     def owned(self) -> list[Keys]:
         """Return all keys that the object may write or delete."""
         return [prefix(self.live), prefix(self._chunks), prefix(self.reserve), key(self.claim), key(self.ids)]

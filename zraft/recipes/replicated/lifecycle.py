@@ -138,17 +138,23 @@ class Lifecycle:
         """
         follower, now = self._follower, self._follower.waiting.now
         foreign, edited = follower.evidence.foreign, follower.evidence.edited
+        start, is_read_only = follower.replica.position, False
         request_at = now() + CHECKSUM_SECONDS
         deadline = now() + PROOF_SECONDS + follower.manifest.size / MIN_CHECKPOINT_BYTES_PER_SECOND
         while follower.evidence.verified < foreign and now() < deadline:
             await self._advance(CHECKSUM_SECONDS)
             if follower.evidence.verified < foreign and now() >= request_at:
                 request_at = now() + CHECKSUM_SECONDS
-                with suppress(PermissionDenied):
+                try:
                     await loading.request_checkpoint(follower.client, follower.keys)
+                except PermissionDenied:
+                    is_read_only = True
         if (verified := follower.evidence.verified) >= foreign:
             return
         entries = f"the entries after position {verified}"
+        if is_read_only and follower.replica.position > start:  # their code is running, so a checkpoint will follow
+            log.warning("%s: %s are unverified until the next checkpoint", follower.keys.title, entries)
+            return
         if verified < edited:
             raise VersionMismatch(
                 f"{entries} were written by other code, which ended before it could record their effect: run that "
