@@ -6,6 +6,7 @@ import asyncio
 import atexit
 import os
 import threading
+import traceback
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from functools import partial
@@ -168,10 +169,21 @@ class Replicated(_Replicated[T]):
 
     def _start(self, recover: bool) -> None:
         engine, threads = self._new_engine({model.version: model for model in self._models}), Threads()
+        if _is_importing():  # another thread would deadlock if a replayed command imports the same module
+            finish(engine.open(recover, threads))
+            threads.start(engine.follow())
+        else:
+            self._open_in_thread(engine, threads, recover)
+        self._engine, self._threads, self._pid = engine, threads, os.getpid()
+        _open_engines[engine] = self._pid
+
+    @staticmethod
+    def _open_in_thread(engine: Engine, threads: Threads, recover: bool) -> None:
+        """Replay in the follower's thread, to see the same thread-local state as the entries that follow."""
         opened, errors = THREADS.signal(), list[BaseException]()
 
         async def follow() -> None:
-            try:  # in this thread, so that a replay sees the same thread-local state as the entries that follow
+            try:
                 await engine.open(recover, threads)
             except BaseException as error:
                 errors.append(error)
@@ -189,8 +201,6 @@ class Replicated(_Replicated[T]):
         if errors:
             threads.join()
             raise errors.pop()
-        self._engine, self._threads, self._pid = engine, threads, os.getpid()
-        _open_engines[engine] = self._pid
 
     def _running(self) -> Engine:
         # A fork can copy the replica in the middle of a command, so the child loads its own.
@@ -249,6 +259,10 @@ class Replicated(_Replicated[T]):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _is_importing() -> bool:
+    return any(frame.f_code.co_filename == "<frozen importlib._bootstrap>" for frame, _ in traceback.walk_stack(None))
 
 
 _open_engines: WeakKeyDictionary[Engine, int] = WeakKeyDictionary()
