@@ -67,7 +67,7 @@ def test_an_object_is_inspected_without_its_class(client, cli):
     with Replicated(client, "shop/orders", Orders) as orders:
         orders.call.add(DAY, ORDER)
         assert cli("objects", "checkpoint", "shop/orders").exit_code == 0
-        orders.call.add(DAY, Order(Size.LARGE, Decimal(2)), note="\x1b[2J")
+        orders.call.add(DAY, Order(Size.LARGE, Decimal(2)), note=["\x1b[2J", 2**20_000])
     assert (cli("objects", "list").stdout, cli("objects", "list", "x").stdout) == ("shop/orders\n", "")
     shown = json.loads(cli("-o", "json", "objects", "show", "shop/orders").stdout)
     assert (shown["format"], shown["commands"], shown["diverged"]) == ("extended", ["add"], False)
@@ -75,7 +75,7 @@ def test_an_object_is_inspected_without_its_class(client, cli):
     state = cli("objects", "show", "--state", "shop/orders")
     order = {"Order": {"price": "1.50", "size": {"Size": "LARGE"}}}
     assert (json.loads(state.stdout), "1 later" in state.stderr) == ({"by_day": {"2026-01-02": [order]}}, True)
-    assert r'note="\u001b[2J")' in cli("objects", "show", "--log", "shop/orders").stdout
+    assert r'note=["\u001b[2J", "0x1000' in cli("objects", "show", "--log", "shop/orders").stdout
     assert_error(cli("objects", "show", "shop"), 1, "zraft-cli: ... 'shop' ... objects list")
     assert_error(cli("--timeout", 0.5, "objects", "checkpoint", "shop/orders"), 3, "zraft-cli: ... no replica")
 

@@ -78,7 +78,7 @@ def test_an_exception_is_a_result_and_results_are_copies(client):
 
 def test_invalid_calls_are_not_appended(client):
     with Replicated(client, "j", Journal) as journal:
-        for arguments in [(), (range(3),), (2**64,), (defaultdict(list),)]:
+        for arguments in [(), (range(3),), ("\ud800",), (defaultdict(list),)]:
             with pytest.raises(TypeError, match=r"Journal\.add"):
                 journal.call.add(*arguments)
         with pytest.raises(zraft.InvalidRequest, match="split it"):

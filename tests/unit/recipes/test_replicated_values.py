@@ -79,7 +79,8 @@ def own_hooks(monkeypatch):
 KEYS = st.recursive(
     st.one_of(
         st.none(),
-        st.integers(-(2**63), 2**64 - 1),
+        st.integers(),
+        st.sampled_from([2**64, -(2**63) - 1]),
         st.text(max_size=3),
         st.binary(max_size=3),
         st.datetimes(timezones=st.sampled_from([None, timezone.utc, timezone(timedelta(hours=-3, minutes=30))])),
@@ -110,7 +111,7 @@ def test_a_value_keeps_its_type_as_an_argument_a_field_and_a_result(value):
 def test_the_extended_encoding_does_not_change():
     model = Model(Box)
     value = [(1,), {2}, frozenset(), date(2026, 1, 2), Decimal("1.50"), State.DONE, Point(3), timedelta(1)]
-    tag = [b"\xc7\x00" + bytes([code]) for code in range(11)]
+    tag = [b"\xc7\x00" + bytes([code]) for code in range(12)]
     items = [
         b"\x92" + tag[0] + b"\x01",
         b"\x92" + tag[1] + b"\x02",
@@ -122,14 +123,15 @@ def test_the_extended_encoding_does_not_change():
         b"\x94" + tag[6] + b"\x01\x00\x00",
     ]
     assert model.encode(Box(value)) == b"\xc1" + pack({"value": b"\xc1\x98" + b"".join(items)})
-    others = [datetime(2026, 1, 2, 3), time(4, fold=1), UUID(int=5), bytearray(b"6")]
+    others = [datetime(2026, 1, 2, 3), time(4, fold=1), UUID(int=5), bytearray(b"6"), -(2**64)]
     items = [
         b"\x94" + tag[3] + pack("2026-01-02T03:00:00") + b"\xc0\x00",
         b"\x94" + tag[5] + pack("04:00:00") + b"\xc0\x01",
         b"\x92" + tag[8] + pack(UUID(int=5).bytes),
         b"\x92" + tag[9] + pack(b"6"),
+        b"\x92" + tag[11] + pack("-0x10000000000000000"),
     ]
-    assert model.encode(Box(others)) == b"\xc1" + pack({"value": b"\xc1\x94" + b"".join(items)})
+    assert model.encode(Box(others)) == b"\xc1" + pack({"value": b"\xc1\x95" + b"".join(items)})
 
 
 @pytest.mark.parametrize("annotation", [Job, datetime, Decimal, set[int], float, list[int], "Unknown"])
@@ -208,7 +210,6 @@ class Special(Job):
     [
         (deque(), "deque ... register_type"),
         (defaultdict(list), "defaultdict"),
-        ([{1}, 2**64], "64 bits"),
         (Special("a"), "Special ... annotation"),
         (Access(4), "bits"),
         (containing_itself(), "recursion"),

@@ -91,6 +91,8 @@ def _as_json(value: Any) -> object:
         return list(map(_as_json, value))
     if isinstance(value, bytes | bytearray):
         return {"base64": base64.b64encode(value).decode()}
+    if isinstance(value, int) and value.bit_length() > 1024:  # Python limits the digits that it prints
+        return hex(value)
     is_native = value is None or isinstance(value, int | str) or (isinstance(value, float) and math.isfinite(value))
     return value if is_native else str(value)
 

@@ -64,7 +64,7 @@ class Replica:
         self._manifest = manifest
         self.schemas = dict(schemas or {})
         self.model = self._model(manifest.version, data)
-        self.position = self._loaded_position = manifest.position
+        self.position = manifest.position
         self.revision = manifest.revision
         self.running_hash = manifest.running_hash
         self.is_extended = manifest.is_extended
@@ -115,8 +115,7 @@ class Replica:
 
     def overruled_by(self, entry: Entry) -> list[Place]:
         """Return the calls that this replica has run, although the next entry says that they failed."""
-        places = skipped_by(entry, self.position + 1)
-        return [place for place in places if place not in self.skips and place.position > self._loaded_position]
+        return [place for place in skipped_by(entry, self.position + 1) if place not in self.skips]
 
     def apply(self, entry: Entry, size: int, revision: int, verify: bool = True) -> list[Outcome]:
         """Apply the next entry, which was stored in `size` bytes, and return the outcome of each call in it."""

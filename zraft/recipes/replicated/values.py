@@ -72,10 +72,11 @@ _STANDARD: dict[type, _Standard] = {
     Decimal: _Standard(7, lambda value: [str(value).upper()], Decimal),  # the context decides the case of "E"
     UUID: _Standard(8, lambda value: [value.bytes], lambda data: UUID(bytes=data)),
     _Buffer: _Standard(9, list, bytearray),
+    int: _Standard(11, lambda value: [hex(value)], lambda text: int(text, 16)),  # only beyond 64 bits
 }
 _CLASS_TAG = 10
 _DECODERS = {standard.tag: standard.decode for standard in _STANDARD.values()}
-_TAGS = [msgpack.ExtType(tag, b"") for tag in range(_CLASS_TAG + 1)]
+_TAGS = {tag: msgpack.ExtType(tag, b"") for tag in [*_DECODERS, _CLASS_TAG]}
 _CONTAINERS = frozenset([list, tuple, dict])
 
 BUILT_IN = frozenset([type(None), bool, int, float, str, bytes, bytearray, *_CONTAINERS, *_STANDARD])
@@ -154,8 +155,6 @@ class Codec:
             is_hooked = isinstance(stored, HookedClass) and isinstance(value, stored.cls)
             if is_hooked and type(stored.decode(stored.encode(value))) is cls:
                 return name
-        if cls is int:
-            raise TypeError("an int is limited to 64 bits")
         if cls in self._unrecorded:
             raise TypeError(f"the class {cls.__name__} was added without a new version")
         if stored_class(cls):
