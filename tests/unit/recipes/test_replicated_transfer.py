@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 import zraft
+from tests.sampling import sampled
 from tests.unit.recipes.journal import Journal
 from tests.unit.recipes.replicated_scene import (
     Inflating,
@@ -106,7 +107,9 @@ async def test_a_partial_copy_is_refused(node, copied):
 # ---- dumps ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("count", "checkpoint_every"), [(0, 5), (3, 5), (5, 5), (8, 5), (150, 140)])
+@pytest.mark.parametrize(
+    ("count", "checkpoint_every"), sampled([(0, 5), (3, 5), (8, 5), (5, 5), (150, 140)], [(0, 5), (8, 5)])
+)
 @in_virtual_time
 async def test_a_loaded_object_continues_and_can_be_dumped_again(node, count, checkpoint_every):
     await fill(node, count, checkpoint_every)
@@ -187,7 +190,7 @@ async def test_a_load_replaces_nothing_unless_told_to(node):
     assert node.store.machine.revision == revision
 
 
-@pytest.mark.parametrize("transactions", range(1, 14))
+@pytest.mark.parametrize("transactions", sampled(range(1, 14), every=6))
 @in_virtual_time
 async def test_an_interrupted_load_cannot_be_opened_and_can_be_repeated(node, transactions):
     async def fail():
