@@ -11,6 +11,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import zraft
+from zraft.client.protocol.cluster_check import ASK_ONE_EVERY_SECONDS
 
 CLIENTS = 500
 FILE_LIMIT = 8192
@@ -42,7 +43,11 @@ async def on_each(clients, action):
 
 
 async def settled_descriptors():
-    """Return the number of open files once it has stopped falling, which it does for some seconds after a burst."""
+    """Return the number of open files once it has stopped falling.
+
+    Each periodic check of a client closes one of its two spare connections, so the number pauses between checks.
+    """
+    await asyncio.sleep(2 * ASK_ONE_EVERY_SECONDS)
     earlier, count = FILE_LIMIT, len(os.listdir("/dev/fd"))
     while count < earlier:
         await asyncio.sleep(1)
