@@ -359,3 +359,19 @@ async def test_what_an_overruled_replica_has_applied_no_longer_counts_as_success
         await failing
         await asyncio.sleep(0.1)
         assert evidence.applied == 0
+
+
+@in_virtual_time
+async def test_the_checkpoint_before_a_decision_is_still_verified(node):
+    class Edited(EVERYWHERE):
+        @command
+        def drop(self, number):
+            self.items.append("edited")
+
+    async with opened(node, EVERYWHERE) as caller:
+        await caller.call.drop(0)
+        undo = before_writes_to(node, "live/manifest", lambda: asyncio.sleep(0.2))
+        caller._running()._appender.store_checksum = lambda _: asyncio.sleep(0)
+        assert await failure_of(caller.call.add("overflow")) is OSError
+        undo()
+        await seconds_to_fail(node, Diverged, opened(node, Edited).start())

@@ -81,6 +81,8 @@ class Replica:
         self.checkpoint: Checkpoint | None = None
         self.checkpoint_error: Exception | None = None
         self._hashes = {self.position: self.running_hash}
+        self._undecided: set[int] = set()
+        """The positions between a skipped call and its decision. A writer on which it succeeded has other hashes."""
         self._log_entries = self._log_bytes = 0
 
     def _model(self, version: int, data: bytes = b"") -> Model:
@@ -119,7 +121,7 @@ class Replica:
 
     def apply(self, entry: Entry, size: int, revision: int, verify: bool = True) -> list[Outcome]:
         """Apply the next entry, which was stored in `size` bytes, and return the outcome of each call in it."""
-        if verify:
+        if verify and entry.position not in self._undecided:
             self.verify(entry.position, entry.running_hash)
         is_switch = entry.is_extended and not self.is_extended
         if is_switch:
@@ -139,9 +141,9 @@ class Replica:
         self.revision = revision
         self._hashes[self.position] = self.running_hash
         self._hashes.pop(self.position - RECENT_HASHES, None)
-        if entry.skips:  # a writer on which those calls succeeded may still send a hash that includes them
-            for position in range(min(skipped_by(entry, self.position)).position, self.position):
-                self._hashes.pop(position, None)
+        self._undecided.discard(self.position - RECENT_HASHES)
+        if entry.skips:
+            self._undecided.update(range(min(skipped_by(entry, self.position)).position, self.position))
         return outcomes
 
     def _run(self, call: bytes, index: int) -> Outcome:
