@@ -17,7 +17,7 @@ import zmq
 from echo import echoes_per_s
 
 from zraft.bench import cpu
-from zraft.profiling.histogram import Histogram
+from zraft.node.profiling.histogram import Histogram
 
 QUIET_CORES = 0.25
 QUIET_TIMEOUT_S = 6.0

@@ -15,7 +15,7 @@ from heavy_loads import Load, running, write_small_values
 from overload import probe, term_of
 
 from zraft.cli.shared.program import Number
-from zraft.linux.open_files import raise_limit
+from zraft.system.open_files import raise_limit
 from zraft.testing import Cluster
 
 WARM_UP_SECONDS = 2

@@ -7,11 +7,11 @@ from itertools import count
 
 import msgpack
 
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result
-from zraft.statemachine.txn_schema import Field, Operation, Operator
-from zraft.wire import ReplyStatus
-from zraft.wire import RequestKind as Kind
-from zraft.wire.clients import split_condition
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result
+from zraft.protocol.txn_schema import Field, Operation, Operator
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire import RequestKind as Kind
+from zraft.protocol.wire.clients import split_condition
 
 NONE, READ, WRITE = range(3)
 """The access of a client that may write app/ and read cfg/."""

@@ -1,7 +1,7 @@
 """All messages between the actors of a node, and between nodes.
 
 Each docstring gives the sender and receiver, the purpose, the response, and what happens if the message is lost. A
-message between actors is lost only if either actor restarts before it is handled. Encoding is in `zraft.wire`.
+message between actors is lost only if either actor restarts before it is handled. Encoding is in `zraft.protocol.wire`.
 
 On the bus, an envelope carries the sender and the incarnations of both actors. A message is delivered only if both
 incarnations are current (`zraft.bus.delivery`), so the messages themselves need not include them.
@@ -12,8 +12,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from zraft.enums import direct_members
-from zraft.levels import LEVEL_1
+from zraft.protocol.enums import direct_members
+from zraft.protocol.levels import LEVEL_1
 
 
 @direct_members
@@ -521,7 +521,7 @@ class Read(NamedTuple):
 
 class ReadInTerm(NamedTuple):
     """frontend -> consensus: the same as Read, but without a round of heartbeats. The client checks the leader's term
-    with another voter itself (`zraft.client.protocol.term_check`). Responses and loss are as for Propose."""
+    with another voter itself (`zraft.client.core.term_check`). Responses and loss are as for Propose."""
 
     reads: tuple[tuple[int, bytes], ...]
 

@@ -12,7 +12,7 @@ import zraft
 from peers import Peer
 from zraft.bench.load import Outcome
 from zraft.bench.run import LEAD_SECONDS, Clients, Workload
-from zraft.profiling.histogram import Histogram
+from zraft.node.profiling.histogram import Histogram
 from zraft.testing import Cluster
 
 

@@ -11,7 +11,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import zraft
-from zraft.client.protocol.cluster_check import ASK_ONE_EVERY_SECONDS
+from zraft.client.core.cluster_check import ASK_ONE_EVERY_SECONDS
 
 CLIENTS = 500
 FILE_LIMIT = 8192

@@ -19,9 +19,9 @@ from zraft.auth.files import read_cluster_key, read_credentials
 from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
 from zraft.net.curve import ClientSecurity, new_pair
-from zraft.statemachine.codec import Query, encode_query
+from zraft.protocol.codec import Query, encode_query
 from zraft.testing import Cluster
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 SECONDS = 5.0
 NO_RESPONSE_SECONDS = 1.0

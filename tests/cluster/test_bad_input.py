@@ -13,7 +13,7 @@ import zmq
 
 from tests.cluster.cluster import HOST, READ, WRITE, Cluster, eventually, run_node
 from zraft import Client
-from zraft.wire.peers import PEER_VERSION
+from zraft.protocol.wire.peers import PEER_VERSION
 
 CLUSTER_SETTINGS = {"election_timeout_ms": [1500, 3000]}
 """Long enough that only bad input, and not a busy machine, can cause an election."""

@@ -11,7 +11,7 @@ import pytest
 
 from tests.wording import mentions
 from zraft.chaos.schedule import KINDS, make_schedule
-from zraft.config import ACTORS
+from zraft.node.config import ACTORS
 
 MUTANTS = Path(__file__).parent / "mutants"
 NODES = ("n1", "n2", "n3")

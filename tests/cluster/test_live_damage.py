@@ -10,8 +10,8 @@ import pytest
 from tests.cluster.cluster import eventually
 from tests.cluster.recorded_load import RecordedLoad
 from zraft.chaos.damage import inflict, remaining_damage
-from zraft.faults.damage import FILES, KINDS
-from zraft.offline.inspection import Condition, inspect_directory
+from zraft.node.faults.damage import FILES, KINDS
+from zraft.node.offline.inspection import Condition, inspect_directory
 
 REPAIR_SECONDS = 60.0
 POLL_SECONDS = 0.25

@@ -18,7 +18,7 @@ from tests.cluster.probe import Prober, fill
 from tests.cluster.recorded_load import RecordedLoad
 from tests.wording import mentions
 from zraft import Client, InvalidRequest
-from zraft.wire import ReplyStatus
+from zraft.protocol.wire import ReplyStatus
 
 SETTINGS = {"snapshot": {"entries": 400, "keep": 100}}
 NOT_LEADER = ReplyStatus.NOT_LEADER

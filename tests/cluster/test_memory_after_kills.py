@@ -10,7 +10,7 @@ import pytest
 
 from tests.cluster.cluster import eventually
 from zraft import Client, OutcomeUnknown, Unavailable
-from zraft.config import parse_config
+from zraft.node.config import parse_config
 from zraft.local.ports import HOST, PortReservation
 from zraft.node.process import NodeRuntime
 

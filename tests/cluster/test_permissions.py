@@ -31,11 +31,11 @@ from zraft.auth import directory
 from zraft.auth.files import read_credentials
 from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
-from zraft.statemachine.codec import Op
-from zraft.statemachine.permissions import Permissions
+from zraft.protocol.codec import Op
+from zraft.protocol.permissions import Permissions
 from zraft.testing import Cluster
-from zraft.wire import ReplyStatus, pack_requests, unpack_replies
-from zraft.wire import RequestKind as Kind
+from zraft.protocol.wire import ReplyStatus, pack_requests, unpack_replies
+from zraft.protocol.wire import RequestKind as Kind
 
 
 def wait_for_reload(cluster):

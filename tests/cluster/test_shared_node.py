@@ -18,7 +18,7 @@ from zraft.local import embedded
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 from zraft.node import sharing
-from zraft.offline.data_directory import require_unused
+from zraft.node.offline.data_directory import require_unused
 
 
 @pytest.fixture

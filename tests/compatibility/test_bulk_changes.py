@@ -5,7 +5,7 @@ import pytest
 from tests.compatibility.released import Cluster, run_python
 from zraft import Compacted
 from zraft.recipes import Mirror
-from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
+from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 
 RELEASED_CLIENT = """
 import sys, zraft

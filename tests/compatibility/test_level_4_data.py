@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
-from zraft.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 
 
 def cli(code: Path, *arguments: object) -> tuple[int, str]:

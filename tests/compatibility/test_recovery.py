@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, Node, run_python, start_python
-from zraft import offline
+from zraft.node import offline
 from zraft.local.cluster import eventually
 
 PATIENT = {"election_timeout_ms": [1000, 2000], "heartbeat_ms": 100}

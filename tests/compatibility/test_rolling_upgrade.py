@@ -17,7 +17,7 @@ from tests.compatibility.released import CURRENT_CODE, RELEASES, Cluster, Node, 
 from zraft import InvalidRequest
 from zraft.auth import directory
 from zraft.auth.roles import Role
-from zraft.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.local.cluster import eventually
 
 BUSY_CLIENT = str(Path(__file__).with_name("busy_client.py"))

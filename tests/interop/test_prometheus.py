@@ -22,7 +22,7 @@ from zraft.errors import ZraftError
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
 from zraft.testing import Cluster
-from zraft.wire import RequestKind, pack_requests
+from zraft.protocol.wire import RequestKind, pack_requests
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 RULES = DEPLOY / "prometheus" / "rules.yml"

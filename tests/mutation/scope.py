@@ -7,7 +7,7 @@ SCOPE = {
     # permissions
     "auth/access.py auth/roles.py": """
         auth/test_access.py actors/test_frontend_authorization.py auth/test_permitted_requests.py""",
-    "statemachine/authorization.py statemachine/permissions.py": """
+    "statemachine/authorization.py protocol/permissions.py": """
         auth/test_permitted_requests.py statemachine/test_permissions.py""",
     # quota
     "statemachine/quota.py": "statemachine/test_quota_boundaries.py statemachine/test_quota.py",

@@ -9,7 +9,7 @@ from zraft.actors.frontend import actor, deferred
 from zraft.actors.frontend.actor import Frontend
 from zraft.actors.frontend.responses import UnsentLimit
 from zraft.sim.runner import SimPlan, run
-from zraft.wire import RequestKind
+from zraft.protocol.wire import RequestKind
 
 pytestmark = pytest.mark.slow
 

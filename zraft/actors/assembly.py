@@ -19,7 +19,7 @@ from zraft.actors.transport import Transport
 from zraft.bus.actor import ActorSpec, Context
 from zraft.messages import FaultRequest
 from zraft.raft import Address, Membership, Settings
-from zraft.status import ProcessStatus
+from zraft.protocol.status import ProcessStatus
 from zraft.storage import SnapshotStore, WriteAheadLog
 from zraft.storage.repairs import Repairs
 

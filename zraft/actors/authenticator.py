@@ -13,7 +13,7 @@ from zraft.auth.access import RefusalLog
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.bus.actor import Actor, Context
 from zraft.messages import AccessListUpdate, Reconfigure
-from zraft.status import AuthenticatorStatus
+from zraft.protocol.status import AuthenticatorStatus
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.auth.node import NodeAuth

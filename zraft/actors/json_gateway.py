@@ -16,11 +16,11 @@ from typing import Any
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.client import requests, txn
 from zraft.client.pages import read_pages
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, ZraftError
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.tcp import TcpPort
-from zraft.status import JsonGatewayStatus
+from zraft.protocol.status import JsonGatewayStatus
 
 TIMEOUT_SECONDS = 5.0
 MAX_LINE_BYTES = 5 * 1024 * 1024  # a cas with two of the largest values, and room for escapes

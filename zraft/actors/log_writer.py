@@ -37,7 +37,7 @@ from zraft.messages import (
     SaveClusterId,
     StoreChanged,
 )
-from zraft.status import LogWriterStatus
+from zraft.protocol.status import LogWriterStatus
 from zraft.storage import Batch, BatchFields, CorruptLog, HardState, WriteAheadLog
 from zraft.storage import DiskFull as NoSpace
 from zraft.storage.marker import COPY_NAME

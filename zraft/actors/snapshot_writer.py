@@ -23,7 +23,7 @@ from zraft.messages import (
     VolumeMeasured,
     WriteSnapshot,
 )
-from zraft.status import SnapshotWriterStatus
+from zraft.protocol.status import SnapshotWriterStatus
 from zraft.storage import CorruptSnapshot, DiskFull, SnapshotStore, UnsupportedVersion
 from zraft.storage.scrub import Scrubber
 from zraft.volume import Volume

@@ -6,14 +6,14 @@ import logging
 from typing import TYPE_CHECKING
 
 from zraft.bus.actor import Actor, Context
-from zraft.levels import HIGHEST_LEVEL, LEVEL_1
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, NodeFound, Outbound, WhoAreYou
 from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
-from zraft.status import TransportStatus
-from zraft.wire import WireError
-from zraft.wire.parts import LARGE_BYTES, LEVEL_WITH_PARTS, Part, Receiving, Sending
-from zraft.wire.peers import (
+from zraft.protocol.status import TransportStatus
+from zraft.protocol.wire import WireError
+from zraft.protocol.wire.parts import LARGE_BYTES, LEVEL_WITH_PARTS, Part, Receiving, Sending
+from zraft.protocol.wire.peers import (
     EntriesCache,
     PeerFrame,
     is_bulky,

@@ -14,9 +14,9 @@ from zraft.auth.connection import address_of, key_of
 from zraft.auth.roles import REQUIRED_ROLE, Role
 from zraft.messages import AccessEntry
 from zraft.statemachine.authorization import authorize_query
-from zraft.statemachine.codec import CodecError, decode_query
-from zraft.statemachine.permissions import MARKER, PERMISSION_DENIED, Denied, Permissions
-from zraft.wire import KINDS_WITHOUT_EFFECT, ReplyStatus, RequestKind
+from zraft.protocol.codec import CodecError, decode_query
+from zraft.protocol.permissions import MARKER, PERMISSION_DENIED, Denied, Permissions
+from zraft.protocol.wire import KINDS_WITHOUT_EFFECT, ReplyStatus, RequestKind
 
 LOG_EVERY_MS = 1_000
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import logging
 
-from zraft.statemachine.codec import ResultCode, decode_result
-from zraft.statemachine.permissions import PERMISSION_DENIED
-from zraft.wire import ReplyStatus, RequestKind
-from zraft.wire.clients import split_condition
+from zraft.protocol.codec import ResultCode, decode_result
+from zraft.protocol.permissions import PERMISSION_DENIED
+from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire.clients import split_condition
 
 _OPERATIONS: dict[int, str] = {
     RequestKind.TRANSFER: "a leadership transfer",

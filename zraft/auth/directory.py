@@ -31,7 +31,7 @@ from zraft.auth.redaction import redact
 from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 from zraft.net.curve import new_pair
-from zraft.platforms import IS_UNIX, require_unix
+from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     import fcntl

@@ -25,7 +25,7 @@ from zraft.auth.redaction import contains_secret, redact
 from zraft.auth.roles import ROLES, Role
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
-from zraft.platforms import IS_UNIX
+from zraft.system.platforms import IS_UNIX
 
 CLUSTER_FILE = "cluster.key"
 CLIENTS_FILE = "clients"

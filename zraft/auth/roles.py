@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import IntEnum
 
-from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind
+from zraft.protocol.wire import KINDS_WITHOUT_EFFECT, RequestKind
 
 
 class Role(IntEnum):

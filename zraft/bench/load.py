@@ -20,11 +20,11 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from zraft.client import requests
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.client.requests import Request
 from zraft.client.watch import WatchPosition
 from zraft.errors import ZraftError
-from zraft.profiling.histogram import Histogram
+from zraft.node.profiling.histogram import Histogram
 
 KEY_PREFIX = b"bench/"
 TIMEOUT_SECONDS = 5.0

@@ -14,7 +14,7 @@ from zraft.bench.run import Measured
 from zraft.chaos import charts
 from zraft.chaos.page import legend, page, section, tiles
 from zraft.errors import ZraftError
-from zraft.profiling.histogram import QUANTILES
+from zraft.node.profiling.histogram import QUANTILES
 
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 BROWSER_SECONDS = 60

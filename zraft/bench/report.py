@@ -9,7 +9,7 @@ from typing import Any
 from zraft.bench import cpu
 from zraft.bench.run import DISTURBED, LEADER, Measured, Workload
 from zraft.chaos.statistics import Second
-from zraft.profiling.histogram import QUANTILES, Histogram
+from zraft.node.profiling.histogram import QUANTILES, Histogram
 
 
 def format_us(duration_us: float) -> str:

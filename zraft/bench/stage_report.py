@@ -7,7 +7,7 @@ from typing import Any
 
 from zraft.bench.report import align_right, format_us
 from zraft.bench.run import Measured
-from zraft.profiling.histogram import Histogram
+from zraft.node.profiling.histogram import Histogram
 
 PARALLEL = ("log", "network")
 WHERE = {

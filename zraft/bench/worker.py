@@ -3,7 +3,7 @@
 It exchanges JSON lines on stdin and stdout. It reads its `Plan` and writes null when ready, or an error message. Then
 it reads the start time in monotonic seconds and finally writes its `Outcome`.
 
-It drives `zraft.client.protocol` directly, without threads or asyncio, to keep client overhead out of the results.
+It drives `zraft.client.core` directly, without threads or asyncio, to keep client overhead out of the results.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 from zraft.bench.load import FILL_IN_FLIGHT, TIMEOUT_SECONDS, Load, Outcome, Plan
 from zraft.client.credentials import find_credentials
 from zraft.client.polling import ExactPolling
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.client.requests import Request
 from zraft.errors import ZraftError
 

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from zraft.bus.actor import Context
 from zraft.messages import Stalled, StatusReply, StatusRequest
-from zraft.status import NodeStatus
+from zraft.protocol.status import NodeStatus
 
 DISK_OWNERS = frozenset({"log_writer", "snapshot_writer"})
 DISK_STATUS_TIMEOUT_MS = 300

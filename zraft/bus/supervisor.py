@@ -40,8 +40,8 @@ from zraft.messages import (
     StopRequest,
     StoreChanged,
 )
-from zraft.status import SupervisorStatus
-from zraft.wire import ReplyStatus
+from zraft.protocol.status import SupervisorStatus
+from zraft.protocol.wire import ReplyStatus
 
 MAX_DEATHS = 5  # crashes tolerated per actor within the window, excluding requested kills
 DEATHS_WINDOW_MS = 10_000

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from zraft.bus.actor import Context
 from zraft.messages import HostBusy, Probe, ProbeReply
-from zraft.status import MailboxStatus
+from zraft.protocol.status import MailboxStatus
 
 PROBE_INTERVAL_MS = 500
 MIN_STALL_MS = 4_000

@@ -9,8 +9,8 @@ from random import Random
 from typing import Any
 
 from zraft.errors import StorageError
-from zraft.faults import damage
-from zraft.offline.inspection import Condition, inspect_directory
+from zraft.node.faults import damage
+from zraft.node.offline.inspection import Condition, inspect_directory
 
 
 def inflict(directory: Path, file: str, kind: str, rng: Random) -> str:

@@ -1,3 +1,3 @@
-"""The public import path of the fault injection functions in `zraft.faults.inject`."""
+"""The public import path of the fault injection functions in `zraft.node.faults.inject`."""
 
-from zraft.faults.inject import *  # noqa: F403
+from zraft.node.faults.inject import *  # noqa: F403

@@ -12,8 +12,8 @@ from zraft.chaos.repairs import Damager
 from zraft.chaos.schedule import MIN_KILLS, Fault
 from zraft.chaos.target import OwnNodes, Target
 from zraft.chaos.watch import NodeMonitor, leader_of
-from zraft.faults import topology as links
-from zraft.faults.topology import Edges
+from zraft.node.faults import topology as links
+from zraft.node.faults.topology import Edges
 
 LEADER_SECONDS = 2.0
 """How long a fault that targets the leader waits for an election before it falls back to a random node."""

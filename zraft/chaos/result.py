@@ -11,8 +11,8 @@ from zraft.chaos import statistics, verdict
 from zraft.chaos.changes import delivered_once
 from zraft.chaos.runner import REPAIR_SECONDS, SERVE_SECONDS, ChaosPlan, Observations
 from zraft.chaos.verdict import CheckResult, Holds
-from zraft.checker.history import RecordedOperation
-from zraft.checker.linearizability import Report, explain
+from zraft.chaos.checker.history import RecordedOperation
+from zraft.chaos.checker.linearizability import Report, explain
 
 FULL_SECONDS = 60.0
 """Runs of at least this length must kill every actor of every node MIN_KILLS times."""

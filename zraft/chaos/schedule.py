@@ -14,7 +14,7 @@ from itertools import cycle, product
 from random import Random
 from typing import Any
 
-from zraft.faults import damage
+from zraft.node.faults import damage
 
 KINDS = ("actors", "nodes", "pauses", "partitions", "delay", "drop", "disk", "stalls", "damage")
 PROCESS_KINDS = ("nodes", "pauses", "disk", "stalls")

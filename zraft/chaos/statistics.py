@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from zraft.checker.history import OUTCOMES, RecordedOperation
+from zraft.chaos.checker.history import OUTCOMES, RecordedOperation
 
 
 class Second(NamedTuple):

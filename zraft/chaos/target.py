@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from zraft.errors import ZraftError
-from zraft.levels import LEVEL_1, LEVEL_2
+from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.local.cluster import Cluster
 
 _INJECTED = "by an injected fault"

@@ -7,9 +7,9 @@ from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
 from zraft.chaos.schedule import MIN_KILLS
-from zraft.checker.accounts import balance_error
-from zraft.checker.history import RecordedOperation
-from zraft.checker.linearizability import Report, Verdict
+from zraft.chaos.checker.accounts import balance_error
+from zraft.chaos.checker.history import RecordedOperation
+from zraft.chaos.checker.linearizability import Report, Verdict
 
 if TYPE_CHECKING:
     from zraft.chaos.repairs import Repair

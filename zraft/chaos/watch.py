@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from zraft.client.aio import AsyncClient
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
-from zraft.faults.inject import stall_fault
+from zraft.node.faults.inject import stall_fault
 
 POLL_SECONDS = 0.2
 """The interval between status requests."""

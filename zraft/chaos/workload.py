@@ -13,8 +13,8 @@ from random import Random
 from zraft import txn
 from zraft.chaos.json_lines import JsonLines
 from zraft.chaos.recorder import Recorder
-from zraft.checker.accounts import draw_balances
-from zraft.checker.history import Value
+from zraft.chaos.checker.accounts import draw_balances
+from zraft.chaos.checker.history import Value
 from zraft.client.aio import AsyncClient
 
 TIMEOUT_SECONDS = 2.0

@@ -16,10 +16,10 @@ from zraft.cli.chaos_commands import run as chaos_run  # noqa: F401  # these add
 from zraft.cli.chaos_commands.nodes import PROGRAM, cli, find, send_all, survey
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession
-from zraft.config import ACTORS
+from zraft.node.config import ACTORS
 from zraft.errors import OutcomeUnknown
-from zraft.faults import inject
-from zraft.faults.state import MAX_STALL_MS
+from zraft.node.faults import inject
+from zraft.node.faults.state import MAX_STALL_MS
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client

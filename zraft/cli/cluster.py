@@ -27,12 +27,12 @@ from zraft.cli.shared.program import (
 )
 from zraft.cli.shared.session import use_credentials
 from zraft.cli.web import DEFAULT_PORT, require_extra
-from zraft.config import Config, load_config
+from zraft.node.config import Config, load_config
 from zraft.local.configs import FIRST_PORT, write_configs
 from zraft.local.console import ConsoleProcess
 from zraft.local.gateway_ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
 from zraft.local.process import GatewayProcess, NodeProcess, Signals, stop_all
-from zraft.platforms import require_unix
+from zraft.system.platforms import require_unix
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -319,7 +319,7 @@ class ClusterRunner:
     def _stop(self) -> None:
         running = [node.name for node in self._nodes if node.is_running]
         if running:
-            self._screen.say(f"{PROGRAM}: ending {', '.join(running)}")
+            self._screen.say(f"{PROGRAM}: stopping {', '.join(running)}")
         late = stop_all([*self._consoles, *self._gateways, *self._nodes], self._signals)
         if late:
             self._screen.say(f"{PROGRAM}: killed {', '.join(late)}, which did not stop in time", err=True)

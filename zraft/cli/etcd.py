@@ -18,13 +18,13 @@ from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, WholeNumber, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
 from zraft.client.credentials import find_credentials
-from zraft.config import load_config
-from zraft.linux import journal
+from zraft.node.config import load_config
+from zraft.system import journal
 from zraft.node.logs import handler_for
-from zraft.platforms import IS_UNIX, require_unix
+from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
-    from zraft.linux.open_files import raise_limit
+    from zraft.system.open_files import raise_limit
 
 PROGRAM = "zraft-etcd"
 

@@ -10,9 +10,9 @@ import click
 from click.core import ParameterSource
 
 from zraft.cli.shared.program import SETTINGS, Command, version_option
-from zraft.config import load_config
-from zraft.config.settings import LOG_LEVELS
-from zraft.platforms import require_unix
+from zraft.node.config import load_config
+from zraft.node.config.settings import LOG_LEVELS
+from zraft.system.platforms import require_unix
 
 PROGRAM = "zraft-node"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from importlib import import_module
 
-from zraft.linux.hangup import defer_hangups
-from zraft.platforms import IS_UNIX
+from zraft.system.hangup import defer_hangups
+from zraft.system.platforms import IS_UNIX
 
 
 def _run(module: str) -> None:

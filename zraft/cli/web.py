@@ -17,8 +17,8 @@ import click
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
-from zraft.linux import journal
-from zraft.platforms import require_unix
+from zraft.system import journal
+from zraft.system.platforms import require_unix
 
 PROGRAM = "zraft-web"
 DEFAULT_PORT = 7400

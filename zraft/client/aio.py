@@ -22,7 +22,7 @@ from zraft.client.endpoints import resolve_endpoints
 from zraft.client.event_loop import AsyncResponse, EventLoopRunner
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.client.requests import Change, Data, Request
 from zraft.client.sockets import Sockets
 from zraft.client.survey import STATUS_SECONDS
@@ -31,7 +31,7 @@ from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import TASKS
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, InvalidRequest, ZraftError
-from zraft.statemachine.query_schema import WatchDetails
+from zraft.protocol.query_schema import WatchDetails
 
 # The timeout of the request that `request_progress` sends.
 PROGRESS_SECONDS = 5.0

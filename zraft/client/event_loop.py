@@ -12,8 +12,8 @@ from typing import Any
 import zmq
 
 from zraft.client.leases import KeptLease
-from zraft.client.protocol.core import ClientCore
-from zraft.client.protocol.link import Call
+from zraft.client.core.core import ClientCore
+from zraft.client.core.link import Call
 from zraft.client.requests import Request
 from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.survey import StatusSurvey

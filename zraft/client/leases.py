@@ -9,14 +9,14 @@ from math import inf
 from typing import Any, NamedTuple
 
 from zraft.client.durations import Duration, to_seconds
-from zraft.client.protocol.link import WATCH_SECONDS, Call, OnDone
+from zraft.client.core.link import WATCH_SECONDS, Call, OnDone
 from zraft.client.requests import Request, command, query, watch
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import InvalidRequest, PermissionDenied, ZraftError
-from zraft.statemachine.codec import Op, Query
-from zraft.statemachine.limits import MAX_RESPONSE_BYTES, MAX_TTL_MS, MIN_TTL_MS
-from zraft.statemachine.query_schema import WatchDetails
-from zraft.statemachine.txn_schema import Read
+from zraft.protocol.codec import Op, Query
+from zraft.protocol.limits import MAX_RESPONSE_BYTES, MAX_TTL_MS, MIN_TTL_MS
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.txn_schema import Read
 
 RENEWALS = 3
 """How often a lease is renewed per TTL."""

@@ -24,7 +24,7 @@ from zraft.client.values import Entries, KeyValue
 from zraft.client.writes import Fence as Fence
 from zraft.client.writes import commit, commit_each, read_or_commit
 from zraft.errors import InvalidRequest, LeaseNotFound, LockLost, Unavailable, Unsupported
-from zraft.statemachine.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
+from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 
 
 class At(NamedTuple):

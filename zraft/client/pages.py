@@ -9,9 +9,9 @@ from typing import Any
 from zraft.client.requests import READ, READ_HERE, Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import FutureRevision, RevisionCompacted, Unsupported
-from zraft.statemachine.codec import Query
-from zraft.statemachine.limits import MAX_RESPONSE_BYTES
-from zraft.statemachine.txn_schema import Read
+from zraft.protocol.codec import Query
+from zraft.protocol.limits import MAX_RESPONSE_BYTES
+from zraft.protocol.txn_schema import Read
 
 PAGE_ENTRIES = 4096
 PAGE_BYTES = 1024 * 1024

@@ -10,7 +10,7 @@ from typing import Any
 
 import zmq
 
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.net.options import Security
 

@@ -29,11 +29,11 @@ from zraft.errors import (
     ZraftError,
 )
 from zraft.net.addresses import WILDCARD_HOSTS, split_endpoint
-from zraft.statemachine.codec import CodecError, Op, Query, ResultCode, encode_command, encode_query
-from zraft.statemachine.command_schema import check_arguments
-from zraft.statemachine.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
-from zraft.statemachine.query_schema import WatchDetails
-from zraft.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_chunk
+from zraft.protocol.codec import CodecError, Op, Query, ResultCode, encode_command, encode_query
+from zraft.protocol.command_schema import check_arguments
+from zraft.protocol.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_chunk
 
 Data = bytes | str
 """A key or a value. A str is encoded as UTF-8."""

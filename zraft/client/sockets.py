@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import zmq
 
-from zraft.client.protocol.core import ClientCore
-from zraft.client.protocol.outbox import Outgoing
+from zraft.client.core.core import ClientCore
+from zraft.client.core.outbox import Outgoing
 from zraft.net import shared_context
 from zraft.net.dealer import Dealer
 from zraft.net.descriptors import current_shortage, shortage_behind

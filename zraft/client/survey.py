@@ -7,7 +7,7 @@ from typing import Any
 
 from zraft.client import requests
 from zraft.client.endpoints import is_endpoint
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.diagnosis import most_authoritative
 from zraft.errors import Unavailable, ZraftError
 

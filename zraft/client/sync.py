@@ -29,7 +29,7 @@ from zraft.client.values import ChangeBatch, KeyValue
 from zraft.client.waiting import THREADS, finish
 from zraft.client.watch import WatchPosition
 from zraft.errors import Closed, Unavailable, ZraftError
-from zraft.statemachine.query_schema import WatchDetails
+from zraft.protocol.query_schema import WatchDetails
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -11,10 +11,10 @@ from zraft.client.leases import LeaseId, checked_ttl, lease_id
 from zraft.client.requests import Data, KeyValue, Request, checked_bound, checked_key, checked_value, command
 from zraft.client.values import Entries, key_value
 from zraft.errors import InvalidRequest
-from zraft.statemachine import txn_schema
-from zraft.statemachine.codec import Op, prefix_end
-from zraft.statemachine.limits import MAX_INTEGER, MIN_SIGNED
-from zraft.statemachine.txn_schema import Field, Operator, fields_of_transaction
+from zraft.protocol import txn_schema
+from zraft.protocol.codec import Op, prefix_end
+from zraft.protocol.limits import MAX_INTEGER, MIN_SIGNED
+from zraft.protocol.txn_schema import Field, Operator, fields_of_transaction
 
 T = TypeVar("T")
 

@@ -18,7 +18,7 @@ from zraft.client.requests import READ, Data, Origin, Request, WatchFragment, wa
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import Compacted, InvalidRequest, Unsupported, ZraftError
-from zraft.statemachine.query_schema import WatchDetails
+from zraft.protocol.query_schema import WatchDetails
 
 _UNKNOWN_FIELD = "changes takes since"  # how a 0.2.0 node rejects `offset` and `established`
 

@@ -16,9 +16,9 @@ from zraft.client import leases, txn
 from zraft.client.requests import READ, READ_HERE, Request, command, query, refusal
 from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, Unsupported, ZraftError
-from zraft.statemachine.codec import Op, Query, ResultCode
-from zraft.statemachine.query_schema import is_read_only
-from zraft.statemachine.txn_schema import Put, Transaction, fields_of_transaction
+from zraft.protocol.codec import Op, Query, ResultCode
+from zraft.protocol.query_schema import is_read_only
+from zraft.protocol.txn_schema import Put, Transaction, fields_of_transaction
 
 T = TypeVar("T")
 Steps = Generator[Request | list[Request], Any, T]

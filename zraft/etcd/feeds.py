@@ -23,7 +23,7 @@ from zraft.etcd.errors import ClusterReplaced, Compacted
 from zraft.etcd.ranges import key_value
 from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchResponse
 from zraft.etcd.store import GatewayStore
-from zraft.statemachine.query_schema import WatchDetails
+from zraft.protocol.query_schema import WatchDetails
 from zraft.txn import Keys
 
 MAX_BUFFERED_BYTES = 512 * 1024

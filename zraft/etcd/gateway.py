@@ -37,7 +37,7 @@ from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore
 from zraft.etcd.tls import RefusalLog, TlsConnection
 from zraft.etcd.web import Web
-from zraft.linux.hangup import handling_hangups
+from zraft.system.hangup import handling_hangups
 
 if TYPE_CHECKING:  # a gateway without TLS starts faster without importing cryptography
     from zraft.etcd.certificates import Certificates

@@ -10,7 +10,7 @@ from zraft.client import txn
 from zraft.etcd.errors import no_key
 from zraft.etcd.rpc_pb2 import KeyValue as EtcdKeyValue
 from zraft.etcd.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader
-from zraft.statemachine.txn_schema import Read
+from zraft.protocol.txn_schema import Read
 from zraft.txn import Attribute, Comparison, Keys, entry
 
 _ORDERS: dict[int, Attribute[Any]] = {

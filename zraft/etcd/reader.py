@@ -18,7 +18,7 @@ from zraft.etcd.errors import outpaced
 from zraft.etcd.lists import Place
 from zraft.etcd.load import Load, too_many_requests
 from zraft.etcd.store import GatewayStore
-from zraft.statemachine.txn_schema import Read
+from zraft.protocol.txn_schema import Read
 
 FIRST_PAGE_BYTES = 64 * 1024
 """The first page is requested at once, so it must be small enough for many requests to do so at the same time."""

@@ -11,11 +11,11 @@ from contextlib import suppress
 from os import PathLike
 from typing import IO, Any
 
-from zraft.config import Config, load_config, parse_config
-from zraft.config.settings import LOG_LEVELS
+from zraft.node.config import Config, load_config, parse_config
+from zraft.node.config.settings import LOG_LEVELS
 from zraft.errors import ConfigError, ZraftError
 from zraft.local.interpreter import python_command, python_environment
-from zraft.platforms import IS_UNIX, require_unix
+from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     from zraft.node.sharing import Share, above_standard_streams

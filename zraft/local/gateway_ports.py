@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Sequence
 
-from zraft.config import Config
+from zraft.node.config import Config
 from zraft.errors import ConfigError
 from zraft.local.ports import HOST
 from zraft.net.addresses import split_endpoint

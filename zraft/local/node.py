@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from zraft.config import load_config
+from zraft.node.config import load_config
 from zraft.errors import ZraftError
 from zraft.local.process import NodeProcess
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import FrameType, TracebackType
 
 import zraft
-from zraft.config import Config
+from zraft.node.config import Config
 from zraft.errors import ZraftError
 
 STOP_SECONDS = 10.0

@@ -8,7 +8,7 @@ from typing import Any
 
 import zmq
 
-from zraft.linux.connections import Connections
+from zraft.system.connections import Connections
 from zraft.net.addresses import parse_ip, split_endpoint
 from zraft.net.handshakes import Handshakes
 from zraft.net.lookup import Lookup

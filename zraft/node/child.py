@@ -14,13 +14,13 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from zraft.config import load_config, parse_config
+from zraft.node.config import load_config, parse_config
 from zraft.errors import ConfigError, ZraftError
-from zraft.linux.hangup import defer_hangups
+from zraft.system.hangup import defer_hangups
 from zraft.node import sharing
 from zraft.node.logs import configure_logging
 from zraft.node.process import run
-from zraft.offline import settle
+from zraft.node.offline import settle
 from zraft.storage import RealDisk
 
 POLL_SECONDS = 0.05

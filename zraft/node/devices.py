@@ -12,13 +12,13 @@ from zraft.actors.transport import Transport
 from zraft.bus.mailbox import Mailbox, Outbox
 from zraft.bus.slot import monotonic_ms
 from zraft.bus.supervisor import FAULT_MAILBOXES
-from zraft.config import Config
+from zraft.node.config import Config
 from zraft.messages import FaultRequest
 from zraft.ports.peers import PeerPort
 from zraft.storage import Disk, RealDisk
 
 if TYPE_CHECKING:
-    from zraft.faults.state import Faults
+    from zraft.node.faults.state import Faults
 
 
 class Devices:
@@ -36,9 +36,9 @@ class Devices:
 
     def _enable_faults(self, context: zmq.Context[Any], node: str) -> None:
         # Imported lazily, so that nodes without `chaos` never load fault injection code.
-        from zraft.faults.disk import FaultyDisk
-        from zraft.faults.links import FaultyPeerPort, FaultyTransport
-        from zraft.faults.state import Faults, parse_fault
+        from zraft.node.faults.disk import FaultyDisk
+        from zraft.node.faults.links import FaultyPeerPort, FaultyTransport
+        from zraft.node.faults.state import Faults, parse_fault
 
         def receiver(name: str) -> Faults:
             outbox = Outbox(context, node)

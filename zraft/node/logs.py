@@ -12,7 +12,7 @@ import time
 from datetime import datetime
 from typing import TextIO
 
-from zraft.linux.journal import is_journal, with_priority
+from zraft.system.journal import is_journal, with_priority
 
 BURST_LINES = 5
 """The number of similar lines logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_S."""

@@ -7,9 +7,9 @@ from typing import Any
 import zmq
 
 from zraft.auth.node import NodeAuth, SocketSecurity
-from zraft.config import Config
-from zraft.linux.memory import usable_memory_bytes
-from zraft.linux.open_files import ConnectionLimits, connection_limits
+from zraft.node.config import Config
+from zraft.system.memory import usable_memory_bytes
+from zraft.system.open_files import ConnectionLimits, connection_limits
 from zraft.net.listening import PortInUse
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.gatekeeper import Gatekeeper

@@ -30,13 +30,13 @@ from zraft.bus.mailbox import Outbox
 from zraft.bus.supervisor import FAULT_MAILBOXES, Supervisor
 from zraft.bus.thread import Host
 from zraft.bus.watchdog import MIN_STALL_MS
-from zraft.config import Config, load_config
+from zraft.node.config import Config, load_config
 from zraft.errors import ZraftError
-from zraft.linux.allocator import release_large_blocks
-from zraft.linux.hangup import defer_hangups, handling_hangups
-from zraft.linux.memory import memory_warning, usable_memory_bytes
-from zraft.linux.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
-from zraft.linux.service_manager import find_notifier
+from zraft.system.allocator import release_large_blocks
+from zraft.system.hangup import defer_hangups, handling_hangups
+from zraft.system.memory import memory_warning, usable_memory_bytes
+from zraft.system.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
+from zraft.system.service_manager import find_notifier
 from zraft.messages import HostDied, Reconfigure, ReloadRequest, StartActor, StopRequest
 from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
@@ -44,7 +44,7 @@ from zraft.node.devices import Devices
 from zraft.node.logs import configure_logging
 from zraft.node.ports import Ports
 from zraft.node.reload import Reloader, quota_of
-from zraft.offline import settle
+from zraft.node.offline import settle
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import Disk, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
@@ -117,8 +117,8 @@ def classes_of(config: Config) -> ActorClasses:
     if not config.profile:
         return ActorClasses()
     # Imported lazily, so that nodes without `profile` never load this code.
-    from zraft.profiling.actors import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
-    from zraft.profiling.stages import Stages, Stopwatch
+    from zraft.node.profiling.actors import ProfiledApplier, ProfiledConsensus, ProfiledFrontend
+    from zraft.node.profiling.stages import Stages, Stopwatch
 
     stopwatch = partial(Stopwatch, config.profile, lambda: time.monotonic_ns() // 1000)
     return ActorClasses(

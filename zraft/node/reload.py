@@ -6,9 +6,9 @@ import logging
 from collections.abc import Callable
 from dataclasses import fields, replace
 
-from zraft.config import Config
+from zraft.node.config import Config
 from zraft.errors import ConfigError
-from zraft.linux.memory import default_quota_bytes, memory_warning, usable_memory_bytes
+from zraft.system.memory import default_quota_bytes, memory_warning, usable_memory_bytes
 from zraft.messages import Reconfigure
 from zraft.node.logs import configure_logging
 

@@ -14,7 +14,7 @@ from zraft.net.dealer import CHECK_SECONDS, Dealer
 from zraft.net.options import Security
 from zraft.ports.gatekeeper import Gatekeeper
 from zraft.ports.router import RouterPort
-from zraft.wire.peers import is_from_node
+from zraft.protocol.wire.peers import is_from_node
 
 SEND_QUEUE_FRAMES = 100
 

@@ -23,7 +23,7 @@ from zraft.ports.guard import Guard
 from zraft.ports.input_limit import MAX_UNREAD_BYTES
 from zraft.ports.send_queues import SendQueues
 from zraft.ports.zap import SERIAL_PROPERTY
-from zraft.wire import MAX_FRAME_BYTES
+from zraft.protocol.wire import MAX_FRAME_BYTES
 
 SEND_QUEUE_FRAMES = 200  # per connection
 MAX_ABANDONED_FRAMES = 1_000

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from zraft.errors import ZraftError
-from zraft.levels import LEVEL_4
+from zraft.protocol.levels import LEVEL_4
 from zraft.raft.membership import Address, Addresses, Membership
 
 MAX_MEMBERS = 64

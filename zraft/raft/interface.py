@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, NamedTuple
 
-from zraft.enums import direct_members
-from zraft.levels import HIGHEST_LEVEL, LEVEL_1
+from zraft.protocol.enums import direct_members
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.messages import Entry, InstallSnapshot
 from zraft.raft.log import RaftLog
 from zraft.raft.membership import Membership

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from zraft.levels import LEVEL_1
+from zraft.protocol.levels import LEVEL_1
 from zraft.messages import AppendReply, Entry, EntryKind, HeartbeatReply, InstallSnapshotReply, TimeoutNow
 from zraft.raft import replication, snapshots
 from zraft.raft.membership import Membership

@@ -10,7 +10,7 @@ import json
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from zraft.levels import LEVEL_1, LEVEL_4
+from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.raft.quorum import is_quorum, quorum_index
 
 MAX_FORMER_ADDRESSES = 128
@@ -46,7 +46,7 @@ class Membership(NamedTuple):
     """The feature level, which determines the commands that are valid after this entry. It never decreases."""
 
     epoch: int = 0
-    """The number from which this history counts (see `founding`); 0 if it was founded below feature level 3. In a
+    """The number from which this history counts (see `bootstrap`); 0 if it was founded below feature level 3. In a
     provisional configuration: the highest number that the backup has used."""
 
     provisional_id: int = 0
@@ -56,7 +56,7 @@ class Membership(NamedTuple):
     """The storage quota of each member that has announced one, from feature level 3 on (see `quotas`)."""
 
     base_revision: int = 0
-    """From feature level 4 on: the revision from which this history counts instead of `epoch`, or 0 (see `founding`).
+    """From feature level 4 on: the revision from which this history counts instead of `epoch`, or 0 (see `bootstrap`).
     In a provisional configuration: the backup's revision, but at least 1."""
 
     former: tuple[tuple[str, str], ...] = ()

@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 from zraft.errors import DataDamaged, NodeMustStop
-from zraft.levels import LEVEL_1, LEVEL_3
+from zraft.protocol.levels import LEVEL_1, LEVEL_3
 from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, QuotaNotice, SpeedNotice
 from zraft.raft.applying import Applying
 from zraft.raft.interface import Durable, Output, Role, Settings, Write

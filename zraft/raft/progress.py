@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from zraft.enums import direct_members
+from zraft.protocol.enums import direct_members
 from zraft.raft.flow import Flow
 
 MIN_INFLIGHT_BYTES = 512 * 1024  # may be in flight on any link; new writes must wait for these entries anyway

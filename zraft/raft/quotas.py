@@ -7,7 +7,7 @@ bootstrap and joins need no additional entry.
 
 from __future__ import annotations
 
-from zraft.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import QuotaNotice
 from zraft.raft.membership import Membership
 

@@ -41,7 +41,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from zraft.errors import DataDamaged, DataLost, impossible
-from zraft.levels import LEVEL_1, LEVEL_4
+from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.messages import (
     VACANT,
     AppendEntries,
@@ -57,7 +57,8 @@ from zraft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from zraft.raft import election, follower, founding, identity, reconfiguration, repair, replication, snapshots
+from zraft.raft import election, follower, identity, reconfiguration, repair, replication, snapshots
+from zraft.raft import bootstrap
 from zraft.raft.change import ChangeRefused, MembershipChange
 from zraft.raft.election import Election
 from zraft.raft.identity import FROM_LEADERS
@@ -213,7 +214,7 @@ class Raft(RaftState):
         leader = self.leader = Leader(self)
         self.slowness.on_elected()
         if self.log.last_index == 0 or self.membership.is_provisional:
-            initial = self.quotas.recorded_in(founding.first_config(self, won.votes), self.now_ms)
+            initial = self.quotas.recorded_in(bootstrap.first_config(self, won.votes), self.now_ms)
             self.adopt_config(leader.append(EntryKind.CONFIG, [initial.encode()]), initial)
         else:
             leader.append(EntryKind.NOOP, [b""])
@@ -262,9 +263,9 @@ class Raft(RaftState):
         if unknown.
         """
         if self.leader is not None and self.membership.stores.get(sender) == VACANT:
-            founding.on_arrival(self.leader, sender, message, store_id)
+            bootstrap.on_arrival(self.leader, sender, message, store_id)
             return
-        if not self.may_found and founding.could_found(self, message, meant_for):
+        if not self.may_found and bootstrap.could_found(self, message, meant_for):
             return
         if not identity.admits(self, sender, message, store_id, meant_for):
             if self.is_wiped and not self.membership.members:
@@ -522,7 +523,7 @@ class Raft(RaftState):
             if self.commit_index < self.log.last_index:
                 leader.commit()
             if leader.arrivals:
-                founding.fill_seat(leader)
+                bootstrap.fill_seat(leader)
             if self.configs[-1] is not leader.settled_config:
                 reconfiguration.advance(leader)
             leader.replicate()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from zraft.levels import LEVEL_4
+from zraft.protocol.levels import LEVEL_4
 from zraft.messages import EntryKind
 from zraft.raft.change import ChangeRefused, MembershipChange, first_step, next_step
 from zraft.raft.leader import Leader

@@ -11,9 +11,9 @@ from zraft.client.requests import query
 from zraft.client.txn import entry
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import InvalidRequest, Unsupported
-from zraft.statemachine.codec import Query
+from zraft.protocol.codec import Query
 from zraft.statemachine.contenders import name_of
-from zraft.statemachine.limits import MAX_INTEGER
+from zraft.protocol.limits import MAX_INTEGER
 
 
 class Position(NamedTuple):

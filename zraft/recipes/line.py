@@ -20,7 +20,7 @@ from zraft.recipes.acquisition import READER, UNLIMITED, WRITER, Acquisition, Te
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.claims import Claim, Claims
 from zraft.recipes.waiting import Deadline
-from zraft.statemachine.limits import MAX_KEY_BYTES
+from zraft.protocol.limits import MAX_KEY_BYTES
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
 

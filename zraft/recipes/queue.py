@@ -34,7 +34,7 @@ from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, QuotaExc
 from zraft.recipes.adapters import awaited, check_client, guard, sync_method
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
-from zraft.statemachine.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
+from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from zraft.client.values import ChangeBatch
 from zraft.errors import Compacted
 from zraft.recipes.adapters import awaited
 from zraft.recipes.waiting import Deadline
-from zraft.statemachine.codec import prefix_end
+from zraft.protocol.codec import prefix_end
 
 T = TypeVar("T")
 

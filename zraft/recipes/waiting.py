@@ -9,7 +9,7 @@ from time import monotonic
 from typing import TypeVar
 
 from zraft.client.aio import AsyncClient
-from zraft.client.protocol.route import REVOKED
+from zraft.client.core.route import REVOKED
 from zraft.errors import Closed, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.recipes.adapters import waiting_for
 

@@ -8,11 +8,11 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
-from zraft.checker.accounts import draw_balances
-from zraft.checker.history import RecordedOperation
+from zraft.chaos.checker.accounts import draw_balances
+from zraft.chaos.checker.history import RecordedOperation
 from zraft.client import requests
-from zraft.client.protocol.core import ClientCore
-from zraft.client.protocol.link import Call
+from zraft.client.core.core import ClientCore
+from zraft.client.core.link import Call
 from zraft.client.requests import WRITE, Request
 from zraft.errors import OutcomeUnknown
 from zraft.sim import accounts

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Collection
 
-from zraft.actors.consensus.admission import ADMISSION_TIMEOUT_MS
+from zraft.actors.consensus.join_check import ADMISSION_TIMEOUT_MS
 from zraft.messages import VACANT, Entry
 from zraft.raft import Membership, Raft
 from zraft.sim.durable import DiskModel

@@ -10,7 +10,7 @@ import asyncio
 from random import Random
 
 from zraft.errors import LockLost, OutcomeUnknown, Unavailable, Unsupported
-from zraft.levels import LEVEL_2
+from zraft.protocol.levels import LEVEL_2
 from zraft.recipes import AsyncLock, AsyncQueue
 from zraft.sim.network import SimNetwork
 from zraft.sim.programs import Program

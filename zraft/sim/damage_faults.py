@@ -9,9 +9,9 @@ import os
 from pathlib import Path
 
 from zraft.errors import ImpossibleState
-from zraft.faults import damage
-from zraft.offline.inspection import inspect_directory
-from zraft.offline.salvage import salvage
+from zraft.node.faults import damage
+from zraft.node.offline.inspection import inspect_directory
+from zraft.node.offline.salvage import salvage
 from zraft.sim.availability import raft_of
 from zraft.sim.member_faults import MemberFaults
 from zraft.sim.node import DISK_OWNERS, SimMachine

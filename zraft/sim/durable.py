@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from zraft.levels import LEVEL_1
+from zraft.protocol.levels import LEVEL_1
 from zraft.messages import Entry
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US

@@ -17,7 +17,7 @@ from zraft.sim.operators import OPERATORS
 from zraft.sim.options import FAULTS
 from zraft.sim.slow_faults import SlowFaults
 from zraft.sim.violation import Violation
-from zraft.wire import RequestKind, pack_requests
+from zraft.protocol.wire import RequestKind, pack_requests
 
 DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
 MAX_KILL_POINTS = 12

@@ -25,7 +25,7 @@ from zraft.messages import (
 from zraft.sim.configurations import Configurations
 from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
-from zraft.wire.peers import peek_bodies, peek_peer
+from zraft.protocol.wire.peers import peek_bodies, peek_peer
 
 _TERMLESS = (
     Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice, MoveNotice, RepairRequest,

@@ -18,7 +18,7 @@ from zraft.client.watch import WatchPosition
 from zraft.diagnosis.survivors import best_survivor
 from zraft.errors import Compacted
 from zraft.messages import VACANT, EntryKind
-from zraft.offline import State
+from zraft.node.offline import State
 from zraft.sim.availability import raft_of
 from zraft.sim.options import NO_SNAPSHOTS, Options
 from zraft.sim.shared import Shared

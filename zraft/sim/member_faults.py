@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zraft.levels import HIGHEST_LEVEL
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Membership
 from zraft.sim.availability import leader_of, raft_of
 from zraft.sim.link_faults import LinkFaults, both_ways

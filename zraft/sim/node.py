@@ -18,7 +18,7 @@ from zraft.actors.frontend.actor import Frontend
 from zraft.bus.actor import Actor, ActorKilled, ActorSpec
 from zraft.bus.delivery import MAX_BATCH, Envelope
 from zraft.bus.supervisor import Supervisor
-from zraft.client.protocol.outbox import split_request_id
+from zraft.client.core.outbox import split_request_id
 from zraft.messages import (
     ActorDied,
     ActorStarted,

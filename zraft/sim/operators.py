@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
-from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
+from zraft.protocol.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 OPERATORS = ("a1", "a2", "a3")
 MAX_ATTEMPTS = 4

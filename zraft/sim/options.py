@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from zraft.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
 
 FAULTS = (
     "kill-actor",

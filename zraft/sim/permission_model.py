@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from zraft.statemachine.codec import Op, prefix_end
-from zraft.statemachine.permissions import Permissions
-from zraft.statemachine.txn_schema import Delete, Put, Transaction, parse_transaction
+from zraft.protocol.codec import Op, prefix_end
+from zraft.protocol.permissions import Permissions
+from zraft.protocol.txn_schema import Delete, Put, Transaction, parse_transaction
 
 
 def is_permitted(permissions: Permissions, op: int, arguments: Sequence[Any], foreign_leases: set[int]) -> bool:

@@ -6,7 +6,7 @@ a profile, the seed determines only the schedule.
 
 from __future__ import annotations
 
-from zraft.levels import LEVEL_1
+from zraft.protocol.levels import LEVEL_1
 from zraft.sim.options import MOSTLY_READS, Options
 
 # The first election needs every node, so an earlier fault could keep the cluster from ever starting.

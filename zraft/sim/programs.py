@@ -10,8 +10,8 @@ from typing import Any, cast
 
 from zraft.client.aio import AsyncClient
 from zraft.client.event_loop import EventLoopRunner
-from zraft.client.protocol.core import ClientCore
-from zraft.client.protocol.outbox import Outgoing
+from zraft.client.core.core import ClientCore
+from zraft.client.core.outbox import Outgoing
 from zraft.client.sockets import Sockets
 from zraft.sim.event_loop import SimLoop
 from zraft.sim.network import SimNetwork

@@ -32,7 +32,7 @@ class ReadChecker:
 
 
 class ConditionalReadChecker:
-    """Checks conditional reads (`zraft.client.protocol.term_check`) when the client accepts the response."""
+    """Checks conditional reads (`zraft.client.core.term_check`) when the client accepts the response."""
 
     def __init__(self) -> None:
         self._read_index: dict[tuple[str, int], int] = {}  # (client, request id) -> read index

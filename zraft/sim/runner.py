@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 from zraft.actors import transport
 from zraft.actors.applier import state_transfer
-from zraft.checker.history import RecordedOperation
-from zraft.checker.linearizability import Verdict, check, explain
-from zraft.client.protocol import term_check
+from zraft.chaos.checker.history import RecordedOperation
+from zraft.chaos.checker.linearizability import Verdict, check, explain
+from zraft.client.core import term_check
 from zraft.errors import ZraftError
 from zraft.raft import preferred_quorum as preferred_quorum
 from zraft.raft import progress
@@ -27,7 +27,7 @@ from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
 from zraft.sim.violation import Violation
 from zraft.storage import scrub
-from zraft.wire import parts
+from zraft.protocol.wire import parts
 
 CHECK_SECONDS = 60.0  # time limit of the linearizability check
 DEFAULT_FAULTS_MS = 60_000

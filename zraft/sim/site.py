@@ -17,12 +17,12 @@ from typing import Any
 from zraft.actors.applier.actor import Applier
 from zraft.actors.assembly import DiskHook, NodeParts, actor_specs
 from zraft.bus.actor import ActorSpec
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.client.requests import Request
 from zraft.messages import ActorDied
-from zraft.offline.backups import restored_state
-from zraft.offline.data_directory import State, new_store_id, write_files
-from zraft.offline.new_cluster import forced_state, newest_state
+from zraft.node.offline.backups import restored_state
+from zraft.node.offline.data_directory import State, new_store_id, write_files
+from zraft.node.offline.new_cluster import forced_state, newest_state
 from zraft.raft import Membership
 from zraft.sim.cluster import CLIENT_INBOX, PEER_INBOX, START_UNIX_US, EagerPolicy
 from zraft.sim.disk import SimDisk

@@ -10,7 +10,7 @@ import logging
 from typing import Any
 
 from zraft.messages import AppendEntries
-from zraft.wire.peers import unpack_peer, unpack_peer_frame
+from zraft.protocol.wire.peers import unpack_peer, unpack_peer_frame
 
 BUFFERED_EVENTS = 500
 

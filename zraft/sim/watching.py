@@ -6,12 +6,12 @@ from math import inf
 from random import Random
 from typing import Any
 
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
-from zraft.statemachine.query_schema import WatchDetails
+from zraft.protocol.query_schema import WatchDetails
 
 INVARIANT = "a watch delivers every change once"
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from zraft.statemachine.codec import Arguments, Op, Query, prefix_end
-from zraft.statemachine.permissions import Denied, Permissions
-from zraft.statemachine.txn_schema import Comparison, Delete, Put, Read, Transaction
+from zraft.protocol.codec import Arguments, Op, Query, prefix_end
+from zraft.protocol.permissions import Denied, Permissions
+from zraft.protocol.txn_schema import Comparison, Delete, Put, Read, Transaction
 from zraft.statemachine.write_set import WriteSet
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zraft.statemachine.limits import (
+from zraft.protocol.limits import (
     MAX_CHANGED_BYTES,
     MAX_CHANGED_KEYS,
     MAX_DELETED_KEYS,

@@ -9,9 +9,9 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
 
-from zraft.statemachine.limits import MAX_RESPONSE_BYTES
+from zraft.protocol.limits import MAX_RESPONSE_BYTES
 from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
-from zraft.statemachine.txn_schema import Field
+from zraft.protocol.txn_schema import Field
 
 MAX_LISTED = 4096
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sortedcontainers import SortedList
 
-from zraft.levels import LEVEL_1
+from zraft.protocol.levels import LEVEL_1
 from zraft.statemachine.leases import Leases
 from zraft.statemachine.range_bounds import RangeBounds
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 
 from zraft.errors import impossible
-from zraft.levels import LEVEL_1, LEVEL_2
+from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.statemachine.authorization import authorize_command
-from zraft.statemachine.codec import (
+from zraft.protocol.codec import (
     CodecError,
     Command,
     Rejected,
@@ -22,9 +22,9 @@ from zraft.statemachine.codec import (
     encode_revisions,
 )
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
-from zraft.statemachine.command_schema import Op, check_arguments
+from zraft.protocol.command_schema import Op, check_arguments
 from zraft.statemachine.history import History, WatchResult
-from zraft.statemachine.limits import (
+from zraft.protocol.limits import (
     MAX_CACHED_BYTES,
     MAX_EXPIRED_BY_COMMAND,
     MAX_EXPIRED_BY_NO_OP,
@@ -32,9 +32,9 @@ from zraft.statemachine.limits import (
     check_set,
     failed_command,
 )
-from zraft.statemachine.permissions import split_header
+from zraft.protocol.permissions import split_header
 from zraft.statemachine.query_handlers import encode_changes, start_query
-from zraft.statemachine.query_schema import WatchDetails
+from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
 from zraft.statemachine.sessions import Answers, Session, Sessions
 from zraft.statemachine.set_groups import SET_START, take_sets

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 
 from zraft.statemachine.contenders import name_of
 from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
-from zraft.statemachine.limits import CodecError
+from zraft.protocol.limits import CodecError
 from zraft.statemachine.record import FIELDS_BYTES, lease_of
 from zraft.statemachine.write_set import WriteSet
 

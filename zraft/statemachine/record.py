@@ -17,7 +17,7 @@ from __future__ import annotations
 from hashlib import blake2b
 from struct import Struct
 
-from zraft.statemachine.codec import Entry
+from zraft.protocol.codec import Entry
 
 pack_head = Struct("<IQQQ").pack
 """Pack a record's header: key length, create_revision, mod_revision and version."""

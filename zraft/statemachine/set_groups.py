@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.statemachine.codec import CodecError, decode_command
-from zraft.statemachine.command_schema import Op
-from zraft.statemachine.limits import MAX_CACHED_RESULTS, check_set
+from zraft.protocol.codec import CodecError, decode_command
+from zraft.protocol.command_schema import Op
+from zraft.protocol.limits import MAX_CACHED_RESULTS, check_set
 from zraft.statemachine.quota import KEY_BYTES
 from zraft.statemachine.sessions import Session, Sessions
 from zraft.statemachine.store import Store

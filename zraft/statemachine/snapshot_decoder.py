@@ -10,12 +10,12 @@ from operator import le, lt
 from typing import Any
 
 from zraft.errors import ZraftError
-from zraft.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
-from zraft.statemachine.codec import CodecError, decode_chunk
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
+from zraft.protocol.codec import CodecError, decode_chunk
 from zraft.statemachine.contents import LEASE_BYTES
 from zraft.statemachine.history import History, Run, bytes_of, has_distinct_revisions, joined
 from zraft.statemachine.leases import Lease
-from zraft.statemachine.limits import (
+from zraft.protocol.limits import (
     MAX_BATCH_COMMANDS,
     MAX_CACHED_RESULTS,
     MAX_INTEGER,
@@ -28,7 +28,7 @@ from zraft.statemachine.limits import (
     max_value_bytes,
 )
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.permissions import is_owner
+from zraft.protocol.permissions import is_owner
 from zraft.statemachine.record import (
     FIELDS_BYTES,
     LEASED,

@@ -30,8 +30,8 @@ from itertools import islice
 from struct import pack
 
 from zraft.errors import impossible
-from zraft.levels import LEVEL_2
-from zraft.statemachine.codec import MAX_CHUNK_ROWS, encode_chunk
+from zraft.protocol.levels import LEVEL_2
+from zraft.protocol.codec import MAX_CHUNK_ROWS, encode_chunk
 from zraft.statemachine.history import Run, take_runs
 from zraft.statemachine.record import mod_revision_of
 from zraft.statemachine.sessions import Sessions

@@ -11,7 +11,7 @@ from heapq import merge
 from itertools import islice
 from typing import Any, TypeVar
 
-from zraft.statemachine.codec import Packer
+from zraft.protocol.codec import Packer
 
 T = TypeVar("T")
 Work = Generator[int, None, T]

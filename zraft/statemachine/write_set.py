@@ -8,11 +8,11 @@ from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple
 
-from zraft.levels import LEVEL_3
+from zraft.protocol.levels import LEVEL_3
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.leases import Lease, in_order
-from zraft.statemachine.limits import (
+from zraft.protocol.limits import (
     MAX_BATCH_COMMANDS,
     MAX_CHANGED_BYTES,
     MAX_CHANGED_KEYS,
@@ -21,7 +21,7 @@ from zraft.statemachine.limits import (
     MAX_KEY_BYTES,
     CodecError,
 )
-from zraft.statemachine.permissions import Permissions
+from zraft.protocol.permissions import Permissions
 from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head
 from zraft.statemachine.view import View
 

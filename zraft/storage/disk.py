@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Protocol, TypeVar
 
-from zraft.platforms import IS_UNIX, require_unix
+from zraft.system.platforms import IS_UNIX, require_unix
 from zraft.storage.sync import sync_all, sync_data
 
 if IS_UNIX:

@@ -6,7 +6,7 @@ import errno
 import os
 from typing import NoReturn
 
-from zraft.platforms import IS_UNIX
+from zraft.system.platforms import IS_UNIX
 from zraft.storage.disk import RealDisk
 from zraft.storage.log.opening import LOCK_NAME
 

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from functools import cache
 
-from zraft.platforms import IS_UNIX
+from zraft.system.platforms import IS_UNIX
 
 if IS_UNIX:
     import fcntl

@@ -15,7 +15,7 @@ from zraft.testing import importing
 from zraft.testing.clocks import Clock, Read
 from zraft.testing.set_order import ORDERS, Order, SetOrder
 from zraft.testing.sources import Sources
-from zraft.wire.objects import pack, unpack
+from zraft.recipes.replicated.basic_values import pack, unpack
 
 
 class Action(NamedTuple):

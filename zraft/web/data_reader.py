@@ -13,7 +13,7 @@ from zraft.client.requests import READ_HERE, Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import Unsupported
 from zraft.recipes.acquisition import READER
-from zraft.statemachine.codec import Query
+from zraft.protocol.codec import Query
 from zraft.statemachine.contenders import name_of
 
 PAGE_ROWS = 50

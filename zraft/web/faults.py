@@ -11,8 +11,8 @@ from aiohttp import web
 
 from zraft.client.aio import AsyncClient
 from zraft.errors import OutcomeUnknown, Unavailable
-from zraft.faults import inject
-from zraft.faults.state import MAX_DELAY_MS
+from zraft.node.faults import inject
+from zraft.node.faults.state import MAX_DELAY_MS
 from zraft.web.api import ApiError
 from zraft.web.rates import Status
 from zraft.web.sampler import Sampler

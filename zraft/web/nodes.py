@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
-from zraft.faults.inject import Rule, in_force, is_cut
-from zraft.faults.state import ANY_PEER
+from zraft.node.faults.inject import Rule, in_force, is_cut
+from zraft.node.faults.state import ANY_PEER
 from zraft.web.rates import Histogram, Interval, Status
 
 MIN_INTERVAL_SECONDS = 0.7  # extra polls, as after a fault, would give noisy rates

@@ -10,7 +10,7 @@ from functools import partial
 from aiohttp import web
 
 from zraft import __version__
-from zraft.linux.hangup import handling_hangups
+from zraft.system.hangup import handling_hangups
 from zraft.web import assets, data, tour
 from zraft.web.api import CLIENT, json_body, json_errors
 from zraft.web.client import ConsoleClient

@@ -14,8 +14,8 @@ from zraft.client.aio import AsyncClient
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import OPEN_SESSION, Request
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
-from zraft.faults import inject
-from zraft.statemachine.codec import encode_command
+from zraft.node.faults import inject
+from zraft.protocol.codec import encode_command
 from zraft.web.data_reader import send
 
 KEY_PREFIX = "zraft-tour/"

@@ -26,8 +26,8 @@ from zraft.messages import (
     VoteReply,
 )
 from zraft.raft import Address, Membership, Role, Settings
-from zraft.wire import ReplyStatus
-from zraft.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
 
 OK, NOT_LEADER, BUSY, UNKNOWN, REFUSED = (
     int(ReplyStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN", "REFUSED")

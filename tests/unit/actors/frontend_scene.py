@@ -2,8 +2,8 @@
 
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
-from zraft.faults.state import parse_fault
-from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
+from zraft.node.faults.state import parse_fault
+from zraft.protocol.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = RequestKind  # fmt: skip

@@ -4,8 +4,8 @@ import json
 
 from tests.unit.fake_bus import Clock, FakeContext, FakePort, FakeTcpPort
 from zraft.actors.json_gateway import JsonGateway
-from zraft.statemachine.codec import Op, Query, decode_command, decode_query, encode_result
-from zraft.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
+from zraft.protocol.codec import Op, Query, decode_command, decode_query, encode_result
+from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
 
 HERE, THERE, NEW = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7104"
 

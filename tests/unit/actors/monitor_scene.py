@@ -3,7 +3,7 @@
 from tests.unit.fake_bus import FakeContext, FakeTcpPort, run_batch
 from zraft.actors.monitor.actor import QUERY_INTERVAL_MS, Monitor
 from zraft.messages import StatusReply, StatusRequest
-from zraft.status import NodeStatus
+from zraft.protocol.status import NodeStatus
 
 SOURCES = ("log_writer", "consensus", "applier", "supervisor")
 HEALTHY = {"role": "follower", "leader": "n2", "commit_index": 9, "last_applied": 9, "disk_full": False}

@@ -7,14 +7,14 @@ from random import Random
 import pytest
 
 from zraft.chaos.statistics import is_write
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core.core import ClientCore
 from zraft.sim.availability import raft_of
 from zraft.sim.cluster import SimCluster
 from zraft.sim.options import Options
 from zraft.sim.runner import judge, small_sizes
 from zraft.sim.slot import SimContext
 from zraft.sim.transcript import Trace
-from zraft.wire.bus import pack_bus, unpack_bus
+from zraft.bus.encoding import pack_bus, unpack_bus
 
 ACTORS = ("log_writer", "snapshot_writer", "applier", "election_timer", "transport", "consensus", "frontend")
 NEVER_MS = 1_000_000_000

@@ -8,13 +8,13 @@ from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.messages import Apply, Entry, EntryKind, Recover, TakeSnapshot, WriteSnapshot
-from zraft.statemachine.codec import Op, encode_command
+from zraft.protocol.codec import Op, encode_command
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage import SnapshotStore
 from zraft.storage.snapshots.format import SnapshotParser
-from zraft.wire import ReplyStatus
-from zraft.wire.peers import pack_entries
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.peers import pack_entries
 
 NEVER = SnapshotPolicy(entries=1_000_000, bytes=1 << 40)
 VALUE = bytes(1_000)

@@ -20,9 +20,9 @@ from zraft.messages import (
     StatusRequest,
 )
 from zraft.raft.applying import MAX_APPLYING_RUNS
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
-from zraft.wire import ReplyStatus
-from zraft.wire.peers import pack_entries
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.peers import pack_entries
 
 OPEN = encode_command(0, 0, 0, Op.OPEN_SESSION)
 GET_K = encode_query(Query.GET, b"k")

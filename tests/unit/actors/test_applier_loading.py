@@ -35,9 +35,9 @@ from zraft.messages import (
     TakeSnapshot,
     WriteSnapshot,
 )
-from zraft.statemachine.codec import Op, Query, decode_result, encode_command, encode_query
+from zraft.protocol.codec import Op, Query, decode_result, encode_command, encode_query
 from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
-from zraft.wire.peers import pack_entries
+from zraft.protocol.wire.peers import pack_entries
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from zraft.actors.applier.snapshot_taker import MAX_REQUESTS
 from zraft.actors.applier.state_transfer import PIECE_BYTES, WINDOW_BYTES
 from zraft.errors import ImpossibleState
 from zraft.messages import Apply, Entry, EntryKind, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot
-from zraft.statemachine.codec import Op, pack_batch
-from zraft.wire.peers import pack_entries
+from zraft.protocol.codec import Op, pack_batch
+from zraft.protocol.wire.peers import pack_entries
 
 pytestmark = pytest.mark.slow
 

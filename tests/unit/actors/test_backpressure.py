@@ -9,10 +9,10 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.assembly import NodeParts, actor_specs
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.messages import AppendEntries, Apply, Entry, EntryKind, InstallSnapshot, ReadAt, SnapshotRead, Watch
-from zraft.profiling.actors import SEND_INTERVAL_MS, ProfiledApplier
-from zraft.profiling.stages import Stopwatch
-from zraft.statemachine.codec import Op, Query, encode_command, encode_query, pack_batch
-from zraft.wire.peers import pack_entries
+from zraft.node.profiling.actors import SEND_INTERVAL_MS, ProfiledApplier
+from zraft.node.profiling.stages import Stopwatch
+from zraft.protocol.codec import Op, Query, encode_command, encode_query, pack_batch
+from zraft.protocol.wire.peers import pack_entries
 
 GET = encode_query(Query.GET, b"k")
 

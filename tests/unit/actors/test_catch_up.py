@@ -5,7 +5,7 @@ import pytest
 from tests.unit.actors.consensus_scene import Scene, propose, stored
 from zraft.actors.consensus.catch_up import SAMPLE_INTERVAL_MS
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
-from zraft.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import (
     AppendEntries,
     AppendReply,

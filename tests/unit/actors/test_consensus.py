@@ -45,7 +45,7 @@ from zraft.messages import (
     VoteReply,
 )
 from zraft.raft import Membership, Role, Settings
-from zraft.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
+from zraft.protocol.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
 
 PEERS = {"n2": ("peer 2", 0), "n3": ("peer 3", 0)}
 

@@ -20,7 +20,7 @@ from zraft.messages import (
     TimeoutNow,
     TransferLeadership,
 )
-from zraft.wire.peers import unpack_entries
+from zraft.protocol.wire.peers import unpack_entries
 
 # ---- clients -------------------------------------------------------------------------------------------------------
 

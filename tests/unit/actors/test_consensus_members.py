@@ -18,7 +18,7 @@ from tests.unit.actors.consensus_scene import (
     stored,
 )
 from tests.wording import mentions
-from zraft.actors.consensus.admission import ADMISSION_TIMEOUT_MS
+from zraft.actors.consensus.join_check import ADMISSION_TIMEOUT_MS
 from zraft.messages import (
     AppendEntries,
     AppendReply,

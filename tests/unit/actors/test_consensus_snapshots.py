@@ -28,7 +28,7 @@ from zraft.messages import (
 )
 from zraft.raft import Membership, Settings
 from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES
-from zraft.wire.peers import pack_entries, unpack_entries
+from zraft.protocol.wire.peers import pack_entries, unpack_entries
 
 CONFIG = Membership(9, members(3)).encode()
 SHORT = Settings(snapshot_keep=2)

@@ -12,7 +12,7 @@ import pytest
 
 from tests.unit.actors.simulated import NEVER_MS, OPTIONS, Scene, ScriptedClient
 from zraft.client import requests
-from zraft.client.protocol import term_check
+from zraft.client.core import term_check
 from zraft.messages import (
     AppendEntries,
     AppendReply,
@@ -31,9 +31,9 @@ from zraft.sim.cluster import TinyStepApplier
 from zraft.sim.disk import SimDisk
 from zraft.sim.network import SimNetwork
 from zraft.sim.slot import SimContext
-from zraft.statemachine import codec
-from zraft.wire import peers
-from zraft.wire.peers import peek_bodies, peek_peer
+from zraft.protocol import codec
+from zraft.protocol.wire import peers
+from zraft.protocol.wire.peers import peek_bodies, peek_peer
 
 TURN_MS = 2 * OPTIONS.heartbeat_ms
 REPLICATION = (AppendEntries, AppendReply)

@@ -50,8 +50,8 @@ from zraft.messages import (
     TermRequest,
     TransferLeadership,
 )
-from zraft.wire import ReplyStatus, pack_requests, unpack_replies
-from zraft.wire.bus import pack_bus
+from zraft.protocol.wire import ReplyStatus, pack_requests, unpack_replies
+from zraft.bus.encoding import pack_bus
 
 
 def tokens_of(message):

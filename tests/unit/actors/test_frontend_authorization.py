@@ -10,8 +10,8 @@ from zraft.auth.access import LOG_EVERY_MS, Access
 from zraft.auth.connection import connection_of
 from zraft.auth.roles import Role
 from zraft.messages import AccessListUpdate, Propose, Read, Replies, StatusReply, Watch
-from zraft.statemachine.codec import Op, pack_batch, pack_command
-from zraft.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
+from zraft.protocol.codec import Op, pack_batch, pack_command
+from zraft.protocol.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 KEYS = {"reader": "r" * 40, "writer": "w" * 40}
 READER, WRITER = (connection_of(b"\0" + key[:4].encode(), f"{key}10.0.0.1") for key in KEYS.values())

@@ -26,10 +26,10 @@ from zraft.actors.frontend import group_commit, pending
 from zraft.actors.frontend.actor import OVERLOADED
 from zraft.actors.frontend.costs import SCAN_COST, estimate
 from zraft.actors.frontend.scheduler import LIGHT_COST, WriteScheduler
-from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS
+from zraft.actors.frontend.abandoned import OVERDUE_MS, SWEEP_INTERVAL_MS
 from zraft.client.txn import transaction
 from zraft.messages import CancelReads, Propose, Replies
-from zraft.statemachine.codec import Op, pack_batch, pack_command
+from zraft.protocol.codec import Op, pack_batch, pack_command
 
 
 def write(size, number=1):

@@ -7,8 +7,8 @@ from tests.wording import mentions
 from zraft.actors.frontend.actor import BACKUP_CHUNK_BYTES
 from zraft.actors.frontend.pending import MAX_PENDING_BYTES
 from zraft.messages import ReadSnapshot, Replies, SnapshotRead, TakeSnapshot
-from zraft.wire import unpack_chunk
-from zraft.wire.bus import pack_bus
+from zraft.protocol.wire import unpack_chunk
+from zraft.bus.encoding import pack_bus
 
 READ_START = b'{"index": 0, "offset": 0}'
 

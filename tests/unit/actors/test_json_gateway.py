@@ -7,9 +7,9 @@ import pytest
 from tests.unit.actors.json_scene import HERE, NEW, THERE, Scene
 from zraft.actors import json_gateway as module
 from zraft.actors.json_gateway import MAX_RUNNING_READS, RETRY_MS, TIMEOUT_SECONDS, JsonGateway
-from zraft.client.protocol.discovery import ASK_EVERY_SECONDS
-from zraft.statemachine.codec import encode_result
-from zraft.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
+from zraft.client.core.discovery import ASK_EVERY_SECONDS
+from zraft.protocol.codec import encode_result
+from zraft.protocol.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from tests.unit.actors.simulated import (
 from zraft.actors import transport
 from zraft.client import requests
 from zraft.sim.network import SimNetwork
-from zraft.wire import parts
+from zraft.protocol.wire import parts
 
 pytestmark = pytest.mark.slow
 

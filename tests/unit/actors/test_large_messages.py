@@ -13,9 +13,9 @@ from zraft.actors.transport import Transport
 from zraft.messages import AppendEntries, Entry, Heartbeat, Identity, Inbound, Outbound
 from zraft.raft import Address
 from zraft.raft.change import MAX_MEMBERS
-from zraft.wire import MAX_FRAME_BYTES, WireError
-from zraft.wire.parts import LARGE_BYTES, PROBE_AFTER_MS, Part, Receiving, Sending
-from zraft.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
+from zraft.protocol.wire import MAX_FRAME_BYTES, WireError
+from zraft.protocol.wire.parts import LARGE_BYTES, PROBE_AFTER_MS, Part, Receiving, Sending
+from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 
 LARGE = bytes(range(256)) * 4096
 HEARTBEAT = pack_peer(Heartbeat(1, 0, 1), EntriesCache())

@@ -7,11 +7,11 @@ from zraft.actors.applier import reads, watches
 from zraft.actors.applier.actor import Applier
 from zraft.actors.applier.fair_queue import FairQueue
 from zraft.messages import Apply, CancelReads, Entry, EntryKind, ReadAt, Recover, RestoreSnapshot, Watch
-from zraft.statemachine.codec import Op, Query, decode_result, encode_command, encode_query
-from zraft.statemachine.txn_schema import Field, Read
-from zraft.wire import ReplyStatus
-from zraft.wire.peers import pack_entries
-from zraft.wire.tokens import lane_bits
+from zraft.protocol.codec import Op, Query, decode_result, encode_command, encode_query
+from zraft.protocol.txn_schema import Field, Read
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.peers import pack_entries
+from zraft.protocol.wire.tokens import lane_bits
 
 pytestmark = pytest.mark.slow
 

@@ -5,8 +5,8 @@ import pytest
 from tests.unit.actors.consensus_scene import OK, Scene, ask, asked, members, refusal, stored
 from tests.wording import mentions
 from zraft.actors.consensus.addresses import NOTICE_INTERVAL_MS, AddressBook
-from zraft.actors.consensus.admission import OLD_ADDRESS_MS
-from zraft.levels import LEVEL_3, LEVEL_4
+from zraft.actors.consensus.join_check import OLD_ADDRESS_MS
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import (
     AppendEntries,
     Endpoints,

@@ -9,7 +9,7 @@ from tests.unit.actors.simulated import OPTIONS, Scene, ScriptedClient, actor, p
 from tests.wording import facts, mentions
 from zraft.client import requests
 from zraft.errors import InvalidRequest
-from zraft.faults.damage import FILES, KINDS
+from zraft.node.faults.damage import FILES, KINDS
 from zraft.sim import cluster as sim_cluster
 from zraft.sim.availability import raft_of
 from zraft.storage.log.format import DATA_START

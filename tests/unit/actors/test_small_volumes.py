@@ -8,7 +8,7 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.client import requests
 from zraft.diagnosis import diagnose
 from zraft.errors import QuotaExceeded
-from zraft.levels import HIGHEST_LEVEL, LEVEL_3
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
 from zraft.messages import Reconfigure
 from zraft.sim.availability import raft_of
 from zraft.sim.options import Options

@@ -5,7 +5,7 @@ import pytest
 from tests.unit.actors.simulated import Scene, ScriptedClient
 from zraft.actors.monitor.metrics import METRICS
 from zraft.client import requests
-from zraft.status import AuthenticatorStatus, JsonGatewayStatus, NodeStatus, ProcessStatus, drop_counters
+from zraft.protocol.status import AuthenticatorStatus, JsonGatewayStatus, NodeStatus, ProcessStatus, drop_counters
 
 
 @pytest.fixture(scope="module")

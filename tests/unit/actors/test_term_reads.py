@@ -3,7 +3,7 @@
 from tests.unit.actors.consensus_scene import NOT_LEADER, OK, Scene, members
 from zraft.messages import AppendReply, Heartbeat, ReadAt, ReadInTerm, TermRequest
 from zraft.raft import Membership
-from zraft.wire import Condition, Statement, pack_condition, pack_statement, unpack_statement
+from zraft.protocol.wire import Condition, Statement, pack_condition, pack_statement, unpack_statement
 
 READS = ReadInTerm(((5, b"query"), (6, b"other")))
 STORES = {"n2": 22, "n3": 33, "n4": 44, "n5": 55}

@@ -8,7 +8,7 @@ import pytest
 from tests.unit.actors.transport_scene import ADDRESSES, CLUSTER, PEERS, STORE, Scene, frame
 from tests.wording import mentions
 from zraft.actors.transport import MAX_TEMPORARY_LINKS
-from zraft.levels import HIGHEST_LEVEL
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.messages import (
     AppendEntries,
     AppendReply,
@@ -23,7 +23,7 @@ from zraft.messages import (
     TimeoutNow,
 )
 from zraft.raft.change import MAX_MEMBERS
-from zraft.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
+from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 
 
 def inbound(*bodies, sender="n2", meant=0):

@@ -7,10 +7,10 @@ import pytest
 from tests.sampling import sampled
 from zraft.actors.applier import watches as module
 from zraft.actors.applier.watches import Watches
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.txn_schema import Delete, Put, Transaction, fields_of_transaction
-from zraft.wire import WATCH_MS, ReplyStatus
+from zraft.protocol.txn_schema import Delete, Put, Transaction, fields_of_transaction
+from zraft.protocol.wire import WATCH_MS, ReplyStatus
 
 KEYS = [b"a", b"b", b"c", b"d"]
 

@@ -14,9 +14,9 @@ from zraft.actors.applier import watches
 from zraft.actors.applier.reads import PAUSE_MS
 from zraft.messages import Apply, Entry, EntryKind, Read, ReadAt, Replies, RequestVote, RestoreSnapshot, Watch
 from zraft.statemachine import history
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
-from zraft.wire import WATCH_MS, ReplyStatus
-from zraft.wire.peers import pack_entries
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
+from zraft.protocol.wire import WATCH_MS, ReplyStatus
+from zraft.protocol.wire.peers import pack_entries
 
 OK, NOT_LEADER, BUSY, UNKNOWN = (int(ReplyStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN"))
 ALL = (b"", None)

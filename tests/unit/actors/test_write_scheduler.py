@@ -19,8 +19,8 @@ from zraft.actors.frontend.costs import (
 from zraft.actors.frontend.scheduler import LIGHT_COST, LIGHT_RENEWAL_COST, MAX_FIRST_COST, WriteScheduler
 from zraft.actors.frontend.window import MAX_QUEUED_MS, MAX_WINDOW, MIN_WINDOW, PERIOD_MS, Window
 from zraft.client.txn import transaction
-from zraft.statemachine.codec import Op, pack_batch, pack_command
-from zraft.statemachine.permissions import Permissions
+from zraft.protocol.codec import Op, pack_batch, pack_command
+from zraft.protocol.permissions import Permissions
 
 # ---- costs ---------------------------------------------------------------------------------------------------------
 

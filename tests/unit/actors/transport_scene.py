@@ -6,7 +6,7 @@ from zraft.messages import (
     Identity,
 )
 from zraft.raft import Address
-from zraft.wire.peers import PeerFrame, pack_peer_frame
+from zraft.protocol.wire.peers import PeerFrame, pack_peer_frame
 
 CLUSTER, STORE = 0xABC, 11
 ADDRESSES = {"n2": "tcp://two", "n3": "tcp://three"}

@@ -9,9 +9,9 @@ from tests.wording import mentions
 from zraft.auth.access import Access
 from zraft.auth.connection import address_of, connection_of, identity_of, key_of, user_id
 from zraft.auth.roles import REQUIRED_ROLE, Role
-from zraft.statemachine.codec import ResultCode, encode_result
-from zraft.statemachine.permissions import MARKER
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.codec import ResultCode, encode_result
+from zraft.protocol.permissions import MARKER
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 IDENTITY = b"\0abcd"
 LOG = logging.getLogger("test")

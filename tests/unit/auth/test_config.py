@@ -4,7 +4,7 @@ import pytest
 import yaml
 
 from tests.wording import facts, mentions
-from zraft.config import load_config
+from zraft.node.config import load_config
 from zraft.errors import ConfigError
 
 FAR = "tcp://10.0.0.1"

@@ -22,12 +22,12 @@ from tests.permitted_requests import (
 from zraft.auth.access import Access
 from zraft.auth.connection import connection_of
 from zraft.auth.roles import Role
-from zraft.statemachine.codec import Op, Query, encode_command
+from zraft.protocol.codec import Op, Query, encode_command
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.permissions import Permissions
-from zraft.statemachine.txn_schema import Operation
-from zraft.wire import ReplyStatus
-from zraft.wire import RequestKind as Kind
+from zraft.protocol.permissions import Permissions
+from zraft.protocol.txn_schema import Operation
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire import RequestKind as Kind
 
 CLIENTS = [
     ("admin", Role.ADMIN),

@@ -13,7 +13,7 @@ from zraft.auth.files import read_cluster_key, read_credentials, write_cluster_k
 from zraft.auth.node import NodeAuth
 from zraft.auth.redaction import REDACTED, redact
 from zraft.auth.roles import Role
-from zraft.config import load_config
+from zraft.node.config import load_config
 from zraft.errors import ConfigError
 from zraft.net.curve import pair_of
 

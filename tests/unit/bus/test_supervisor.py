@@ -29,7 +29,7 @@ from zraft.messages import (
     StopHost,
     StopRequest,
 )
-from zraft.wire import ReplyStatus
+from zraft.protocol.wire import ReplyStatus
 
 ORDER = ("disk", "consensus", "frontend")
 HOSTS = {"disk": "thread 1", "consensus": "thread 2", "frontend": "thread 2"}

@@ -37,7 +37,7 @@ from zraft.messages import (
     StatusRequest,
     StopHost,
 )
-from zraft.wire.bus import pack_bus
+from zraft.bus.encoding import pack_bus
 
 
 class Echo(Actor):

@@ -17,8 +17,8 @@ from zraft.chaos.result import make_result
 from zraft.chaos.runner import ChaosPlan, Observations
 from zraft.chaos.schedule import KINDS
 from zraft.chaos.watch import Sample
-from zraft.checker.history import RecordedOperation
-from zraft.checker.linearizability import check
+from zraft.chaos.checker.history import RecordedOperation
+from zraft.chaos.checker.linearizability import check
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 OPTIONS = (

@@ -8,7 +8,7 @@ import pytest
 
 from zraft.chaos.injector import choose_victim
 from zraft.chaos.schedule import KINDS, LINK_KINDS, PROCESS_KINDS, make_schedule
-from zraft.config import ACTORS
+from zraft.node.config import ACTORS
 
 THREE, FIVE = ("n1", "n2", "n3"), ("n1", "n2", "n3", "n4", "n5")
 
@@ -20,7 +20,7 @@ def schedule(seed, kinds=KINDS, seconds=60.0):
 @pytest.mark.slow
 def test_equal_seeds_give_equal_schedules_in_any_process():
     code = (
-        "from zraft.chaos.schedule import *; from zraft.config import ACTORS; "
+        "from zraft.chaos.schedule import *; from zraft.node.config import ACTORS; "
         "print(make_schedule(7, KINDS, ('n1', 'n2', 'n3'), ACTORS, 60.0))"
     )
     texts = {

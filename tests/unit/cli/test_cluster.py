@@ -18,7 +18,7 @@ from tests.unit.cli.programs import run_cluster as run
 from tests.wording import facts, mentions
 from zraft.cli.cluster import Row, Screen
 from zraft.cli.shared.program import how_to_run
-from zraft.config import load_config
+from zraft.node.config import load_config
 from zraft.errors import ConfigError
 from zraft.local import process as processes
 from zraft.local.cluster import Cluster

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from tests.unit.cli.programs import run_cluster
-from zraft.config import load_config
+from zraft.node.config import load_config
 from zraft.local import gateway_ports
 from zraft.local.configs import write_configs
 

@@ -1,8 +1,8 @@
 """Splits batches, for fake nodes that handle one command at a time."""
 
-from zraft.client.protocol.outbox import split_request_id
-from zraft.statemachine.codec import Op, decode_command, pack_command
-from zraft.wire import RequestKind
+from zraft.client.core.outbox import split_request_id
+from zraft.protocol.codec import Op, decode_command, pack_command
+from zraft.protocol.wire import RequestKind
 
 
 def single_id(request_id):

@@ -7,9 +7,9 @@ import time
 import zmq
 
 from tests.unit.client.batches import singles
-from zraft.statemachine.codec import Query, ResultCode, decode_query, encode_query, encode_result
+from zraft.protocol.codec import Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.statemachine.machine import StateMachine
-from zraft.wire import ReplyStatus, RequestKind, Statement, cluster_text, pack_replies, pack_statement, unpack_requests
+from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, cluster_text, pack_replies, pack_statement, unpack_requests
 
 
 class Store:

@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 from tests.unit.client.batches import singles
 from zraft.client import requests
-from zraft.client.protocol.core import ClientCore
-from zraft.statemachine.codec import Op, ResultCode, decode_command, encode_result
-from zraft.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
+from zraft.client.core.core import ClientCore
+from zraft.protocol.codec import Op, ResultCode, decode_command, encode_result
+from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
 
 CLUSTER = 7
 

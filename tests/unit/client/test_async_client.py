@@ -12,7 +12,7 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.wording import facts
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ import pytest
 from tests.unit.client.batches import single_id
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, Script, ok
 from zraft.client import requests
-from zraft.client.protocol.outbox import MAX_BATCH_BYTES, split_request_id
+from zraft.client.core.outbox import MAX_BATCH_BYTES, split_request_id
 from zraft.errors import InvalidRequest, OutcomeUnknown
-from zraft.statemachine.codec import (
+from zraft.protocol.codec import (
     MAX_BATCH_COMMANDS,
     MAX_VALUE_BYTES,
     Op,
@@ -16,7 +16,7 @@ from zraft.statemachine.codec import (
     encode_result,
     encode_revisions,
 )
-from zraft.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
+from zraft.protocol.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
 
 
 class Batches(Script):

@@ -11,9 +11,9 @@ from tests.unit.client.scripted_cluster import CLUSTER, A, Script, ok
 from tests.wording import facts
 from zraft.client.leases import HeldLease, KeptLease, KeptLeases
 from zraft.errors import PermissionDenied
-from zraft.statemachine.codec import Op, ResultCode, encode_result
+from zraft.protocol.codec import Op, ResultCode, encode_result
 from zraft.txn import get, key, put
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 
 class Scene:

@@ -13,7 +13,7 @@ from tests.unit.eventually import eventually
 from tests.wording import facts
 from zraft.client.sockets import Sockets
 from zraft.diagnosis import most_authoritative
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import zraft.client
-import zraft.client.protocol
+import zraft.client.core
 from zraft.client.endpoints import DEFAULT_ENDPOINTS, is_endpoint, resolve_endpoints
-from zraft.client.protocol.session import MAX_CACHED_RESULTS, ClientSession
+from zraft.client.core.session import MAX_CACHED_RESULTS, ClientSession
 from zraft.client.requests import KeyValue
 from zraft.errors import ConfigError
 
@@ -100,7 +100,7 @@ def test_a_key_value_is_a_pair_with_attributes():
 
 @pytest.mark.slow
 def test_importing_a_pure_part_loads_no_zeromq():
-    imports = "import sys, zraft.raft, zraft.client.protocol.core"
+    imports = "import sys, zraft.raft, zraft.client.core.core"
     code = f"{imports}; assert 'zmq' not in sys.modules; zraft.Client; zraft.txn.key; zraft.recipes.Lock"
     subprocess.run([sys.executable, "-c", code], check=True)
 
@@ -121,7 +121,7 @@ def test_every_exported_name_resolves():
         zraft.Clown  # noqa: B018
 
 
-@pytest.mark.parametrize("package", [zraft.client, zraft.client.protocol])
+@pytest.mark.parametrize("package", [zraft.client, zraft.client.core])
 def test_the_package_docstring_names_every_module(package):
     files = {path.stem for path in Path(package.__file__).parent.glob("*.py")} - {"__init__"}
     assert set(re.findall(r"`([a-z_]+)`", package.__doc__)) >= files

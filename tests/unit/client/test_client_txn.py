@@ -9,9 +9,9 @@ from tests.unit.client.fake_node import Store
 from tests.wording import facts
 from zraft import txn
 from zraft.client.txn import transaction
-from zraft.statemachine.codec import Op
+from zraft.protocol.codec import Op
 from zraft.txn import between, delete, entry, get, key, prefix, put
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 
 def test_exactly_one_branch_is_executed(client):

@@ -11,7 +11,7 @@ from tests.wording import facts
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
 from zraft.txn import between, delete, put
-from zraft.wire import RequestKind
+from zraft.protocol.wire import RequestKind
 
 
 def take(watch, count):

@@ -4,10 +4,10 @@ import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, A, Script, ok
 from zraft.client.leases import renew
-from zraft.client.protocol.byte_window import MAX_WINDOW_BYTES
-from zraft.client.protocol.route import MAX_IN_FLIGHT
-from zraft.statemachine.codec import Op
-from zraft.wire import RequestKind
+from zraft.client.core.byte_window import MAX_WINDOW_BYTES
+from zraft.client.core.route import MAX_IN_FLIGHT
+from zraft.protocol.codec import Op
+from zraft.protocol.wire import RequestKind
 
 QUARTER = bytes(MAX_WINDOW_BYTES // 4)
 

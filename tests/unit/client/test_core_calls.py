@@ -5,14 +5,14 @@ import pytest
 from tests.unit.client.scripted_cluster import A, Script, ok
 from tests.wording import facts
 from zraft.client import requests
-from zraft.client.protocol.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYTES
-from zraft.client.protocol.route import MAX_PROBES
-from zraft.client.protocol.session import MAX_CACHED_RESULTS
+from zraft.client.core.outbox import MAX_CALLS_PER_FRAME, MAX_FRAME_BODY_BYTES
+from zraft.client.core.route import MAX_PROBES
+from zraft.client.core.session import MAX_CACHED_RESULTS
 from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
-from zraft.statemachine.codec import MAX_KEY_BYTES, Op, ResultCode, encode_result
-from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
+from zraft.protocol.codec import MAX_KEY_BYTES, Op, ResultCode, encode_result
+from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 from zraft.txn import prefix
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 
 def test_the_first_write_opens_a_session():

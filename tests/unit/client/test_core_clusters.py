@@ -7,14 +7,14 @@ import pytest
 
 from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests, txn, writes
-from zraft.client.protocol.carry_over import REJECTION_SECONDS
-from zraft.client.protocol.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
-from zraft.client.protocol.link import REFUSED_GRACE_SECONDS
+from zraft.client.core.carry_over import REJECTION_SECONDS
+from zraft.client.core.cluster_check import ASK_ONE_EVERY_SECONDS, DISPUTE_SECONDS
+from zraft.client.core.link import REFUSED_GRACE_SECONDS
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted, OutcomeUnknown, Unavailable
-from zraft.statemachine.codec import Op
-from zraft.statemachine.limits import MAX_SIGNED
-from zraft.wire import ReplyStatus, RequestKind, cluster_text
+from zraft.protocol.codec import Op
+from zraft.protocol.limits import MAX_SIGNED
+from zraft.protocol.wire import ReplyStatus, RequestKind, cluster_text
 
 D = "tcp://127.0.0.1:7104"
 NEXT = 8

@@ -14,10 +14,10 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.client.scripted_cluster import Outcome
 from zraft.client import requests
-from zraft.client.protocol import term_check
-from zraft.client.protocol.core import ClientCore
+from zraft.client.core import term_check
+from zraft.client.core.core import ClientCore
 from zraft.statemachine.machine import StateMachine
-from zraft.wire import (
+from zraft.protocol.wire import (
     Condition,
     ReplyStatus,
     RequestKind,

@@ -7,16 +7,16 @@ import pytest
 
 from tests.unit.client.scripted_cluster import NOT_LEADER, A, B, C, Script, ok
 from zraft.client import requests
-from zraft.client.protocol.discovery import (
+from zraft.client.core.discovery import (
     ASK_AGAIN_SECONDS,
     ASK_EVERY_SECONDS,
     ASK_IN_SEARCH_SECONDS,
     RESPONSE_SECONDS,
 )
-from zraft.client.protocol.link import PING_AFTER_SECONDS, REFUSED_GRACE_SECONDS, SILENT_AFTER_PING_SECONDS
-from zraft.client.protocol.route import LAST_RESORT_SECONDS, MAX_HOLD_SECONDS, MAX_LINKS
+from zraft.client.core.link import PING_AFTER_SECONDS, REFUSED_GRACE_SECONDS, SILENT_AFTER_PING_SECONDS
+from zraft.client.core.route import LAST_RESORT_SECONDS, MAX_HOLD_SECONDS, MAX_LINKS
 from zraft.errors import Unavailable
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 D, E, F = (f"tcp://127.0.0.1:{port}" for port in (7104, 7105, 7106))
 OLD, NEW = [A, B, C], [D, E, F]

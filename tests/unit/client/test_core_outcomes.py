@@ -5,8 +5,8 @@ import pytest
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from zraft.client import requests
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
-from zraft.statemachine.codec import Op, ResultCode, encode_result
-from zraft.wire import ReplyStatus
+from zraft.protocol.codec import Op, ResultCode, encode_result
+from zraft.protocol.wire import ReplyStatus
 
 SESSION_UNKNOWN = encode_result(ResultCode.SESSION_UNKNOWN)
 

@@ -12,9 +12,9 @@ from tests.sampling import sampled
 from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, B, C, Script
 from zraft.client import requests
 from zraft.errors import OutcomeUnknown, Unavailable
-from zraft.statemachine.codec import Op, decode_command, encode_command
+from zraft.protocol.codec import Op, decode_command, encode_command
 from zraft.statemachine.machine import StateMachine
-from zraft.wire import ReplyStatus, RequestKind, cluster_text
+from zraft.protocol.wire import ReplyStatus, RequestKind, cluster_text
 
 pytestmark = pytest.mark.slow
 

@@ -5,15 +5,15 @@ import pytest
 from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, C, Script, ok
 from tests.wording import mentions
 from zraft.client import requests
-from zraft.client.protocol.link import (
+from zraft.client.core.link import (
     PING_AFTER_SECONDS,
     REFUSED_GRACE_SECONDS,
     REPEAT_AFTER_SECONDS,
     SILENT_AFTER_PING_SECONDS,
 )
-from zraft.client.protocol.route import BUSY_SECONDS, DEAD_SECONDS, MAX_HOLD_SECONDS, MIN_HOLD_SECONDS
+from zraft.client.core.route import BUSY_SECONDS, DEAD_SECONDS, MAX_HOLD_SECONDS, MIN_HOLD_SECONDS
 from zraft.errors import Unavailable
-from zraft.wire import RequestKind
+from zraft.protocol.wire import RequestKind
 
 D = "tcp://127.0.0.1:7199"
 

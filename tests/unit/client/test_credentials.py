@@ -12,10 +12,10 @@ from tests.wording import facts
 from zraft import AsyncClient, Client
 from zraft.auth import directory as keys
 from zraft.client.credentials import CredentialsFile, find_credentials
-from zraft.client.protocol.route import REVOKED
+from zraft.client.core.route import REVOKED
 from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
-from zraft.statemachine.permissions import NEEDS_LEVEL_3, Denied
-from zraft.wire import ReplyStatus
+from zraft.protocol.permissions import NEEDS_LEVEL_3, Denied
+from zraft.protocol.wire import ReplyStatus
 
 WHY = b"this needs the role write; web has the role read"
 

@@ -6,7 +6,7 @@ from tests.unit.client.scripted_cluster import A, Script
 from zraft import Client, ZraftError
 from zraft.client import requests
 from zraft.client.connection_log import ConnectionLog
-from zraft.wire import ReplyStatus
+from zraft.protocol.wire import ReplyStatus
 
 TEXT = "é\x1b[2J\x9b\r\u202e"
 ESCAPED = r"é\x1b[2J\x9b\r\u202e"

@@ -18,7 +18,7 @@ from tests.wording import facts
 from zraft.auth.files import write_credentials
 from zraft.net import shared_context
 from zraft.net.curve import new_pair
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 

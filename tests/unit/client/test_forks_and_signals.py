@@ -21,7 +21,7 @@ from tests.wording import facts
 from zraft.client.thread import GRACE_SECONDS, Wakeup
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
-from zraft.statemachine.codec import Op, encode_command
+from zraft.protocol.codec import Op, encode_command
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zraft.client.protocol.link import Link
+from zraft.client.core.link import Link
 
 
 @pytest.mark.parametrize(("calls", "interval"), [(1, 0.1), (64, 0.6)])

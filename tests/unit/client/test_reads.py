@@ -9,10 +9,10 @@ from zraft.client.attempt import Attempt
 from zraft.client.pages import read_pages
 from zraft.client.values import Entries, KeyValue
 from zraft.errors import FutureRevision, RevisionCompacted
-from zraft.statemachine.codec import decode_query
-from zraft.statemachine.txn_schema import Read
+from zraft.protocol.codec import decode_query
+from zraft.protocol.txn_schema import Read
 from zraft.txn import between, entry, key
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.wording import facts
-from zraft.client.protocol.core import ClientCore
-from zraft.wire import ReplyStatus, RequestKind, pack_chunk
+from zraft.client.core.core import ClientCore
+from zraft.protocol.wire import ReplyStatus, RequestKind, pack_chunk
 
 pytestmark = pytest.mark.slow
 

@@ -4,11 +4,11 @@ import pytest
 
 from tests.unit.client.scripted_cluster import NOT_LEADER, UNKNOWN, A, B, C, ok
 from tests.unit.client.scripted_cluster import Script as ScriptedCluster
-from zraft.client.protocol import term_check
-from zraft.client.protocol.term_check import SKIP_SECONDS, STATEMENT_SECONDS, WORTHWHILE_READS
+from zraft.client.core import term_check
+from zraft.client.core.term_check import SKIP_SECONDS, STATEMENT_SECONDS, WORTHWHILE_READS
 from zraft.errors import Unavailable
-from zraft.statemachine.codec import MAX_VALUE_BYTES
-from zraft.wire import Condition, ReplyStatus, RequestKind, Statement, pack_condition, pack_statement
+from zraft.protocol.codec import MAX_VALUE_BYTES
+from zraft.protocol.wire import Condition, ReplyStatus, RequestKind, Statement, pack_condition, pack_statement
 
 READ, READ_IN_TERM, TERM = RequestKind.READ, RequestKind.READ_IN_TERM, RequestKind.TERM
 CLUSTER, TERM_NUMBER = 7, 5

@@ -10,7 +10,7 @@ import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.wording import facts
 from zraft.txn import key
-from zraft.wire import RequestKind
+from zraft.protocol.wire import RequestKind
 
 pytestmark = pytest.mark.slow
 

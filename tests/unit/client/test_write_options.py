@@ -8,7 +8,7 @@ import pytest
 from zraft import Client
 from zraft.client.requests import READ, refusal
 from zraft.errors import InvalidRequest, KeyNotFound, LeaseNotFound, LockLost, OutcomeUnknown
-from zraft.statemachine.codec import Op, decode_result, encode_command
+from zraft.protocol.codec import Op, decode_result, encode_command
 from zraft.statemachine.machine import StateMachine
 from zraft.txn import key, put, txn
 

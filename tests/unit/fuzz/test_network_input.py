@@ -12,12 +12,12 @@ from tests.unit.fuzz.mutation import mutate, mutate_bytes
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from tests.unit.statemachine.random_commands import Draw
 from zraft.actors.json_gateway import FIELDS
-from zraft.levels import HIGHEST_LEVEL
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.messages import PEER_MESSAGES, Entry
 from zraft.raft import Address, Membership
 from zraft.raft.change import ChangeRefused, parse_change
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
-from zraft.wire import RequestKind, WireError, clients, peers
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
+from zraft.protocol.wire import RequestKind, WireError, clients, peers
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ import pytest
 import zmq
 
 from tests.unit.eventually import eventually
-from zraft.linux.connections import Connections
+from zraft.system.connections import Connections
 from zraft.local.ports import PortReservation
 from zraft.net import dealer as module
 from zraft.net import lookup

@@ -7,8 +7,8 @@ import pytest
 from zraft.messages import AppendReply, Entry, EntryKind, Heartbeat, HeartbeatReply, VoteReply
 from zraft.raft import Address, Durable, Membership, Raft, Role, Settings
 from zraft.raft.log import MAX_APPLY_BYTES, RaftLog
-from zraft.wire import MAX_ARRAY
-from zraft.wire.peers import EntriesCache, pack_peer, unpack_peer
+from zraft.protocol.wire import MAX_ARRAY
+from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 
 MEMBERS = Membership(7, {name: Address(f"tcp://{name}:1", f"tcp://{name}:2") for name in ("n1", "n2", "n3")})
 ENTRIES = [Entry(1, 0, EntryKind.COMMAND, b"%d" % index) for index in range(1, 11)]

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import elected_cluster
-from zraft.levels import LEVEL_3, LEVEL_4
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import SpeedNotice
 from zraft.raft.slowness import DECLINE_SAMPLES, IDLE_SAMPLES, RETRY_SAMPLES, SNAPSHOT_SAMPLES, WINDOW, Slowness
 

@@ -15,8 +15,8 @@ from tests.unit.client.forking import in_forked_child
 from tests.unit.eventually import eventually
 from tests.wording import facts
 from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mirror, Party, Queue, Semaphore, mirror
-from zraft.statemachine.codec import Op, ResultCode, decode_command, encode_result
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.codec import Op, ResultCode, decode_command, encode_result
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 

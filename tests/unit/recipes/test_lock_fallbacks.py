@@ -5,8 +5,8 @@ import pytest
 from tests.unit.eventually import eventually
 from zraft import LockLost, txn
 from zraft.recipes import Election, Lock, Semaphore
-from zraft.statemachine.codec import Query, ResultCode, decode_query, encode_result
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.codec import Query, ResultCode, decode_query, encode_result
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 
 def test_a_holder_reads_its_key_when_its_watch_has_missed_changes(node, client):

@@ -18,7 +18,7 @@ from tests.unit.eventually import eventually
 from zraft.client import pages
 from zraft.recipes import AsyncMirror, Mirror, mirror
 from zraft.txn import delete, put
-from zraft.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from tests.unit.eventually import eventually
 from zraft.recipes import AsyncQueue, Counter, Queue
 from zraft.recipes.queue import exponential_backoff
 from zraft.txn import txn
-from zraft.wire import RequestKind
+from zraft.protocol.wire import RequestKind
 
 pytestmark = pytest.mark.slow
 

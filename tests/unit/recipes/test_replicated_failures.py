@@ -25,7 +25,7 @@ from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
 from zraft.recipes.replicated.failures import CALLER_SECONDS, GIVE_UP_SECONDS, WITNESS_SECONDS
 from zraft.recipes.replicated.layout import Entry
 from zraft.txn import put
-from zraft.wire.objects import pack
+from zraft.recipes.replicated.basic_values import pack
 
 pytestmark = pytest.mark.slow
 

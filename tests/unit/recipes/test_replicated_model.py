@@ -14,7 +14,7 @@ from zraft.recipes import command, query
 from zraft.recipes.replicated.migration import check_upgrade
 from zraft.recipes.replicated.model import Model
 from zraft.recipes.replicated.values import is_extended
-from zraft.wire.objects import pack
+from zraft.recipes.replicated.basic_values import pack
 
 
 def run(model, state, name, *arguments):

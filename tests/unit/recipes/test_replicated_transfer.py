@@ -28,7 +28,7 @@ from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.layout import Entry
 from zraft.recipes.replicated.transfer import Dump, Loader, _moved, locate
 from zraft.txn import put
-from zraft.wire.objects import pack
+from zraft.recipes.replicated.basic_values import pack
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from tests.unit.client.fake_node import Store
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.programs import Program
 from zraft.sim.scheduler import Scheduler
-from zraft.statemachine.codec import decode_query
-from zraft.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
+from zraft.protocol.codec import decode_query
+from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
 
 ENDPOINT = "tcp://127.0.0.1:1"  # never connected to
 LATENCY_US = 1_000

@@ -49,39 +49,39 @@ class Forbidden(NamedTuple):
 RULES = {
     "raft is pure": Allowed(
         ("zraft/raft/",),
-        (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.enums", "zraft.levels", "zraft.volume"),
+        (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels", "zraft.volume"),
     ),
     "statemachine is pure": Allowed(
         ("zraft/statemachine/",),
-        (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.enums", "zraft.levels"),
+        (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels"),
     ),
     "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis")),
     "the client protocol is pure": Allowed(
-        ("zraft/client/protocol/",),
+        ("zraft/client/core/",),
         (
             *PURE,
-            "zraft.client.protocol",
+            "zraft.client.core",
             "zraft.client.requests",
             "zraft.client.leases",
             "zraft.client.connection_log",  # write-only, so the protocol stays deterministic
             "zraft.client.endpoints",
-            "zraft.wire",
+            "zraft.protocol.wire",
             "zraft.statemachine",
             "zraft.errors",
         ),
     ),  # fmt: skip
     "the dependencies of raft and statemachine are pure": Allowed(
-        ("zraft/messages.py", "zraft/errors.py", "zraft/enums.py", "zraft/levels.py", "zraft/volume.py"),
-        (*PURE, "zraft.errors", "zraft.enums", "zraft.levels"),
+        ("zraft/messages.py", "zraft/errors.py", "zraft/protocol/enums.py", "zraft/protocol/levels.py", "zraft/volume.py"),
+        (*PURE, "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels"),
     ),
     "storage handles only bytes": Forbidden(
-        ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.wire", "zraft.bus")
+        ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.protocol.wire", "zraft.bus")
     ),
     "ZeroMQ stays at the edges": Reserved(
         ("zmq",), ("zraft/net/", "zraft/bus/", "zraft/ports/", "zraft/client/", "zraft/node/")
     ),
     "only codecs use msgpack": Reserved(
-        ("msgpack",), ("zraft/wire/", "zraft/statemachine/codec.py", "zraft/recipes/replicated/values.py")
+        ("msgpack",), ("zraft/protocol/wire/", "zraft/protocol/codec.py", "zraft/recipes/replicated/values.py")
     ),
     "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),
     "threading is restricted": Reserved(
@@ -364,7 +364,7 @@ def test_functions_fit_on_a_page():
         ("only zraft-bench imports bench", "zraft/node/process.py", "from zraft.bench import cpu", True),
         ("only zraft-bench imports bench", "zraft/cli/node.py", "import zraft.bench.run", True),
         ("only codecs use msgpack", "zraft/actors/applier/actor.py", "from msgpack import packb", True),
-        ("pickle is not used", "zraft/wire/bus.py", "import pickle", True),
+        ("pickle is not used", "zraft/bus/encoding.py", "import pickle", True),
         ("threading is restricted", "zraft/client/aio.py", "from threading import Thread", True),
         ("threading is restricted", "zraft/client/thread.py", "from threading import Thread", False),
     ],

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from zraft.config import load_config, reader
+from zraft.node.config import load_config, reader
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGES = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in

@@ -9,7 +9,7 @@ from zraft.sim.operators import GIVE_UP_US, MAX_ATTEMPTS, MemberChange, SimOpera
 from zraft.sim.scheduler import Scheduler
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
-from zraft.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
+from zraft.protocol.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
 
 BODY = as_json(op="remove", id="n2")
 

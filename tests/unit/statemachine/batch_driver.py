@@ -1,7 +1,7 @@
 """Compares a state machine that receives batches with one that receives the same commands individually."""
 
 from tests.unit.statemachine.driver import Driver
-from zraft.statemachine.codec import (
+from zraft.protocol.codec import (
     MAX_KEY_BYTES,
     MAX_VALUE_BYTES,
     Op,

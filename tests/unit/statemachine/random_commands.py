@@ -1,7 +1,7 @@
 """Random level 2 commands and queries, over a small key space so that they interact."""
 
-from zraft.statemachine.codec import CodecError, Op, Query
-from zraft.statemachine.txn_schema import parse_transaction
+from zraft.protocol.codec import CodecError, Op, Query
+from zraft.protocol.txn_schema import parse_transaction
 
 KEYS = [b"a", b"b", b"b\0", b"c", b"d"]
 VALUES = [b"", b"x", b"y"]

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from tests.sampling import sampled
 from tests.unit.statemachine.batch_driver import Pair, send
 from tests.unit.statemachine.driver import Driver
-from zraft.statemachine.codec import (
+from zraft.protocol.codec import (
     MAX_BATCH_COMMANDS,
     CodecError,
     Op,

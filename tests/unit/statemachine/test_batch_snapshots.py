@@ -9,7 +9,7 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.statemachine.batch_driver import Pair, any_command, send
 from tests.unit.statemachine.driver import Driver, drain, restored
-from zraft.statemachine.codec import MAX_BATCH_COMMANDS, Op
+from zraft.protocol.codec import MAX_BATCH_COMMANDS, Op
 from zraft.statemachine.history import History
 from zraft.statemachine.snapshot_encoder import HISTORY, KEYS
 

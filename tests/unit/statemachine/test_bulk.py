@@ -12,10 +12,10 @@ from zraft.errors import Compacted
 from zraft.messages import Entry, EntryKind
 from zraft.sim.reference import Reference
 from zraft.statemachine import capacity, history, write_set
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, pack_batch
-from zraft.statemachine.limits import MAX_EXPIRED_SESSIONS, MAX_LARGE_VALUE_BYTES, SESSION_TIMEOUT_MS
-from zraft.statemachine.query_schema import WatchDetails
-from zraft.statemachine.txn_schema import Delete, Put
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batch
+from zraft.protocol.limits import MAX_EXPIRED_SESSIONS, MAX_LARGE_VALUE_BYTES, SESSION_TIMEOUT_MS
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.txn_schema import Delete, Put
 
 pytestmark = pytest.mark.slow
 

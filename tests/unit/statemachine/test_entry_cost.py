@@ -6,9 +6,9 @@ import pytest
 
 from tests.unit.statemachine.driver import User, one
 from zraft.statemachine import capacity, fields, txn_executor
-from zraft.statemachine.codec import Op, ResultCode, decode_result, pack_batch
+from zraft.protocol.codec import Op, ResultCode, decode_result, pack_batch
 from zraft.statemachine.record import make_record
-from zraft.statemachine.txn_schema import Condition, Delete, Field, Put, Read, Transaction, fields_of_transaction
+from zraft.protocol.txn_schema import Condition, Delete, Field, Put, Read, Transaction, fields_of_transaction
 
 SORTED = Read(b"k", b"l", 1, Field.VERSION)
 

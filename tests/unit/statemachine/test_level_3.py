@@ -4,8 +4,8 @@ import msgpack
 import pytest
 
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
-from zraft.statemachine.codec import Op, Query, ResultCode
-from zraft.statemachine.txn_schema import Delete, Put
+from zraft.protocol.codec import Op, Query, ResultCode
+from zraft.protocol.txn_schema import Delete, Put
 
 
 @pytest.fixture

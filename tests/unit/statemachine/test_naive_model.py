@@ -11,7 +11,7 @@ from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.unit.statemachine.naive_model import Model
 from tests.unit.statemachine.random_commands import Draw
 from zraft.statemachine import history
-from zraft.statemachine.codec import Query, ResultCode, decode_result, encode_query, pack_batch
+from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query, pack_batch
 
 seeds = st.integers(0, 2**32 - 1)
 

@@ -14,8 +14,8 @@ from zraft.messages import Entry, EntryKind
 from zraft.sim.reference import Reference
 from zraft.statemachine import sessions
 from zraft.statemachine.authorization import authorize_command, authorize_query
-from zraft.statemachine.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
-from zraft.statemachine.permissions import MARKER, Denied, KeySpace, Permissions
+from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
+from zraft.protocol.permissions import MARKER, Denied, KeySpace, Permissions
 
 APP = Permissions("app", (b"a/", b"b/"), ()).header
 NARROWED = Permissions("app", (b"a/",), ()).header
@@ -258,6 +258,6 @@ def test_running_out_of_memory_is_not_a_malformed_header(monkeypatch):
     def fail(*_, **__):
         raise MemoryError
 
-    monkeypatch.setattr("zraft.statemachine.permissions.unpack_fields", fail)
+    monkeypatch.setattr("zraft.protocol.permissions.unpack_fields", fail)
     with pytest.raises(MemoryError):
         Driver(3).raw(header_of("not cached yet", [], []) + OPEN)

@@ -9,8 +9,8 @@ from zraft.messages import Entry, EntryKind
 from zraft.raft import Address, Membership
 from zraft.sim.reference import Reference
 from zraft.statemachine import quota
-from zraft.statemachine.codec import Op, ResultCode, decode_result, pack_batch
-from zraft.statemachine.txn_schema import Delete, Put, Transaction, fields_of_transaction
+from zraft.protocol.codec import Op, ResultCode, decode_result, pack_batch
+from zraft.protocol.txn_schema import Delete, Put, Transaction, fields_of_transaction
 
 QUOTA, RESERVE = 10_000, 8_000
 FULL = (

@@ -4,8 +4,8 @@ import pytest
 
 from tests.unit.statemachine.driver import User, one
 from zraft.statemachine import quota
-from zraft.statemachine.codec import Op, pack_batch
-from zraft.statemachine.txn_schema import Delete, Put
+from zraft.protocol.codec import Op, pack_batch
+from zraft.protocol.txn_schema import Delete, Put
 
 MIB = 1024 * 1024
 QUOTA, RESERVE = 10_001, 20_003

@@ -1,7 +1,7 @@
 """Rejected commands must produce the same state in every version, because sessions cache their error messages.
 
 The messages and hashes are pinned to released versions. If a test here fails, revert the change to the message, limit
-or check; `zraft/statemachine/limits.py` explains why. Never update the expected values.
+or check; `zraft/protocol/limits.py` explains why. Never update the expected values.
 """
 
 from hashlib import blake2b
@@ -13,7 +13,7 @@ import pytest
 from tests.unit.statemachine.driver import chunks_of
 from tests.unit.statemachine.random_commands import LEASES as RANDOM_LEASES
 from tests.unit.statemachine.random_commands import Draw
-from zraft.statemachine.permissions import Permissions
+from zraft.protocol.permissions import Permissions
 from zraft.statemachine.write_set import AtomicChanges
 
 SET, DELETE, CAS, BATCH = 3, 4, 5, 6

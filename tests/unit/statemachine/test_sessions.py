@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.statemachine.driver import Driver
 from zraft.statemachine import sessions
-from zraft.statemachine.codec import Op, ResultCode
+from zraft.protocol.codec import Op, ResultCode
 from zraft.statemachine.sessions import MAX_CACHED_RESULTS, SESSION_TIMEOUT_MS, Sessions
 
 SESSION_UNKNOWN = (ResultCode.SESSION_UNKNOWN,)

@@ -11,7 +11,7 @@ from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.wording import facts
 from zraft.errors import ZraftError
 from zraft.statemachine import sessions
-from zraft.statemachine.codec import (
+from zraft.protocol.codec import (
     MAX_BATCH_COMMANDS,
     MAX_CHUNK_BYTES,
     MAX_CHUNK_ROWS,

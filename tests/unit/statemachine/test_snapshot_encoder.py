@@ -8,7 +8,7 @@ import pytest
 from tests.unit.statemachine.driver import Driver, drain
 from zraft.errors import ImpossibleState
 from zraft.statemachine import sessions
-from zraft.statemachine.codec import (
+from zraft.protocol.codec import (
     MAX_CHUNK_BYTES,
     MAX_CHUNK_ROWS,
     MAX_KEY_BYTES,

@@ -6,9 +6,9 @@ Safety rule: all-or-nothing.
 import pytest
 
 from tests.unit.statemachine.driver import one
-from zraft.statemachine.codec import CodecError, Op, Query, ResultCode, decode_result, pack_batch
-from zraft.statemachine.limits import MAX_CHANGED_KEYS, MAX_VALUE_BYTES
-from zraft.statemachine.txn_schema import (
+from zraft.protocol.codec import CodecError, Op, Query, ResultCode, decode_result, pack_batch
+from zraft.protocol.limits import MAX_CHANGED_KEYS, MAX_VALUE_BYTES
+from zraft.protocol.txn_schema import (
     Comparison,
     Delete,
     Field,

@@ -41,10 +41,10 @@ from zraft.raft.applying import MAX_APPLYING_RUNS
 from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
-from zraft.status import ApplierStatus
+from zraft.protocol.status import ApplierStatus
 from zraft.storage.snapshots.format import SnapshotHeader
-from zraft.wire import ReplyStatus
-from zraft.wire.peers import unpack_rows
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.peers import unpack_rows
 
 ANNOUNCED_RUNS = MAX_APPLYING_RUNS // 2
 """The number of Apply messages between progress reports to consensus: half of its flow control window."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from zraft.wire.tokens import lane_of
+from zraft.protocol.wire.tokens import lane_of
 
 
 class FairQueue:

@@ -15,8 +15,8 @@ from zraft.bus.actor import Context
 from zraft.messages import ReadAt
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, Work
-from zraft.wire import ReplyStatus
-from zraft.wire.tokens import lane_of
+from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.tokens import lane_of
 
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 """The response size limit per batch. Responses are sent before any more are computed."""

@@ -14,7 +14,7 @@ from zraft.messages import NeedSnapshot, SnapshotFailed, SnapshotSaved, Snapshot
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
 from zraft.volume import Volume
-from zraft.wire import ReplyStatus
+from zraft.protocol.wire import ReplyStatus
 
 SLICE_PAUSE_MS = 2
 """The pause between serialization steps, which lets client requests run during a snapshot."""

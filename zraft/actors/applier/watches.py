@@ -12,12 +12,12 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from zraft.actors.applier.fair_queue import FairQueue
-from zraft.statemachine.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
+from zraft.protocol.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
 from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT
 from zraft.statemachine.machine import StateMachine
-from zraft.statemachine.query_schema import WatchDetails
+from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_KEYS
-from zraft.wire import WATCH_MS, ReplyStatus
+from zraft.protocol.wire import WATCH_MS, ReplyStatus
 
 PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
 """A watcher is sent the current revision after this many bytes of unrelated changes. The next leader may have only the

@@ -28,7 +28,7 @@ from zraft.actors.consensus.status import report_of
 from zraft.actors.consensus.term_reads import Conditions, state_term
 from zraft.bus.actor import Actor, Context, RestartActor
 from zraft.errors import DataDamaged
-from zraft.levels import LEVEL_1
+from zraft.protocol.levels import LEVEL_1
 from zraft.messages import (
     Append,
     Appended,
@@ -81,9 +81,9 @@ from zraft.messages import (
 )
 from zraft.raft import NOTHING, Address, Membership, Output, Raft, SavedSnapshot, Settings, Write
 from zraft.raft.change import ChangeRefused
-from zraft.status import ConsensusStatus
-from zraft.wire import ReplyStatus, WireError
-from zraft.wire.peers import EntriesCache, unpack_peer
+from zraft.protocol.status import ConsensusStatus
+from zraft.protocol.wire import ReplyStatus, WireError
+from zraft.protocol.wire.peers import EntriesCache, unpack_peer
 
 log = logging.getLogger(__name__)
 

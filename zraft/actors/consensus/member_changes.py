@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from zraft.actors.consensus.admission import JoinCheck, MoveCheck
+from zraft.actors.consensus.join_check import JoinCheck, MoveCheck
 from zraft.actors.consensus.pending_requests import ResponseBuffer
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
 from zraft.raft import Raft
 from zraft.raft.change import ChangeRefused, first_step, is_finalize_upgrade, parse_change, requested_revision
-from zraft.wire import ReplyStatus
+from zraft.protocol.wire import ReplyStatus
 
 
 class ProposedChange(NamedTuple):

@@ -13,7 +13,7 @@ from zraft.actors.consensus.addresses import AddressBook
 from zraft.bus.actor import Context
 from zraft.messages import HandedOver, Replies, Watch
 from zraft.raft import Raft
-from zraft.wire import ReplyStatus
+from zraft.protocol.wire import ReplyStatus
 
 
 class ResponseBuffer:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from zraft.messages import Entry, EntryKind, Recovered
 from zraft.raft import Durable, Membership, SavedSnapshot
 from zraft.raft.log import RaftLog
-from zraft.wire.peers import unpack_entries
+from zraft.protocol.wire.peers import unpack_entries
 
 Batches = Sequence[tuple[int, int, int, bytes, bool]]
 _CONFIG = int(EntryKind.CONFIG)

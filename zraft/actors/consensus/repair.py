@@ -13,14 +13,14 @@ from zraft.actors.consensus.addresses import AddressBook
 from zraft.actors.consensus.recovery import configs_from
 from zraft.bus.actor import Context
 from zraft.errors import NodeMustStop
-from zraft.levels import LEVEL_1, LEVEL_4
+from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.messages import Arm, Damaged, Identity, Inbound, Outbound, RepairApproved, RepairRequest, ReplaceStore
 from zraft.raft import Membership, SavedSnapshot, Settings
 from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
 from zraft.raft.identity import FROM_LEADERS
-from zraft.status import ConsensusStatus
-from zraft.wire import WireError
-from zraft.wire.peers import EntriesCache, pack_peer, unpack_peer
+from zraft.protocol.status import ConsensusStatus
+from zraft.protocol.wire import WireError
+from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 
 MIN_PATIENCE_MS = 2_000
 """How long the node waits for a leader before it concludes that there is none."""

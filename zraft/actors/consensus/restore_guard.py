@@ -12,7 +12,7 @@ from zraft.actors.consensus.addresses import AddressBook
 from zraft.bus.actor import Context
 from zraft.messages import FindNode, NodeFound
 from zraft.raft import Raft
-from zraft.status import ConsensusStatus
+from zraft.protocol.status import ConsensusStatus
 
 MIN_INTERVAL_MS = 100
 MIN_PATIENCE_MS = 2_000

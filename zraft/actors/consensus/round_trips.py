@@ -9,8 +9,8 @@ from typing import Any
 from zraft.bus.latencies import Latencies
 from zraft.messages import HeartbeatReply
 from zraft.raft import Raft
-from zraft.status import LatencyHistogram
-from zraft.wire.peers import EntriesCache, pack_peer
+from zraft.protocol.status import LatencyHistogram
+from zraft.protocol.wire.peers import EntriesCache, pack_peer
 
 
 class RoundTrips:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from zraft.bus.actor import Context
 from zraft.bus.watchdog import PROBE_INTERVAL_MS
-from zraft.levels import LEVEL_3
+from zraft.protocol.levels import LEVEL_3
 from zraft.messages import Stalled, StallNotice
 from zraft.raft import Raft
 

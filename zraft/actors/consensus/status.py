@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from zraft.messages import VACANT
 from zraft.raft import Address, Membership, Raft, Role
-from zraft.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
+from zraft.protocol.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
 
 MAX_LOG_TERMS = 32
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from zraft.messages import ReadAt
 from zraft.raft import Membership, Raft
-from zraft.wire import Condition, Statement, pack_condition, pack_statement
+from zraft.protocol.wire import Condition, Statement, pack_condition, pack_statement
 
 
 def partners_of(raft: Raft) -> list[str]:

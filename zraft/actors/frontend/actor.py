@@ -20,12 +20,12 @@ from zraft.actors.frontend.group_commit import GroupCommit
 from zraft.actors.frontend.pending import PendingRequests
 from zraft.actors.frontend.responses import ResponseBuffer
 from zraft.actors.frontend.scheduler import WriteScheduler
-from zraft.actors.frontend.unwanted import OVERDUE_MS, SWEEP_INTERVAL_MS, find_expired, find_unwanted
+from zraft.actors.frontend.abandoned import OVERDUE_MS, SWEEP_INTERVAL_MS, find_expired, find_unwanted
 from zraft.auth.access import FORGED_HEADER, Access
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
-from zraft.levels import LEVEL_1, LEVEL_2
+from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.messages import (
     AccessListUpdate,
     CancelReads,
@@ -46,10 +46,10 @@ from zraft.messages import (
     TransferLeadership,
     Watch,
 )
-from zraft.statemachine.permissions import MARKER
-from zraft.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
-from zraft.wire import ReplyStatus, RequestKind, WireError, cluster_text, pack_chunk, unpack_requests
-from zraft.wire.tokens import lane_bits
+from zraft.protocol.permissions import MARKER
+from zraft.protocol.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
+from zraft.protocol.wire import ReplyStatus, RequestKind, WireError, cluster_text, pack_chunk, unpack_requests
+from zraft.protocol.wire.tokens import lane_bits
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort

@@ -8,10 +8,10 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import Any
 
-from zraft.statemachine.codec import Op, unpack_fields
-from zraft.statemachine.permissions import split_header
+from zraft.protocol.codec import Op, unpack_fields
+from zraft.protocol.permissions import split_header
 from zraft.statemachine.set_groups import SET_START
-from zraft.statemachine.txn_schema import Operation, Read
+from zraft.protocol.txn_schema import Operation, Read
 
 ENTRY_COST = 30
 COMMAND_COST = 5

@@ -6,9 +6,9 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 
 from zraft.bus.latencies import Latencies
-from zraft.status import LatencyHistogram
-from zraft.wire import ReplyStatus, RequestKind
-from zraft.wire.tokens import SERIAL_MASK
+from zraft.protocol.status import LatencyHistogram
+from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire.tokens import SERIAL_MASK
 
 # Requests beyond these limits are rejected with BUSY. Watches have separate limits because they are long-lived.
 MAX_PENDING = 100_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from zraft.wire import MAX_REQUESTS_PER_FRAME, ReplyStatus, pack_replies
+from zraft.protocol.wire import MAX_REQUESTS_PER_FRAME, ReplyStatus, pack_replies
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort

@@ -15,7 +15,7 @@ from zraft.actors.monitor.metrics import expose
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.messages import Stalled, StatusReply
-from zraft.status import NodeStatus, ProcessStatus
+from zraft.protocol.status import NodeStatus, ProcessStatus
 
 MAX_REQUEST_BYTES = 16 * 1024
 CATCH_UP_MS = 2_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from zraft.bus.status_gatherer import DISK_OWNERS
 from zraft.diagnosis import diagnose_self
-from zraft.status import NodeStatus
+from zraft.protocol.status import NodeStatus
 
 
 def why_not_alive(missing: set[str]) -> str:

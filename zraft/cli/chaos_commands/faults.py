@@ -12,8 +12,8 @@ from zraft.cli.chaos_commands.nodes import Nodes, add_disk, add_links, cli, find
 from zraft.cli.shared.program import ExitStatus, Failure, Number
 from zraft.cli.shared.session import JSON, CliSession, session_options
 from zraft.errors import OutcomeUnknown
-from zraft.faults import inject
-from zraft.faults.state import ANY_PEER, MAX_DELAY_MS
+from zraft.node.faults import inject
+from zraft.node.faults.state import ANY_PEER, MAX_DELAY_MS
 
 ALL = "all"
 

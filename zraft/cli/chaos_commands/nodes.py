@@ -10,8 +10,8 @@ import click
 from zraft.cli.shared.program import ExitStatus, Failure, Group, require_response, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, ClusterCommand, session_options
 from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
-from zraft.faults import inject
-from zraft.platforms import require_unix
+from zraft.node.faults import inject
+from zraft.system.platforms import require_unix
 
 PROGRAM = "zraft-chaos"
 

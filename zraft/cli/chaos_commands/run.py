@@ -19,8 +19,8 @@ import click
 
 from zraft.chaos.schedule import KINDS
 from zraft.chaos.verdict import Holds
-from zraft.checker.history import HistoryError, read_lines
-from zraft.checker.linearizability import Verdict, check, explain
+from zraft.chaos.checker.history import HistoryError, read_lines
+from zraft.chaos.checker.linearizability import Verdict, check, explain
 from zraft.cli.chaos_commands.nodes import cli
 from zraft.cli.chaos_commands.processes import process_of
 from zraft.cli.client_commands.health import current_members
@@ -28,7 +28,7 @@ from zraft.cli.shared.files import check_writable, read_text
 from zraft.cli.shared.output import align, echo, print_json
 from zraft.cli.shared.program import FILE, SECONDS, ExitStatus, Failure, Number, WholeNumber, terminable
 from zraft.cli.shared.session import JSON, CliSession, session_options, use_credentials
-from zraft.config import ACTORS
+from zraft.node.config import ACTORS
 from zraft.diagnosis import ClusterView
 
 if TYPE_CHECKING:

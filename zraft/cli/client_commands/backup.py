@@ -92,7 +92,7 @@ def backup_command(session: CliSession, file: str, stale: bool, keep: int | None
     # Imported here, because --help and usage errors do not need the storage formats.
     from zraft.cli.client_commands.backup_directory import unused_path
     from zraft.cli.client_commands.backup_download import Download
-    from zraft.offline.backup_stamp import Stamp
+    from zraft.node.offline.backup_stamp import Stamp
 
     to_stdout = file == "-"
     to_directory = not to_stdout and os.path.isdir(file)

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zraft.errors import StorageError
-from zraft.offline.backup_stamp import read_header, stamp_in
-from zraft.offline.data_directory import members_in
+from zraft.node.offline.backup_stamp import read_header, stamp_in
+from zraft.node.offline.data_directory import members_in
 
 
 class StoredBackup(NamedTuple):

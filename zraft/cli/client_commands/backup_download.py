@@ -14,7 +14,7 @@ from zraft.cli.shared import output
 from zraft.cli.shared.files import progress_bar
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
-from zraft.offline.backup_stamp import Stamp, stamped
+from zraft.node.offline.backup_stamp import Stamp, stamped
 from zraft.storage import CorruptSnapshot, SnapshotEncoder, SnapshotParser
 
 if TYPE_CHECKING:

@@ -84,7 +84,7 @@ def _objects(names: list[bytes]) -> str:
 
 def _entries_of(client: Client, prefix: bytes, revision: int) -> Iterator[KeyValue]:
     """Yield all entries at one revision, keeping only one page in memory."""
-    from zraft.statemachine.codec import prefix_end
+    from zraft.protocol.codec import prefix_end
     from zraft.txn import between
 
     start, end = prefix, prefix_end(prefix)
@@ -97,7 +97,7 @@ def _entries_of(client: Client, prefix: bytes, revision: int) -> Iterator[KeyVal
 
 
 def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
-    from zraft import offline
+    from zraft.node import offline
     from zraft.client.values import key_value
 
     with seekable_input(backup) as path, progress_bar(f"reading {backup.name}") as show:

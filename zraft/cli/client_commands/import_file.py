@@ -20,7 +20,7 @@ from zraft.cli.client_commands.import_formats import (
 )
 from zraft.cli.client_commands.json_input import InputError, checked_at, input_errors_in, parse, shown
 from zraft.cli.shared.program import ExitStatus, Failure
-from zraft.config.lenient import encoding_of
+from zraft.node.config.lenient import encoding_of
 
 ONE_LINE = '; write each object on one line, as `jq -c` does, or in a list ("key" or "value" marks a record)'
 _RECORD_FIELD = re.compile(r'"(key|value)"\s*:', re.IGNORECASE)

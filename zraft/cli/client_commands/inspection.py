@@ -20,7 +20,7 @@ from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionCommand
 
 if TYPE_CHECKING:
-    from zraft.offline.inspection import Inspection
+    from zraft.node.offline.inspection import Inspection
 
 INPUT = click.Path(path_type=Path, readable=False, allow_dash=True)
 
@@ -80,8 +80,8 @@ def _best(summaries: Sequence[Summary]) -> Summary:
 
 
 def _backup(file: Path) -> Summary:
-    from zraft import offline
-    from zraft.offline.backup_stamp import read_header, stamp_in
+    from zraft.node import offline
+    from zraft.node.offline.backup_stamp import read_header, stamp_in
 
     with seekable_input(file) as path, progress_bar(f"reading {file.name}") as show:
         state, _ = offline.read_backup(path, show)
@@ -115,7 +115,7 @@ def _backup(file: Path) -> Summary:
 
 
 def _directory(directory: Path) -> Summary:
-    from zraft.offline.salvage import newest_members
+    from zraft.node.offline.salvage import newest_members
 
     found, result, is_running = read_directory(directory)
     members, (condition, reason) = newest_members(found, result.state), found.verdict

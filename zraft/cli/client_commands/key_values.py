@@ -13,7 +13,7 @@ from zraft.cli.shared.files import stdin
 from zraft.cli.shared.program import TTL, ExitStatus, Failure, Parsed, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand, given
 from zraft.errors import InvalidRequest, ZraftError
-from zraft.statemachine.limits import MAX_LARGE_VALUE_BYTES
+from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client

@@ -15,7 +15,7 @@ from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.program import TTL, ExitStatus, Failure, Number, WholeNumber
 from zraft.cli.shared.session import CliSession, RunningCommand, SessionCommand
 from zraft.errors import Unavailable
-from zraft.platforms import IS_UNIX, require_unix
+from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     from zraft.cli.client_commands.child.locked import run_locked

@@ -12,7 +12,7 @@ import click
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
 from zraft.cli.shared.session import CliSession, SessionGroup
-from zraft.config import parse_address, parse_node_id
+from zraft.node.config import parse_address, parse_node_id
 from zraft.diagnosis import most_authoritative
 
 if TYPE_CHECKING:

@@ -66,7 +66,7 @@ def list_command(session: CliSession, prefix: str) -> None:
 
 
 def _keys(client: Client, prefix: bytes) -> Iterator[bytes]:
-    from zraft.statemachine.codec import prefix_end
+    from zraft.protocol.codec import prefix_end
     from zraft.txn import between
 
     start, end = prefix, prefix_end(prefix)

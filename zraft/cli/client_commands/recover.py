@@ -7,8 +7,8 @@ import click
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.client.endpoints import resolve_endpoints
-from zraft.config import load_config
-from zraft.platforms import require_unix
+from zraft.node.config import load_config
+from zraft.system.platforms import require_unix
 
 
 @click.command("recover", cls=SessionCommand, short_help="Recover from permanent loss of quorum.")

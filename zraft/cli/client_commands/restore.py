@@ -11,7 +11,7 @@ import click
 from zraft.cli.shared.files import progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, Parsed
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.config import Config, load_config, parse_address, parse_node_id
+from zraft.node.config import Config, load_config, parse_address, parse_node_id
 from zraft.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -88,8 +88,8 @@ def restore_command(
     if data_dir is None or node is None or missing:
         raise click.UsageError(f"missing {' and '.join(missing)}; or use -c CONFIG to read them from a configuration")
     # Imported here, because --help and usage errors do not need the state machine and msgpack.
-    from zraft import offline
-    from zraft.offline.data_directory import replaced_data
+    from zraft.node import offline
+    from zraft.node.offline.data_directory import replaced_data
     from zraft.raft import Address
 
     with seekable_input(file) as path:
@@ -117,7 +117,7 @@ def _members_for(config: Config | None, node: str, file: Path, source: str | Non
     The configuration's `cluster` usually lists the bootstrap members, which may be outdated. An ambiguous choice is an
     error: nodes restored with different members could form separate clusters that all accept writes.
     """
-    from zraft import offline
+    from zraft.node import offline
 
     membership = offline.members_in_backup(file)
     backup: Mapping[str, tuple[str, str]] = membership.voters

@@ -11,11 +11,11 @@ from zraft.cli.shared.files import buffered_stdout, new_file, progress_bar
 from zraft.cli.shared.output import echo, print_json
 from zraft.cli.shared.program import FILE, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.platforms import require_unix
+from zraft.system.platforms import require_unix
 
 if TYPE_CHECKING:
-    from zraft.offline.inspection import Inspection
-    from zraft.offline.salvage import Salvaged
+    from zraft.node.offline.inspection import Inspection
+    from zraft.node.offline.salvage import Salvaged
     from zraft.raft import Membership
 
 
@@ -35,7 +35,7 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
     """
     require_unix("this command")
     # Imported here, because --help and usage errors do not need the state machine.
-    from zraft.offline.data_directory import encode_state
+    from zraft.node.offline.data_directory import encode_state
 
     to_stdout = str(file) == "-"
     if not to_stdout and data_dir.resolve() in file.resolve().parents:
@@ -63,8 +63,8 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
 def read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
     """Return what a directory holds, the state that it allows, and whether a node runs there, with a warning if so."""
     require_unix("reading a data directory")
-    from zraft.offline.inspection import inspect_directory
-    from zraft.offline.salvage import salvage
+    from zraft.node.offline.inspection import inspect_directory
+    from zraft.node.offline.salvage import salvage
     from zraft.storage.marker import COPY_NAME
     from zraft.storage.read_only import is_in_use
 

@@ -15,7 +15,7 @@ from zraft.cli.shared.program import ExitStatus, Failure, leader_in, require_res
 from zraft.cli.shared.session import CliSession, SessionCommand, SessionGroup
 from zraft.diagnosis import ClusterView, Report, diagnose
 from zraft.errors import OutcomeUnknown, Unavailable
-from zraft.levels import LEVEL_3
+from zraft.protocol.levels import LEVEL_3
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client

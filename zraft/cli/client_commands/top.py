@@ -18,7 +18,7 @@ from zraft.cli.shared.output import align, escape_lines
 from zraft.cli.shared.program import SECONDS, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.diagnosis import diagnose
-from zraft.platforms import IS_UNIX, require_unix
+from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     import termios

@@ -12,7 +12,7 @@ from zraft.cli.shared import output
 from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.program import WholeNumber
 from zraft.cli.shared.session import CliSession, RunningCommand, given
-from zraft.platforms import IS_UNIX, require_unix
+from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     from zraft.cli.client_commands.child.watched import run_for_each

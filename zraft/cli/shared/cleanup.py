@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import NoReturn
 
 from zraft.cli.shared.program import handling
-from zraft.platforms import IS_UNIX
+from zraft.system.platforms import IS_UNIX
 
 _FATAL = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2) if IS_UNIX else ()
 

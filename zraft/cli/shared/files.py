@@ -16,7 +16,7 @@ import click
 from zraft.cli.shared.output import escape_lines
 from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.errors import StorageError
-from zraft.platforms import IS_UNIX
+from zraft.system.platforms import IS_UNIX
 
 Show = Callable[[int, int], None]
 
@@ -49,7 +49,7 @@ def stdin() -> IO[bytes]:
 
 def read_text(file: Path) -> tuple[str, str]:
     """Return the display name and text of a file, or of stdin for -. Raises Failure if it cannot be decoded."""
-    from zraft.config.lenient import decode_text  # YAML is slow to import, and `set` and `get` need none of this
+    from zraft.node.config.lenient import decode_text  # YAML is slow to import, and `set` and `get` need none of this
 
     source = name_of(file)
     data = stdin().read() if source == "stdin" else file.read_bytes()

@@ -24,7 +24,7 @@ from zraft import __version__
 from zraft.cli.shared.output import escape_lines
 from zraft.diagnosis.view import NO_RESPONSE, describe_error
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
-from zraft.linux import journal
+from zraft.system import journal
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 

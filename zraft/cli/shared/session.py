@@ -40,7 +40,7 @@ class CliSession:
         ConfigError for a bad file or endpoint."""
         found = list(self.endpoint)
         if self.config is not None:
-            from zraft.config import load_config  # YAML is slow to import, and most commands read no file
+            from zraft.node.config import load_config  # YAML is slow to import, and most commands read no file
 
             found += [addresses.client for addresses in load_config(self.config).cluster.values()]
         return resolve_endpoints(found or None)

@@ -9,7 +9,7 @@ from types import MemberDescriptorType
 from typing import Any, NamedTuple, TypeVar
 
 from zraft.recipes.replicated.values import Codec, is_extended
-from zraft.wire.objects import pack
+from zraft.recipes.replicated.basic_values import pack
 
 E = TypeVar("E", bound=BaseException)
 

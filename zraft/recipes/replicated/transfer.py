@@ -25,7 +25,7 @@ from zraft.recipes.replicated.layout import (
     head_value,
 )
 from zraft.recipes.replicated.values import is_extended
-from zraft.wire.objects import pack, unpack
+from zraft.recipes.replicated.basic_values import pack, unpack
 
 MAGIC = b"zraft object\n"
 _FORMAT = b"\x01"

@@ -1,6 +1,6 @@
 """Encodes values canonically. This is stored data, so it must stay readable.
 
-Values of the basic types use `zraft.wire.objects`, which every release reads. Any other value is *extended*: it starts
+Values of the basic types use `zraft.recipes.replicated.basic_values`, which every release reads. Any other value is *extended*: it starts
 with a byte that msgpack never uses, so that 0.3.0 cannot misread it. In it, an array that starts with a tag is a value
 of another type.
 
@@ -22,7 +22,7 @@ from zoneinfo import ZoneInfo
 import msgpack
 
 from zraft.recipes.replicated.classes import HookedClass, StoredClass, stored_class
-from zraft.wire import objects
+from zraft.recipes.replicated import basic_values
 
 EXTENDED = b"\xc1"
 MAX_ARGUMENT_DEPTH = 400
@@ -124,7 +124,7 @@ class Codec:
         Without `keep_buffers`, a bytearray among basic types becomes bytes.
         """
         try:
-            data = objects.pack(value)
+            data = basic_values.pack(value)
             if not keep_buffers or not _has_buffers(value):
                 return data
         except TypeError:
@@ -163,7 +163,7 @@ class Codec:
 
     def unpack(self, data: bytes) -> Any:
         if not is_extended(data):
-            return objects.unpack(data)
+            return basic_values.unpack(data)
         return msgpack.unpackb(memoryview(data)[1:], strict_map_key=False, list_hook=self._untagged)
 
     def _untagged(self, items: list[Any]) -> object:

@@ -7,8 +7,8 @@ from typing import Any
 from zraft.actors.applier.actor import Applier
 from zraft.actors.consensus import term_reads
 from zraft.actors.log_writer import LogWriter
-from zraft.client.protocol.outbox import RequestOutbox
-from zraft.client.protocol.term_check import TermChecks
+from zraft.client.core.outbox import RequestOutbox
+from zraft.client.core.term_check import TermChecks
 from zraft.messages import Applied, EntryKind
 from zraft.raft import follower, identity, membership, replication
 from zraft.raft.applying import Applying
@@ -23,8 +23,8 @@ from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.sessions import Answers, Session, Sessions
 from zraft.storage.kill_points import KillPointDisk
-from zraft.wire import Condition
-from zraft.wire.parts import Part, Receiving
+from zraft.protocol.wire import Condition
+from zraft.protocol.wire.parts import Part, Receiving
 
 # --- committing and reading
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from zraft.messages import RepairApproved
-from zraft.offline import salvage
+from zraft.node.offline import salvage
 from zraft.raft import change, repair
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 from zraft.diagnosis import survivors
-from zraft.offline import backups
-from zraft.raft import founding
+from zraft.node.offline import backups
+from zraft.raft import bootstrap
 from zraft.sim.mutants.mutant import mutant
 
 
 @mutant("epoch-from-the-backup", "new-history-new-numbers", scenario="histories")
 def _epoch_from_the_backup(patch: Any) -> None:
-    patch(founding, "choose_epoch", lambda unix_us, used, cluster_id, warn: used + founding.FALLBACK_GAP)
+    patch(bootstrap, "choose_epoch", lambda unix_us, used, cluster_id, warn: used + bootstrap.FALLBACK_GAP)
 
 
 @mutant("restore-repeats-store-ids", "restores-do-not-mix", scenario="histories")
@@ -22,7 +22,7 @@ def _restore_repeats_store_ids(patch: Any) -> None:
 
 @mutant("founds-beside-a-cluster", "no-second-founding", scenario="histories")
 def _founds_beside_a_cluster(patch: Any) -> None:
-    patch(founding, "could_found", lambda node, message, meant_for: False)
+    patch(bootstrap, "could_found", lambda node, message, meant_for: False)
 
 
 @mutant("recover-the-longest-log", "recovery-keeps-the-newest-log", scenario="histories")

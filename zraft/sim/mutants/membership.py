@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from zraft.actors.consensus.admission import JoinCheck
+from zraft.actors.consensus.join_check import JoinCheck
 from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.transport import Transport
 from zraft.messages import AppendReply, NodeFound

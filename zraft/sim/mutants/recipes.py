@@ -11,7 +11,7 @@ from zraft.client.values import key_value
 from zraft.recipes import queue
 from zraft.recipes.line import Line
 from zraft.sim.mutants.mutant import instead_of, mutant
-from zraft.statemachine.txn_schema import Field
+from zraft.protocol.txn_schema import Field
 
 
 @mutant("fence-of-anybody", "fence-in-the-write")

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from zraft.errors import StorageError, impossible
-from zraft.levels import LEVEL_1
+from zraft.protocol.levels import LEVEL_1
 from zraft.storage.checksums import BlockChecksums
 from zraft.storage.disk import Disk
 from zraft.storage.errors import MISSING, CorruptLog, DirectoryLost, DiskFull, WrongCluster, corrupt, is_full

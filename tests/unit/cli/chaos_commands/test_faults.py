@@ -211,7 +211,7 @@ def test_a_partial_failure_lists_the_changed_nodes(three, monkeypatch):
             raise OutcomeUnknown("n3 died")
 
     monkeypatch.setattr(three, "inject_fault", inject_fault)
-    monkeypatch.setattr("zraft.faults.inject.send.__defaults__", (0.0,))
+    monkeypatch.setattr("zraft.node.faults.inject.send.__defaults__", (0.0,))
     assert_error(run("partition", "n1 / n2,n3"), 3, "zraft-chaos: n3 died ... n1, n2 ... already applied")
 
 

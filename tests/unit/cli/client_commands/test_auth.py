@@ -8,7 +8,7 @@ import pytest
 from tests.unit.cli.programs import assert_error, run_cluster
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
-from zraft.config import load_config
+from zraft.node.config import load_config
 
 
 def test_credentials_can_be_created_listed_rotated_and_removed(tmp_path):

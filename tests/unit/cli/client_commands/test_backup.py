@@ -17,7 +17,7 @@ from zraft.cli.client_commands import backup, backup_download
 from zraft.cli.shared import files
 from zraft.client.requests import SavedSnapshot
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, Unavailable
-from zraft.offline.backup_stamp import read_header, stamp_in
+from zraft.node.offline.backup_stamp import read_header, stamp_in
 from zraft.raft import Membership
 from zraft.storage import SnapshotEncoder, SnapshotHeader, SnapshotParser
 

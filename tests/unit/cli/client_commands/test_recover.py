@@ -13,16 +13,16 @@ import pytest
 
 from tests.unit.cli.programs import assert_error, run_cli, run_node
 from tests.unit.diagnosis.survivor_reports import CLUSTER, address, down, survivor
-from tests.unit.offline.old_cluster import encoded, state_at
+from tests.unit.node.offline.old_cluster import encoded, state_at
 from tests.wording import mentions
-from zraft import offline
+from zraft.node import offline
 from zraft.cli.shared import recovery
 from zraft.messages import Entry, EntryKind
-from zraft.offline import probe
-from zraft.offline.data_directory import write_store
+from zraft.node.offline import probe
+from zraft.node.offline.data_directory import write_store
 from zraft.raft import Membership
 from zraft.storage import Batch, HardState, RealDisk, WriteAheadLog
-from zraft.wire.peers import pack_entries
+from zraft.protocol.wire.peers import pack_entries
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +86,7 @@ def n1(tmp_path, monkeypatch):
     monkeypatch.setattr("zraft.storage.disk.sync_data", lambda handle: None)
     monkeypatch.setattr(os, "fsync", lambda handle: None)
     monkeypatch.setattr(WriteAheadLog, "open", partial(WriteAheadLog.open, segment_bytes=64 * 1024))
-    monkeypatch.setattr("zraft.offline.data_directory.SEGMENT_BYTES", 64 * 1024)
+    monkeypatch.setattr("zraft.node.offline.data_directory.SEGMENT_BYTES", 64 * 1024)
     machine = Machine(tmp_path)
     monkeypatch.setattr(probe, "_statuses", machine.statuses)
     monkeypatch.setattr(probe, "_listening", lambda members: set(machine.listening))

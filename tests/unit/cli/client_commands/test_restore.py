@@ -13,7 +13,7 @@ import pytest
 from tests.unit.cli.programs import assert_error
 from tests.unit.cli.programs import run_cli as run
 from tests.wording import mentions
-from zraft import offline
+from zraft.node import offline
 from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.storage import SnapshotEncoder, SnapshotHeader, WriteAheadLog

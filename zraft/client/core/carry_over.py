@@ -1,0 +1,75 @@
+"""What happens to pending calls when another cluster replaces the one that they were made for.
+
+A call is retried in the new cluster only if it certainly had no effect in the old one, because the new one may have
+been restored from a backup that includes this effect.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from zraft.client.core.calls import Calls
+from zraft.client.core.link import Call
+from zraft.client.core.outbox import RequestOutbox
+from zraft.client.requests import CLOSE_SESSION, Request
+from zraft.protocol.limits import MAX_SIGNED
+from zraft.protocol.txn_schema import Field, Operator
+from zraft.protocol.wire import cluster_text
+
+REJECTION_SECONDS = 2.0
+"""How long to wait for the new cluster's rejection of a request in flight, which proves that it had no effect."""
+
+
+class CarryOver:
+    """Holds calls until their outcome in the old cluster is known. `settle` must be called by `due_at`."""
+
+    def __init__(self, calls: Calls, outbox: RequestOutbox) -> None:
+        self.waiting: list[Call] = []
+        self.due_at = inf
+        self._calls = calls
+        self._outbox = outbox
+        self._reason = ""
+
+    def begin(self, pending: list[Call], cluster_id: int, now: float) -> None:
+        """Take over the calls that were pending when the client switched to this cluster."""
+        self._reason = f"the cluster was replaced by cluster {cluster_text(cluster_id)}"
+        self.waiting, self.due_at = pending, now + REJECTION_SECONDS
+        for call in pending:
+            if call.link is not None:
+                call.link.set_aside(call)  # no retransmission, but the response still counts
+        self.settle(now)
+
+    def settle(self, now: float) -> None:
+        """Retry or fail each call for which no further response is expected."""
+        calls, self.waiting = self.waiting, []
+        for call in calls:
+            if call.done:
+                continue
+            if call.request is CLOSE_SESSION:
+                self._calls.give_up(call, self._reason)
+            elif not call.attempts_in_doubt or (call.session is None and call.request.repeatable):
+                call.withdraw()
+                call.session, call.attempts_in_doubt = None, 0
+                self._outbox.add(call)
+            elif now < self.due_at and _in_flight(call) >= call.attempts_in_doubt:
+                self.waiting.append(call)
+            else:
+                self._calls.give_up(call, self._reason)
+        if not self.waiting:
+            self.due_at = inf
+
+
+def _in_flight(call: Call) -> int:
+    """Count the attempts that may still be rejected. A node sends rejections immediately, and thus in order."""
+    return sum(request_id in link.lost and request_id > link.reached_id for link, request_id in call.earlier)
+
+
+def with_void_fences(request: Request) -> Request:
+    """Return the request with fencing tokens that match no key. The client has lost its locks with the old cluster, but
+    a restored backup keeps their keys until their TTL ends."""
+    if not request.fences:
+        return request
+    comparisons, *branches = request.arguments
+    never = (int(Field.CREATE_REVISION), int(Operator.EQUAL), MAX_SIGNED)
+    void = tuple((*each[:2], *never) if at in request.fences else each for at, each in enumerate(comparisons))
+    return request._replace(arguments=(void, *branches))

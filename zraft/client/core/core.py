@@ -1,0 +1,524 @@
+"""The client's protocol state machine, without sockets, clocks or threads.
+
+Time is passed in as `now`, in monotonic seconds. A runner drives the core with this loop:
+
+    for each received frame:              core.on_frame(endpoint, frame, now)
+    core.tick(now)                        # after the frames, so that their senders do not appear silent
+    for endpoint in core.dropped_endpoints():
+        close its DEALER, if one is open
+    for outgoing in core.frames_to_send(now):
+        send outgoing.frame to outgoing.endpoint without blocking, opening a DEALER if necessary
+        if the send fails:                core.on_send_failed(outgoing, now)
+    poll until core.next_wakeup(now)      # the same `now`, or timers that became due since would be missed
+    if one of core.refused_endpoints() became writable: core.on_writable(endpoint, now)
+
+`submit` may be called between any two steps. Its `on_done(value, error)` callback runs exactly once, from within a
+method of the core. On a closed core, `submit` itself runs it.
+
+Writes are applied exactly once: every attempt carries the same session and sequence number, and nodes apply the first
+and return its result for the duplicates. Sessions are valid in one cluster only; see `cluster_check`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from math import inf
+from typing import Any
+
+from zraft.client.connection_log import ConnectionLog
+from zraft.client.leases import KeptLeases
+from zraft.client.core.calls import CLOSED, Calls
+from zraft.client.core.carry_over import CarryOver, with_void_fences
+from zraft.client.core.cluster_check import ClusterCheck
+from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery
+from zraft.client.core.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
+from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
+from zraft.client.core.route import Random, Route, timeout_reason, trouble
+from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
+from zraft.client.core.term_check import TermChecks
+from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
+from zraft.errors import InvalidRequest, ZraftError
+from zraft.protocol.codec import CodecError, ResultCode, decode_result
+from zraft.protocol.permissions import PERMISSION_DENIED
+from zraft.protocol.wire import KINDS_WITH_RESULT, ReplyStatus, WireError, unpack_replies
+
+OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
+
+_IN_TERM = int(ReplyStatus.IN_TERM)
+_OK, _OK_CODE = int(ReplyStatus.OK), int(ResultCode.OK)
+
+
+class ClientCore:
+    """The protocol state of one client: one session and any number of requests in flight.
+
+    `endpoints` must not be empty, and is tried in order. More endpoints are learned from redirects and through
+    `discovery`. `rng` supplies the jitter for retries.
+    """
+
+    def __init__(self, endpoints: Sequence[str], rng: Random) -> None:
+        self.given_endpoints = endpoints
+        self._route = Route(endpoints, rng)
+        self._discovery = Discovery(self._route)
+        self._outbox = RequestOutbox()
+        self._checks = TermChecks(self._route)
+        self._calls = Calls()
+        self._cluster = ClusterCheck(self._route, self._calls)
+        self._carry_over = CarryOver(self._calls, self._outbox)
+        self._log = ConnectionLog()
+        self.leases = KeptLeases(self.submit)
+        self._opening = False
+        self._probe: Call | None = None  # see _look_for_leader
+        self._trouble = ""  # the most recent failure, for error messages
+
+    # ---- the caller's side ---------------------------------------------------------------------------------------
+
+    @property
+    def endpoints(self) -> list[str]:
+        """All known endpoints: the configured ones, then the discovered ones."""
+        return self._route.endpoints
+
+    def submit(self, request: Request, deadline: float, on_done: OnDone, endpoint: str | None = None) -> Call:
+        """Queue a request for the leader, or for the node at `endpoint`. Return a handle for `cancel`.
+
+        `on_done(value, None)` or `on_done(None, error)` is called once, no later than shortly after `deadline`.
+        """
+        call = Call(request, deadline, on_done, endpoint is not None)
+        error: ZraftError | None = None
+        if self._calls.closed:
+            error = self._calls.failure(call, self._calls.closed)
+        elif request.origin is not None:
+            error = self._cluster.watch_error(request.origin)
+        if error is not None:
+            call.done = True
+            on_done(None, error)
+            return call
+        self._calls.add(call)
+        if endpoint is not None:
+            call.link = self._route.link(endpoint)
+            call.link.pinned.append(call)
+        else:
+            self._outbox.add(call)
+        return call
+
+    def cancel(self, call: Call) -> None:
+        """Drop a call without running its callback. It is not sent again, but may still take effect."""
+        if not call.done:
+            self._calls.end(call)
+
+    def close(self, deadline: float, on_closed: Callable[[], None], why: str = CLOSED) -> None:
+        """Fail all calls, reject new ones and close the session. `on_closed` runs afterwards, or at `deadline`."""
+        self._calls.closed = why
+        self.leases.close(why != CLOSED)
+        for call in list(self._calls.live):
+            self._calls.give_up(call, why)
+        self._drop_done()
+        session, self._outbox.session = self._outbox.session, None
+        if session is None:
+            on_closed()
+            return
+        call = Call(CLOSE_SESSION, deadline, lambda value, error: on_closed(), False)
+        self._calls.add(call)
+        self._outbox.add(number(session, call))
+
+    # ---- the network's side: out ---------------------------------------------------------------------------------
+
+    def frames_to_send(self, now: float) -> Iterator[Outgoing]:
+        """Yield the frames that are due. Report a failed send with `on_send_failed` before taking the next frame."""
+        route, outbox = self._route, self._outbox
+        if route.all_failed:
+            route.all_failed = False
+            self._discovery.hurry(now)
+            if route.is_searching and not self._calls.closed:
+                self._log.on_search_failed(self._trouble, now)
+        if now >= self._cluster.ask_at and not self._calls.closed:
+            self._cluster.ask(outbox.is_waiting(), now)
+        for link in list(route.links.values()):
+            if link.ping_due:
+                link.ping_due = False
+                yield outbox.ping(link.endpoint)
+            while link.pinned and now >= link.may_send_pinned_at():
+                outgoing = outbox.pack_pinned(link, route.room(link), now)
+                if outgoing is None:
+                    break
+                yield outgoing
+        if now >= self._discovery.due_at and not self._calls.closed:
+            link, call = self._discovery.ask(now)
+            self._calls.add(call)
+            yield outbox.pack_alone(link, call, now)
+        if self._cluster.is_agreed:
+            yield from self._frames_for_leader(now)
+
+    def _frames_for_leader(self, now: float) -> Iterator[Outgoing]:
+        route, outbox = self._route, self._outbox
+        if (outbox.writes or outbox.renewals) and outbox.session is None and not self._opening:
+            self._open_session(now)
+        if route.is_searching and (outbox.watches or any(link.is_silent for link in route.links.values())):
+            self._look_for_leader(now)
+        # A leader that is too busy for other requests still admits renewals.
+        while outbox.renewals and (now >= route.hold_until or not route.is_searching) and route.target.may_send(now):
+            outgoing = outbox.pack_renewals(route.target, route.room(route.target, RENEWAL_RESERVE), now)
+            if outgoing is None:
+                break
+            yield outgoing
+        while (outbox.ready or outbox.writes) and now >= route.hold_until and route.target.may_send(now):
+            check = self._checks.begin(outbox.ready_calls(), outbox.new_request_id, now)
+            outgoing = outbox.pack(route.target, route.room(route.target), now, check)
+            if outgoing is None:
+                break
+            yield outgoing
+            if check is not None:
+                yield outbox.ask_term(check)
+        while outbox.watches and not route.is_searching and now >= route.hold_until and route.target.may_send(now):
+            outgoing = outbox.pack_watches(route.target, now)
+            if outgoing is not None:
+                yield outgoing
+
+    def on_send_failed(self, outgoing: Outgoing, now: float, trouble: str = "", is_cut: bool = False) -> None:
+        """Requeue the calls of a frame that ZeroMQ did not accept.
+
+        `trouble` says why there is no connection, if known. `is_cut` means that frames accepted earlier for this
+        endpoint are lost too.
+        """
+        link = self._route.links[outgoing.endpoint]
+        self._outbox.unsend(link, outgoing.calls)
+        link.refused_at, link.trouble = now, trouble
+        self._checks.on_refused(link)
+        if any(call.pinned for call in outgoing.calls):
+            link.pinned_hold_until = now + REFUSED_GRACE_SECONDS
+        if is_cut or not outgoing.calls or (link.connected and not link.pending):
+            # A failed ping, or a failed send on an idle link, means that the link is down and not merely congested.
+            self._fail_over(link, now)
+        for call in outgoing.calls:
+            if call.request is ASK_ENDPOINTS:
+                self._calls.give_up(call, f"{link.endpoint} cannot be reached")  # another link will do
+
+    def on_shortage(self, outgoing: Outgoing, now: float, shortage: str, is_cut: bool = False) -> None:
+        """Like `on_send_failed`, if the process has run out of file descriptors, as described by `shortage`."""
+        trouble = f"cannot be used: {shortage}"
+        self._calls.note_shortage(self._route.links[outgoing.endpoint], trouble, now)
+        self.on_send_failed(outgoing, now, trouble, is_cut)
+
+    def refused_endpoints(self) -> list[str]:
+        """Return the endpoints whose last send failed. The runner should report when they become writable."""
+        return [link.endpoint for link in self._route.links.values() if link.refused_at is not None]
+
+    def dropped_endpoints(self) -> set[str]:
+        """Return and clear the set of endpoints whose sockets should be closed."""
+        dropped, self._route.dropped = self._route.dropped, set()
+        return dropped
+
+    def on_writable(self, endpoint: str, now: float) -> None:
+        link = self._route.links.get(endpoint)
+        if link is not None:
+            self._route.writable(link)
+
+    # ---- the network's side: in ----------------------------------------------------------------------------------
+
+    def on_frame(self, endpoint: str, frame: bytes, now: float) -> None:
+        """Process a frame from `endpoint`. A malformed frame resets the connection."""
+        link = self._route.links.get(endpoint)
+        if link is None:
+            return  # a late response on a dropped link
+        try:
+            life, items = unpack_replies(frame)
+        except WireError as error:
+            self._trouble = f"{endpoint} sent a malformed frame: {error}"
+            self._route.hang_up(link)
+            return
+        if link.is_silent:
+            self._route.on_silence_ended(link)
+        link.heard(now)
+        if self._discovery.due_at == inf and self._cluster.is_agreed:
+            self._discovery.due_at = now
+        oldest_id = next(iter(link.pending), 0)
+        for wire_id, status, body in items:
+            request_id, count = split_request_id(wire_id)
+            link.reached_id = max(link.reached_id, request_id)
+            if request_id == oldest_id:
+                link.advanced_at = now
+            if count == 1:
+                self._on_reply(link, request_id, status, body, now)
+                continue
+            bodies = split_results(body, count) if status == _OK else [body] * count
+            for one, its_body in enumerate(bodies, start=request_id):
+                self._on_reply(link, one, status, its_body, now)
+        if now >= self._checks.due_at:
+            self._settle_checks(now)
+        if life != link.life:
+            self._on_frontend_restart(link, life)
+        if self._cluster.round is not None:
+            self._settle_cluster(now)
+
+    def _on_reply(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
+        current = link.pending.pop(request_id, None) or link.watches.pop(request_id, None)
+        call = current or link.lost.pop(request_id, None)
+        if call is None:
+            return self._checks.on_statement(link, request_id, status, body)  # or a ping or completed call
+        if current is not None:
+            call.link = None
+        if request_id == call.in_term_id:
+            self._on_reply_in_term(call, link, status, body, current is not None, now)
+        elif status == _OK:
+            self._on_ok(call, link, body, current is not None, now)
+        else:
+            self._on_refusal(call, link, status, body, current is not None, now)
+
+    def _on_reply_in_term(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
+        """Handle the response to a READ_IN_TERM. `current` is false if the call has been retried as a plain READ."""
+        if status == _IN_TERM:
+            if current and not self._checks.on_conditional(call, link, body, now):
+                self._outbox.put_back(call)
+        elif status == _OK:
+            self._checks.pause(now)  # the leader prefers to confirm its leadership itself
+            self._on_ok(call, link, body, current, now)
+        elif status == ReplyStatus.INVALID:  # probably an older node; a truly invalid query fails as a READ too
+            self._checks.pause(now)
+            if current:
+                self._outbox.put_back(call)
+        else:
+            self._on_refusal(call, link, status, body, current, now)
+
+    def _settle_checks(self, now: float) -> None:
+        """Deliver the conditional responses that were confirmed, and retry the other reads."""
+        valid, refuted = self._checks.take_settled(now)
+        for call, link, result in valid:
+            self._on_ok(call, link, result, True, now)
+        for call in reversed(refuted):
+            self._outbox.put_back(call)
+
+    def _on_ok(self, call: Call, link: Link, body: bytes, current: bool, now: float) -> None:
+        kind = call.request.kind
+        try:
+            if kind in KINDS_WITH_RESULT:
+                result = decode_result(body)
+                if kind != READ_HERE and self._route.settled(link):
+                    self._on_leader_found(link, now)
+                if result[0] != _OK_CODE and result[0] != call.request.accepted_code:
+                    self._on_result(call, link.endpoint, result, current, now)
+                    return
+                value = call.request.convert(result)
+            else:
+                value = call.request.convert((0, body))
+        except (CodecError, WireError, LookupError, TypeError, ValueError, RecursionError) as error:
+            self._calls.give_up(call, f"{link.endpoint} sent a malformed response ({error})")
+            return
+        if call.request.returns_revision:
+            self._cluster.revision_cluster_id = self._cluster.cluster_id
+        self._calls.end(call)
+        call.on_done(value, None)
+
+    def _on_result(self, call: Call, endpoint: str, result: tuple[Any, ...], current: bool, now: float) -> None:
+        """Handle a state machine result other than OK."""
+        code = result[0]
+        if code == ResultCode.BAD_COMMAND:
+            text = str(result[1]) if len(result) > 1 else "unknown command"
+            self._calls.refuse(call, text, endpoint)
+        elif code == ResultCode.SESSION_UNKNOWN:
+            call.attempts_in_doubt -= 1
+            if current:
+                self._on_session_unknown(call)
+        elif code == ResultCode.TOO_MANY_UNANSWERED:
+            call.attempts_in_doubt -= 1
+            if current:
+                self._outbox.add(call)
+                self._route.hold(now)
+        elif (error := refusal(call.request, code, result[-1])) is not None:
+            self._calls.end(call)
+            call.on_done(None, error)
+        else:  # a code from a newer version, or ALREADY_ANSWERED, which is impossible for an unsettled number
+            self._calls.give_up(call, f"unexpected result code {code}")
+
+    def _on_session_unknown(self, call: Call) -> None:
+        # Neither this attempt nor a later one can take effect, but an earlier one may have before the session expired.
+        # The command may move to a new session only if there was no such attempt.
+        if call.session is self._outbox.session:
+            self._outbox.session = None
+        if call.attempts_in_doubt or call.request is CLOSE_SESSION:
+            self._calls.give_up(call, "the session expired")
+            return
+        call.session = None
+        self._outbox.add(call)
+
+    def _on_refusal(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
+        """Handle a reply status other than OK. `current` is false if the call has already been retried."""
+        text = body.decode(errors="replace")
+        if status in (ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.OTHER_CLUSTER):
+            call.attempts_in_doubt -= 1
+        elif status in (ReplyStatus.INVALID, ReplyStatus.REFUSED, ReplyStatus.FORBIDDEN):
+            self._route.refused(is_forbidden=status == ReplyStatus.FORBIDDEN and not text.startswith(PERMISSION_DENIED))
+            return self._calls.refuse(call, text or "rejected by the node", link.endpoint, status)
+        elif status != ReplyStatus.UNKNOWN or not call.request.repeatable:
+            return self._calls.give_up(
+                call, f"{link.endpoint} does not know the outcome of the request (status {status})"
+            )
+        if not current:
+            if status == ReplyStatus.NOT_LEADER:
+                self._route.late_hint(text)
+            return
+        self._trouble = trouble(link.endpoint, status, text)
+        if status == ReplyStatus.NOT_LEADER and self._route.is_lost(text, now):
+            self._trouble += ", which this client cannot reach"
+        if status == ReplyStatus.OTHER_CLUSTER:
+            self._cluster.doubt()
+        if call.pinned:
+            return self._calls.give_up(call, self._trouble)
+        self._outbox.add(call)
+        if status == ReplyStatus.NOT_LEADER:
+            self._route.not_leader(link, text, now)
+        elif status == ReplyStatus.OTHER_CLUSTER:
+            self._route.lost(link, now)
+        else:
+            link.window.on_busy(call.request_id)
+            self._route.busy(link, now)
+
+    def _on_frontend_restart(self, link: Link, life: int) -> None:
+        """Retry the calls that were sent before the node's frontend restarted, because it has lost them."""
+        link.life = life
+        orphans = [call for call in link.calls() if call.sent_life is not None and call.sent_life != life]
+        self._retry(link, orphans, "was restarted")
+
+    # ---- time ----------------------------------------------------------------------------------------------------
+
+    def tick(self, now: float) -> None:
+        """Run the timers for lease renewals, deadlines, pings, silent links and retries."""
+        if now >= self.leases.due_at:
+            self.leases.tick(now)
+        if now >= self._calls.next_expiry:
+            self._expire(now)
+        target = self._route.target
+        unreachable = target.refused_at is not None and not target.pending and target.may_send(now)
+        if unreachable and (self._outbox.ready or self._outbox.writes or self._outbox.renewals):
+            self._fail_over(target, now)
+        if now >= self._checks.due_at:
+            self._settle_checks(now)
+        if self._cluster.round is not None:
+            self._settle_cluster(now)
+        if self._carry_over.waiting:
+            self._carry_over.settle(now)
+        for link in list(self._route.links.values()):
+            if link.pending or link.watches:
+                self._check_link(link, now)
+
+    def next_wakeup(self, now: float) -> float | None:
+        """Return when `tick` and `frames_to_send` must run next, or None if no timer is pending.
+
+        `now` must be the value that was last passed to them.
+        """
+        wakeup = min(self._calls.next_expiry, self._checks.due_at, self.leases.due_at, self._carry_over.due_at)
+        is_waiting = self._outbox.is_waiting()
+        if not self._calls.closed:
+            wakeup = min(wakeup, self._discovery.due_at, self._cluster.due_at(is_waiting))
+        wakeup = min(wakeup, self._route.next_wakeup(is_waiting and self._cluster.is_agreed, now))
+        return None if wakeup == inf else wakeup
+
+    def _check_link(self, link: Link, now: float) -> None:
+        is_silent = link.ignores_ping(now)
+        if is_silent or (link.is_silent and not self._route.is_searching):
+            self._fail_over(link, now, is_silent)
+        elif overdue := link.overdue(now):
+            self._retry(link, overdue, "does not respond")
+            self._route.not_leader(link, "", now)
+
+    def _fail_over(self, link: Link, now: float, is_silent: bool = False) -> None:
+        """Fail over from a link that is down or silent.
+
+        A silent link may just be transferring a large message, so its calls move only after another node has proved to
+        be the leader. Calls that need no leader move immediately.
+        """
+        why = link.trouble or ("does not respond" if link.connected else "cannot be reached")
+        self._trouble = f"{link.endpoint} {why}"
+        link.begin_waiting(now)
+        calls = [call for call in link.calls() if not call.pinned and call.request.repeatable]
+        may_wait = is_silent and (self._route.is_searching or link is self._route.target)
+        movable = [call for call in calls if not may_wait or self._moves_without_leader(call)]
+        link.is_silent = len(movable) < len(calls)
+        self._retry(link, movable, why)
+        self._route.lost(link, now)
+
+    def _moves_without_leader(self, call: Call) -> bool:
+        # A stale read tries each node only once, because repeating a large response would congest a slow link.
+        may_move = call.request.kind == READ_HERE and len(call.earlier) + 1 < len(self.endpoints)
+        return may_move or call is self._probe
+
+    def _retry(self, link: Link, calls: Sequence[Call], why: str) -> None:
+        """Retry, in their original order, calls whose latest attempt on `link` appears to be lost."""
+        for call in reversed(calls):
+            if call.request.repeatable:
+                link.set_aside(call)
+                self._outbox.put_back(call)
+            else:
+                self._calls.give_up(call, f"{link.endpoint} {why}")
+
+    def _expire(self, now: float) -> None:
+        late = self._calls.take_late(now)
+        for call in late:
+            self._calls.give_up(
+                call, timeout_reason(call, self._route, self._cluster.blocked_reason() or self._trouble)
+            )
+        if late:
+            self._drop_done()
+
+    def _drop_done(self) -> None:
+        self._outbox.drop_done()
+        for link in self._route.links.values():
+            link.pinned = deque(call for call in link.pinned if not call.done)
+
+    # ---- the cluster ---------------------------------------------------------------------------------------------
+
+    def _settle_cluster(self, now: float) -> None:
+        cluster, before = self._cluster, self._cluster.cluster_id
+        if not cluster.settle(now):
+            return
+        if cluster.cluster_id != before:
+            self._switch_cluster(before, now)
+        elif cluster.dispute_timed_out(now):
+            for call in self._outbox.take_all():
+                self._calls.give_up(call, cluster.trouble)
+
+    def _switch_cluster(self, old_id: int, now: float) -> None:
+        """Adopt the first cluster (`old_id` is 0) or a replacement, which invalidates sessions and revisions."""
+        new_id = self._cluster.cluster_id
+        pending = [call for call in self._calls.live if not call.pinned]
+        self._outbox.start_over(new_id)
+        self._checks = TermChecks(self._route)
+        self._discovery.due_at = inf
+        self.leases.close(are_lost=True)
+        if old_id:
+            self._log.on_replaced(old_id, new_id)
+        for call in pending:
+            origin = call.request.origin
+            if origin is not None and not call.done and (error := self._cluster.watch_error(origin)) is not None:
+                self._calls.end(call)
+                call.on_done(None, error)
+            elif old_id:
+                call.request = with_void_fences(call.request)
+        self._carry_over.begin(pending, new_id, now)
+
+    def _on_leader_found(self, link: Link, now: float) -> None:
+        self._discovery.due_at = now
+        self._log.on_leader_found(link.endpoint, now)
+
+    def _look_for_leader(self, now: float) -> None:
+        # A watch may get no response for seconds, so probe for the leader with a cheap read.
+        if self._probe is None or self._probe.done:
+            self._probe = self.submit(get_value(b""), now + OPEN_SECONDS, lambda value, error: None)
+
+    # ---- sessions ------------------------------------------------------------------------------------------------
+
+    def _open_session(self, now: float) -> None:
+        # This is safe to retry without a session: a duplicate only opens a second session, which expires unused.
+        self._opening = True
+        call = Call(OPEN_SESSION, now + OPEN_SECONDS, self._on_session, False)
+        self._calls.add(call)
+        self._outbox.put_back(call)
+
+    def _on_session(self, value: Any, error: Exception | None) -> None:
+        self._opening = False
+        if error is None:
+            self._outbox.session = ClientSession(value)
+        elif isinstance(error, InvalidRequest):
+            for call in self._outbox.take_writes():
+                self._calls.end(call)
+                reason = str(error).removeprefix(f"{OPEN_SESSION.name}: ")
+                call.on_done(None, type(error)(f"{call.request.name}: {reason}"))

@@ -1,0 +1,84 @@
+"""Discovers the endpoints of the cluster's members.
+
+A client requests them on its first connection, after every successful or failed search for the leader, and
+periodically, even while idle. It therefore keeps working after all configured nodes have been replaced.
+
+Only a node that has just proved to be the leader, or to reach it, can remove endpoints. A removed or partitioned node
+reports a stale membership, so any other response can only add endpoints. A superseded response still adds them, because
+during a search every response may arrive after the next request.
+"""
+
+from __future__ import annotations
+
+import json
+from math import inf
+from typing import Any
+
+from zraft.client.core.link import Call, Link
+from zraft.client.core.route import Route
+from zraft.client.requests import Request
+from zraft.errors import ZraftError
+from zraft.protocol.wire import RequestKind
+
+ASK_EVERY_SECONDS = 10.0
+RESPONSE_SECONDS = 1.0
+# The retry delay after a timeout or an empty response.
+ASK_AGAIN_SECONDS = 1.0
+# The minimum interval between requests while no leader can be found.
+ASK_IN_SEARCH_SECONDS = 0.1
+
+
+def _to_endpoints(result: tuple[Any, ...]) -> list[str]:
+    endpoints = json.loads(result[1])
+    if not isinstance(endpoints, list) or not all(isinstance(endpoint, str) for endpoint in endpoints):
+        raise ValueError("the endpoints are not a list of strings")
+    return endpoints
+
+
+ASK_ENDPOINTS = Request("endpoints", int(RequestKind.ENDPOINTS), _to_endpoints)
+
+
+class Discovery:
+    """Schedules discovery requests. `due_at` is the time of the next one, or inf until a node has been reached."""
+
+    def __init__(self, route: Route) -> None:
+        self.due_at = inf
+        self._route = route
+        self._asked = 0
+        self._last_authoritative = 0  # the number of the latest request to an authoritative node
+        self._asked_at = -inf
+        self._last_asked = ""
+
+    def hurry(self, now: float) -> None:
+        """Bring the next request forward, because a search for the leader has failed."""
+        if self.due_at != inf:
+            self.due_at = min(self.due_at, max(now, self._asked_at + ASK_IN_SEARCH_SECONDS))
+
+    def ask(self, now: float) -> tuple[Link, Call]:
+        """Return the next request with its link, and schedule the following one on the assumption that it succeeds."""
+        route = self._route
+        proven = route.take_proof()
+        link = route.target if proven else route.next_known(self._last_asked, now)
+        self._asked += 1
+        self._asked_at = now
+        self._last_asked = link.endpoint
+        self.due_at = now + ASK_EVERY_SECONDS
+        number = self._asked
+        if proven:
+            self._last_authoritative = number
+
+        def on_done(endpoints: Any, error: ZraftError | None) -> None:
+            if number == self._asked:
+                self._on_response(endpoints or [], proven, now)
+            elif number > self._last_authoritative:
+                self._route.add_known(endpoints or [])
+
+        return link, Call(ASK_ENDPOINTS, now + RESPONSE_SECONDS, on_done, True)
+
+    def _on_response(self, endpoints: list[str], proven: bool, asked_at: float) -> None:
+        if not endpoints:
+            self.due_at = asked_at + ASK_AGAIN_SECONDS + RESPONSE_SECONDS
+        elif proven:
+            self._route.replace_known(endpoints)
+        else:
+            self._route.add_known(endpoints)

@@ -1,0 +1,266 @@
+"""The state of one call (`Call`) and of one connection to a node (`Link`)."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from zraft.client.core.byte_window import ByteWindow
+from zraft.client.core.session import ClientSession
+from zraft.client.requests import Request
+from zraft.errors import ZraftError
+from zraft.protocol.wire import WATCH_MS
+
+OnDone = Callable[[Any, ZraftError | None], None]
+
+# How long to wait after a failed send before retrying the link or failing over.
+REFUSED_GRACE_SECONDS = 0.03
+
+# A link with pending requests is pinged after the first interval of silence, and skipped after the second. Its node may
+# be down, or a large message may be in transit.
+PING_AFTER_SECONDS = 0.1
+SILENT_AFTER_PING_SECONDS = 0.3
+
+# A node that responds to a ping while many calls wait is congested. Frequent pings from all clients would add to its
+# load, so they slow down for a while. Clients with few calls, such as lock holders, keep failing over quickly.
+CONGESTED_CALLS = 16
+CONGESTED_SECONDS = 5.0
+PING_CONGESTED_AFTER_SECONDS = 0.6
+
+# A live link can lose a request when it reconnects. Once a later request has a response, an attempt is retried after
+# this delay, plus an allowance for its size. The delay doubles each time, because the request may just be slow to
+# commit. Retries after a rejection or a lost link do not double it, since there can be thousands without a leader.
+REPEAT_AFTER_SECONDS = 1.0
+REPEATED_BYTES_A_SECOND = 50_000
+MAX_BACKOFF_FACTOR = 8
+SCAN_EVERY_SECONDS = 0.25  # the interval between scans for overdue attempts
+
+# Without changes, a node holds a watch for this long, so a link with only watches is pinged less often.
+WATCH_SECONDS = WATCH_MS / 1000
+PING_WATCHED_AFTER_SECONDS = 1.0
+
+
+class Call:
+    """A request from submission to completion.
+
+    Each *attempt* to send it has its own request id, so that every response identifies its attempt.
+
+    Attributes:
+        attempts_in_doubt: How many attempts may take or have taken effect: ZeroMQ accepted them, and no node has
+            rejected them.
+        number: The sequence number in `session`. It is the same for every attempt, so that nodes can deduplicate.
+        size_bytes: The approximate size in a frame.
+    """
+
+    __slots__ = (
+        "attempts_in_doubt",
+        "backoff_factor",
+        "deadline",
+        "done",
+        "earlier",
+        "in_term_id",
+        "link",
+        "number",
+        "on_done",
+        "pinned",
+        "request",
+        "request_id",
+        "sent_at",
+        "sent_life",
+        "session",
+        "shortage",
+        "size_bytes",
+    )
+
+    def __init__(self, request: Request, deadline: float, on_done: OnDone, pinned: bool) -> None:
+        self.request = request
+        self.deadline = deadline
+        self.on_done = on_done
+        self.pinned = pinned
+        """Whether the call is for one specific node rather than for the leader."""
+        self.size_bytes = len(request.body)
+        self.session: ClientSession | None = None
+        self.number = 0
+        self.done = False
+        self.attempts_in_doubt = 0
+        self.backoff_factor = 1
+        """The multiplier of the retry delay, for exponential backoff."""
+        self.shortage = ""
+        """The lack of file descriptors that held the call up shortly before its deadline, or ""."""
+        # These describe the latest attempt. For a pinned call, `link` is also set before it is sent.
+        self.link: Link | None = None
+        self.request_id = 0
+        self.sent_life: int | None = None
+        self.sent_at = 0.0
+        self.in_term_id = 0
+        """The id of the attempt that was sent as READ_IN_TERM, or 0. A call has at most one."""
+        # Attempts that are presumed lost. Late responses to them are still accepted.
+        self.earlier: tuple[tuple[Link, int], ...] = ()
+
+    def is_overdue(self, now: float) -> bool:
+        """Return whether the latest attempt is old enough to be retried."""
+        # A pinned call is retried when its frontend restarts. That goes unnoticed if the node had never responded.
+        may_retry = self.request.repeatable and (not self.pinned or self.sent_life is None)
+        wait = REPEAT_AFTER_SECONDS + self.size_bytes // REPEATED_BYTES_A_SECOND
+        return may_retry and now - self.sent_at >= wait * self.backoff_factor
+
+    def withdraw(self) -> None:
+        """Abandon all attempts, so that late responses are ignored."""
+        if self.link is not None:
+            self.link.forget(self)
+        for link, request_id in self.earlier:
+            link.lost.pop(request_id, None)
+        self.earlier = ()
+
+
+class Link:
+    """The state of the connection to one endpoint. Times are in monotonic seconds."""
+
+    __slots__ = (
+        "advanced_at",
+        "congested_until",
+        "connected",
+        "dead_until",
+        "endpoint",
+        "heard_at",
+        "is_silent",
+        "life",
+        "lost",
+        "pending",
+        "ping_due",
+        "ping_sent_at",
+        "pinned",
+        "pinned_hold_until",
+        "quiet_since",
+        "reached_id",
+        "refused_at",
+        "scan_at",
+        "trouble",
+        "watches",
+        "window",
+    )
+
+    def __init__(self, endpoint: str) -> None:
+        self.endpoint = endpoint
+        self.pending: dict[int, Call] = {}
+        """The calls that await a response, by request id, in the order in which they were sent."""
+        self.window = ByteWindow(self.pending)
+        self.advanced_at = -inf
+        """When the oldest pending call last got a response. While that goes on, later calls are queued, not lost."""
+        self.watches: dict[int, Call] = {}
+        """The pending watches. They are separate because they are long polls, and exempt from the in-flight limit."""
+        self.lost: dict[int, Call] = {}
+        """The calls whose attempt on this link is presumed lost, by request id."""
+        self.pinned: deque[Call] = deque()
+        """The unsent calls for this specific endpoint."""
+        self.pinned_hold_until = 0.0
+        """When pinned calls may be retried after a failed send. Unlike `refused_at`, a leader search does not
+        reset it.
+        """
+        self.life: int | None = None
+        """The incarnation of the node's frontend, according to its last response."""
+        self.heard_at = -inf
+        self.connected = False
+        """Whether a connection was ever established. If so, a failed send suggests that it has been lost."""
+        self.refused_at: float | None = None
+        """The time of the last failed send, or None once the socket is writable again."""
+        self.trouble = ""
+        """The reason why connecting to the node fails, or "" if no failure is known."""
+        self.dead_until = 0.0
+        self.quiet_since = 0.0
+        self.congested_until = -inf
+        self.ping_sent_at: float | None = None
+        self.ping_due = False
+        self.scan_at = 0.0
+        self.is_silent = False
+        """Whether the link was skipped after a missed ping, but still holds calls."""
+        self.reached_id = 0
+        """The highest request id with a response. Every earlier request has either arrived or been lost."""
+
+    def heard(self, now: float) -> None:
+        """Record that a frame has arrived, which proves that the link works."""
+        if self.ping_sent_at is not None and len(self.pending) >= CONGESTED_CALLS:
+            self.congested_until = now + CONGESTED_SECONDS
+        self.begin_waiting(now)
+        self.heard_at = now
+        self.dead_until = 0.0
+        self.refused_at = None
+        self.pinned_hold_until = 0.0
+        self.connected = True
+        self.trouble = ""
+        self.is_silent = False
+
+    def begin_waiting(self, now: float) -> None:
+        """Restart the silence timer, so that time without pending requests does not count."""
+        self.quiet_since = now
+        self.ping_sent_at = None
+        self.ping_due = False
+
+    def silence_ends_at(self) -> float:
+        """Return when continued silence triggers a ping or, after a ping, a failover."""
+        if self.ping_sent_at is not None:
+            return self.ping_sent_at + SILENT_AFTER_PING_SECONDS
+        if not self.pending or self.is_silent:
+            return self.quiet_since + PING_WATCHED_AFTER_SECONDS
+        is_congested = self.quiet_since < self.congested_until
+        return self.quiet_since + (PING_CONGESTED_AFTER_SECONDS if is_congested else PING_AFTER_SECONDS)
+
+    def ignores_ping(self, now: float) -> bool:
+        """Return whether a ping has timed out. Schedule a ping if one is due."""
+        if now < self.silence_ends_at():
+            return False
+        if self.ping_sent_at is not None:
+            return True
+        self.ping_sent_at = now
+        self.ping_due = True
+        return False
+
+    def is_dead(self, now: float) -> bool:
+        """Return whether the link failed recently and should be skipped."""
+        return now < self.dead_until
+
+    def may_send(self, now: float) -> bool:
+        """Return whether the backoff after the last failed send has elapsed."""
+        return self.refused_at is None or now >= self.may_send_at()
+
+    def may_send_at(self) -> float:
+        """Return the time at which `may_send` becomes true."""
+        return 0.0 if self.refused_at is None else self.refused_at + REFUSED_GRACE_SECONDS
+
+    def may_send_pinned_at(self) -> float:
+        """Return the earliest time at which a pinned call may be sent."""
+        return max(self.may_send_at(), self.pinned_hold_until)
+
+    def has_calls(self) -> bool:
+        """Return whether any call is queued for this link or could still get a response from it."""
+        return bool(self.pending or self.pinned or self.lost or self.watches)
+
+    def calls(self) -> list[Call]:
+        """Return the calls whose latest attempt is pending on this link."""
+        return [*self.pending.values(), *self.watches.values()]
+
+    def overdue(self, now: float) -> list[Call]:
+        """Return the calls that are due for a retry. Scans are rate-limited."""
+        oldest = [next(iter(calls.values())).sent_at for calls in (self.pending, self.watches) if calls]
+        if now - min(oldest) < REPEAT_AFTER_SECONDS or now < self.scan_at:
+            return []
+        self.scan_at = now + SCAN_EVERY_SECONDS
+        arrived = [call for call in self.pending.values() if call.request_id < self.reached_id]
+        is_advancing = now - self.advanced_at < REPEAT_AFTER_SECONDS
+        overdue = [] if is_advancing else [call for call in arrived if call.is_overdue(now)]
+        for call in overdue:
+            call.backoff_factor = min(2 * call.backoff_factor, MAX_BACKOFF_FACTOR)
+        latest = now - WATCH_SECONDS - REPEAT_AFTER_SECONDS
+        return overdue + [call for call in self.watches.values() if call.sent_at <= latest]
+
+    def forget(self, call: Call) -> Call | None:
+        """Stop waiting for the latest attempt of `call`. Return the call, or None if it was not pending."""
+        return self.pending.pop(call.request_id, None) or self.watches.pop(call.request_id, None)
+
+    def set_aside(self, call: Call) -> None:
+        """Presume that the latest attempt of `call` is lost, but still accept a late response."""
+        if self.forget(call) is not None:
+            self.lost[call.request_id] = call
+            call.earlier += ((self, call.request_id),)

@@ -1,0 +1,333 @@
+"""Queues unsent calls, and packs them into frames."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any, NamedTuple
+
+from zraft.client.core.byte_window import SMALL_BYTES
+from zraft.client.core.link import Call, Link
+from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
+from zraft.client.core.term_check import MAX_CHECKED_READS, TermCheck
+from zraft.client.requests import COMMAND, OPEN_SESSION, WATCH, WRITE
+from zraft.protocol.codec import (
+    CodecError,
+    Op,
+    ResultCode,
+    batch_results,
+    decode_result,
+    pack_batch,
+    pack_command,
+)
+from zraft.protocol.limits import MAX_BATCH_COMMANDS
+from zraft.protocol.wire import RequestKind, cluster_text, pack_requests
+
+# Half of the frame size that a node accepts, which leaves ample room for the envelopes.
+MAX_FRAME_BODY_BYTES = 4 * 1024 * 1024
+
+# Nodes accept more, but smaller frames let a node start on the first calls while the rest are being sent. Frames of
+# 1,024 calls cost about 10% of the throughput, and batches of 64 or 128 writes about 15%.
+MAX_CALLS_PER_FRAME = 256
+
+# A batch of writes becomes one log entry. A single write may exceed this limit.
+MAX_BATCH_BYTES = 128 * 1024
+
+# The maximum encoded size of a write without its arguments.
+_WRITE_OVERHEAD_BYTES = 64
+
+# A batch is one request whose calls have consecutive ids. Its wire id holds the id of the first call and, in these low
+# bits, the number of additional calls.
+_MORE_BITS = 10
+_MORE_MASK = (1 << _MORE_BITS) - 1
+
+
+def split_request_id(wire_id: int) -> tuple[int, int]:
+    """Split a wire id into the request id of the first call and the number of calls."""
+    return wire_id >> _MORE_BITS, (wire_id & _MORE_MASK) + 1
+
+
+def split_results(body: bytes, count: int) -> Sequence[bytes]:
+    """Split the result of a batch into one result per command.
+
+    If the whole batch failed, every command gets that failure. If the result is malformed, every command gets an empty
+    result, which fails to decode.
+    """
+    try:
+        result = decode_result(body)
+        return batch_results(result, count) if result[0] == ResultCode.OK else [body] * count
+    except CodecError:
+        return [b""] * count
+
+
+_READ_IN_TERM, _CLUSTER = int(RequestKind.READ_IN_TERM), int(RequestKind.CLUSTER)
+_RENEW = int(Op.RENEW)
+
+Item = tuple[int, int, bytes]
+"""A request in the form that `wire.pack_requests` expects: id, kind and body."""
+
+
+class Outgoing(NamedTuple):
+    """A frame to send to `endpoint`, and the calls that it carries. A ping carries none."""
+
+    endpoint: str
+    frame: bytes
+    calls: Sequence[Call]
+
+
+class RequestOutbox:
+    """The queues of unsent calls.
+
+    Retries and reads (`ready`) go to the leader first. New `writes` follow once the session has a sequence number
+    available. `watches` are sent in separate frames, and pinned calls are queued on their link. New lease
+    `renewals` overtake all of them, in frames of their own so that they are not batched with expensive commands.
+
+    Every frame for the leader begins with the id of the cluster that it is meant for.
+    """
+
+    def __init__(self) -> None:
+        self._last_id = 0
+        self.start_over(0)
+
+    def start_over(self, cluster_id: int) -> None:
+        """Switch to the given cluster, with empty queues and no session."""
+        self.session: ClientSession | None = None
+        self.watches: deque[Call] = deque()
+        self.ready: deque[Call] = deque()
+        self.writes: deque[Call] = deque()
+        self.renewals: deque[Call] = deque()
+        self._cluster_id = cluster_id
+        self._heading: Item = (0, _CLUSTER, cluster_text(cluster_id).encode())  # no call has the id 0
+
+    # ---- queues --------------------------------------------------------------------------------------------------
+
+    def add(self, call: Call) -> None:
+        """Append a call for the leader to the appropriate queue. Only writes that need a session wait for one."""
+        if call.request.kind in (WRITE, COMMAND) and call.session is None and call.request is not OPEN_SESSION:
+            (self.renewals if call.request.op == _RENEW else self.writes).append(call)
+        elif call.request.op == _RENEW:
+            self.ready.appendleft(call)
+        elif call.request.kind == WATCH:
+            self.watches.append(call)
+        else:
+            self.ready.append(call)
+
+    def put_back(self, call: Call) -> None:
+        """Put a call at the front of its queue, for a retry."""
+        if call.pinned and call.link is not None:
+            call.link.pinned.appendleft(call)
+        elif call.request.kind == WATCH:
+            self.watches.appendleft(call)
+        else:
+            self.ready.appendleft(call)
+
+    def is_waiting(self) -> bool:
+        """Return whether any call for the leader is queued."""
+        return bool(self.ready or self.writes or self.renewals or self.watches)
+
+    def take_writes(self) -> list[Call]:
+        """Remove and return the writes that have no sequence number yet."""
+        writes = [call for call in (*self.renewals, *self.writes) if not call.done]
+        self.renewals.clear()
+        self.writes.clear()
+        return writes
+
+    def take_all(self) -> list[Call]:
+        """Remove and return all queued calls for the leader."""
+        calls = [call for call in (*self.ready, *self.renewals, *self.writes, *self.watches) if not call.done]
+        for queue in (self.ready, self.renewals, self.writes, self.watches):
+            queue.clear()
+        return calls
+
+    def drop_done(self) -> None:
+        """Remove completed calls, which would otherwise hold memory until they reach the front of their queue."""
+        self.ready = deque(call for call in self.ready if not call.done)
+        self.writes = deque(call for call in self.writes if not call.done)
+        self.renewals = deque(call for call in self.renewals if not call.done)
+        self.watches = deque(call for call in self.watches if not call.done)
+
+    # ---- frames --------------------------------------------------------------------------------------------------
+
+    def new_request_id(self) -> int:
+        """Allocate an id for a request that has no `Call`, such as a ping."""
+        self._last_id += 1
+        return self._last_id
+
+    def ping(self, endpoint: str) -> Outgoing:
+        """Build a ping. Any response, even an error, proves that the connection works."""
+        return _pack_bare(endpoint, self.new_request_id(), int(RequestKind.PING))
+
+    def ask_term(self, check: TermCheck) -> Outgoing:
+        """Build the term request for the partner of `check`."""
+        return _pack_bare(check.partner.endpoint, check.request_id, int(RequestKind.TERM))
+
+    def ready_calls(self) -> list[Call]:
+        """Return the candidates for a term check: the `ready` calls, if they are few and no new write is queued."""
+        if self.writes or len(self.ready) > MAX_CHECKED_READS:
+            return []
+        return [call for call in self.ready if not call.done]
+
+    def pack_pinned(self, link: Link, room: int, now: float) -> Outgoing | None:
+        """Pack up to `room` calls pinned to `link` and mark them as sent. Return None if there are none."""
+        calls = self._send(link, _taken(link.pinned), room, link.pending, now)
+        return _frame(link, [], calls) if calls else None
+
+    def pack_alone(self, link: Link, call: Call, now: float) -> Outgoing:
+        """Pack a single call for `link`, with the cluster id so that a node of another cluster rejects it."""
+        return _frame(link, [self._heading], self._send(link, iter([call]), 1, link.pending, now))
+
+    def pack_watches(self, link: Link, now: float) -> Outgoing | None:
+        """Pack queued watches and mark them as sent to `link`. Return None if there are none."""
+        calls = self._send(link, _taken(self.watches), MAX_CALLS_PER_FRAME, link.watches, now)
+        for call in calls:
+            if call.request.origin is not None and not call.request.origin.cluster_id:
+                call.request.origin.cluster_id = self._cluster_id
+        return _frame(link, [self._heading], calls) if calls else None
+
+    def pack_renewals(self, link: Link, room: int, now: float) -> Outgoing | None:
+        """Pack up to `room` new renewals and mark them as sent to `link`. Return None if none can be sent."""
+        if self.session is None:
+            return None
+        numbered = map(partial(number, self.session), _taken(self.renewals))
+        calls = self._send(link, numbered, min(room, self.session.room(RENEWAL_RESERVE)), link.pending, now)
+        return _frame(link, [self._heading], calls) if calls else None
+
+    def pack(self, link: Link, room: int, now: float, check: TermCheck | None = None) -> Outgoing | None:
+        """Pack up to `room` calls for the leader and mark them as sent to `link`. Return None if none can be sent.
+
+        If `check` is given, the calls must all be reads, and they join that term check.
+        """
+        queue = self._take(_taken if link.window.has_room() else _taken_while_small)
+        calls = self._send(link, queue, room, link.pending, now)
+        if check is not None:
+            for call in calls:
+                call.in_term_id = call.request_id
+        return _frame(link, [self._heading], calls) if calls else None
+
+    def unsend(self, link: Link, calls: Sequence[Call]) -> None:
+        """Requeue the calls of a frame that ZeroMQ did not accept."""
+        for call in reversed(calls):
+            link.forget(call)
+            call.attempts_in_doubt -= 1
+            self.put_back(call)
+
+    def _send(self, link: Link, queue: Iterator[Call], room: int, waiting: dict[int, Call], now: float) -> list[Call]:
+        """Take as many calls as fit in a frame, and mark them as sent."""
+        if not link.pending and not waiting:
+            link.begin_waiting(now)
+        request_id = self._last_id
+        size_bytes = 0
+        calls: list[Call] = []
+        for call in islice(queue, min(room, MAX_CALLS_PER_FRAME)):
+            size_bytes += call.size_bytes
+            if size_bytes > MAX_FRAME_BODY_BYTES and calls:
+                self.put_back(call)
+                break
+            request_id += 1
+            call.link = link
+            call.request_id = request_id
+            call.sent_life = link.life
+            call.sent_at = now
+            call.attempts_in_doubt += 1
+            waiting[request_id] = call
+            calls.append(call)
+            if call.size_bytes > SMALL_BYTES and call.session is not None:
+                link.window.add(request_id, call.size_bytes)
+                if not link.window.has_room():
+                    break
+        self._last_id = request_id
+        return calls
+
+    def _take(self, taken: Callable[[deque[Call]], Iterator[Call]]) -> Iterator[Call]:
+        """Lazily dequeue the calls for the leader, assigning sequence numbers to new writes."""
+        yield from taken(self.ready)
+        if self.session is not None and not self.ready:  # new writes must not overtake retries
+            yield from map(partial(number, self.session), islice(taken(self.writes), self.session.room()))
+
+
+def _pack_bare(endpoint: str, request_id: int, kind: int) -> Outgoing:
+    return Outgoing(endpoint, pack_requests([(request_id << _MORE_BITS, kind, b"")]), ())
+
+
+def number(session: ClientSession, call: Call) -> Call:
+    """Assign a write its sequence number in `session`. Nodes use it to deduplicate retries."""
+    call.session = session
+    call.number = session.next_number()
+    size_bytes = _WRITE_OVERHEAD_BYTES
+    for argument in call.request.arguments:
+        size_bytes += len(argument) if type(argument) is bytes else _size_of(argument)
+    call.size_bytes = size_bytes
+    return call
+
+
+def _size_of(argument: Any) -> int:
+    """Return an upper bound for the encoded size of an argument."""
+    if isinstance(argument, tuple):
+        return 5 + sum(map(_size_of, argument))
+    return 5 + len(argument) if isinstance(argument, bytes) else 9
+
+
+def _frame(link: Link, items: list[Item], calls: Sequence[Call]) -> Outgoing:
+    """Pack `items`, followed by `calls`, into one frame."""
+    _add_calls(items, calls)
+    return Outgoing(link.endpoint, pack_requests(items), calls)
+
+
+def _add_calls(items: list[Item], calls: Sequence[Call]) -> None:
+    """Encode `calls` and append them to `items`.
+
+    Writes with consecutive sequence numbers are batched, because replicating a batch costs about as much as replicating
+    a single command.
+    """
+    begin, count = 0, len(calls)
+    while begin < count:
+        call = calls[begin]
+        session, request = call.session, call.request
+        kind = request.kind
+        end = begin + 1
+        if session is None:
+            body = request.body
+            if call.in_term_id == call.request_id:
+                kind = _READ_IN_TERM
+        else:
+            end = _end_of_batch(calls, begin)
+            if end == begin + 1:
+                body = pack_command(session.id, call.number, session.low_water, request.op, request.arguments)
+            else:
+                commands = [(one.request.op, *one.request.arguments) for one in calls[begin:end]]
+                body = pack_batch(session.id, call.number, session.low_water, commands)
+        items.append((call.request_id << _MORE_BITS | end - begin - 1, kind, body))
+        begin = end
+
+
+def _end_of_batch(calls: Sequence[Call], begin: int) -> int:
+    """Return the exclusive end of the batch that starts at index `begin`."""
+    first = calls[begin]
+    session, kind, offset = first.session, first.request.kind, first.number - begin
+    left_bytes = MAX_BATCH_BYTES - first.size_bytes
+    end = begin + 1
+    for call in calls[end : begin + MAX_BATCH_COMMANDS]:
+        left_bytes -= call.size_bytes
+        if call.session is not session or call.request.kind != kind or call.number - end != offset or left_bytes < 0:
+            break
+        end += 1
+    return end
+
+
+def _taken(queue: deque[Call]) -> Iterator[Call]:
+    """Lazily dequeue calls, skipping completed ones."""
+    while queue:
+        call = queue.popleft()
+        if not call.done:
+            yield call
+
+
+def _taken_while_small(queue: deque[Call]) -> Iterator[Call]:
+    """Like `_taken`, but stop before the first write that needs room in the `ByteWindow`."""
+    for call in _taken(queue):
+        if _WRITE_OVERHEAD_BYTES + _size_of(call.request.arguments) > SMALL_BYTES:
+            queue.appendleft(call)
+            return
+        yield call

@@ -1,0 +1,359 @@
+"""Tracks the presumed leader, and chooses the next endpoint to try when it fails."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from typing import Protocol
+
+from zraft.client.endpoints import is_endpoint
+from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link
+from zraft.protocol.wire import ReplyStatus
+
+# The backoff when there is no leader or a node is overloaded. Jitter prevents a thundering herd.
+MIN_HOLD_SECONDS = 0.020
+MAX_HOLD_SECONDS = 0.050
+
+# The client fails over from a node that has responded with only BUSY or UNKNOWN for this long.
+BUSY_SECONDS = 1.0
+
+# How long a failed link is skipped, unless a frame arrives on it first.
+DEAD_SECONDS = 1.0
+
+# A leader search that takes this long also tries the configured endpoints that are no longer members.
+LAST_RESORT_SECONDS = 1.0
+
+# The limits on requests in flight. During a search the limit is low, because each follower would reject a full window
+# in turn. Otherwise it is half of the node's own limit, above which it responds with BUSY.
+MAX_PROBES = 32
+MAX_IN_FLIGHT = 4096
+
+# The limit on known endpoints, well above any cluster size. Beyond it, the one that was silent longest is evicted.
+MAX_LINKS = 64
+
+REVOKED = "most nodes have rejected these credentials since they last worked"
+"""The reason for a timeout that ends even an indefinite wait. New credentials may just not have reached the nodes."""
+
+
+class Random(Protocol):
+    """The part of `random.Random` that the core uses."""
+
+    def uniform(self, a: float, b: float, /) -> float: ...
+
+
+class Route:
+    """The presumed leader (`target`), and the search for a new one.
+
+    When the target rejects a request, is unreachable or stays busy, the client moves to the next untried node. A
+    redirect takes priority. A redirect to a node that was already tried is followed once more after a pause and then
+    ignored, because it may be stale. After trying all nodes, the client backs off and starts over. A successful
+    response from the target ends the search.
+
+    The *known* endpoints are those of presumed members: at first the configured ones (`given`), later the discovered
+    ones. Configured endpoints that are no longer known are a last resort for the search and for discovery, used when
+    all known ones are down or the search takes too long.
+    """
+
+    def __init__(self, endpoints: Sequence[str], rng: Random) -> None:
+        self.links = {endpoint: Link(endpoint) for endpoint in endpoints}
+        self.target = self.links[endpoints[0]]
+        self.hold_until = 0.0
+        """Nothing is sent to the target before this time."""
+        self.given = list(endpoints)
+        self.is_searching = True
+        """True until the target proves that it is the leader or can reach it."""
+        self.all_failed = False
+        """Set when a search has tried all nodes without success. The core resets it."""
+        self.dropped: set[str] = set()
+        """The endpoints whose sockets the runner should close."""
+        self._known = dict.fromkeys(endpoints)
+        self._rng = rng
+        self._tried: set[str] = set()
+        self._tried_again: set[str] = set()  # tried a second time because of a redirect
+        self._searching_since = 0.0
+        self._busy_since = inf
+        self._proof = False
+
+    def link(self, endpoint: str) -> Link:
+        """Return the link to `endpoint`, creating it if necessary. The endpoint need not be a member."""
+        if endpoint not in self.links:
+            self.links[endpoint] = Link(endpoint)
+        return self.links[endpoint]
+
+    def room(self, link: Link, reserve: int = 0) -> int:
+        """Return how many more requests may be sent to `link` now."""
+        limit = MAX_PROBES if self.is_searching and link is self.target else MAX_IN_FLIGHT
+        return max(0, limit + reserve - len(link.pending))
+
+    # ---- the leader ----------------------------------------------------------------------------------------------
+
+    def settled(self, link: Link) -> bool:
+        """Record a response that proves that `link` leads or reaches the leader. Return whether this ends a search."""
+        if link is not self.target:
+            return False
+        self._proof = True
+        self._busy_since = inf
+        if not self.is_searching:
+            return False
+        self.is_searching = False
+        self._tried.clear()
+        self._tried_again.clear()
+        return True
+
+    def on_silence_ended(self, link: Link) -> None:
+        """Make `link` the target again if a large message explains its silence and no other leader has been found."""
+        if self.is_searching and any(call.size_bytes > REPEATED_BYTES_A_SECOND for call in link.pending.values()):
+            self._set_target(link)
+
+    def not_leader(self, link: Link, hint: str, now: float) -> None:
+        """Handle a NOT_LEADER response from `link`. `hint` is the leader's endpoint, or "" if unknown."""
+        if link is not self.target:
+            self.late_hint(hint)  # a response to an earlier attempt must not override the target
+            return
+        self._fail(link, now)
+        hinted = self._find(hint)
+        if hinted is None or hinted is link or hinted.is_dead(now):
+            self._try_next(now)
+            return
+        if hinted.endpoint in self._tried:  # it may have been elected since, or this is a redirect loop
+            if hinted.endpoint in self._tried_again:
+                self._try_next(now)
+                return
+            self._tried_again.add(hinted.endpoint)
+            self._pause(now)
+        self._set_target(hinted)
+
+    def late_hint(self, hint: str) -> None:
+        """During a search, add the endpoint from a late redirect to the candidates."""
+        if self.is_searching:
+            self.add_known([hint])
+
+    def busy(self, link: Link, now: float) -> None:
+        """Handle a BUSY or UNKNOWN response. These are usually transient, so fail over only if they persist."""
+        if link is not self.target:
+            return
+        self._busy_since = min(self._busy_since, now)
+        if now - self._busy_since < BUSY_SECONDS:
+            self.hold(now)
+            return
+        self._fail(link, now)
+        self._pause(now)
+        self._try_next(now)
+
+    def is_lost(self, endpoint: str, now: float) -> bool:
+        """Return whether `endpoint` has a link that is down or silent."""
+        return endpoint in self.links and self.links[endpoint].is_dead(now)
+
+    def lost(self, link: Link, now: float) -> None:
+        """Skip `link` for a while, because it is down or silent."""
+        link.dead_until = now + DEAD_SECONDS
+        if link is self.target:
+            self._fail(link, now)
+            self._try_next(now)
+
+    def writable(self, link: Link) -> None:
+        """Record that `link` is connected, and make it the target if the current target has never connected."""
+        link.refused_at = None
+        link.pinned_hold_until = 0.0
+        link.dead_until = 0.0
+        link.connected = True
+        known = link.endpoint in self._known or link.endpoint in self.given
+        if known and self.target.refused_at is not None and not self.target.connected:
+            self.target = link
+
+    def hold(self, now: float) -> None:
+        """Back off briefly, after which every endpoint may be tried again."""
+        self._pause(now)
+        self._tried.clear()
+        self._tried_again.clear()
+
+    def next_wakeup(self, is_waiting: bool, now: float) -> float:
+        """Return when the next backoff or silence timer expires, or inf if there is none.
+
+        `is_waiting` says whether calls for the leader are queued.
+        """
+        wakeup = inf
+        if is_waiting:
+            wakeup = _sooner(wakeup, self.hold_until, now)
+            wakeup = _sooner(wakeup, self.target.may_send_at(), now)
+        for link in self.links.values():
+            if link.pending or link.watches:
+                wakeup = min(wakeup, link.silence_ends_at())
+            if link.pinned:
+                wakeup = _sooner(wakeup, link.may_send_pinned_at(), now)
+        return wakeup
+
+    def _pause(self, now: float) -> None:
+        self.hold_until = now + self._rng.uniform(MIN_HOLD_SECONDS, MAX_HOLD_SECONDS)
+
+    def _fail(self, link: Link, now: float) -> None:
+        if not self.is_searching:
+            self.is_searching = True
+            self._searching_since = now
+        self._proof = False
+        self._tried.add(link.endpoint)
+
+    def _find(self, hint: str) -> Link | None:
+        if hint not in self._known:
+            self.add_known([hint])
+        return self.links[hint] if hint in self._known else None
+
+    def _try_next(self, now: float) -> None:
+        others = self.known_links()
+        alive = [link for link in others if not link.is_dead(now)]
+        last_resort = self._last_resort(now)
+        others += last_resort
+        alive += [link for link in last_resort if not link.is_dead(now)]
+        for link in alive:
+            if link.endpoint not in self._tried:
+                self._set_target(link)
+                return
+        self.all_failed = True
+        self.hold(now)
+        self._set_target(alive[0] if alive else min(others, key=lambda link: link.dead_until))
+
+    def _set_target(self, link: Link) -> None:
+        self.target = link
+        link.refused_at = None  # always try a new target, even if its last send failed
+
+    def known_links(self) -> list[Link]:
+        """Return the links to the known members in round-robin order, starting after the target."""
+        return _after(self.target.endpoint, [self.links[known] for known in self._known])
+
+    def start_over(self) -> None:
+        """Restart the search from the configured endpoints, because another cluster has replaced the previous one."""
+        self._known = dict.fromkeys(self.given)
+        for link in self.links.values():
+            link.dead_until = 0.0
+        self.is_searching, self._proof = True, False
+        self._busy_since = inf
+        self._tried.clear()
+        self._tried_again.clear()
+        self.hold_until = 0.0
+        self._set_target(next((link for link in self.known_links() if link.connected), self.links[self.given[0]]))
+
+    # ---- the members ---------------------------------------------------------------------------------------------
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The configured endpoints, followed by the discovered ones."""
+        return list(dict.fromkeys((*self.given, *self._known)))
+
+    def add_known(self, endpoints: Sequence[str]) -> None:
+        """Add member endpoints, ignoring malformed ones."""
+        for endpoint in endpoints:
+            if endpoint in self._known or not is_endpoint(endpoint):
+                continue
+            if len(self._known) >= MAX_LINKS and not self._evict_one(endpoints):
+                return
+            self._known[endpoint] = None
+            self.link(endpoint)
+
+    def replace_known(self, endpoints: Sequence[str]) -> None:
+        """Replace the member endpoints, and close idle links to former members."""
+        known, self._known = self._known, {}
+        self.add_known(endpoints)
+        if not self._known:
+            self._known = known
+            return
+        for link in list(self.links.values()):
+            if link.endpoint not in self._known and not self._is_in_use(link):
+                self._close(link)
+
+    def _evict_one(self, spared: Sequence[str]) -> bool:
+        """Evict an idle known endpoint that is not in `spared`. Return whether there was one."""
+        needed = set(spared)
+        links = [self.links[endpoint] for endpoint in self._known if endpoint not in needed]
+        idle = [link for link in links if not self._is_in_use(link)]
+        if not idle:
+            return False
+        silent = min(idle, key=lambda link: link.heard_at)
+        del self._known[silent.endpoint]
+        self._close(silent)
+        return True
+
+    def close_spare(self, link: Link) -> None:
+        """Close a link that was opened for a single request, unless it is now in use."""
+        if self.links.get(link.endpoint) is link and not self._is_in_use(link):
+            self._close(link)
+
+    def _is_in_use(self, link: Link) -> bool:
+        return link is self.target or link.has_calls()
+
+    def _close(self, link: Link) -> None:
+        del self.links[link.endpoint]
+        self.dropped.add(link.endpoint)
+        if link.endpoint in self.given:
+            self.links[link.endpoint] = Link(link.endpoint)  # opened again when it is needed
+
+    def hang_up(self, link: Link) -> None:
+        """Close the socket of `link`. The next send reopens it.
+
+        This recovers from a connection to another program, or from a TCP self-connection while a local node is down.
+        """
+        self.dropped.add(link.endpoint)
+
+    def refused(self, is_forbidden: bool) -> None:
+        """Handle a permanent rejection. If it was FORBIDDEN, reconnect idle links to pick up rotated credentials."""
+        for link in self.links.values() if is_forbidden else ():
+            if not link.has_calls():
+                self.hang_up(link)
+
+    def take_proof(self) -> bool:
+        """Return whether the target has proved, since the last call, that it leads or reaches the leader."""
+        proof, self._proof = self._proof, False
+        return proof
+
+    def next_known(self, endpoint: str, now: float) -> Link:
+        """Return the next link after `endpoint` in round-robin order, preferring links that have not failed."""
+        links = [self.links[known] for known in self._known] + self._last_resort(now)
+        others = _after(endpoint, links)
+        return next((link for link in others if not link.is_dead(now)), others[0])
+
+    def _last_resort(self, now: float) -> list[Link]:
+        """Return the configured endpoints that are not members, if all members are down or the search is slow."""
+        is_long = self.is_searching and now - self._searching_since >= LAST_RESORT_SECONDS
+        if not is_long and not all(self.links[endpoint].is_dead(now) for endpoint in self._known):
+            return []
+        return [self.links[endpoint] for endpoint in self.given if endpoint not in self._known]
+
+
+def _sooner(wakeup: float, instant: float, now: float) -> float:
+    """Return `instant` if it lies between `now` and `wakeup`, otherwise `wakeup`."""
+    return instant if now < instant < wakeup else wakeup
+
+
+def trouble(endpoint: str, status: int, text: str) -> str:
+    """Describe a rejection with this `ReplyStatus` and body, for an error message."""
+    if status == ReplyStatus.NOT_LEADER:
+        missing = "has no leader: there is no quorum, or an election is in progress"
+        return f"{endpoint} {f'redirects to the leader at {text}' if text else missing}"
+    if status == ReplyStatus.BUSY:
+        return f"{endpoint} is busy{text and f': {text}'}"
+    if status == ReplyStatus.OTHER_CLUSTER:
+        return f"{endpoint} belongs to another cluster, {text}"
+    return f"{endpoint} lost track of the request"
+
+
+def timeout_reason(call: Call, route: Route, trouble: str) -> str:
+    """Describe why a call timed out. `trouble` is the most recent failure, if any."""
+    if call.shortage:
+        return f"timed out; {call.shortage}"
+    if call.pinned and call.link is not None:
+        reachable = call.link.connected and call.link.refused_at is None
+        why = "does not respond" if reachable else call.link.trouble or "cannot be reached"
+        return f"{call.link.endpoint} {why}"
+    if not any(link.connected for link in route.links.values()):
+        for link in route.links.values():
+            if link.trouble:
+                return f"timed out; {link.endpoint} {link.trouble}"
+        return f"timed out; no node can be reached at {', '.join(route.links)}"
+    if 2 * sum(link.trouble == "rejected these credentials" for link in route.links.values()) > len(route.links):
+        return f"timed out; {REVOKED}"
+    return f"timed out; last error: {trouble}" if trouble else "timed out"
+
+
+def _after(endpoint: str, links: list[Link]) -> list[Link]:
+    """Rotate `links` to start after `endpoint`, if it is among them."""
+    start = next((position for position, link in enumerate(links, 1) if link.endpoint == endpoint), 0)
+    return links[start:] + links[:start]

@@ -1,1 +1,0 @@
-"""Linux-specific facilities that the standard library does not provide."""

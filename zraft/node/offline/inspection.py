@@ -1,0 +1,178 @@
+"""Verifies the files of a data directory without changing them, and tells whether a node could start from them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from enum import Enum
+from pathlib import Path
+from typing import NamedTuple
+
+from zraft.errors import StorageError
+from zraft.node.offline.data_directory import MARK_NAME, READ_BYTES, Progress
+from zraft.node.offline.new_cluster import NoData, ignore_progress
+from zraft.node.offline.replacement import STAGING_NAME
+from zraft.storage import CorruptSnapshot, SnapshotHeader, SnapshotParser, UnsupportedVersion
+from zraft.storage.checksums import read_readable
+from zraft.storage.disk import Disk
+from zraft.storage.log import meta as meta_file
+from zraft.storage.log.meta import Meta
+from zraft.storage.log.opening import identify, intact_meta
+from zraft.storage.log.scan import Scan
+from zraft.storage.log.segment import segment_numbers
+from zraft.storage.marker import COPY_NAME, Marker, Stage, load_marker
+from zraft.storage.read_only import ReadOnlyDisk
+from zraft.storage.snapshots.store import snapshot_indexes, snapshot_path
+
+
+class Condition(str, Enum):
+    """What a node would do with a directory."""
+
+    INTACT = "intact"
+    DAMAGED = "damaged"  # it starts, and replaces the damaged files by itself
+    NEEDS_REPAIR = "needs-repair"
+    UNFINISHED = "unfinished"  # a restore or a recovery was interrupted
+
+
+class SnapshotFile(NamedTuple):
+    """A snapshot file. `header` is None if even that is unreadable, and `damage` is empty if the file is intact."""
+
+    path: str
+    last_index: int
+    header: SnapshotHeader | None
+    damage: str
+
+
+@dataclass(frozen=True)
+class Inspection:
+    """What a data directory holds.
+
+    Attributes:
+        meta: Its identity, or None if no file has it. The node's name is empty unless the `meta` file is intact.
+        scan: Its log, or None if there is none or its identity is unknown.
+        snapshots: Its snapshots, newest first.
+        damage: One line for each damaged place.
+    """
+
+    disk: Disk
+    directory: Path
+    meta: Meta | None
+    marker: Marker | None
+    scan: Scan | None
+    snapshots: list[SnapshotFile]
+    damage: list[str]
+    unfinished: str
+
+    @property
+    def log_loss(self) -> str:
+        """Why the end of the log or the vote may be lost, or "" if both are intact."""
+        if self.scan is None or self.meta is None:
+            return "there is no readable log"
+        if self.marker is not None and self.marker.stage is Stage.LOST and self.marker.store_id == self.meta.store_id:
+            return self.marker.reason
+        if self.snapshots and self.scan.hard_state is None and not self.scan.stretches[-1].last_index:
+            return str(self.scan.loss or "there is a snapshot, but the log is empty")
+        return str(self.scan.loss or "")
+
+    @property
+    def last_entry(self) -> tuple[int, int]:
+        """The (index, term) of the last entry of which the files have a trace, even if the entry itself is lost."""
+        ends = [file.header[:2] for file in self.snapshots if file.header is not None]
+        if self.scan is not None:
+            ends += [(part.last_index, part.last_term) for part in self.scan.stretches if part.last_index][-1:]
+            if self.scan.loss is not None and self.scan.tail.checkpoint is not None:
+                ends.append(self.scan.tail.checkpoint.last)
+        return max(ends, key=recency, default=(0, 0))
+
+    @property
+    def verdict(self) -> tuple[Condition, str]:
+        """The condition, and the reason if the node cannot start by itself."""
+        if self.unfinished:
+            return Condition.UNFINISHED, self.unfinished
+        if self.marker is not None and self.marker.stage in (Stage.APPROVED, Stage.MOVED):
+            return Condition.NEEDS_REPAIR, "a repair has begun, and continues when the node starts"
+        if self.log_loss or self.scan is None:
+            return Condition.NEEDS_REPAIR, self.log_loss
+        covered = max((file.last_index for file in self.snapshots if not file.damage), default=0)
+        if (base := self.scan.stretches[-1].base[0]) > covered:
+            return Condition.NEEDS_REPAIR, f"no intact snapshot covers the gap in the log up to entry {base}"
+        return Condition.DAMAGED if self.damage else Condition.INTACT, ""
+
+
+def recency(entry: tuple[int, int]) -> tuple[int, int]:
+    """Return the key that orders the (index, term) of last entries as an election does."""
+    return entry[1], entry[0]
+
+
+@contextmanager
+def reading(directory: Path) -> Iterator[None]:
+    """Turn an `OSError` into a `StorageError`."""
+    try:
+        yield
+    except OSError as error:
+        remedy = "run this as the node's user" if isinstance(error, PermissionError) else "check the path and the disk"
+        raise StorageError(f"{error.filename or directory}: cannot read it: {error.strerror}: {remedy}") from error
+
+
+def inspect_directory(directory: Path, on_progress: Progress = ignore_progress, disk: Disk | None = None) -> Inspection:
+    """Read and verify all files. `on_progress(done, total)` counts them.
+
+    Raises NoData, UnsupportedVersion, or another StorageError if the directory cannot be read.
+    """
+    disk, path = disk or ReadOnlyDisk(), str(directory)
+    with reading(directory):
+        names = disk.list_directory(path)
+        numbers, indexes = segment_numbers(names), snapshot_indexes(names)
+        marker, unfinished = load_marker(disk, path), _unfinished(names)
+        if not (numbers or indexes or marker or unfinished or meta_file.NAME in names):
+            hint = f"try {directory / COPY_NAME}" if COPY_NAME in names else "check the path, and mount the volume"
+            raise NoData(f"{directory}: no node data found: {hint}")
+        meta, scan, damage, total = identify(disk, path, ""), None, [], len(numbers) + len(indexes)
+        if intact_meta(disk, path) is None:
+            damage.append(f"{directory / meta_file.NAME}: the file is missing or damaged")
+        if not numbers:
+            damage.append(f"{directory}: all log segments are missing")
+        elif meta is not None:
+            scan = Scan(disk, path, meta, numbers).run(lambda done, _: on_progress(done, total))
+            damage += map(str, scan.damage)
+        snapshots = []
+        for done, index in enumerate(reversed(indexes), len(numbers) + 1):
+            snapshots.append(_verify(disk, snapshot_path(path, index), index))
+            on_progress(done, total)
+    damage += [f"{file.path}: {file.damage}" for file in snapshots if file.damage]
+    return Inspection(disk, directory, meta, marker, scan, snapshots, damage, unfinished)
+
+
+def _unfinished(names: list[str]) -> str:
+    if MARK_NAME in names:
+        return "a restore was interrupted: run the same `zraft-cli restore` again"
+    return "a recovery was interrupted: run `zraft-cli recover` again" if STAGING_NAME in names else ""
+
+
+def blocks_of(disk: Disk, path: str) -> Iterator[bytes]:
+    """Yield the contents of a file. Raises `OSError`."""
+    handle = disk.open(path)
+    try:
+        for offset in range(0, disk.size(handle), READ_BYTES):
+            yield read_readable(disk, handle, offset, READ_BYTES)
+    finally:
+        disk.close(handle)
+
+
+def _verify(disk: Disk, path: str, index: int) -> SnapshotFile:
+    parser = SnapshotParser()
+    try:
+        for data in blocks_of(disk, path):
+            parser.feed(data)
+        damage = "" if parser.complete else "the file was truncated"
+    except CorruptSnapshot as error:
+        damage = str(error)
+    except FileNotFoundError:  # a running node has removed it
+        damage = "the file is missing"
+    except UnsupportedVersion as error:
+        raise UnsupportedVersion(f"{path}: {error}") from error
+    if parser.header is not None and parser.header.index != index:
+        damage = f"it ends at entry {parser.header.index}, which does not match {os.path.basename(path)}"
+    return SnapshotFile(path, index, parser.header, damage)

@@ -1,0 +1,123 @@
+"""Asks the other members of a stopped node's cluster whether recovering from that node is necessary and safe."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import NamedTuple
+
+from zraft.auth.node import NodeAuth
+from zraft.client.thread import ClientThread
+from zraft.node.config import Config
+from zraft.diagnosis import ClusterView, Report, describe_error, survivors
+from zraft.net.addresses import split_endpoint
+from zraft.node.offline.new_cluster import Survivor
+from zraft.raft import Address
+
+CONNECT_SECONDS = 1.0
+
+
+class Findings(NamedTuple):
+    """What the other members reported.
+
+    Attributes:
+        quorum: The running nodes if they are a quorum, counting the stopped node. Otherwise empty.
+        warnings: One line for each running node because of which a recovery could lose a write or split the cluster.
+        silent: The members that did not respond.
+    """
+
+    quorum: list[str]
+    warnings: list[str]
+    silent: list[str]
+
+
+@contextmanager
+def occupied_peer_port(config: Config) -> Iterator[None]:
+    """Listen on the node's peer port, so that simultaneous recoveries on several members notice each other."""
+    host, port = split_endpoint(config.bind_peer)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with ExitStack() as listening:
+        with suppress(OSError):  # the disk may have been moved to a machine with another address
+            address = ("" if host == "*" else host, int(port))
+            listening.enter_context(socket.create_server(address, family=family, backlog=socket.SOMAXCONN))
+        yield
+
+
+def probe(config: Config, survivor: Survivor, endpoints: Sequence[str], seconds: float) -> Findings:
+    """Query the members in the node's log and configuration, and `endpoints`, waiting `seconds` for a response."""
+    # Either address of a member may be the one that works: the configured one can be a proxy, or outdated.
+    known = [*survivor.state.members.members.items(), *config.cluster.items()]
+    others = {Address(*at): name for name, at in known if name != survivor.node}
+    names = {at.client: name for at, name in others.items()}
+    # A node that has just been recovered closes its port for a moment before it starts, so look twice.
+    listening = _listening(others)
+    reports = _statuses(config, [*names, *endpoints], seconds)
+    listening |= _listening(others)
+    return evaluate(survivor, names, reports, listening)
+
+
+def _statuses(config: Config, endpoints: Sequence[str], seconds: float) -> Sequence[Report]:
+    # Nodes accept each other's key on the client port. It is the only one that a node's machine always has.
+    security = None if config.auth_dir is None else NodeAuth(config.auth_dir).for_sockets().connecting
+    if not endpoints:
+        return []
+    # Unlike `Client.status`, this waits longer than a second, because a slow member must not be taken for a dead one.
+    thread = ClientThread(list(dict.fromkeys(endpoints)), security)
+    try:
+        return thread.survey(time.monotonic() + seconds, all_members=True)
+    finally:
+        thread.request_stop()
+        thread.join()
+
+
+def _listening(members: Mapping[Address, str]) -> set[str]:
+    """Return the members whose peer port accepts a connection."""
+    found = set()
+    for address, name in members.items():
+        host, port = split_endpoint(address.peer)
+        with suppress(OSError), socket.create_connection((host, int(port)), CONNECT_SECONDS):
+            found.add(name)
+    return found
+
+
+def evaluate(survivor: Survivor, names: Mapping[str, str], reports: Sequence[Report], listening: set[str]) -> Findings:
+    """Draw the conclusions. `names` maps client addresses to members, and `listening` have an open peer port."""
+    machine, term, members = survivor.state
+    cluster_id = survivors.NO_CLUSTER_ID if members.is_provisional else f"{members.cluster_id:016x}"
+    own = {"node": survivor.node, "last_index": machine.last_applied, "last_term": term}
+    cluster = ClusterView([report for report in reports if report.get("cluster_id") in (None, cluster_id)])
+    # Of several reports for one member, the last and most informative one counts.
+    ranked = sorted(reports, key=lambda report: (not report.get("error"), survivors.is_running(report, cluster_id)))
+    by_name = {names.get(name := cluster.name_of(report), name): report for report in ranked}
+    running = {survivor.node, *(name for name, report in by_name.items() if survivors.is_running(report, cluster_id))}
+    # The others may have changed the membership since this node last heard from them.
+    has_quorum = members.is_quorum(running) or cluster.leader or survivors.is_quorum(cluster, running)
+    warnings, silent = [], []
+    for name, report in by_name.items():
+        if warning := _warning(report, own, cluster_id, name in listening):
+            warnings.append(f"{name} {warning}")
+        elif report.get("error") and (name in members.members or name in cluster.members) and name != survivor.node:
+            silent.append(name)
+    return Findings(sorted(running) if has_quorum else [], warnings, silent)
+
+
+def _warning(report: Report, own: Report, cluster_id: str, is_listening: bool) -> str:
+    """Return why this node speaks against recovering from `own`, as a phrase that follows its name, or ""."""
+    if report.get("error"):
+        if survivors.is_running(report, cluster_id):
+            return f"is running and may have a newer log, but it {describe_error(report)}"
+        if is_listening:
+            return "does not respond, but its peer port is open: it may be running, or being recovered"
+        return ""
+    if report.get("role") == "damaged":
+        return ""
+    if "last_index" not in report:
+        return f"is {report.get('role', 'starting')} and may have a newer log"
+    if report.get("cluster_id") not in (cluster_id, survivors.NO_CLUSTER_ID):
+        return f"belongs to cluster {report.get('cluster_id')}, so it may have been recovered or restored already"
+    if not survivors.may_hold_more(report, own):
+        return ""
+    has = "has" if survivors.is_comparable(report, own) else "may have"
+    return f"{has} a newer log ({survivors.describe_log(report)}) than {own['node']} ({survivors.describe_log(own)})"

@@ -1,0 +1,176 @@
+"""Query codes and argument validation. `query_handlers` executes the queries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import NamedTuple
+
+from zraft.protocol.enums import direct_members
+from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.limits import (
+    MAX_SIGNED,
+    Arguments,
+    CodecError,
+    check_bounds,
+    check_count,
+    check_integer,
+    check_key,
+    check_single_key,
+    check_value,
+)
+from zraft.protocol.txn_schema import Read, Transaction, check_lease, parse_read, parse_transaction
+
+MAX_LOCK_NAMES = 1000  # even the longest names then fit into a response
+
+
+@direct_members
+class Query(IntEnum):
+    """The query codes and their arguments. Ranges are [start, end), and unbounded if `end` is None.
+
+    - GET: key
+    - RANGE: start, end, limit, max_bytes
+    - WATCH: since, start, end
+    - READ: revision (0 for the current one), max_bytes, then the fields of `txn_schema.Read`
+    - CHANGES: since, start, end, then the fields of `WatchDetails`
+    - LEASE: lease
+    - LEASES: lease id to continue after (None for the first page), limit
+    - CONTENDERS: name of a lock, limit
+    - POSITION: key of a contender, value of the contenders to skip (or None)
+    - TRANSACTION: comparisons, then, otherwise, all without puts and deletes
+    - LOCKS: start, end, limit
+    """
+
+    GET = 1
+    RANGE = 2
+    WATCH = 3
+    READ = 4
+    CHANGES = 5
+    LEASE = 6
+    LEASES = 7
+    CONTENDERS = 8
+    POSITION = 9
+    TRANSACTION = 10
+    LOCKS = 11
+
+
+class WatchDetails(NamedTuple):
+    """The options of a CHANGES query.
+
+    `puts` and `deletes` select the kinds of change, `previous` adds each key's previous entry, and `keys_only` omits
+    values. With an `offset`, the watch accepts a bulk revision in fragments: it is 0, or the offset of the last
+    fragment received. An `established` watch also receives compacted changes that the node still has.
+    """
+
+    previous: bool = False
+    keys_only: bool = False
+    puts: bool = True
+    deletes: bool = True
+    offset: int | None = None
+    established: bool = False
+
+
+def parse_query(query: int, arguments: Arguments) -> Arguments:
+    """Validate and return the arguments of a query, with trailing fields parsed into a `Read` or `WatchDetails`.
+
+    Raises `CodecError` if their count, types or sizes are wrong.
+    """
+    parse = _PARSERS.get(query)
+    if parse is None:
+        raise CodecError(f"unknown query {query}; known are {', '.join(f'{q.value} ({q.name})' for q in Query)}")
+    return parse(arguments) or arguments
+
+
+def _check_range(arguments: Arguments) -> None:
+    check_count("range", arguments, 4, "start, end, limit, max_bytes")
+    start, end, limit, max_bytes = arguments
+    check_bounds(start, end)
+    check_integer("range limit", limit, 1)
+    check_integer("range max_bytes", max_bytes, 1)
+
+
+def _check_watch(arguments: Arguments) -> None:
+    check_count("watch", arguments, 3, "since, start, end")
+    since, start, end = arguments
+    check_integer("watch since", since, 0)
+    check_bounds(start, end)
+
+
+def _parse_read(arguments: Arguments) -> Arguments:
+    if len(arguments) < 2:
+        raise CodecError("read takes a revision, max_bytes, and what is read")
+    revision, max_bytes, *fields = arguments
+    check_integer("read revision", revision, 0)
+    check_integer("read max_bytes", max_bytes, 1)
+    return revision, max_bytes, parse_read(tuple(fields))
+
+
+def _parse_changes(arguments: Arguments) -> Arguments:
+    fields = arguments[3:]
+    if len(fields) > len(WatchDetails._fields) or not set(map(type, (*fields[:4], *fields[5:]))) <= {bool}:
+        raise CodecError("changes takes since, start, end, and for previous, keys_only, puts, deletes true or false")
+    _check_watch(arguments[:3])
+    details = WatchDetails(*fields)
+    if details.offset is not None:
+        check_integer("changes offset", details.offset, 0, MAX_SIGNED)
+    return *arguments[:3], details
+
+
+def _check_one_lease(arguments: Arguments) -> None:
+    check_count("lease", arguments, 1, "lease")
+    check_lease(arguments[0])
+
+
+def _check_leases(arguments: Arguments) -> None:
+    check_count("leases", arguments, 2, "after, limit")
+    if arguments[0] is not None:
+        check_lease(arguments[0])
+    check_integer("leases limit", arguments[1], 1)
+
+
+def _check_contenders(arguments: Arguments) -> None:
+    check_count("contenders", arguments, 2, "name, limit")
+    check_key(arguments[0])
+    check_integer("contenders limit", arguments[1], 1)
+
+
+def _check_locks(arguments: Arguments) -> None:
+    check_count("locks", arguments, 3, "start, end, limit")
+    check_bounds(*arguments[:2])
+    check_integer("locks limit", arguments[2], 1, MAX_LOCK_NAMES)
+
+
+def _check_position(arguments: Arguments) -> None:
+    check_count("position", arguments, 2, "key, skip")
+    check_key(arguments[0])
+    if arguments[1] is not None:
+        check_value(arguments[1], HIGHEST_LEVEL)
+
+
+def is_read_only(operation: object) -> bool:
+    """Whether an operation is a read, or a transaction that cannot write in any branch."""
+    if isinstance(operation, Transaction):
+        return all(map(is_read_only, (*operation.then, *operation.otherwise)))
+    return isinstance(operation, Read)
+
+
+def _parse_transaction(arguments: Arguments) -> Arguments:
+    transaction = parse_transaction(arguments)
+    if not is_read_only(transaction):
+        raise CodecError("a transaction that puts or deletes must be sent as a command, not as a query")
+    return (transaction,)
+
+
+_PARSERS: dict[int, Callable[[Arguments], Arguments | None]] = {
+    Query.GET: check_single_key,
+    Query.RANGE: _check_range,
+    Query.WATCH: _check_watch,
+    Query.READ: _parse_read,
+    Query.CHANGES: _parse_changes,
+    Query.LEASE: _check_one_lease,
+    Query.LEASES: _check_leases,
+    Query.CONTENDERS: _check_contenders,
+    Query.POSITION: _check_position,
+    Query.TRANSACTION: _parse_transaction,
+    Query.LOCKS: _check_locks,
+}

@@ -1,0 +1,292 @@
+"""Types and validation for transactions and reads. docs/PROTOCOL.md describes their wire format.
+
+The error messages and limits are replicated state and must never change (see `limits`).
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from types import NoneType
+from typing import Any, NamedTuple
+
+from zraft.protocol.enums import direct_members
+from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.limits import (
+    MAX_LIST,
+    MAX_NESTING,
+    MAX_OPERATIONS,
+    MAX_SIGNED,
+    MIN_SIGNED,
+    Arguments,
+    CodecError,
+    check_bounds,
+    check_key,
+    check_value,
+)
+
+
+@direct_members
+class Field(IntEnum):
+    """A field to compare or sort by, numbered by its position in a `FullEntry`.
+
+    COUNT is the number of keys in the range, and is valid only in the comparisons of a transaction.
+    """
+
+    KEY = 0
+    VALUE = 1
+    CREATE_REVISION = 2
+    MOD_REVISION = 3
+    VERSION = 4
+    LEASE = 5
+    COUNT = 6
+
+
+@direct_members
+class Operator(IntEnum):
+    """How a field is compared with an operand."""
+
+    EQUAL = 1
+    UNEQUAL = 2
+    LESS = 3
+    GREATER = 4
+
+
+@direct_members
+class Operation(IntEnum):
+    """The code of an operation in a transaction."""
+
+    PUT = 1
+    DELETE = 2
+    READ = 3
+    TRANSACTION = 4
+
+
+class Condition(NamedTuple):
+    """A read filter that compares one field of each key with an operand."""
+
+    field: int
+    operator: int
+    operand: bytes | int
+
+
+class Comparison(NamedTuple):
+    """A condition that every key in [start, end) must satisfy. An `end` of None means unbounded.
+
+    An empty range is treated as one missing key, which has no value and whose other fields are 0.
+    """
+
+    start: bytes
+    end: bytes | None
+    field: int
+    operator: int
+    operand: bytes | int
+
+
+class Put(NamedTuple):
+    """Set the value and lease of `key`.
+
+    None keeps the current value or lease, and lease 0 means no lease. With `previous`, the old entry is returned.
+    """
+
+    key: bytes
+    value: bytes | None
+    lease: int | None = 0
+    previous: bool = False
+
+
+class Delete(NamedTuple):
+    """Delete the keys in [start, end), unbounded if `end` is None. With `previous`, their entries are returned."""
+
+    start: bytes
+    end: bytes | None
+    previous: bool = False
+
+
+class Read(NamedTuple):
+    """Read up to `limit` keys in [start, end) that satisfy all `conditions`, sorted by the field `order`.
+
+    An `end` or `limit` of None means unbounded.
+    """
+
+    start: bytes
+    end: bytes | None
+    limit: int | None = None
+    order: int = 0  # Field.KEY
+    descending: bool = False
+    keys_only: bool = False
+    conditions: tuple[Condition, ...] = ()
+
+
+class Transaction(NamedTuple):
+    """Execute the operations `then` if all comparisons hold, otherwise the operations `otherwise`."""
+
+    comparisons: tuple[Comparison, ...]
+    then: tuple[Any, ...]
+    otherwise: tuple[Any, ...]
+
+
+_COMPARED = frozenset(map(int, Field)) - {int(Field.KEY)}
+_CONDITIONS = _COMPARED - {int(Field.COUNT)}
+_ORDERS = _CONDITIONS - {int(Field.VALUE)} | {int(Field.KEY)}  # sorting by value would copy all values
+_OPERATORS = frozenset(map(int, Operator))
+_BOUNDS = ((bytes,), (bytes, NoneType))
+_CONDITION = ((int,), (int,), (bytes, int))
+_SHAPES: dict[type, tuple[tuple[tuple[type, ...], ...], str]] = {
+    Condition: (_CONDITION, "a condition is [field, operator, operand]"),
+    Comparison: ((*_BOUNDS, *_CONDITION), "a comparison is [start, end or nil, field, operator, operand]"),
+    Put: (((bytes,), (bytes, NoneType), (int, NoneType), (bool,)), "a put is [1, key, value, lease, previous]"),
+    Delete: ((*_BOUNDS, (bool,)), "a delete is [2, start, end or nil, previous]"),
+    Read: (
+        (*_BOUNDS, (int, NoneType), (int,), (bool,), (bool,), (tuple,)),
+        "a read takes start, end or nil, limit or nil, order, descending, keys_only, [condition, ...]",
+    ),
+    Transaction: (
+        ((tuple,), (tuple,), (tuple,)),
+        "a transaction takes [comparison, ...], [operation, ...], [operation, ...]",
+    ),
+}
+"""For each structure, the allowed types of its fields and the error message for a mismatch."""
+
+
+def parse_read(fields: Arguments) -> Read:
+    """Parse the fields that follow a READ code. Raises `CodecError` if they are invalid."""
+    read: Read = _shaped(Read, fields)
+    check_bounds(read.start, read.end)
+    if read.order not in _ORDERS:
+        raise CodecError(f"a read cannot be sorted by field {read.order}")
+    if read.limit is not None and read.limit < 0:
+        raise CodecError("the limit of a read cannot be negative")
+    if len(read.conditions) > MAX_LIST:
+        raise CodecError(f"a read has at most {MAX_LIST} conditions")
+    conditions = tuple([_shaped(Condition, condition) for condition in read.conditions])
+    for condition in conditions:
+        _check_condition(_CONDITIONS, *condition)
+    return read._replace(conditions=conditions)
+
+
+def parse_transaction(fields: Arguments, level: int = HIGHEST_LEVEL) -> Transaction:
+    """Parse the arguments of a TRANSACTION command. Raises `CodecError` if they are invalid."""
+    transaction, _ = _Parser(level).transaction(fields, MAX_NESTING)
+    return transaction
+
+
+class _Writes(NamedTuple):
+    """The keys that operations put, and the ranges that they delete."""
+
+    puts: set[bytes]
+    deletes: list[tuple[bytes, bytes | None]]
+
+    def add(self, other: _Writes) -> None:
+        """Add the writes of another operation. Raises `CodecError` if a key is put twice, or put and deleted."""
+        if not self.puts.isdisjoint(other.puts) or self._deletes_any(other.puts) or other._deletes_any(self.puts):
+            raise CodecError("a transaction cannot put a key twice, or put and delete it")
+        self.puts.update(other.puts)
+        self.deletes.extend(other.deletes)
+
+    def _deletes_any(self, keys: set[bytes]) -> bool:
+        return any(start <= key and (end is None or key < end) for start, end in self.deletes for key in keys)
+
+
+class _Parser:
+    """Parses a transaction recursively, enforcing the limit on its total number of elements."""
+
+    def __init__(self, level: int) -> None:
+        self._level = level
+        self._count = 0
+
+    def transaction(self, fields: Any, depth: int) -> tuple[Transaction, _Writes]:
+        """Parse a transaction and collect the writes of both branches. `depth` is the remaining nesting allowance."""
+        comparisons, then, otherwise = _shaped(Transaction, fields)
+        self._count += len(comparisons) + len(then) + len(otherwise)
+        if max(map(len, (comparisons, then, otherwise))) > MAX_LIST or self._count > MAX_OPERATIONS:
+            raise CodecError(f"a transaction has at most {MAX_LIST} elements in a list and {MAX_OPERATIONS} in all")
+        if not depth:
+            raise CodecError(f"transactions are nested at most {MAX_NESTING} deep")
+        branches = []
+        writes = _Writes(set(), [])
+        for branch in (then, otherwise):
+            branch_writes = _Writes(set(), [])
+            operations = []
+            for each in branch:
+                operation, written = self._operation(each, depth - 1)
+                operations.append(operation)
+                branch_writes.add(written)
+            branches.append(tuple(operations))
+            writes.puts.update(branch_writes.puts)
+            writes.deletes.extend(branch_writes.deletes)
+        return Transaction(tuple(map(_parse_comparison, comparisons)), *branches), writes
+
+    def _operation(self, fields: Any, depth: int) -> tuple[Any, _Writes]:
+        if type(fields) is not tuple or not fields or type(fields[0]) is not int:
+            raise CodecError("an operation is an array that begins with what it does")
+        kind, *rest = fields
+        if kind == Operation.PUT:
+            put = _shaped(Put, rest)
+            check_key(put.key)
+            if put.value is not None:
+                check_value(put.value, self._level)
+            if put.lease is not None:
+                check_lease(put.lease, or_none=True)
+            return put, _Writes({put.key}, [])
+        if kind == Operation.DELETE:
+            delete = _shaped(Delete, rest)
+            check_bounds(delete.start, delete.end)
+            return delete, _Writes(set(), [(delete.start, delete.end)])
+        if kind == Operation.READ:
+            return parse_read(tuple(rest)), _Writes(set(), [])
+        if kind == Operation.TRANSACTION:
+            return self.transaction(rest, depth)
+        raise CodecError(f"unknown operation {kind} in a transaction")
+
+
+def _parse_comparison(fields: Any) -> Comparison:
+    comparison: Comparison = _shaped(Comparison, fields)
+    start, end, field, operator, operand = comparison
+    check_bounds(start, end)
+    _check_condition(_COMPARED, field, operator, operand)
+    return comparison
+
+
+def _shaped(form: type[Any], fields: Any) -> Any:
+    types, text = _SHAPES[form]
+    if isinstance(fields, (tuple, list)):
+        try:
+            parsed = form(*fields)
+        except TypeError:  # wrong number of fields
+            parsed = ()
+        if parsed and all(map(_is_one_of, parsed, types)):
+            return parsed
+    raise CodecError(text)
+
+
+def _is_one_of(field: object, types: tuple[type, ...]) -> bool:
+    # isinstance() would accept a bool as an int. Clients may pass enum members for integers.
+    return type(field) in types or (isinstance(field, IntEnum) and int in types)
+
+
+def _check_condition(fields: frozenset[int], field: int, operator: int, operand: bytes | int) -> None:
+    if field not in fields or operator not in _OPERATORS:
+        raise CodecError(f"no comparison of field {field} with operator {operator}")
+    if type(operand) is not (bytes if field == Field.VALUE else int):
+        raise CodecError("values are compared with bytes, all other fields with integers")
+
+
+_NUMBERS: dict[type, int] = {Put: 1, Delete: 2, Read: 3, Transaction: 4}
+
+
+def fields_of_operation(operation: Put | Delete | Read | Transaction) -> Arguments:
+    """Return the array that clients send for an operation."""
+    fields = fields_of_transaction(operation) if isinstance(operation, Transaction) else operation
+    return _NUMBERS[type(operation)], *fields
+
+
+def fields_of_transaction(transaction: Transaction) -> Arguments:
+    """Return the arguments of the command TRANSACTION."""
+    comparisons, *branches = transaction
+    return comparisons, *[tuple(map(fields_of_operation, branch)) for branch in branches]
+
+
+def check_lease(lease: object, or_none: bool = False) -> None:
+    """Raise `CodecError` unless `lease` is a valid lease id. `or_none` also allows 0, meaning no lease."""
+    if type(lease) is not int or not MIN_SIGNED <= lease <= MAX_SIGNED or not (lease or or_none):
+        raise CodecError(f"a lease is an integer from {MIN_SIGNED} to {MAX_SIGNED}" + ", but not 0" * (not or_none))

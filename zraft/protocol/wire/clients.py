@@ -1,0 +1,206 @@
+"""Requests and replies between clients and nodes. docs/PROTOCOL.md describes them.
+
+Frames from the network are validated field by field. A malformed frame raises `WireError`, and the caller drops and
+counts it. Each `unpack` function is the inverse of its `pack` function.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import Any, NamedTuple
+
+from zraft.protocol.enums import direct_members
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, unpack_value
+
+CLIENT_VERSION = 1
+MAX_REQUESTS_PER_FRAME = 1024
+WATCH_MS = 5_000  # a watch request is answered after this time even if nothing has changed
+
+
+@direct_members
+class RequestKind(IntEnum):
+    """The type of a client request. `zraft.actors.frontend.actor.KINDS` maps each type to its handler."""
+
+    WRITE = 1  # body: a command of the state machine
+    READ = 2  # body: a query of the state machine; linearizable
+    STATUS = 3  # body: empty; answered by this node about itself, UTF-8 JSON
+    TRANSFER = 4  # body: the UTF-8 id of the next leader, or empty to let the leader choose
+    CHAOS = 5  # body: UTF-8 JSON: a fault to inject, where the config allows it
+    PING = 6  # body: empty; answered at once
+    COMPACT = 7  # body: JSON {"revision"}; this node takes a snapshot at or after that revision
+    SNAPSHOT = 8  # body: JSON {"index", "offset"}; downloads a snapshot chunk (index 0 selects the newest)
+    MEMBERS = 9  # body: a JSON membership change (raft.change); the response is JSON {"index"} of its entry
+    ENDPOINTS = 10  # body: empty; answered by this node: UTF-8 JSON, a list of the members' client endpoints
+    READ_IN_TERM = 11  # as READ, from a client that asks another voter for its TERM; answered IN_TERM, or as READ
+    TERM = 12  # body: empty; answered by this node: pack_statement, or empty if the term is unknown
+    WATCH = 13  # body: the query WATCH or CHANGES; answered when there are changes, or after WATCH_MS without
+    CLUSTER = 14  # body: cluster_text; the rest of this frame is for that cluster alone; not answered
+    COMMAND = 15  # body: a command as in WRITE, but one that may need feature level 2
+    READ_HERE = 16  # body: as in READ; served immediately from this node's state, which may be stale
+    BACKUP_SAVED = 17  # body: empty; a backup has just been stored, which this node reports in its status
+
+
+KINDS_WITH_RESULT = frozenset(
+    map(int, (RequestKind.WRITE, RequestKind.COMMAND, RequestKind.READ, RequestKind.READ_HERE, RequestKind.WATCH))
+)
+"""Request types whose OK response contains a state machine result, with its own status code."""
+
+KINDS_WITHOUT_EFFECT = KINDS_WITH_RESULT - {int(RequestKind.WRITE), int(RequestKind.COMMAND)} | {
+    int(RequestKind.STATUS),
+    int(RequestKind.ENDPOINTS),
+    int(RequestKind.READ_IN_TERM),
+    int(RequestKind.TERM),
+    int(RequestKind.PING),
+}
+"""Request types without side effects, for which a timeout leaves no uncertain outcome."""
+
+
+@direct_members
+class ReplyStatus(IntEnum):
+    OK = 0  # body: the result
+    NOT_LEADER = 1  # body: UTF-8 client endpoint of the leader, or empty; this attempt was not appended
+    BUSY = 2  # this attempt was not appended; retry after a delay
+    UNKNOWN = 3  # this attempt may or may not take effect; retry
+    INVALID = 4  # body: UTF-8 text; malformed or too large, final
+    REFUSED = 5  # body: UTF-8 text; an admin request was rejected, final
+    IN_TERM = 6  # body: pack_condition, then the result, which is only valid if the condition holds
+    OTHER_CLUSTER = 7  # body: cluster_text of this node's cluster; this attempt was for another one and had no effect
+    FORBIDDEN = 8  # body: UTF-8 text; permission denied; this attempt had no effect
+
+
+def cluster_text(cluster_id: int) -> str:
+    """Return a cluster's id as users and clients see it: 16 hexadecimal digits."""
+    return f"{cluster_id:016x}"
+
+
+class ReplyFrame(NamedTuple):
+    """A batch of (request id, ReplyStatus, body) items. The random `epoch` identifies the frontend's incarnation."""
+
+    epoch: int
+    items: tuple[tuple[int, int, bytes], ...]
+
+
+def pack_chunk(index: int, offset: int, size: int, data: bytes) -> bytes:
+    """Encode a SNAPSHOT response: the chunk at `offset` of snapshot `index`, whose total length is `size`."""
+    return Packer().pack((index, offset, size, data))
+
+
+def unpack_chunk(body: bytes) -> tuple[int, int, int, bytes]:
+    """Decode and validate a snapshot chunk. Raises WireError."""
+    fields = unpack_value(body)
+    if type(fields) is not tuple or tuple(map(type, fields)) != (int, int, int, bytes) or min(fields[:3]) < 0:
+        raise WireError("malformed snapshot chunk")
+    index, offset, size, data = fields
+    return index, offset, size, data
+
+
+class Statement(NamedTuple):
+    """The response to TERM: a node's cluster id, store id and current term."""
+
+    cluster_id: int
+    store_id: int
+    term: int
+
+
+def pack_statement(statement: Statement) -> bytes:
+    """Encode [cluster id, store id, term]."""
+    return Packer().pack(statement)
+
+
+def unpack_statement(body: bytes) -> Statement | None:
+    """Decode a TERM response, or return None if the node does not know its term. Raises WireError."""
+    if not body:
+        return None
+    fields = _first_three(unpack_value(body))
+    if (*map(type, fields),) != (int, int, int) or min(fields) < 1:
+        raise WireError("malformed TERM response")
+    return Statement(*fields)
+
+
+def _first_three(fields: Any) -> tuple[Any, ...]:
+    """Return the fields that this version knows. A later version may add some at the end."""
+    return fields[:3] if type(fields) is tuple else ()
+
+
+class Condition(NamedTuple):
+    """The check that a client must make before it uses a read result from the leader of `term`.
+
+    One of the nodes in `stores` must still have been in that term after the read started. Each of them forms a quorum
+    with the leader.
+    """
+
+    cluster_id: int
+    term: int
+    stores: tuple[int, ...]
+
+    def holds(self, statement: Statement | None) -> bool:
+        """Whether `statement` satisfies the condition. It must not have been requested before the read started."""
+        return (
+            statement is not None
+            and statement.term == self.term
+            and statement.cluster_id == self.cluster_id
+            and statement.store_id in self.stores
+        )
+
+
+def pack_condition(condition: Condition) -> bytes:
+    """Encode a two-byte length, then [cluster id, term, [store id, ...]]."""
+    packed = Packer().pack(condition)
+    return len(packed).to_bytes(2, "big") + packed
+
+
+def split_condition(body: bytes) -> tuple[Condition, bytes]:
+    """Split an IN_TERM response into its condition and its result. Raises WireError."""
+    end = 2 + int.from_bytes(body[:2], "big")
+    fields = _first_three(unpack_value(body[2:end]))
+    if (*map(type, fields),) != (int, int, tuple) or min(fields[:2]) < 1 or not set(map(type, fields[2])) <= {int}:
+        raise WireError("malformed condition in an IN_TERM response")
+    return Condition(*fields), body[end:]
+
+
+def pack_requests(items: Sequence[tuple[int, int, bytes]]) -> bytes:
+    """Encode [version, [[request id, RequestKind, body], ...]]."""
+    return Packer().pack((CLIENT_VERSION, items))
+
+
+def unpack_requests(frame: bytes) -> tuple[tuple[int, int, bytes], ...]:
+    """Decode and validate a request frame. Raises WireError."""
+    fields = _client_fields(frame, 2)
+    items: tuple[tuple[int, int, bytes], ...] = fields[1]
+    if len(items) > MAX_REQUESTS_PER_FRAME:
+        raise WireError(f"{len(items)} requests in a frame (at most {MAX_REQUESTS_PER_FRAME})")
+    return items
+
+
+def pack_replies(epoch: int, items: Sequence[tuple[int, int, bytes]]) -> bytes:
+    """Encode [version, epoch, [[request id, ReplyStatus, body], ...]]."""
+    return Packer().pack((CLIENT_VERSION, epoch, items))
+
+
+def unpack_replies(frame: bytes) -> ReplyFrame:
+    """Decode and validate a reply frame. Raises WireError."""
+    fields = _client_fields(frame, 3)
+    if type(fields[1]) is not int:
+        raise WireError("a client frame with invalid fields")
+    return ReplyFrame(fields[1], fields[2])
+
+
+def _client_fields(frame: bytes, length: int) -> tuple[Any, ...]:
+    """Split a client frame of `length` fields, the last of which is a list of (int, int, bytes)."""
+    if len(frame) > MAX_FRAME_BYTES:
+        raise WireError(f"a frame of {len(frame)} bytes (at most {MAX_FRAME_BYTES})")
+    fields: tuple[Any, ...] = unpack_value(frame)
+    if type(fields) is not tuple or not fields:
+        raise WireError("not a client frame")
+    if fields[0] != CLIENT_VERSION:
+        raise WireError(f"unsupported protocol version {repr(fields[0])[:20]} (this side speaks {CLIENT_VERSION})")
+    if len(fields) != length or type(fields[-1]) is not tuple:
+        raise WireError("a client frame with invalid fields")
+    try:
+        for request_id, kind, body in fields[-1]:
+            if type(request_id) is not int or type(kind) is not int or type(body) is not bytes or request_id < 0:
+                raise TypeError
+    except (TypeError, ValueError):
+        raise WireError("a client frame with invalid fields") from None
+    return fields

@@ -1,0 +1,234 @@
+"""Log entries, and the frames between nodes. docs/PROTOCOL.md describes them.
+
+Frames from the network are validated field by field. A malformed frame raises `WireError`, and the caller drops and
+counts it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, get_type_hints
+
+from zraft.protocol.levels import LEVEL_1
+from zraft.messages import ADDRESSED_TO_REQUESTER, PEER_MESSAGES, AppendEntries, Entry, InstallSnapshot
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
+
+PEER_VERSION = 2  # version 1 has no batches, and only state format 1
+_VERSION_BYTE = bytes([PEER_VERSION])
+
+
+def is_from_node(frame: bytes) -> bool:
+    """Whether a frame is from a peer rather than a client, judging by the version in its second byte."""
+    return frame[1:2] == _VERSION_BYTE
+
+
+def pack_entries(entries: Sequence[Entry]) -> bytes:
+    """Encode a run of consecutive entries. It is sent, stored and applied in this form."""
+    return Packer().pack(entries)
+
+
+def unpack_entries(blob: bytes) -> list[Entry]:
+    """Decode a run of entries without validating field types. Raises WireError."""
+    return [new_tuple(Entry, fields) for fields in unpack_rows(blob)]
+
+
+def unpack_rows(blob: bytes) -> Sequence[tuple[int, int, int, bytes]]:
+    """Decode a run of entries as plain tuples of their fields. Raises WireError."""
+    rows: Sequence[tuple[int, int, int, bytes]] = unpack_value(blob)
+    try:
+        if set(map(len, rows)) <= _ENTRY_LENGTHS:
+            return rows
+    except TypeError:
+        pass
+    raise WireError("not a list of log entries")
+
+
+_ENTRY_LENGTHS = {len(Entry._fields)}
+
+
+def _check_entries(entries: Iterable[Entry]) -> None:
+    for term, time_ms, kind, data in entries:
+        is_valid = type(term) is int and type(time_ms) is int and type(kind) is int and type(data) is bytes
+        if not is_valid or term < 0 or time_ms < 0:
+            raise WireError("a log entry with invalid fields")
+
+
+_PEER_TAGS = {cls: tag for tag, cls in enumerate(PEER_MESSAGES)}
+
+
+def _peer_field_types() -> list[tuple[type, ...]]:
+    types = []
+    for cls in PEER_MESSAGES:
+        hints = get_type_hints(cls)
+        types.append(tuple(bytes if name == "entries" else hints[name] for name in cls._fields))
+    return types
+
+
+_PEER_TYPES = _peer_field_types()
+_PEER_NUMBERS = [tuple(position for position, kind in enumerate(types) if kind is int) for types in _PEER_TYPES]
+_APPEND_ENTRIES = _PEER_TAGS[AppendEntries]
+_BULKY = (bytes([_APPEND_ENTRIES]), bytes([_PEER_TAGS[InstallSnapshot]]))
+
+
+_NO_ENTRIES = pack_entries(())
+
+
+class EntriesCache:
+    """Caches encodings, so that a run of entries is encoded once for the disk, all followers and the applier.
+
+    It holds the last AppendEntries and two runs, because a follower applies one run when the next arrives. Runs are
+    compared by identity: `Raft` uses one tuple per run, and the cache keeps it alive.
+    """
+
+    def __init__(self) -> None:
+        self._last: tuple[Sequence[Entry], bytes] = ((), _NO_ENTRIES)
+        self._before: tuple[Sequence[Entry], bytes] = self._last
+        self._append: tuple[Any, ...] = ()  # the header fields of the last AppendEntries
+        self._appended: Sequence[Entry] = ()  # its entries
+        self._body = b""  # its encoding
+
+    def pack(self, entries: Sequence[Entry]) -> bytes:
+        """Encode a run of entries, as `pack_entries` does."""
+        for known, blob in (self._last, self._before):
+            if entries is known:
+                return blob
+        self._before, self._last = self._last, (entries, pack_entries(entries))
+        return self._last[1]
+
+    def pack_outbound(
+        self, messages: Iterable[tuple[str, Any]], unknown_stores: Mapping[str, int]
+    ) -> tuple[tuple[str, int, bytes], ...]:
+        """Encode messages for `messages.Outbound`.
+
+        Replies to a peer in `unknown_stores` are addressed to that store id instead of the one in the configuration.
+        """
+        if not unknown_stores:
+            return tuple([(peer, 0, pack_peer(message, self)) for peer, message in messages])
+        return tuple(
+            [
+                (
+                    peer,
+                    unknown_stores.get(peer, 0) if type(message) in ADDRESSED_TO_REQUESTER else 0,
+                    pack_peer(message, self),
+                )
+                for peer, message in messages
+            ]
+        )
+
+    def pack_append(self, message: AppendEntries) -> bytes:
+        """Encode a message, as `pack_peer` does. Followers that keep up are sent equal messages."""
+        fields, entries = message[:4], message[4]
+        if entries is not self._appended or fields != self._append:
+            self._append, self._appended = fields, entries
+            self._body = Packer().pack((_APPEND_ENTRIES, *fields, self.pack(entries)))
+        return self._body
+
+
+def pack_peer(message: Any, cache: EntriesCache) -> bytes:
+    """Encode one of `messages.PEER_MESSAGES` as [tag, *fields]. Entries are a nested encoded run."""
+    if type(message) is AppendEntries:
+        return cache.pack_append(message)
+    return Packer().pack((_PEER_TAGS[type(message)], *message))
+
+
+def is_bulky(body: bytes) -> bool:
+    """Whether a body of `pack_peer` holds log entries or a snapshot chunk, and so may be large."""
+    return body[1:2] in _BULKY  # the tag, after the length of the array
+
+
+def unpack_peer(body: bytes) -> Any:
+    """Decode and check a message between nodes. Raises WireError."""
+    fields = unpack_value(body)
+    if type(fields) is not tuple or not fields or type(fields[0]) is not int or not 0 <= fields[0] < len(_PEER_TYPES):
+        raise WireError("unknown message type")
+    tag = fields[0]
+    types = _PEER_TYPES[tag]
+    fields = fields[1 : len(types) + 1]  # a later version may add fields at the end
+    if (*map(type, fields),) != types:
+        raise WireError(f"{PEER_MESSAGES[tag].__name__} with invalid fields")
+    for position in _PEER_NUMBERS[tag]:
+        if fields[position] < 0:
+            raise WireError(f"{PEER_MESSAGES[tag].__name__} with a negative number")
+    if tag == _APPEND_ENTRIES:
+        entries = tuple(unpack_entries(fields[4]))
+        _check_entries(entries)
+        return new_tuple(AppendEntries, (*fields[:4], entries))
+    return new_tuple(PEER_MESSAGES[tag], fields)
+
+
+class PeerFrame(NamedTuple):
+    """A frame between nodes.
+
+    Attributes:
+        cluster_id: The sender's cluster id, or 0 if not known yet.
+        sender: The sender's node id.
+        store_id: The id of the sender's data directory.
+        address: The sender's peer address.
+        receiver: The receiver's node id, or "" for any node at that address.
+        receiver_store_id: The id of the receiver's data directory, or 0 if unknown.
+        bodies: The encoded messages.
+        level: The highest feature level that the sender supports.
+        part: Usually empty. (number, offset, size) marks the only body as a part of a large message (`wire.parts`).
+            (number,) acknowledges parts, and comes without a body.
+    """
+
+    cluster_id: int
+    sender: str
+    store_id: int
+    address: str
+    receiver: str
+    receiver_store_id: int
+    bodies: tuple[bytes, ...]
+    level: int = LEVEL_1
+    part: tuple[int, ...] = ()
+
+
+_FRAME_TYPES = (int, int, str, int, str, str, int, tuple)
+
+
+def pack_peer_frame(frame: PeerFrame) -> bytes:
+    """Encode a frame as [version, cluster id, sender, its store id, its address, receiver, its store id, [body, ...],
+    level], and with `part` if that is not empty."""
+    return Packer().pack((PEER_VERSION, *(frame if frame.part else frame[:-1])))
+
+
+def unpack_peer_frame(frame: bytes) -> PeerFrame:
+    """Decode and check a frame, but not its bodies. Raises WireError."""
+    if len(frame) > MAX_FRAME_BYTES:
+        raise WireError(f"a frame of {len(frame)} bytes (at most {MAX_FRAME_BYTES})")
+    fields = unpack_value(frame)
+    if type(fields) is not tuple or not fields:
+        raise WireError("not a peer frame")
+    if fields[0] != PEER_VERSION:
+        raise WireError(f"unsupported protocol version {repr(fields[0])[:20]} (this node speaks {PEER_VERSION})")
+    # Versions that support only level 1 omit this field.
+    level = fields[len(_FRAME_TYPES)] if len(fields) > len(_FRAME_TYPES) else LEVEL_1
+    part = fields[len(_FRAME_TYPES) + 1] if len(fields) > len(_FRAME_TYPES) + 1 else ()
+    fields = fields[: len(_FRAME_TYPES)]  # as in unpack_peer
+    if type(level) is not int or (*map(type, fields),) != _FRAME_TYPES:
+        raise WireError("a peer frame with invalid fields")
+    for body in fields[7]:
+        if type(body) is not bytes:
+            raise WireError("a peer frame with invalid fields")
+    if part:
+        _check_part(part, fields[7])
+    return new_tuple(PeerFrame, (*fields[1:], level, part))
+
+
+def _check_part(part: Any, bodies: tuple[bytes, ...]) -> None:
+    is_valid = type(part) is tuple and (len(part), len(bodies)) in ((1, 0), (3, 1))
+    if not is_valid or any(type(number) is not int or number < 0 for number in part):
+        raise WireError("a peer frame with an invalid part")
+
+
+def peek_bodies(frame: bytes) -> tuple[bytes, ...]:
+    """Return the bodies of a locally encoded frame without validation, for the simulator and the chaos tools."""
+    fields = unpackb(frame, use_list=False)
+    bodies: tuple[bytes, ...] = fields[7] if len(fields) <= len(_FRAME_TYPES) + 1 else ()  # skip fragments
+    return bodies
+
+
+def peek_peer(body: bytes) -> Any:
+    """Decode a locally encoded message without validation, leaving its entries encoded."""
+    fields = unpackb(body, use_list=False)
+    return new_tuple(PEER_MESSAGES[fields[0]], fields[1:])
