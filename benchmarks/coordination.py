@@ -35,7 +35,7 @@ from zraft import AsyncClient, AsyncWatch
 from zraft.recipes import AsyncLock
 
 CONNECTIONS = 10
-TIMEOUT_S = 30
+TIMEOUT_SECONDS = 30
 
 
 async def hand_over(clients: list[AsyncClient], cell: Cell) -> Loaded:
@@ -43,7 +43,7 @@ async def hand_over(clients: list[AsyncClient], cell: Cell) -> Loaded:
 
     async def contend(lock: AsyncLock) -> None:
         nonlocal holder, released
-        while not recorder.is_over():
+        while not recorder.is_done():
             async with lock:
                 if holder is not None and holder is not lock:
                     recorder.record(released)
@@ -85,7 +85,9 @@ async def fan_out(clients: list[AsyncClient], cell: Cell) -> Loaded:
 class ZraftCoordination(Zraft):
     def load(self, cell: Cell) -> Loaded:
         try:
-            return asyncio.run(asyncio.wait_for(self._coordinate(cell), cell.warm_up_s + cell.duration_s + TIMEOUT_S))
+            return asyncio.run(
+                asyncio.wait_for(self._coordinate(cell), cell.warm_up_s + cell.duration_s + TIMEOUT_SECONDS)
+            )
         except asyncio.TimeoutError:
             raise RuntimeError(f"zraft: the {cell.operation} load timed out") from None
 

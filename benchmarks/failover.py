@@ -29,8 +29,8 @@ from rounds import (
 from zraft import ZraftError
 
 FAULTS = {"crash": signal.SIGKILL, "freeze": signal.SIGSTOP}
-INTERVAL_S = 0.01
-TIMEOUT_S = 15.0
+INTERVAL_SECONDS = 0.01
+TIMEOUT_SECONDS = 15.0
 
 
 class TunedEtcd(Etcd):
@@ -52,19 +52,19 @@ def outage_s(store: Zraft | Etcd, fault: signal.Signals) -> float:
             write()
             acknowledged.append(time.monotonic())
 
-    write = store.writer(TIMEOUT_S)
+    write = store.writer(TIMEOUT_SECONDS)
     write()
     time.sleep(0.3)  # the followers finish starting
     leader = store.leader_pid()
     write()  # resets the election timers, so that the heartbeat interval does not affect the result
-    with ThreadPoolExecutor(int(TIMEOUT_S / INTERVAL_S)) as pool:
+    with ThreadPoolExecutor(int(TIMEOUT_SECONDS / INTERVAL_SECONDS)) as pool:
         try:
             os.kill(leader, fault)
             failed = time.monotonic()
             while not acknowledged:
-                if time.monotonic() > failed + TIMEOUT_S:
-                    raise TimeoutError(f"{store.name}: no write succeeded within {TIMEOUT_S:g} s of the fault")
-                time.sleep(INTERVAL_S)
+                if time.monotonic() > failed + TIMEOUT_SECONDS:
+                    raise TimeoutError(f"{store.name}: no write succeeded within {TIMEOUT_SECONDS:g} s of the fault")
+                time.sleep(INTERVAL_SECONDS)
                 pool.submit(attempt)
         finally:
             store.stop()  # fails the pending writes, which the pool would wait for

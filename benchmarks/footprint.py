@@ -32,7 +32,7 @@ from rounds import (
 from zraft.bench.load import key_of
 
 STORES = {"zraft": Zraft, "etcd": Etcd}
-SETTLE_S = 1.0
+SETTLE_SECONDS = 1.0
 COLUMNS = (
     Column("restart, s", "restart_s", decimals=2),
     Column("RSS after fill, bytes/key", "filled_rss"),
@@ -50,7 +50,7 @@ class Filled:
         self.store, store.keys = store, keys
         self._empty = resident_bytes(store.leader_pid())
         store.fill()
-        time.sleep(SETTLE_S)
+        time.sleep(SETTLE_SECONDS)
         self._filled = self._memory("filled")
         store.kill()
 

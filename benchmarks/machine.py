@@ -20,7 +20,7 @@ from zraft.bench import cpu
 from zraft.node.profiling.histogram import Histogram
 
 QUIET_CORES = 0.25
-QUIET_TIMEOUT_S = 6.0
+QUIET_TIMEOUT_SECONDS = 6.0
 TICKS = os.sysconf("SC_CLK_TCK")
 RECORD_BYTES = 300
 SYNCS = 2000
@@ -49,8 +49,8 @@ def resident_bytes(pid: int) -> dict[str, int]:
 
 
 def wait_until_quiet() -> None:
-    """Wait until the machine is nearly idle for half a second, for at most QUIET_TIMEOUT_S."""
-    deadline = time.monotonic() + QUIET_TIMEOUT_S
+    """Wait until the machine is nearly idle for half a second, for at most QUIET_TIMEOUT_SECONDS."""
+    deadline = time.monotonic() + QUIET_TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         before = cpu.of_machine()
         time.sleep(0.5)

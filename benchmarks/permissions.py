@@ -21,8 +21,8 @@ from rounds import (
 )
 
 from zraft.auth import directory
-from zraft.auth.roles import Role
 from zraft.bench.load import KEY_PREFIX
+from zraft.protocol.kinds import Role
 from zraft.testing import Cluster
 
 

@@ -31,7 +31,7 @@ class Recorder:
         self._measured: list[float] = []
         self._unmeasured: list[float] = []
 
-    def is_over(self) -> bool:
+    def is_done(self) -> bool:
         return time.perf_counter() >= self._end
 
     def record(self, began: float) -> None:

@@ -33,8 +33,8 @@ MIB = 1024 * 1024
 KEYS = 500
 VALUE_BYTES = 2000
 WRITES_PER_BATCH = 25
-TIMEOUT_S = 30.0
-TTL_S = 5
+TIMEOUT_SECONDS = 30.0
+TTL_SECONDS = 5
 VICTIMS = ("n1", "n2")
 ACTORS = ("applier", "frontend", "consensus", "transport", "log_writer", "snapshot_writer", "election_timer", "monitor")
 SAMPLES = 600
@@ -62,13 +62,13 @@ def visit(endpoints: Sequence[str], number: int, crash: bool) -> None:
     """Act as a short-lived client. Its keys are unique, so that anything a node remembers per key shows as growth."""
     key = f"visitors/{number}"
     with (
-        Client(endpoints, TIMEOUT_S) as client,
-        client.lease(TTL_S) as lease,
-        Lock(client, f"visitor-{number}", ttl=TTL_S),
+        Client(endpoints, TIMEOUT_SECONDS) as client,
+        client.lease(TTL_SECONDS) as lease,
+        Lock(client, f"visitor-{number}", ttl=TTL_SECONDS),
         closing(client.watch(key)) as watch,
     ):
         client.set(key, "present", lease=lease)
-        watch.next(TIMEOUT_S)
+        watch.next(TIMEOUT_SECONDS)
         watch.next(0.01)  # leaves a request waiting on the node
         if crash:
             os.kill(os.getpid(), signal.SIGKILL)
@@ -145,7 +145,7 @@ def main(minutes: float) -> None:
     seconds = 60 * minutes
     with Cluster(election_timeout_ms=[1000, 2000], heartbeat_ms=100) as cluster:
         cluster.start()
-        with cluster.client(TIMEOUT_S) as client:
+        with cluster.client(TIMEOUT_SECONDS) as client:
             soak = Soak(cluster, client)
             load = [
                 Task(f"batches of {WRITES_PER_BATCH} writes", 0.25, soak.write),

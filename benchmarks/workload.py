@@ -18,7 +18,7 @@ from zraft.bench import cpu
 KEYS = 10_000
 KEY_BYTES = 16
 VALUE_BYTES = 256
-TIMEOUT_S = 600.0  # filling a million keys takes some minutes
+TIMEOUT_SECONDS = 600.0  # filling a million keys takes some minutes
 
 
 class Cell(NamedTuple):
@@ -82,7 +82,7 @@ def run_generator(command: Sequence[str | Path], cell: Cell, **environment: str)
         [str(word) for word in command],
         capture_output=True,
         text=True,
-        timeout=cell.warm_up_s + cell.duration_s + TIMEOUT_S,
+        timeout=cell.warm_up_s + cell.duration_s + TIMEOUT_SECONDS,
         env={**os.environ, **environment},
     )
     after = resource.getrusage(resource.RUSAGE_CHILDREN)

@@ -8,10 +8,9 @@ from itertools import count
 import msgpack
 
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result
+from zraft.protocol.kinds import RequestKind as Kind
 from zraft.protocol.txn_schema import Field, Operation, Operator
-from zraft.protocol.wire import ReplyStatus
-from zraft.protocol.wire import RequestKind as Kind
-from zraft.protocol.wire.clients import split_condition
+from zraft.protocol.wire.clients import ResponseStatus, split_condition
 
 NONE, READ, WRITE = range(3)
 """The access of a client that may write app/ and read cfg/."""
@@ -86,8 +85,8 @@ QUERIES = WATCHES | {
 }
 COMMAND_KINDS = (Kind.WRITE, Kind.COMMAND)
 READ_KINDS = (Kind.READ, Kind.READ_IN_TERM, Kind.READ_HERE)
-OTHER_KINDS = dict.fromkeys((Kind.STATUS, Kind.PING, Kind.ENDPOINTS, Kind.TERM), ReplyStatus.OK) | dict.fromkeys(
-    (Kind.TRANSFER, Kind.CHAOS, Kind.COMPACT, Kind.SNAPSHOT, Kind.MEMBERS, Kind.BACKUP_SAVED), ReplyStatus.FORBIDDEN
+OTHER_KINDS = dict.fromkeys((Kind.STATUS, Kind.PING, Kind.ENDPOINTS, Kind.TERM), ResponseStatus.OK) | dict.fromkeys(
+    (Kind.TRANSFER, Kind.CHAOS, Kind.COMPACT, Kind.SNAPSHOT, Kind.MEMBERS, Kind.BACKUP_SAVED), ResponseStatus.FORBIDDEN
 )
 
 
@@ -105,10 +104,10 @@ class RawSession:
         """Return the result, or None for a denial."""
         status, body = self.send(kind, msgpack.packb(fields))
         assert SECRET not in body
-        if status == ReplyStatus.FORBIDDEN:
+        if status == ResponseStatus.FORBIDDEN:
             assert body.startswith(b"permission denied: app ")
             return None
-        return decode_result(split_condition(body)[1] if status == ReplyStatus.IN_TERM else body)
+        return decode_result(split_condition(body)[1] if status == ResponseStatus.IN_TERM else body)
 
     def check(self, permitted, kind, *fields):
         result = self.ask(kind, *fields)

@@ -43,7 +43,7 @@ class Entry(NamedTuple):
 
 
 class RequestVote(NamedTuple):
-    """Candidate -> all voters: requests a vote (paper 5.2). Response: VoteReply."""
+    """Candidate -> all voters: requests a vote (paper 5.2). Response: VoteResponse."""
 
     term: int
     last_log_index: int
@@ -52,7 +52,7 @@ class RequestVote(NamedTuple):
     transfer: bool  # a leadership transfer: voters vote even though the current leader is alive
 
 
-class VoteReply(NamedTuple):
+class VoteResponse(NamedTuple):
     """Voter -> candidate: grants or refuses the vote."""
 
     term: int  # the voter's term, or the requested term if a pre-vote is granted
@@ -63,7 +63,7 @@ class VoteReply(NamedTuple):
 class AppendEntries(NamedTuple):
     """Leader -> follower: append these entries after prev_log_index (paper 5.3).
 
-    Response: AppendReply, once they are durable. If lost, the leader probes the follower and resends.
+    Response: AppendResponse, once they are durable. If lost, the leader probes the follower and resends.
     """
 
     term: int
@@ -73,7 +73,7 @@ class AppendEntries(NamedTuple):
     entries: tuple[Entry, ...]
 
 
-class AppendReply(NamedTuple):
+class AppendResponse(NamedTuple):
     """Follower -> leader: accepts or rejects an AppendEntries."""
 
     term: int
@@ -85,14 +85,14 @@ class AppendReply(NamedTuple):
 
 class Heartbeat(NamedTuple):
     """Leader -> follower: asserts leadership, every heartbeat_ms and at once for a ReadIndex round (paper 5.2,
-    dissertation 6.4). Response: HeartbeatReply."""
+    dissertation 6.4). Response: HeartbeatResponse."""
 
     term: int
     leader_commit: int  # never more than the follower has acknowledged
     round: int
 
 
-class HeartbeatReply(NamedTuple):
+class HeartbeatResponse(NamedTuple):
     """Follower -> leader: confirms that the sender follows this leader in this term and has received this round. It
     waits for a disk write only if the term is new to the follower."""
 
@@ -103,7 +103,7 @@ class HeartbeatReply(NamedTuple):
 class InstallSnapshot(NamedTuple):
     """Leader -> follower: a snapshot chunk, for a follower that needs compacted entries (paper 7).
 
-    Response: InstallSnapshotReply, or AppendReply once the snapshot is durable or if it is not needed. If lost, the
+    Response: InstallSnapshotResponse, or AppendResponse once the snapshot is durable or if it is not needed. If lost, the
     leader probes with an empty chunk and resends.
     """
 
@@ -115,7 +115,7 @@ class InstallSnapshot(NamedTuple):
     data: bytes
 
 
-class InstallSnapshotReply(NamedTuple):
+class InstallSnapshotResponse(NamedTuple):
     """Follower -> leader: the follower has the snapshot up to `offset`. At 0 the leader starts again."""
 
     term: int
@@ -307,7 +307,7 @@ class Append(NamedTuple):
     sequence: int  # 1, 2, 3 ... within one incarnation of consensus
     hard_state: tuple[Any, ...]  # () or (term, voted_for)
     batches: tuple[tuple[int, int, int, bytes, bool], ...]
-    replies: tuple[tuple[str, int, bytes], ...]  # as in Outbound
+    responses: tuple[tuple[str, int, bytes], ...]  # as in Outbound
     reset: tuple[int, ...]  # () or (index, term): before the batches are written, empty the log to continue after index
     level: int = LEVEL_1  # the feature level after this write
 
@@ -373,7 +373,7 @@ class Apply(NamedTuple):
 class ReadAt(NamedTuple):
     """consensus -> applier: serve these reads once `read_index` is applied (dissertation 6.4).
 
-    Response: Replies, to the frontend. If lost, the frontend responds with UNKNOWN.
+    Response: Responses, to the frontend. If lost, the frontend responds with UNKNOWN.
     """
 
     read_index: int
@@ -493,7 +493,7 @@ class SnapshotRead(NamedTuple):
 class TakeSnapshot(NamedTuple):
     """frontend -> applier: take a snapshot at or after `revision`.
 
-    Response: Replies with a JSON body, once it is durable. If lost, the frontend responds with UNKNOWN.
+    Response: Responses with a JSON body, once it is durable. If lost, the frontend responds with UNKNOWN.
     """
 
     token: int
@@ -506,7 +506,7 @@ class TakeSnapshot(NamedTuple):
 class Propose(NamedTuple):
     """frontend -> consensus: replicate these commands.
 
-    Response: Replies, from the applier, or from consensus on rejection. If lost, the frontend responds with UNKNOWN.
+    Response: Responses, from the applier, or from consensus on rejection. If lost, the frontend responds with UNKNOWN.
     """
 
     proposals: tuple[tuple[int, bytes], ...]  # (token, command)
@@ -527,7 +527,7 @@ class ReadInTerm(NamedTuple):
 
 
 class TermRequest(NamedTuple):
-    """frontend -> consensus: report this node's term to clients. Response: Replies; UNKNOWN if lost."""
+    """frontend -> consensus: report this node's term to clients. Response: Responses; UNKNOWN if lost."""
 
     tokens: tuple[int, ...]
 
@@ -547,7 +547,7 @@ class CancelReads(NamedTuple):
     """frontend -> applier: probably nobody waits for these reads and watches, because they are old or their client has
     disconnected.
 
-    Response: Replies with BUSY for those that the applier drops. It finishes reads that have begun, and ignores unknown
+    Response: Responses with BUSY for those that the applier drops. It finishes reads that have begun, and ignores unknown
     tokens. Repeated while the requests are pending.
     """
 
@@ -555,7 +555,7 @@ class CancelReads(NamedTuple):
 
 
 class ChangeMembers(NamedTuple):
-    """frontend -> consensus: change the cluster's members. Response: Replies, once the first entry of the change is
+    """frontend -> consensus: change the cluster's members. Response: Responses, once the first entry of the change is
     committed. If lost, the frontend responds with UNKNOWN."""
 
     token: int
@@ -570,7 +570,7 @@ class Endpoints(NamedTuple):
 
 
 AccessEntry = tuple[str, int] | tuple[str, int, tuple[bytes, ...], tuple[bytes, ...]]
-"""(name, auth.roles.Role), followed for restricted credentials by their prefixes and their read-only prefixes."""
+"""(name, Role), followed for restricted credentials by their prefixes and their read-only prefixes."""
 
 
 class AccessListUpdate(NamedTuple):
@@ -580,28 +580,28 @@ class AccessListUpdate(NamedTuple):
 
 
 class TransferLeadership(NamedTuple):
-    """frontend -> consensus: transfer leadership to `target`, or if empty to the best peer. Response: Replies."""
+    """frontend -> consensus: transfer leadership to `target`, or if empty to the best peer. Response: Responses."""
 
     token: int
     target: str
 
 
-class Replies(NamedTuple):
+class Responses(NamedTuple):
     """consensus, applier, supervisor -> frontend: responses for waiting clients. If lost, the clients retry.
 
     The body of NOT_LEADER is the leader's client address, or empty if unknown.
     """
 
-    replies: tuple[tuple[int, int, bytes], ...]  # (token, ReplyStatus, body)
+    responses: tuple[tuple[int, int, bytes], ...]  # (token, ResponseStatus, body)
 
 
 class StatusRequest(NamedTuple):
-    """frontend -> every actor, supervisor: report your status. Response: StatusReply. Retried after a restart."""
+    """frontend -> every actor, supervisor: report your status. Response: StatusResponse. Retried after a restart."""
 
     token: int
 
 
-class StatusReply(NamedTuple):
+class StatusResponse(NamedTuple):
     """every actor, supervisor -> frontend: the sender's part of the node's status."""
 
     token: int
@@ -609,7 +609,7 @@ class StatusReply(NamedTuple):
 
 
 class KillRequest(NamedTuple):
-    """frontend -> supervisor: kill this actor. Requires `chaos: true`. Response: Replies."""
+    """frontend -> supervisor: kill this actor. Requires `chaos: true`. Response: Responses."""
 
     token: int
     actor: str
@@ -617,7 +617,7 @@ class KillRequest(NamedTuple):
 
 
 class StallRequest(NamedTuple):
-    """frontend -> supervisor: block this actor's thread. Requires `chaos: true`. Response: Replies."""
+    """frontend -> supervisor: block this actor's thread. Requires `chaos: true`. Response: Responses."""
 
     token: int
     actor: str
@@ -627,7 +627,7 @@ class StallRequest(NamedTuple):
 class SetFaults(NamedTuple):
     """frontend -> supervisor: replace the injected disk and link faults. Requires `chaos: true`.
 
-    Response: Replies. If lost, the client retries.
+    Response: Responses. If lost, the client retries.
     """
 
     token: int
@@ -777,10 +777,10 @@ class StallHost(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """supervisor -> host: a liveness check of the event loop, one at a time. Response: ProbeReply."""
+    """supervisor -> host: a liveness check of the event loop, one at a time. Response: ProbeResponse."""
 
 
-class ProbeReply(NamedTuple):
+class ProbeResponse(NamedTuple):
     """host -> supervisor: the message counts of this thread, by receiving actor."""
 
     sent: dict[str, int]
@@ -788,7 +788,7 @@ class ProbeReply(NamedTuple):
 
 
 class HostBusy(NamedTuple):
-    """host -> supervisor: an actor is making progress in a long batch, so the ProbeReply will be late."""
+    """host -> supervisor: an actor is making progress in a long batch, so the ProbeResponse will be late."""
 
 
 class Stalled(NamedTuple):
@@ -852,23 +852,23 @@ class HandedOver(NamedTuple):
 
 
 PEER_MESSAGES = (
-    RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
-    InstallSnapshot, InstallSnapshotReply, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice,
+    RequestVote, VoteResponse, AppendEntries, AppendResponse, Heartbeat, HeartbeatResponse, TimeoutNow,
+    InstallSnapshot, InstallSnapshotResponse, Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice,
     SpeedNotice, MoveNotice, RepairRequest, RepairApproved,
 )  # fmt: skip
 
-# Replies count only if they come from a member.
-PEER_REPLIES = (VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
+# Responses count only if they come from a member.
+PEER_RESPONSES = (VoteResponse, AppendResponse, HeartbeatResponse, InstallSnapshotResponse)
 # These are addressed to the requester's store id, even if the configuration lists a different one.
-ADDRESSED_TO_REQUESTER = (*PEER_REPLIES, Removed)
+ADDRESSED_TO_REQUESTER = (*PEER_RESPONSES, Removed)
 
 BUS_MESSAGES = (
-    Recover, Recovered, Append, Appended, ReadLog, LogRead, CompactLog, SaveClusterId, DiskFull, Apply, ReadAt,
-    Applied, RestoreSnapshot, WriteSnapshot, SnapshotWritten, SnapshotSaved, SnapshotFailed, ReadSnapshot, SnapshotRead,
-    TakeSnapshot, Propose, Read, ReadInTerm, Watch, TermRequest, ChangeMembers, Endpoints, TransferLeadership, Replies,
-    StatusRequest, StatusReply, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound, Arm, Tick,
-    StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied, StopRequest,
-    HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeReply, HostBusy, Stalled, Credit,
-    LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured, CpuSample, Damaged, LogDamaged, NeedSnapshot,
-    MarkDamaged, ReplaceStore, StoreChanged, ReloadRequest, Reconfigure,
+    Recover, Recovered, Append, Appended, ReadLog, LogRead, CompactLog, SaveClusterId, DiskFull, Apply, ReadAt, Applied,
+    RestoreSnapshot, WriteSnapshot, SnapshotWritten, SnapshotSaved, SnapshotFailed, ReadSnapshot, SnapshotRead,
+    TakeSnapshot, Propose, Read, ReadInTerm, Watch, TermRequest, ChangeMembers, Endpoints, TransferLeadership,
+    Responses, StatusRequest, StatusResponse, KillRequest, SetFaults, Outbound, Inbound, Identity, FindNode, NodeFound,
+    Arm, Tick, StartActor, ActorStarted, ActorDied, ActorRestarted, KillActor, StopHost, HostStopped, HostDied,
+    StopRequest, HandOver, HandedOver, AccessListUpdate, StallRequest, StallHost, Probe, ProbeResponse, HostBusy,
+    Stalled, Credit, LinkedPeers, Timestamps, CancelReads, MeasureVolume, VolumeMeasured, CpuSample, Damaged,
+    LogDamaged, NeedSnapshot, MarkDamaged, ReplaceStore, StoreChanged, ReloadRequest, Reconfigure,
 )  # fmt: skip

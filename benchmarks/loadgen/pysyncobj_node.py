@@ -14,7 +14,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated
 from pysyncobj.journal import FileJournal
 from pysyncobj.transport import TCPTransport
 
-TIMEOUT_S = 30.0
+TIMEOUT_SECONDS = 30.0
 
 
 class Store(SyncObj):
@@ -69,7 +69,7 @@ class Loader:
         self.value = os.urandom(plan["value_bytes"])
         self.latencies: list[float] = []
         self.total = self.errors = 0
-        self.is_over = threading.Event()
+        self.is_done = threading.Event()
 
     def run(self, in_flight: int, warm_up_s: float, duration_s: float) -> dict[str, Any]:
         self.from_s = time.perf_counter() + warm_up_s
@@ -77,7 +77,7 @@ class Loader:
         self.running = in_flight
         for _ in range(in_flight):
             self.begin()
-        self.is_over.wait(warm_up_s + duration_s + TIMEOUT_S)
+        self.is_done.wait(warm_up_s + duration_s + TIMEOUT_SECONDS)
         found = sorted(self.latencies)
         p50, p99, p999, longest = (
             found[int(share * (len(found) - 1))] if found else 0 for share in (0.5, 0.99, 0.999, 1)
@@ -96,7 +96,7 @@ class Loader:
         if key is None:
             self.running -= 1
             if not self.running:
-                self.is_over.set()
+                self.is_done.set()
             return
 
         def on_done(result: Any, error: Any) -> None:

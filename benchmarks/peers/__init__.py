@@ -18,8 +18,8 @@ from machine import data_directory
 from workload import KEYS, Cell, Loaded
 
 HERE = Path(__file__).resolve().parents[1]
-START_S = 60.0
-STOP_S = 10.0
+START_SECONDS = 60.0
+STOP_SECONDS = 10.0
 
 Found = TypeVar("Found")
 
@@ -101,7 +101,7 @@ class Peer:
             process.send_signal(signal.SIGTERM)
         for process in self.processes:
             try:
-                process.wait(STOP_S)
+                process.wait(STOP_SECONDS)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
@@ -137,8 +137,8 @@ def free_ports(count: int) -> list[int]:
 
 
 def eventually(what: str, condition: Callable[[], Found]) -> Found:
-    """Poll `condition` and return its first true value. Raises TimeoutError after START_S."""
-    deadline = time.monotonic() + START_S
+    """Poll `condition` and return its first true value. Raises TimeoutError after START_SECONDS."""
+    deadline = time.monotonic() + START_SECONDS
     while time.monotonic() < deadline:
         try:
             value = condition()
@@ -147,7 +147,7 @@ def eventually(what: str, condition: Callable[[], Found]) -> Found:
         if value:
             return value
         time.sleep(0.05)
-    raise TimeoutError(f"timed out after {START_S:g} s waiting until {what}")
+    raise TimeoutError(f"timed out after {START_SECONDS:g} s waiting until {what}")
 
 
 def build(command: Sequence[str | Path], source: Path, target: Path, **environment: str) -> Path:

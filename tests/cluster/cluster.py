@@ -69,7 +69,7 @@ class Connection:
         self._socket.send(msgpack.packb([1, [[1, kind, body]]]))
 
     def receive(self, seconds=STATUS_SECONDS):
-        """Return the next response as (ReplyStatus, body). Raises NoAnswer."""
+        """Return the next response as (ResponseStatus, body). Raises NoAnswer."""
         if not self._socket.poll(int(seconds * 1000)):
             raise NoAnswer(f"{self._endpoint} did not respond")
         version, _, [[request_id, status, answer]] = msgpack.unpackb(self._socket.recv())
@@ -89,7 +89,7 @@ class Node(testing.Node):
         return Connection(self._context, self.endpoint)
 
     def ask(self, kind, body=b"", seconds=STATUS_SECONDS):
-        """Send a request over a new connection. Return (ReplyStatus, body). Raises NoAnswer."""
+        """Send a request over a new connection. Return (ResponseStatus, body). Raises NoAnswer."""
         with self.connect() as connection:
             connection.send(kind, body)
             return connection.receive(seconds)

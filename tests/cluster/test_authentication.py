@@ -16,12 +16,12 @@ import zmq
 from tests.wording import mentions
 from zraft.auth import directory as auth_directory
 from zraft.auth.files import read_cluster_key, read_credentials
-from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
 from zraft.net.curve import ClientSecurity, new_pair
 from zraft.protocol.codec import Query, encode_query
+from zraft.protocol.kinds import RequestKind, Role
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.testing import Cluster
-from zraft.protocol.wire import ReplyStatus, RequestKind
 
 SECONDS = 5.0
 NO_RESPONSE_SECONDS = 1.0
@@ -113,7 +113,7 @@ def answer(dealer, seconds=SECONDS):
     if not dealer.poll(int(seconds * 1000)):
         return None
     _, _, [[_, status, body]] = msgpack.unpackb(dealer.recv())
-    return ReplyStatus(status), body
+    return ResponseStatus(status), body
 
 
 def admin_credentials(cluster):
@@ -125,7 +125,7 @@ def test_only_known_credentials_are_accepted(cluster, clients):
     admin = admin_credentials(cluster)
     stranger = ClientSecurity(new_pair(), admin.cluster)
     leader = cluster.leader()
-    assert ask(clients.connect(leader.endpoint, admin), RequestKind.PING) == (ReplyStatus.OK, b"")
+    assert ask(clients.connect(leader.endpoint, admin), RequestKind.PING) == (ResponseStatus.OK, b"")
     before = leader_status(cluster)
     rejected = [
         clients.connect(leader.endpoint, None),
@@ -156,7 +156,7 @@ def test_revoked_credentials_are_rejected_on_open_connections_and_watches(cluste
     credentials = clients.add("leaver")
     leader = cluster.leader()
     idle, watching = clients.connect(leader.endpoint, credentials), clients.connect(leader.endpoint, credentials)
-    assert ask(idle, RequestKind.PING)[0] == ReplyStatus.OK
+    assert ask(idle, RequestKind.PING)[0] == ResponseStatus.OK
     with cluster.client() as client:
         revision = client.set("watched", "before")
         query = encode_query(Query.WATCH, revision, b"watched", b"watched\0")
@@ -164,44 +164,46 @@ def test_revoked_credentials_are_rejected_on_open_connections_and_watches(cluste
         assert watching.poll(300) == 0
         clients.remove("leaver")
         began = time.monotonic()
-        assert answer(watching)[0] == ReplyStatus.FORBIDDEN
+        assert answer(watching)[0] == ResponseStatus.FORBIDDEN
         assert time.monotonic() - began < RELOAD_SECONDS
         client.set("watched", "after")
     status, body = ask(idle, RequestKind.PING)
-    assert status == ReplyStatus.FORBIDDEN and mentions(body.decode(), "credentials ... not in ... access list")
+    assert status == ResponseStatus.FORBIDDEN and mentions(body.decode(), "credentials ... not in ... access list")
     assert watching.poll(300) == 0
     assert ask(clients.connect(leader.endpoint, credentials), RequestKind.PING, seconds=NO_RESPONSE_SECONDS) is None
 
     again = clients.add("leaver", Role.ADMIN)
-    assert ask(idle, RequestKind.PING)[0] == ReplyStatus.FORBIDDEN
-    assert ask(clients.connect(leader.endpoint, again), RequestKind.PING)[0] == ReplyStatus.OK
+    assert ask(idle, RequestKind.PING)[0] == ResponseStatus.FORBIDDEN
+    assert ask(clients.connect(leader.endpoint, again), RequestKind.PING)[0] == ResponseStatus.OK
 
 
 def test_an_authenticator_crash_keeps_connections_open_and_admits_no_unknown_client(cluster, clients):
     leader, credentials = cluster.leader(), admin_credentials(cluster)
     open_one = clients.connect(leader.endpoint, credentials)
-    assert ask(open_one, RequestKind.PING)[0] == ReplyStatus.OK
+    assert ask(open_one, RequestKind.PING)[0] == ResponseStatus.OK
     fault = json.dumps({"op": "kill-actor", "actor": "authenticator", "boundary": 0}).encode()
     incarnation = leader_status(cluster)["actors"]["authenticator"]["incarnation"]
-    assert ask(open_one, RequestKind.CHAOS, fault)[0] == ReplyStatus.OK
-    assert ask(open_one, RequestKind.PING)[0] == ReplyStatus.OK
+    assert ask(open_one, RequestKind.CHAOS, fault)[0] == ResponseStatus.OK
+    assert ask(open_one, RequestKind.PING)[0] == ResponseStatus.OK
     eventually(
         "it is started again", lambda: leader_status(cluster)["actors"]["authenticator"]["incarnation"] > incarnation
     )
     assert (
         ask(clients.connect(leader.endpoint, ClientSecurity(new_pair(), credentials.cluster)), 6, seconds=0.5) is None
     )
-    assert ask(clients.connect(leader.endpoint, credentials), RequestKind.PING)[0] == ReplyStatus.OK
-    assert ask(open_one, RequestKind.STATUS)[0] == ReplyStatus.OK
+    assert ask(clients.connect(leader.endpoint, credentials), RequestKind.PING)[0] == ResponseStatus.OK
+    assert ask(open_one, RequestKind.STATUS)[0] == ResponseStatus.OK
 
 
 def test_roles_are_enforced_after_a_frontend_crash(cluster, clients):
     leader, credentials = cluster.leader(), clients.add("reader", Role.READ)
     dealer = clients.connect(leader.endpoint, credentials)
-    assert ask(dealer, RequestKind.WRITE, b"x")[0] == ReplyStatus.FORBIDDEN
+    assert ask(dealer, RequestKind.WRITE, b"x")[0] == ResponseStatus.FORBIDDEN
     cluster.kill_actor(leader.name, "frontend")
-    eventually("it serves again", lambda: (ask(dealer, RequestKind.PING, seconds=0.5) or [None])[0] == ReplyStatus.OK)
-    assert ask(dealer, RequestKind.WRITE, b"x")[0] == ReplyStatus.FORBIDDEN
+    eventually(
+        "it serves again", lambda: (ask(dealer, RequestKind.PING, seconds=0.5) or [None])[0] == ResponseStatus.OK
+    )
+    assert ask(dealer, RequestKind.WRITE, b"x")[0] == ResponseStatus.FORBIDDEN
 
 
 def test_the_json_port_has_the_configured_role(cluster):

@@ -13,10 +13,10 @@ import pytest
 import zmq
 
 from zraft.bus.actor import Actor
+from zraft.bus.encoding import unpack_bus
 from zraft.node.config import load_config
 from zraft.node.process import NodeRuntime
 from zraft.testing import Cluster
-from zraft.bus.encoding import unpack_bus
 
 pytestmark = pytest.mark.essential
 

@@ -221,5 +221,7 @@ def test_without_chaos_all_faults_are_refused_and_logged(make_cluster):
 
 
 def test_a_node_does_not_import_fault_injection_by_default():
-    program = "import zraft.node.process, sys; print([name for name in sys.modules if name.startswith('zraft.node.faults')])"
+    program = (
+        "import zraft.node.process, sys; print([name for name in sys.modules if name.startswith('zraft.node.faults')])"
+    )
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"

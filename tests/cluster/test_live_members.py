@@ -18,10 +18,10 @@ from tests.cluster.probe import Prober, fill
 from tests.cluster.recorded_load import RecordedLoad
 from tests.wording import mentions
 from zraft import Client, InvalidRequest
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 
 SETTINGS = {"snapshot": {"entries": 400, "keep": 100}}
-NOT_LEADER = ReplyStatus.NOT_LEADER
+NOT_LEADER = ResponseStatus.NOT_LEADER
 REFUSED_SECONDS = 5.0
 STEP_GAP_SECONDS = 1.0
 TRANSFERS = 10
@@ -278,14 +278,14 @@ def test_leadership_is_handed_over_under_load(cluster):
             since = time.monotonic()
             try:
                 client.transfer_leadership()
-                is_over = True
+                is_done = True
             except InvalidRequest as error:
                 assert mentions(str(error), "not take over ... remains ... leader")
-                is_over = False
+                is_done = False
                 refusals += 1
             prober.wait_steady()
             gaps.append(prober.longest_gap_seconds(since))
-            assert (cluster.leader().name != before) is is_over
+            assert (cluster.leader().name != before) is is_done
     assert refusals <= 2, f"{refusals} of {TRANSFERS} were aborted"
     ordered = ", ".join(f"{gap * 1000:.0f}" for gap in sorted(gaps))
     print(f"\nlongest pause of writes while leadership is handed over, ms: {ordered}")

@@ -10,8 +10,8 @@ import pytest
 
 from tests.cluster.cluster import eventually
 from zraft import Client, OutcomeUnknown, Unavailable
-from zraft.node.config import parse_config
 from zraft.local.ports import HOST, PortReservation
+from zraft.node.config import parse_config
 from zraft.node.process import NodeRuntime
 
 

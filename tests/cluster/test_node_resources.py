@@ -18,10 +18,11 @@ import zmq
 from tests.cluster.cluster import Cluster
 from zraft import AsyncClient, Client
 from zraft.auth import directory
-from zraft.system.open_files import raise_limit
-from zraft.recipes import AsyncMirror
 from zraft.protocol.codec import Query, encode_query
-from zraft.protocol.wire import RequestKind, pack_requests
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import pack_requests
+from zraft.recipes import AsyncMirror
+from zraft.system.open_files import raise_limit
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="requires Linux's resource limits and byte counters")
 

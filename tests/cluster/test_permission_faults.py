@@ -8,8 +8,8 @@ import pytest
 from tests.unit.cli.programs import run_cli
 from zraft import Client, PermissionDenied
 from zraft.auth import directory
-from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
+from zraft.protocol.kinds import Role
 from zraft.testing import Cluster
 
 TIMEOUT = 30.0

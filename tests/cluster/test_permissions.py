@@ -29,13 +29,13 @@ from tests.permitted_requests import (
 from zraft import AsyncClient, Client, PermissionDenied, txn
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
-from zraft.auth.roles import Role
 from zraft.local.cluster import eventually
 from zraft.protocol.codec import Op
+from zraft.protocol.kinds import RequestKind as Kind
+from zraft.protocol.kinds import Role
 from zraft.protocol.permissions import Permissions
+from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 from zraft.testing import Cluster
-from zraft.protocol.wire import ReplyStatus, pack_requests, unpack_replies
-from zraft.protocol.wire import RequestKind as Kind
 
 
 def wait_for_reload(cluster):
@@ -84,7 +84,7 @@ class Connection:
 
     def send(self, kind, body):
         self.dealer.send(pack_requests([*self.first, (1, kind, body)]))
-        [(_, status, body)] = unpack_replies(self.dealer.recv()).items
+        [(_, status, body)] = unpack_responses(self.dealer.recv()).items
         assert SECRET not in body
         return status, body
 
@@ -126,7 +126,7 @@ def test_watches(connect):
 def test_other_request_kinds(connect):
     raw = connect()
     assert {kind: raw.send(kind, b"")[0] for kind in OTHER_KINDS} == OTHER_KINDS
-    assert raw.send(99, b"")[0] == ReplyStatus.FORBIDDEN
+    assert raw.send(99, b"")[0] == ResponseStatus.FORBIDDEN
 
 
 @pytest.mark.parametrize("name", ["other", "admin"])
@@ -137,7 +137,7 @@ def test_sessions_of_others_are_invisible(connect, name):
 @pytest.mark.parametrize("name", ["app", "admin"])
 def test_a_client_cannot_claim_an_owner(connect, name):
     body = Permissions("other", (b"z/",), ()).header + msgpack.packb((0, 0, 0, Op.OPEN_SESSION))
-    assert connect(name).send(Kind.WRITE, body)[0] == ReplyStatus.INVALID
+    assert connect(name).send(Kind.WRITE, body)[0] == ResponseStatus.INVALID
 
 
 def first_change(client, prefix):

@@ -10,7 +10,7 @@ import pytest
 
 import zraft
 from zraft.auth import directory
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 from zraft.recipes import Replicated
 from zraft.testing import Cluster
 

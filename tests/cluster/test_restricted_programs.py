@@ -11,7 +11,7 @@ import pytest
 from tests.unit.cli.programs import run_cli
 from zraft import AsyncClient, Client, PermissionDenied, recipes
 from zraft.auth import directory
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 from zraft.testing import Cluster
 
 TIMEOUT = 15.0

@@ -70,9 +70,9 @@ def ask(endpoint: str, kind: int, body: bytes, seconds: float = 5.0) -> tuple[in
 
 def write(endpoint: str, *command: Any) -> str:
     """Send a command and return its result in hexadecimal."""
-    reply = ask(endpoint, WRITE, msgpack.packb(command))
-    assert reply is not None and reply[0] == OK, reply
-    return reply[1].hex()
+    response = ask(endpoint, WRITE, msgpack.packb(command))
+    assert response is not None and response[0] == OK, response
+    return response[1].hex()
 
 
 def open_session(endpoint: str) -> int:

@@ -4,8 +4,8 @@ import pytest
 
 from tests.compatibility.released import Cluster, run_python
 from zraft import Compacted
-from zraft.recipes import Mirror
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
+from zraft.recipes import Mirror
 
 RELEASED_CLIENT = """
 import sys, zraft

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
 from zraft.auth import directory
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 
 PROGRAM = """
 import sys, zraft.recipes

@@ -9,7 +9,7 @@ import pytest
 from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
 from zraft import Client, Unavailable
 from zraft.auth import directory
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 
 
 def test_credential_files(releases: dict[str, Path], tmp_path: Path) -> None:

@@ -52,9 +52,9 @@ def test_every_kind_of_request(cluster: Cluster) -> None:
     leader = cluster.leader().endpoint
 
     def answer(kind: int, body: object, expected: int = ok) -> bytes:
-        reply = ask(leader, kind, body if isinstance(body, bytes) else json.dumps(body).encode())
-        assert reply is not None and reply[0] == expected, (kind, reply)
-        return reply[1]
+        response = ask(leader, kind, body if isinstance(body, bytes) else json.dumps(body).encode())
+        assert response is not None and response[0] == expected, (kind, response)
+        return response[1]
 
     _, session = msgpack.unpackb(answer(write, msgpack.packb([0, 0, 0, 1])))
     _, revision = msgpack.unpackb(answer(write, msgpack.packb([session, 1, 0, 3, b"raw", b"v"])))

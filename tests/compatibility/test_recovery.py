@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, Node, run_python, start_python
-from zraft.node import offline
 from zraft.local.cluster import eventually
+from zraft.node import offline
 
 PATIENT = {"election_timeout_ms": [1000, 2000], "heartbeat_ms": 100}
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.released import CURRENT_CODE, Cluster, Node
-from zraft.protocol.levels import LEVEL_3
 from zraft.local.cluster import eventually
+from zraft.protocol.levels import LEVEL_3
 from zraft.storage.log.format import DATA_START
 
 SECONDS = 60.0

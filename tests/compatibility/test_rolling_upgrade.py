@@ -16,9 +16,9 @@ from tests.compatibility import old_data
 from tests.compatibility.released import CURRENT_CODE, RELEASES, Cluster, Node, ask, interpreter, start_python
 from zraft import InvalidRequest
 from zraft.auth import directory
-from zraft.auth.roles import Role
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.local.cluster import eventually
+from zraft.protocol.kinds import Role
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 
 BUSY_CLIENT = str(Path(__file__).with_name("busy_client.py"))
 LONGEST_CALL_SECONDS = 2.0
@@ -200,9 +200,9 @@ TRANSACTION, PUT, DELETE = 7, 1, 2
 def transact(cluster: Cluster, session: int, number: int) -> tuple[int, Any]:
     """Send a two-operation transaction to the leader, and return (status, result or error text)."""
     command = [session, number, number - 1, TRANSACTION, [], [[PUT, b"k", b"%d" % number], [DELETE, b"old", None]], []]
-    reply = old_data.ask(cluster.nodes[cluster.wait_for_leader()].endpoint, COMMAND, msgpack.packb(command))
-    assert reply is not None
-    status, answer = reply
+    response = old_data.ask(cluster.nodes[cluster.wait_for_leader()].endpoint, COMMAND, msgpack.packb(command))
+    assert response is not None
+    status, answer = response
     return status, msgpack.unpackb(answer) if status == old_data.OK else answer.decode()
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.compatibility.released import CURRENT_CODE, Cluster, run_python
 from zraft import Client, PermissionDenied
 from zraft.auth import directory
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 
 
 def test_a_running_client_is_denied_until_the_upgrade_is_finalized(releases: dict[str, Path], tmp_path: Path) -> None:

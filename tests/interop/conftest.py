@@ -12,7 +12,7 @@ import pytest
 from tests.interop.gateways import Gateways
 from tests.pki import Pki
 from zraft.auth import directory
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 from zraft.testing import Cluster
 
 REQUIREMENTS = Path(__file__).parent / "clients" / "requirements.txt"

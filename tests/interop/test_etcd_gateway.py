@@ -6,7 +6,7 @@ from tests.interop.etcd_cases import GRANT, KEEPALIVE, PUT, RANGE, key, put
 from tests.interop.etcd_probe import Probe, Stream, encode
 from tests.interop.gateways import Gateways
 from zraft.auth import directory as folder
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 from zraft.testing import Cluster
 
 

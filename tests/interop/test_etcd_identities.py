@@ -20,10 +20,10 @@ from tests.interop.gateways import Gateways
 from tests.pki import Pki
 from zraft.auth import directory
 from zraft.auth.files import write_file
-from zraft.auth.roles import Role
 from zraft.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from zraft.etcd.watches import DENIED
 from zraft.local.cluster import Cluster, eventually
+from zraft.protocol.kinds import Role
 
 INSIDE, OUTSIDE, SHARED = (base64.b64encode(key).decode() for key in (b"app/k", b"other/k", b"shared/k"))
 OK, FORBIDDEN = (200, None), (403, "etcdserver: permission denied")

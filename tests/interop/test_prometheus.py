@@ -21,8 +21,9 @@ from tests.dashboard import DASHBOARD, TARGETS, query_of
 from zraft.errors import ZraftError
 from zraft.local.cluster import eventually
 from zraft.local.ports import PortReservation
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import pack_requests
 from zraft.testing import Cluster
-from zraft.protocol.wire import RequestKind, pack_requests
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 RULES = DEPLOY / "prometheus" / "rules.yml"

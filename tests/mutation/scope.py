@@ -5,7 +5,7 @@ The first failure ends a run, so fast and specific tests come first. Omitting a 
 
 SCOPE = {
     # permissions
-    "auth/access.py auth/roles.py": """
+    "auth/access.py protocol/kinds.py": """
         auth/test_access.py actors/test_frontend_authorization.py auth/test_permitted_requests.py""",
     "statemachine/authorization.py protocol/permissions.py": """
         auth/test_permitted_requests.py statemachine/test_permissions.py""",

@@ -82,7 +82,7 @@ from tests.unit.raft.cluster_harness import Node, Packet
 from zraft.errors import ImpossibleState
 from zraft.messages import Entry
 from zraft.raft import Raft
-from zraft.raft.change import ChangeRefused, parse_change
+from zraft.raft.change import ChangeRejected, parse_change
 
 LIMITS = {
     "inflight": "zraft.raft.flow.MAX_INFLIGHT_MESSAGES",
@@ -233,7 +233,7 @@ class Script:
             try:
                 change = parse_change(raft.membership, json.dumps(fields).encode())
                 raft.change_members(change, {node: self.cluster[node].store_id for node in change.joining})
-            except ChangeRefused as refusal:
+            except ChangeRejected as refusal:
                 return str(refusal)
             return ""
 

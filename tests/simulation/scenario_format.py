@@ -8,28 +8,28 @@ from tests.unit.raft.model_disk import CompactLog, LogRead, ModelDisk
 from zraft.actors.consensus.status import role_of
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Entry,
     EntryKind,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     InstallSnapshot,
-    InstallSnapshotReply,
+    InstallSnapshotResponse,
     Removed,
     RequestVote,
     TimeoutNow,
-    VoteReply,
+    VoteResponse,
 )
 from zraft.raft import Membership, Role, Write
 from zraft.raft.progress import Progress, ProgressState
 from zraft.raft.read_index import ROUNDS_PER_TERM
 
-HEARTBEATS = (Heartbeat, HeartbeatReply)
+HEARTBEATS = (Heartbeat, HeartbeatResponse)
 KINDS = {
     kind.__name__: kind
     for kind in (
-        RequestVote, VoteReply, AppendEntries, AppendReply, Heartbeat, HeartbeatReply, TimeoutNow,
-        InstallSnapshot, InstallSnapshotReply, Removed,
+        RequestVote, VoteResponse, AppendEntries, AppendResponse, Heartbeat, HeartbeatResponse, TimeoutNow,
+        InstallSnapshot, InstallSnapshotResponse, Removed,
     )
 }  # fmt: skip
 
@@ -68,18 +68,18 @@ def format_message(message: Any) -> str:
     if kind is Removed:
         return f"Removed by entry {message.config_index}"
     text = f"{kind.__name__} term {message.term}"
-    if kind in (RequestVote, VoteReply) and message.pre_vote:
+    if kind in (RequestVote, VoteResponse) and message.pre_vote:
         text = f"{kind.__name__} (pre-vote) term {message.term}"
     if kind is RequestVote:
         transfer = ", asked for by the leader" if message.transfer else ""
         return f"{text}, log ends at {message.last_log_index}/{message.last_log_term}{transfer}"
-    if kind is VoteReply:
+    if kind is VoteResponse:
         return f"{text}, {'granted' if message.granted else 'refused'}"
     if kind is AppendEntries:
         entries = format_entries(message.prev_log_index + 1, message.entries)
         after = f"after {message.prev_log_index}/{message.prev_log_term}"
         return f"{text}, {after}: {entries}; commit {message.leader_commit}"
-    if kind is AppendReply:
+    if kind is AppendResponse:
         if message.success:
             return f"{text}, durable up to {message.at_index}"
         if message.conflict_term:
@@ -90,12 +90,12 @@ def format_message(message: Any) -> str:
         return f"{text}, refused after {message.at_index}: its log ends at {message.conflict_index - 1}"
     if kind is Heartbeat:
         return f"{text}, commit {message.leader_commit}, round {message.round % ROUNDS_PER_TERM}"
-    if kind is HeartbeatReply:
+    if kind is HeartbeatResponse:
         return f"{text}, round {message.round % ROUNDS_PER_TERM}"
     if kind is InstallSnapshot:
         size = f"bytes {message.offset} to {message.offset + len(message.data)} of {message.size}"
         return f"{text}, of {message.last_included_index}/{message.last_included_term}: {size}"
-    if kind is InstallSnapshotReply:
+    if kind is InstallSnapshotResponse:
         return f"{text}, of {message.last_included_index}: has {message.offset} bytes"
     return text
 

@@ -8,8 +8,8 @@ import pytest
 from zraft.actors.frontend import actor, deferred
 from zraft.actors.frontend.actor import Frontend
 from zraft.actors.frontend.responses import UnsentLimit
+from zraft.protocol.kinds import RequestKind
 from zraft.sim.runner import SimPlan, run
-from zraft.protocol.wire import RequestKind
 
 pytestmark = pytest.mark.slow
 

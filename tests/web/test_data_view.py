@@ -8,8 +8,8 @@ from playwright.sync_api import expect
 
 from tests.web.console import Console
 from zraft.auth import directory
-from zraft.auth.roles import Role
 from zraft.local.cluster import Cluster
+from zraft.protocol.kinds import Role
 
 MARKUP = "<img src=x onerror=alert(1)>"
 

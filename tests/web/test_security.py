@@ -12,7 +12,7 @@ from playwright.sync_api import Error, expect
 from tests.cluster.cluster import eventually
 from tests.web.console import Console
 from zraft.auth import directory
-from zraft.auth.roles import Role
+from zraft.protocol.kinds import Role
 from zraft.testing import Cluster
 from zraft.web.security import Policy
 from zraft.web.server import create_app

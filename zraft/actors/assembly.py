@@ -18,8 +18,8 @@ from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.actors.transport import Transport
 from zraft.bus.actor import ActorSpec, Context
 from zraft.messages import FaultRequest
-from zraft.raft import Address, Membership, Settings
 from zraft.protocol.status import ProcessStatus
+from zraft.raft import Address, Membership, Settings
 from zraft.storage import SnapshotStore, WriteAheadLog
 from zraft.storage.repairs import Repairs
 
@@ -45,7 +45,7 @@ class NodeParts(NamedTuple):
     """The node's ID."""
     own: Address
     """The node's advertised addresses."""
-    founding: Membership
+    initial_membership: Membership
     """The bootstrap membership, used until the log contains one."""
     addresses: Mapping[str, Address]
     """Overrides for the addresses in the log, for use with proxies."""
@@ -77,7 +77,7 @@ class NodeParts(NamedTuple):
     """Sends a notification to the service manager, if there is one."""
     parse_fault: Callable[[bytes], FaultRequest] | None = None
     """Parses a fault injection request. None disables fault injection."""
-    facts: ProcessStatus = {}
+    process_status: ProcessStatus = {}
     """The status fields that no actor reports."""
     classes: ActorClasses = ActorClasses()
     history_bytes: int | None = None
@@ -105,11 +105,15 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
     node, classes = parts.node, parts.classes
 
     def make_consensus(context: Any) -> Consensus:
-        return classes.consensus(context, node, parts.founding, parts.addresses, parts.settings, parts.unix_us)
+        return classes.consensus(
+            context, node, parts.initial_membership, parts.addresses, parts.settings, parts.unix_us
+        )
 
     def make_frontend(context: Any) -> Frontend:
         has_auth = parts.keys is not None
-        return classes.frontend(context, node, names, parts.parse_fault, parts.facts, has_auth, parts.buffer_bytes)
+        return classes.frontend(
+            context, node, names, parts.parse_fault, parts.process_status, has_auth, parts.buffer_bytes
+        )
 
     specs = [
         ActorSpec("log_writer", lambda c: LogWriter(c, lambda: parts.open_log(_disk_step(c)), parts.repairs)),
@@ -128,8 +132,8 @@ def actor_specs(parts: NodeParts) -> list[ActorSpec]:
         keys = parts.keys
         specs.append(ActorSpec("authenticator", lambda c: Authenticator(c, keys), {"zap": parts.zap}))
     if parts.http is not None or parts.notify is not None:
-        facts: ProcessStatus = {"node": node, **parts.facts}
+        process_status: ProcessStatus = {"node": node, **parts.process_status}
         others = [*(spec.name for spec in specs), "supervisor"]
-        specs.append(ActorSpec("monitor", lambda c: Monitor(c, others, facts, parts.notify), parts.http or {}))
+        specs.append(ActorSpec("monitor", lambda c: Monitor(c, others, process_status, parts.notify), parts.http or {}))
     names = [spec.name for spec in specs]
     return specs

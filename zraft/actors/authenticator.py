@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from zraft.auth.access import RefusalLog
+from zraft.auth.access import RejectionLog
 from zraft.auth.connection import CLIENTS_DOMAIN, PEERS_DOMAIN
 from zraft.bus.actor import Actor, Context
 from zraft.messages import AccessListUpdate, Reconfigure
@@ -39,7 +39,7 @@ class Authenticator(Actor):
         super().__init__(context)
         self.keys = keys
         self.port: ZapPort = context.ports["zap"]
-        self.refusals = RefusalLog(log)
+        self.refusals = RejectionLog(log)
         self.refused = 0
         self.handlers[Reconfigure] = self.on_reconfigure
 
@@ -87,7 +87,7 @@ class Authenticator(Actor):
             "access": {
                 "clients": len(clients.by_key),
                 "fingerprint": clients.fingerprint(),
-                "trouble": self.keys.trouble,
+                "trouble": self.keys.last_error,
             },
             "access_refused": self.refused,
         }

@@ -15,8 +15,8 @@ from typing import Any
 
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.client import requests, txn
-from zraft.client.pages import read_pages
 from zraft.client.core.core import ClientCore
+from zraft.client.pages import read_pages
 from zraft.errors import InvalidRequest, OutcomeUnknown, QuotaExceeded, ZraftError
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.tcp import TcpPort

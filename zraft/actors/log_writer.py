@@ -189,7 +189,7 @@ class LogWriter(Actor):
         size = count = sequence = level = 0
         latest: tuple[Any, ...] = ()
         batches: list[BatchFields] = []
-        replies: list[tuple[str, int, bytes]] = []
+        responses: list[tuple[str, int, bytes]] = []
         for append in self.pending:
             if size >= MAX_WRITE_BYTES or (append.reset and count):  # a reset must start its own write
                 break
@@ -198,7 +198,7 @@ class LogWriter(Actor):
             level = max(level, append.level)
             latest = append.hard_state or latest
             batches += append.batches
-            replies += append.replies
+            responses += append.responses
             for batch in append.batches:
                 size += len(batch[3])
         hard_state = HardState(latest[0], latest[1] or None) if latest else None
@@ -217,8 +217,8 @@ class LogWriter(Actor):
         took_ms = self.context.now_ms() - began_ms
         self.write_times.add(took_ms)
         del self.pending[:count]
-        if replies:
-            self.context.send("transport", Outbound(tuple(replies)))
+        if responses:
+            self.context.send("transport", Outbound(tuple(responses)))
         self.context.send("consensus", Appended(sequence, took_ms * TIMED_BYTES // max(size, TIMED_BYTES)))
         if self.full:
             self.full = False

@@ -6,13 +6,11 @@ import logging
 from typing import TYPE_CHECKING
 
 from zraft.bus.actor import Actor, Context
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
 from zraft.messages import VACANT, FindNode, IAm, Identity, Inbound, NodeFound, Outbound, WhoAreYou
-from zraft.raft import Address
-from zraft.raft.change import MAX_MEMBERS
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
+from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.status import TransportStatus
-from zraft.protocol.wire import WireError
-from zraft.protocol.wire.parts import LARGE_BYTES, LEVEL_WITH_PARTS, Part, Receiving, Sending
+from zraft.protocol.wire.parts import LARGE_BYTES, LEVEL_WITH_PARTS, Part, PartReceiver, PartSender
 from zraft.protocol.wire.peers import (
     EntriesCache,
     PeerFrame,
@@ -22,6 +20,8 @@ from zraft.protocol.wire.peers import (
     unpack_peer,
     unpack_peer_frame,
 )
+from zraft.protocol.wire.values import WireError
+from zraft.raft import Address
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.peers import PeerPort
@@ -61,8 +61,8 @@ class Transport(Actor):
         self.alternate_addresses: dict[str, str] = {}
         self.outbound: dict[tuple[str, int, bool], list[bytes]] = {}  # by (peer, store id as in Outbound, is bulky)
         self.inbound: list[tuple[str, int, int, tuple[bytes, ...]]] = []
-        self.sending: dict[str, Sending] = {}  # by peer, created for its first large message
-        self.receiving = Receiving()
+        self.sending: dict[str, PartSender] = {}  # by peer, created for its first large message
+        self.receiving = PartReceiver()
         self.pending_acks: dict[tuple[str, int], int] = {}  # (peer, its store id) -> the last part that has arrived
         self.levels: dict[str, int] = {}  # the feature levels of other nodes, as reported to consensus
         self.new_levels: list[tuple[str, int]] = []
@@ -242,7 +242,7 @@ class Transport(Actor):
             outbound, self.outbound = self.outbound, {}
             for (peer, store_id, bulky), bodies in outbound.items():
                 sending = self.sending.get(peer) if bulky else None
-                has_to_wait = sending is not None and not sending.is_over
+                has_to_wait = sending is not None and not sending.is_done
                 if (has_to_wait or bulky and max(map(len, bodies)) > LARGE_BYTES) and self.queue_multipart(
                     peer, bodies
                 ):
@@ -257,7 +257,7 @@ class Transport(Actor):
                 self.context.kill_point()
                 self.send_frame(peer, store_id, False, (), (number,))
         for peer, sending in self.sending.items():
-            if sending.is_over:
+            if sending.is_done:
                 continue
             for part in sending.next_parts(self.context.now_ms()):
                 self.context.kill_point()
@@ -266,11 +266,11 @@ class Transport(Actor):
                     break
 
     def queue_multipart(self, peer: str, bodies: list[bytes]) -> bool:
-        """Queue messages in `Sending` if they need splitting or must follow one that does. Return True if queued."""
+        """Queue messages in `PartSender` if they need splitting or must follow one that does. Return True if queued."""
         if self.levels.get(peer, LEVEL_1) < LEVEL_WITH_PARTS:
             return False
         if peer not in self.sending:
-            self.sending[peer] = Sending(self.context.rng)
+            self.sending[peer] = PartSender(self.context.rng)
         return self.sending[peer].add(bodies)
 
     def send_frame(

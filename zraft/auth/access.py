@@ -11,12 +11,12 @@ from collections.abc import Mapping, Sequence
 
 from zraft.auth.audit import denials_in, log_administration, log_compaction
 from zraft.auth.connection import address_of, key_of
-from zraft.auth.roles import REQUIRED_ROLE, Role
 from zraft.messages import AccessEntry
-from zraft.statemachine.authorization import authorize_query
 from zraft.protocol.codec import CodecError, decode_query
+from zraft.protocol.kinds import KINDS, RequestKind, Role
 from zraft.protocol.permissions import MARKER, PERMISSION_DENIED, Denied, Permissions
-from zraft.protocol.wire import KINDS_WITHOUT_EFFECT, ReplyStatus, RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
+from zraft.statemachine.authorization import authorize_query
 
 LOG_EVERY_MS = 1_000
 
@@ -31,10 +31,10 @@ _WITHOUT_KEYS = frozenset(
 _ADMIN = int(Role.ADMIN)
 
 Request = tuple[int, int, bytes]
-Reply = tuple[int, int, bytes]
+Response = tuple[int, int, bytes]
 
 
-class RefusalLog:
+class RejectionLog:
     """Logs denied clients with the reason, at most once per second."""
 
     def __init__(self, log: logging.Logger) -> None:
@@ -60,7 +60,7 @@ class Access:
         self.restricted: dict[bytes, Permissions] = {}  # by public key
         self._changed: set[bytes] = set()  # the public keys whose prefixes the latest access list changed
         # By name, so that one client in a retry loop cannot hide the denials of the others.
-        self._logs: defaultdict[str, RefusalLog] = defaultdict(lambda: RefusalLog(log))
+        self._logs: defaultdict[str, RejectionLog] = defaultdict(lambda: RejectionLog(log))
 
     def set_clients(self, clients: Mapping[str, AccessEntry]) -> None:
         """Replace the access list. Call `withdraw` for each pending request afterwards."""
@@ -76,26 +76,26 @@ class Access:
 
     def sort(
         self, connection: bytes, requests: Sequence[Request], now_ms: int
-    ) -> tuple[tuple[Request, ...], list[Reply]]:
+    ) -> tuple[tuple[Request, ...], list[Response]]:
         """Return the authorized requests, and the responses that deny the others.
 
         A CLUSTER request never gets a response, because it only identifies the cluster that the other requests are for.
         """
         if self._clients is None:
             waiting = [request_id for request_id, kind, _ in requests if kind != RequestKind.CLUSTER]
-            return (), [(request_id, ReplyStatus.BUSY, b"") for request_id in waiting]
+            return (), [(request_id, ResponseStatus.BUSY, b"") for request_id in waiting]
         key = key_of(connection)
         name, role = self._clients.get(key, ("", 0))
         permissions = self.restricted.get(key)
         allowed, refusals = [], []
         for request in requests:
             request_id, kind, body = request
-            required = REQUIRED_ROLE.get(kind, _ADMIN)
+            required = KINDS[kind].role if kind in KINDS else Role.ADMIN
             if role < required:
                 if kind != RequestKind.CLUSTER:
-                    refusals.append((request_id, int(ReplyStatus.FORBIDDEN), self._denial(name, role, kind)))
+                    refusals.append((request_id, int(ResponseStatus.FORBIDDEN), self._denial(name, role, kind)))
             elif body[:2] == MARKER and kind != RequestKind.CLUSTER:
-                refusals.append((request_id, int(ReplyStatus.INVALID), FORGED_HEADER.encode()))
+                refusals.append((request_id, int(ResponseStatus.INVALID), FORGED_HEADER.encode()))
             elif permissions is None:
                 allowed.append(request)
                 if required == _ADMIN:
@@ -128,24 +128,24 @@ class Access:
         denials, is_whole = denials_in(status, body, kind in _COMMANDS)
         for denial in denials:
             self._logs[permissions.name].add(now_ms, address_of(connection), permissions.name, denial)
-        return (int(ReplyStatus.FORBIDDEN), denials[0].encode()) if is_whole else (status, body)
+        return (int(ResponseStatus.FORBIDDEN), denials[0].encode()) if is_whole else (status, body)
 
     def withdraw(self, connection: bytes, kind: int) -> tuple[int, bytes] | None:
         """Return the response for a pending request that is no longer authorized, or None if it still is."""
         name, role = (self._clients or {}).get(key_of(connection), ("", 0))
-        if role >= REQUIRED_ROLE.get(kind, Role.ADMIN):
+        if role >= KINDS[kind].role:
             if kind in _WITHOUT_KEYS or key_of(connection) not in self._changed:
                 return None
             # The client retries, and that attempt is checked against the new prefixes.
-            return (ReplyStatus.BUSY if kind in KINDS_WITHOUT_EFFECT else ReplyStatus.UNKNOWN), b""
-        if kind in KINDS_WITHOUT_EFFECT:
-            return ReplyStatus.FORBIDDEN, self._denial(name, role, kind)
-        return ReplyStatus.UNKNOWN, b""
+            return (ResponseStatus.UNKNOWN if KINDS[kind].has_effect else ResponseStatus.BUSY), b""
+        if not KINDS[kind].has_effect:
+            return ResponseStatus.FORBIDDEN, self._denial(name, role, kind)
+        return ResponseStatus.UNKNOWN, b""
 
     def _denial(self, name: str, role: int, kind: int) -> bytes:
         if not role:
             return _UNKNOWN_KEY.encode()
-        required = REQUIRED_ROLE.get(kind, Role.ADMIN)
+        required = KINDS[kind].role if kind in KINDS else Role.ADMIN
         # The etcd gateway, including released versions, matches on "this needs the role".
         return f"this needs the role {required.word}; {name} has the role {Role(role).word}".encode()
 
@@ -158,5 +158,7 @@ def _check_restricted(permissions: Permissions, kind: int, body: bytes) -> tuple
         elif kind not in _WITHOUT_KEYS:
             raise Denied(permissions.name, f"needs unrestricted credentials for requests of kind {kind}")
     except CodecError as error:
-        return int(ReplyStatus.FORBIDDEN if isinstance(error, Denied) else ReplyStatus.INVALID), str(error).encode()
+        return int(ResponseStatus.FORBIDDEN if isinstance(error, Denied) else ResponseStatus.INVALID), str(
+            error
+        ).encode()
     return None

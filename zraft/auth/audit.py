@@ -6,9 +6,9 @@ import json
 import logging
 
 from zraft.protocol.codec import ResultCode, decode_result
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.permissions import PERMISSION_DENIED
-from zraft.protocol.wire import ReplyStatus, RequestKind
-from zraft.protocol.wire.clients import split_condition
+from zraft.protocol.wire.clients import ResponseStatus, split_condition
 
 _OPERATIONS: dict[int, str] = {
     RequestKind.TRANSFER: "a leadership transfer",
@@ -36,9 +36,9 @@ def log_compaction(name: str, address: str, revision: int) -> None:
 
 def denials_in(status: int, body: bytes, may_be_batch: bool) -> tuple[list[str], bool]:
     """Return the denial messages in a state machine's response, and whether it denies the request as a whole."""
-    if status not in (ReplyStatus.OK, ReplyStatus.IN_TERM):
+    if status not in (ResponseStatus.OK, ResponseStatus.IN_TERM):
         return [], False
-    result = decode_result(split_condition(body)[1] if status == ReplyStatus.IN_TERM else body)
+    result = decode_result(split_condition(body)[1] if status == ResponseStatus.IN_TERM else body)
     is_batch = may_be_batch and len(result) == 2 and type(result[1]) is tuple
     results = map(decode_result, result[1]) if is_batch else [result]
     errors = [each[1] for each in results if each[0] == ResultCode.BAD_COMMAND]

@@ -28,9 +28,9 @@ from zraft.auth.files import (
 from zraft.auth.passwords import PASSWORD_SUFFIX, write_password
 from zraft.auth.prefix_text import normalize
 from zraft.auth.redaction import redact
-from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 from zraft.net.curve import new_pair
+from zraft.protocol.kinds import Role
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:

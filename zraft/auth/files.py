@@ -22,9 +22,9 @@ from typing import NamedTuple
 
 from zraft.auth.prefix_text import Prefixes, parse_prefixes, render_prefixes
 from zraft.auth.redaction import contains_secret, redact
-from zraft.auth.roles import ROLES, Role
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, KeyPair, is_key, pair_of
+from zraft.protocol.kinds import ROLES, Role
 from zraft.system.platforms import IS_UNIX
 
 CLUSTER_FILE = "cluster.key"

@@ -19,9 +19,9 @@ from zraft.auth.files import (
     read_cluster_key,
     read_text,
 )
-from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 from zraft.net.curve import ClientSecurity, ServerSecurity
+from zraft.protocol.kinds import Role
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +53,7 @@ class NodeAuth:
             self._pair, self._key_source = read_cluster_key(directory / CLUSTER_FILE), CLUSTER_FILE
         self._text = self._seen = read_text(self._path)
         self.clients = self._parse(self._text)
-        self.trouble = ""
+        self.last_error = ""
         self._report_invalid_lines()
 
     def warn_of_client_credentials(self) -> None:
@@ -104,12 +104,12 @@ class NodeAuth:
     def _report_invalid_lines(self) -> None:
         self._report(next(iter(self.clients.errors), ""), "that client is denied")
 
-    def _report(self, trouble: str, consequence: str) -> None:
-        if trouble == self.trouble:
+    def _report(self, last_error: str, consequence: str) -> None:
+        if last_error == self.last_error:
             return
-        self.trouble = trouble
-        if trouble:
-            log.warning("%s; %s", trouble, consequence)
+        self.last_error = last_error
+        if last_error:
+            log.warning("%s; %s", last_error, consequence)
         else:
             log.info("the access list %s is valid again", self._path)
 

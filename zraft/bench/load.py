@@ -131,7 +131,7 @@ def _add_kinds(histograms: dict[str, Histogram], others: Mapping[str, Histogram]
 
 
 class Load:
-    """Generates one client's load. Call `begin`, then call `turn` until `is_over` returns true."""
+    """Generates one client's load. Call `begin`, then call `turn` until `is_done` returns true."""
 
     def __init__(self, plan: Plan, core: ClientCore, clock: Callable[[], float]) -> None:
         self.plan = plan
@@ -201,7 +201,7 @@ class Load:
         # Clients take turns, so that their requests are spread evenly.
         return self._start + (self._next + self.plan.client / self.plan.clients) / self.plan.rate
 
-    def is_over(self, now: float) -> bool:
+    def is_done(self, now: float) -> bool:
         """Return whether all operations have been sent and have finished."""
         return now >= self._end and not self._open and (not self.plan.rate or self._due() >= self._end)
 

@@ -17,9 +17,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from zraft.bench.load import FILL_IN_FLIGHT, TIMEOUT_SECONDS, Load, Outcome, Plan
+from zraft.client.core.core import ClientCore
 from zraft.client.credentials import find_credentials
 from zraft.client.polling import ExactPolling
-from zraft.client.core.core import ClientCore
 from zraft.client.requests import Request
 from zraft.errors import ZraftError
 
@@ -68,7 +68,7 @@ class Worker:
             self.turn(start)
         load.begin(start)
         now, cpu_s = start, time.process_time()
-        while not load.is_over(now):
+        while not load.is_done(now):
             until = load.turn(now)
             self.turn(until)
             now = time.monotonic()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, ClassVar, NamedTuple, Protocol
 
-from zraft.messages import StatusReply, StatusRequest
+from zraft.messages import StatusRequest, StatusResponse
 
 
 class ActorKilled(BaseException):
@@ -98,7 +98,7 @@ class Actor:
         return {}
 
     def _on_status_request(self, sender: str, request: StatusRequest) -> None:
-        self.context.send(sender, StatusReply(request.token, dict(self.status())))
+        self.context.send(sender, StatusResponse(request.token, dict(self.status())))
 
 
 def earliest(*times_ms: int | None) -> int | None:

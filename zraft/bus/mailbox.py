@@ -19,9 +19,9 @@ from typing import Any
 import zmq
 
 from zraft.bus.delivery import MAX_BACKLOG, Envelope
+from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.bus.poller import NOBLOCK, is_readable, send_frame
 from zraft.messages import Credit
-from zraft.bus.encoding import pack_bus, unpack_bus
 
 CREDIT_BYTES = 64 * 1024 * 1024
 """The credit of one thread at one mailbox."""

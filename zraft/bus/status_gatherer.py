@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, cast
 
 from zraft.bus.actor import Context
-from zraft.messages import Stalled, StatusReply, StatusRequest
+from zraft.messages import Stalled, StatusRequest, StatusResponse
 from zraft.protocol.status import NodeStatus
 
 DISK_OWNERS = frozenset({"log_writer", "snapshot_writer"})
@@ -36,7 +36,7 @@ class _Query:
 
 
 class StatusGatherer:
-    """Part of an actor, which forwards `StatusReply` and `Stalled` messages, restarts and wakeups to it.
+    """Part of an actor, which forwards `StatusResponse` and `Stalled` messages, restarts and wakeups to it.
 
     `sources` names the other actors, and `own` returns the status of the actor itself.
     """
@@ -59,7 +59,7 @@ class StatusGatherer:
             if name not in self.stalled and self._context.has_credit(name):
                 self._context.send(name, StatusRequest(self._last_token))
 
-    def on_status_reply(self, sender: str, message: StatusReply) -> None:
+    def on_status_response(self, sender: str, message: StatusResponse) -> None:
         if sender in DISK_OWNERS:
             self._last_of_disks[sender] = message.fields
         query = self.queries.get(message.token)

@@ -26,11 +26,11 @@ from zraft.messages import (
     KillRequest,
     LinkedPeers,
     MarkDamaged,
-    ProbeReply,
+    ProbeResponse,
     Reconfigure,
     ReloadRequest,
     ReplaceStore,
-    Replies,
+    Responses,
     SetFaults,
     Stalled,
     StallHost,
@@ -41,7 +41,7 @@ from zraft.messages import (
     StoreChanged,
 )
 from zraft.protocol.status import SupervisorStatus
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 
 MAX_DEATHS = 5  # crashes tolerated per actor within the window, excluding requested kills
 DEATHS_WINDOW_MS = 10_000
@@ -126,7 +126,7 @@ class Supervisor(Actor):
             KillRequest: self.on_kill_request,
             StallRequest: self.on_stall_request,
             LinkedPeers: self.on_linked_peers,
-            ProbeReply: self.watchdog.on_probe_reply,
+            ProbeResponse: self.watchdog.on_probe_response,
             HostBusy: self.watchdog.on_busy,
             SetFaults: self.on_set_faults,
             StopRequest: self.on_stop_request,
@@ -301,8 +301,8 @@ class Supervisor(Actor):
         return f"no actor {name!r} on this node; expected one of: {', '.join(self.start_order)}"
 
     def respond(self, to: str, token: int, refusal: str) -> None:
-        status = ReplyStatus.REFUSED if refusal else ReplyStatus.OK
-        self.tell(to, Replies(((token, status, refusal.encode()),)))
+        status = ResponseStatus.REFUSED if refusal else ResponseStatus.OK
+        self.tell(to, Responses(((token, status, refusal.encode()),)))
 
     def active_faults(self) -> dict[str, Any]:
         faults = dict(self.faults.in_force()) if self.faults is not None else {}

@@ -22,7 +22,7 @@ from zraft.messages import (
     HostStopped,
     KillActor,
     Probe,
-    ProbeReply,
+    ProbeResponse,
     StallHost,
     StartActor,
     StopHost,
@@ -78,7 +78,7 @@ class Host:
         if type(message) is Probe:
             self._reported_ms = monotonic_ms()
             received = {name: slot.mailbox.received for name, slot in self.slots.items()}
-            self.tell_supervisor(ProbeReply(self.outbox.sent, received))
+            self.tell_supervisor(ProbeResponse(self.outbox.sent, received))
         elif type(message) is StartActor:
             self.slots[message.actor].start(message)
         elif type(message) is KillActor:

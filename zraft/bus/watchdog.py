@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from zraft.bus.actor import Context
-from zraft.messages import HostBusy, Probe, ProbeReply
+from zraft.messages import HostBusy, Probe, ProbeResponse
 from zraft.protocol.status import MailboxStatus
 
 PROBE_INTERVAL_MS = 500
@@ -32,7 +32,7 @@ class Watchdog:
         self._host_of = host_of
         self._stall_ms = stall_ms
         self._silent_ms: dict[str, int] = {}  # for each host with an unanswered probe
-        self._replies: dict[str, ProbeReply] = {}
+        self._responses: dict[str, ProbeResponse] = {}
         self._received: Counter[str] = Counter()
         self._backlog: Counter[str] = Counter()
 
@@ -57,8 +57,8 @@ class Watchdog:
             elif name in before and name not in self.stalled:
                 log.warning("%s has recovered from its stall", name)
 
-    def on_probe_reply(self, host: str, reply: ProbeReply) -> None:
-        self._replies[host] = reply
+    def on_probe_response(self, host: str, response: ProbeResponse) -> None:
+        self._responses[host] = response
         self.forget_probe(host)
         if not self._silent_ms:
             self._sample()
@@ -75,9 +75,9 @@ class Watchdog:
         self.sampled_ms = self._context.now_ms()
         sent: Counter[str] = Counter()
         self._received = Counter()
-        for reply in self._replies.values():
-            sent.update(reply.sent)
-            self._received.update(reply.received)
+        for response in self._responses.values():
+            sent.update(response.sent)
+            self._received.update(response.received)
         self._backlog = sent - self._received
 
     def status_of(self, actor: str) -> MailboxStatus:

@@ -6,11 +6,11 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from html import escape
 
+from zraft.chaos.checker.history import RecordedOperation
+from zraft.chaos.checker.linearizability import Counterexample
 from zraft.chaos.injector import Injected
 from zraft.chaos.statistics import Second
 from zraft.chaos.watch import Sample
-from zraft.chaos.checker.history import RecordedOperation
-from zraft.chaos.checker.linearizability import Counterexample
 
 WIDTH, LEFT, RIGHT = 1080, 64, 1070
 AXIS = 22

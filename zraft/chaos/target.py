@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from zraft.errors import ZraftError
-from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.local.cluster import Cluster
+from zraft.protocol.levels import LEVEL_1, LEVEL_2
 
 _INJECTED = "by an injected fault"
 """Appears in the exit message of a node that stopped, as expected, because of an injected disk fault."""

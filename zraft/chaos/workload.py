@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from random import Random
 
 from zraft import txn
-from zraft.chaos.json_lines import JsonLines
-from zraft.chaos.recorder import Recorder
 from zraft.chaos.checker.accounts import draw_balances
 from zraft.chaos.checker.history import Value
+from zraft.chaos.json_lines import JsonLines
+from zraft.chaos.recorder import Recorder
 from zraft.client.aio import AsyncClient
 
 TIMEOUT_SECONDS = 2.0

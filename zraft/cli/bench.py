@@ -25,8 +25,8 @@ from zraft.cli.shared.session import (
     use_credentials,
 )
 from zraft.diagnosis import Report
-from zraft.system.platforms import require_unix
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
+from zraft.system.platforms import require_unix
 
 if TYPE_CHECKING:
     from zraft.bench.run import Measured

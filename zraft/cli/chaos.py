@@ -16,8 +16,8 @@ from zraft.cli.chaos_commands import run as chaos_run  # noqa: F401  # these add
 from zraft.cli.chaos_commands.nodes import PROGRAM, cli, find, send_all, survey
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession
-from zraft.node.config import ACTORS
 from zraft.errors import OutcomeUnknown
+from zraft.node.config import ACTORS
 from zraft.node.faults import inject
 from zraft.node.faults.state import MAX_STALL_MS
 

@@ -19,8 +19,8 @@ from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, Whole
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
 from zraft.client.credentials import find_credentials
 from zraft.node.config import load_config
-from zraft.system import journal
 from zraft.node.logs import handler_for
+from zraft.system import journal
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:

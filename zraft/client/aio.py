@@ -16,13 +16,13 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from zraft.client.attempt import Attempt, until_committed
 from zraft.client.clock import slept
 from zraft.client.contention import Turns
+from zraft.client.core.core import ClientCore
 from zraft.client.credentials import find_credentials
 from zraft.client.durations import Duration, to_seconds
 from zraft.client.endpoints import resolve_endpoints
 from zraft.client.event_loop import AsyncResponse, EventLoopRunner
 from zraft.client.leases import REVOKE_SECONDS, HeldLease, KeptLease
 from zraft.client.operations import OPERATIONS, At, Fence, Operations, Step, Steps, describe
-from zraft.client.core.core import ClientCore
 from zraft.client.requests import Change, Data, Request
 from zraft.client.sockets import Sockets
 from zraft.client.survey import STATUS_SECONDS

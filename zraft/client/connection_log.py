@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from zraft.errors import escape_controls
-from zraft.protocol.wire import cluster_text
+from zraft.protocol.wire.clients import cluster_text
 
 log = logging.getLogger("zraft.client")
 log.addHandler(logging.NullHandler())  # otherwise Python prints warnings in programs that do not configure logging

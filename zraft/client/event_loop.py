@@ -11,9 +11,9 @@ from typing import Any
 
 import zmq
 
-from zraft.client.leases import KeptLease
 from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
+from zraft.client.leases import KeptLease
 from zraft.client.requests import Request
 from zraft.client.sockets import POLLIN, POLLOUT, Sockets
 from zraft.client.survey import StatusSurvey

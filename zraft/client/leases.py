@@ -8,8 +8,8 @@ from enum import Enum
 from math import inf
 from typing import Any, NamedTuple
 
-from zraft.client.durations import Duration, to_seconds
 from zraft.client.core.link import WATCH_SECONDS, Call, OnDone
+from zraft.client.durations import Duration, to_seconds
 from zraft.client.requests import Request, command, query, watch
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import InvalidRequest, PermissionDenied, ZraftError

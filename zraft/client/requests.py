@@ -31,9 +31,10 @@ from zraft.errors import (
 from zraft.net.addresses import WILDCARD_HOSTS, split_endpoint
 from zraft.protocol.codec import CodecError, Op, Query, ResultCode, encode_command, encode_query
 from zraft.protocol.command_schema import check_arguments
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.protocol.query_schema import WatchDetails
-from zraft.protocol.wire import KINDS_WITHOUT_EFFECT, RequestKind, unpack_chunk
+from zraft.protocol.wire.clients import unpack_chunk
 
 Data = bytes | str
 """A key or a value. A str is encoded as UTF-8."""
@@ -68,7 +69,7 @@ class Request(NamedTuple):
     """
 
     name: str
-    kind: int
+    kind: RequestKind
     convert: Callable[[tuple[Any, ...]], Any]
     body: bytes = b""
     op: int = 0
@@ -80,17 +81,17 @@ class Request(NamedTuple):
     accepted_code: int = 0
 
 
-WRITE = int(RequestKind.WRITE)
-COMMAND = int(RequestKind.COMMAND)
-READ = int(RequestKind.READ)
-READ_HERE = int(RequestKind.READ_HERE)
-WATCH = int(RequestKind.WATCH)
+WRITE = RequestKind.WRITE
+COMMAND = RequestKind.COMMAND
+READ = RequestKind.READ
+READ_HERE = RequestKind.READ_HERE
+WATCH = RequestKind.WATCH
 _SET, _DELETE, _CAS = int(Op.SET), int(Op.DELETE), int(Op.CAS)  # plain ints hash faster than enums
 
 
 def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = False) -> ZraftError:
     """Return the error for an abandoned request. `closed` means that the caller closed the client."""
-    has_effect = request.kind not in KINDS_WITHOUT_EFFECT
+    has_effect = request.kind.has_effect
     if has_effect and may_be_applied:
         return OutcomeUnknown(f"{request.name}: {reason}; it may have been applied, or may still be")
     text = f"{request.name}: {reason}" + "; it was not applied" * has_effect
@@ -256,7 +257,7 @@ def _to_change(fields: tuple[Any, ...]) -> Change:
 
 def status() -> Request:
     """Request the status of one node; the response is a dict."""
-    return Request("status", int(RequestKind.STATUS), _to_status)
+    return Request("status", RequestKind.STATUS, _to_status)
 
 
 def _to_status(result: tuple[Any, ...]) -> dict[str, Any]:
@@ -272,7 +273,7 @@ def transfer_leadership(to: str | None) -> Request:
     The request is not retried while an attempt may still take effect, because the new leader would transfer again.
     """
     return Request(
-        "leader transfer", int(RequestKind.TRANSFER), _nothing, (to or "").encode(errors="replace"), repeatable=False
+        "leader transfer", RequestKind.TRANSFER, _nothing, (to or "").encode(errors="replace"), repeatable=False
     )
 
 
@@ -324,13 +325,13 @@ def set_members(voters: Iterable[str], nodes: Mapping[str, Mapping[str, str]]) -
 def finalize_upgrade() -> Request:
     """Raise the feature level to the highest that the leader supports; the response is that level."""
     body = json.dumps({"op": "finalize-upgrade"}).encode()
-    return Request("finalize upgrade", int(RequestKind.MEMBERS), _to_level, body)
+    return Request("finalize upgrade", RequestKind.MEMBERS, _to_level, body)
 
 
 def advance_revision(revision: int) -> Request:
     """Make the store's revision at least `revision`; the response is the index of a log entry that does so."""
     body = json.dumps({"op": "advance-revision", "revision": revision}).encode()
-    return Request("advance revision", int(RequestKind.MEMBERS), _to_index, body)
+    return Request("advance revision", RequestKind.MEMBERS, _to_index, body)
 
 
 def _to_level(result: tuple[Any, ...]) -> int:
@@ -354,7 +355,7 @@ def check_new_member(node: str, client: str, report: Mapping[str, Any] | None, n
 
 def _change_members(name: str, change: Mapping[str, Any]) -> Request:
     # Not retried while an attempt may still take effect: a retry could undo changes that were made since.
-    return Request(name, int(RequestKind.MEMBERS), _to_index, json.dumps(change).encode(), repeatable=False)
+    return Request(name, RequestKind.MEMBERS, _to_index, json.dumps(change).encode(), repeatable=False)
 
 
 def _addresses(node: str, given: Mapping[str, str]) -> dict[str, str]:
@@ -374,7 +375,7 @@ def _to_index(result: tuple[Any, ...]) -> int:
 
 def inject_fault(fault: Mapping[str, Any]) -> Request:
     """Inject `fault` into one node; the response is None."""
-    return Request("chaos", int(RequestKind.CHAOS), _nothing, json.dumps(fault).encode(), repeatable=False)
+    return Request("chaos", RequestKind.CHAOS, _nothing, json.dumps(fault).encode(), repeatable=False)
 
 
 class SavedSnapshot(NamedTuple):
@@ -392,7 +393,7 @@ class SavedSnapshot(NamedTuple):
 def snapshot(revision: int) -> Request:
     """Make one node take a durable snapshot that includes `revision`; the response is a `SavedSnapshot`."""
     body = json.dumps({"revision": revision}).encode()
-    return Request("snapshot", int(RequestKind.COMPACT), _to_saved_snapshot, body)
+    return Request("snapshot", RequestKind.COMPACT, _to_saved_snapshot, body)
 
 
 def _to_saved_snapshot(result: tuple[Any, ...]) -> SavedSnapshot:
@@ -403,12 +404,12 @@ def _to_saved_snapshot(result: tuple[Any, ...]) -> SavedSnapshot:
 def read_snapshot(index: int, offset: int) -> Request:
     """Read the snapshot of `index` from `offset`; the response is one chunk and the snapshot's total size."""
     body = json.dumps({"index": index, "offset": offset}).encode()
-    return Request("backup", int(RequestKind.SNAPSHOT), _to_chunk, body)
+    return Request("backup", RequestKind.SNAPSHOT, _to_chunk, body)
 
 
 def record_backup() -> Request:
     """Tell one node that a backup has just been stored; the response is None."""
-    return Request("backup", int(RequestKind.BACKUP_SAVED), _nothing, b"")
+    return Request("backup", RequestKind.BACKUP_SAVED, _nothing, b"")
 
 
 def _to_chunk(result: tuple[Any, ...]) -> tuple[bytes, int]:

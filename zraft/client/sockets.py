@@ -30,19 +30,19 @@ class Sockets:
     def send(self, core: ClientCore, outgoing: Outgoing, now: float) -> bool:
         """Send one frame without blocking. If ZeroMQ rejects it, notify the core and return False."""
         endpoint = outgoing.endpoint
-        trouble, is_cut = "", False
+        last_error, is_cut = "", False
         try:
             dealer = self._dealers.get(endpoint) or self._open(endpoint)
             if dealer.send(outgoing.frame):
                 return True
-            trouble, is_cut = dealer.trouble(), dealer.take_cut()
+            last_error, is_cut = dealer.last_error(), dealer.take_cut()
             shortage = current_shortage()  # libzmq retries silently if it has no descriptor for a connection
         except zmq.ZMQError as error:  # descriptors are short, or the endpoint is invalid
             shortage = shortage_behind(error)
         if shortage:
             core.on_shortage(outgoing, now, shortage, is_cut)
         else:
-            core.on_send_failed(outgoing, now, trouble, is_cut)
+            core.on_send_failed(outgoing, now, last_error, is_cut)
         return False
 
     def _open(self, endpoint: str) -> Dealer:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from zraft.client import requests
-from zraft.client.endpoints import is_endpoint
 from zraft.client.core.core import ClientCore
+from zraft.client.endpoints import is_endpoint
 from zraft.diagnosis import most_authoritative
 from zraft.errors import Unavailable, ZraftError
 

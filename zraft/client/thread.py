@@ -27,9 +27,9 @@ from math import inf
 from typing import Any
 
 from zraft.client import requests
-from zraft.client.polling import Polling
 from zraft.client.core.core import ClientCore
 from zraft.client.core.link import Call
+from zraft.client.polling import Polling
 from zraft.client.requests import Request, failure
 from zraft.client.survey import StatusSurvey
 from zraft.errors import Closed, Unavailable, ZraftError

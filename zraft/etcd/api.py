@@ -40,7 +40,7 @@ from zraft.txn import Keys
 
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
 
-MIN_TTL_S, MAX_TTL_S = 2, 9_000_000_000
+MIN_TTL_SECONDS, MAX_TTL_SECONDS = 2, 9_000_000_000
 
 HTTP_PATHS = {
     "kv/range": "/etcdserverpb.KV/Range",
@@ -237,9 +237,9 @@ class Api:
     # ---- leases --------------------------------------------------------------------------------------------------
 
     async def grant(self, request: pb.LeaseGrantRequest) -> pb.LeaseGrantResponse:
-        if request.TTL > MAX_TTL_S:
+        if request.TTL > MAX_TTL_SECONDS:
             raise errors.EtcdError(errors.Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-        lease = await self._ask(self._client.grant_lease, max(MIN_TTL_S, request.TTL), request.ID)
+        lease = await self._ask(self._client.grant_lease, max(MIN_TTL_SECONDS, request.TTL), request.ID)
         return pb.LeaseGrantResponse(header=self._header(lease.revision), ID=lease.id, TTL=int(lease.ttl))
 
     async def revoke(self, request: pb.LeaseRevokeRequest) -> pb.LeaseRevokeResponse:

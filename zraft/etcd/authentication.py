@@ -14,7 +14,7 @@ from zraft.etcd.api import HTTP_PATHS, Api, Method
 from zraft.etcd.health import HEALTH_METHODS
 from zraft.etcd.identities import CredentialsDirectory, Identities
 from zraft.etcd.logins import Logins
-from zraft.etcd.tls import RefusalLog
+from zraft.etcd.tls import RejectionLog
 
 AUTHENTICATE, AUTH_STATUS = HTTP_PATHS["auth/authenticate"], HTTP_PATHS["auth/status"]
 
@@ -76,7 +76,7 @@ class IdentityAccess(Access):
         self._directory = identities.directory
         self._policy = policy
         self._logins = Logins()
-        self._refusals = RefusalLog()
+        self._refusals = RejectionLog()
 
     def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> Method:
         if path in PUBLIC_PATHS:

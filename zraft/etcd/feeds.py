@@ -31,7 +31,7 @@ MAX_BUFFERED_BYTES = 512 * 1024
 
 _EVENT_OVERHEAD_BYTES = 512
 
-CATCH_UP_S = 1.0
+CATCH_UP_SECONDS = 1.0
 """How long a compaction waits for the feeds that it would overtake. 0.2.0 nodes would cancel them."""
 
 _revision_of = attrgetter("kv.mod_revision")
@@ -173,7 +173,7 @@ class Feeds:
                 await self._advanced.wait()
 
         with suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(wait(), CATCH_UP_S)
+            await asyncio.wait_for(wait(), CATCH_UP_SECONDS)
 
     def _oldest_feed(self, selection: Selection, revision: int) -> _Feed | None:
         # The oldest feed is the most likely to be up to date, so replays join live watches and not the reverse.

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import cast
 
-from zraft.etcd.load import RECEIVE_TIMEOUT_S, Connections
+from zraft.etcd.load import RECEIVE_TIMEOUT_SECONDS, Connections
 
 HTTP2 = b"PRI * HTTP/2"
 """The start of the HTTP/2 connection preface, which gRPC clients send."""
@@ -31,7 +31,7 @@ class Front(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._timeout = asyncio.get_running_loop().call_later(RECEIVE_TIMEOUT_S, transport.close)
+        self._timeout = asyncio.get_running_loop().call_later(RECEIVE_TIMEOUT_SECONDS, transport.close)
         with suppress(OSError):  # the client may have disconnected already
             _enable_keepalive(transport.get_extra_info("socket"))
         self._connections.add(self._transport)

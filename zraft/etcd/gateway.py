@@ -35,23 +35,23 @@ from zraft.etcd.members import MemberDirectory
 from zraft.etcd.probes import Probes
 from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore
-from zraft.etcd.tls import RefusalLog, TlsConnection
+from zraft.etcd.tls import RejectionLog, TlsConnection
 from zraft.etcd.web import Web
 from zraft.system.hangup import handling_hangups
 
 if TYPE_CHECKING:  # a gateway without TLS starts faster without importing cryptography
     from zraft.etcd.certificates import Certificates
 
-RELOAD_S = 1.0
+RELOAD_SECONDS = 1.0
 """The interval at which certificates and credentials are checked for changes."""
 
-SHUTDOWN_S = 5.0
+SHUTDOWN_SECONDS = 5.0
 """The grace period for requests in progress at shutdown."""
 
 BACKLOG = 1024
 """After a restart, all clients connect at once."""
 
-LOG_INTERVAL_S = 60.0
+LOG_INTERVAL_SECONDS = 60.0
 
 log = logging.getLogger(__name__)
 
@@ -108,7 +108,7 @@ class Gateway:
         self._metrics = metrics
         # The metrics port is unauthenticated, and must respond when the main port is full.
         self._probe_connections = Connections(MAX_PROBE_CONNECTIONS, share_of_files=0.02)
-        self._refusals = RefusalLog()
+        self._refusals = RejectionLog()
         self._reload_requested = asyncio.Event()
         self._runners: list[web.AppRunner] = []
         self._servers: list[asyncio.Server] = []
@@ -135,7 +135,7 @@ class Gateway:
         self._reloading.cancel()
         for server in self._servers:
             server.close()
-        await asyncio.gather(*(runner.cleanup() for runner in self._runners), self._rpc.shut_down(SHUTDOWN_S))
+        await asyncio.gather(*(runner.cleanup() for runner in self._runners), self._rpc.shut_down(SHUTDOWN_SECONDS))
         for transport in self.load.connections.open | self._probe_connections.open:
             transport.abort()
         if self._identities is not None:
@@ -153,7 +153,7 @@ class Gateway:
         return front if self._certificates is None else TlsConnection(self._certificates.context, front, self._refusals)
 
     async def _http_server(self, application: web.Application) -> Factory:
-        timeout_s = SHUTDOWN_S / 2  # aiohttp waits twice
+        timeout_s = SHUTDOWN_SECONDS / 2  # aiohttp waits twice
         runner = web.AppRunner(
             application,
             handler_cancellation=True,
@@ -203,7 +203,7 @@ class Gateway:
         logged: set[str] = set()
         while self._certificates is not None or self._identities is not None:
             with suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(self._reload_requested.wait(), RELOAD_S)
+                await asyncio.wait_for(self._reload_requested.wait(), RELOAD_SECONDS)
                 self._reload_requested.clear()
                 logged.clear()
             problems = set(self._certificates.reload() if self._certificates else ())
@@ -233,7 +233,7 @@ class LoopErrors:
         if not isinstance(error, OSError) or error.errno not in (errno.EMFILE, errno.ENFILE):
             loop.default_exception_handler(context)
         elif loop.time() >= self._next_log_at:
-            self._next_log_at = loop.time() + LOG_INTERVAL_S
+            self._next_log_at = loop.time() + LOG_INTERVAL_SECONDS
             log.warning("too many open files: new clients wait until others disconnect; raise the limit (ulimit -n)")
 
 

@@ -10,7 +10,7 @@ from typing import Protocol, cast
 import ngh2
 
 from zraft.etcd.authority import AuthorityRepair, MalformedInput
-from zraft.etcd.load import MAX_STREAMS, SLOW_READER_S, SMALL_BYTES, Load
+from zraft.etcd.load import MAX_STREAMS, SLOW_READER_SECONDS, SMALL_BYTES, Load
 
 STREAM_WINDOW_BYTES = 1024 * 1024
 CONNECTION_WINDOW_BYTES = 2**30
@@ -20,12 +20,12 @@ WRITE_BYTES = 256 * 1024
 MAX_UNANSWERED_BYTES = 4 * 1024 * 1024
 """The input accepted from a client that is not reading. Even rejecting a request queues a frame."""
 
-ACK_DELAY_S = 0.02
+ACK_DELAY_SECONDS = 0.02
 """How long control frames wait for a response to travel with. Go clients send a ping after every response, and
 acknowledging each at once would double the number of packets.
 """
 
-LINGER_S = 10.0
+LINGER_SECONDS = 10.0
 
 # By default nghttp2 disconnects after 33 cancellations a second, which clients with short deadlines exceed.
 _NO_RATE_LIMIT = (2**32, 2**32)
@@ -91,7 +91,7 @@ class Connection(asyncio.Protocol):
             self._flush_soon()
         elif not self._will_flush_later:
             self._will_flush_later = True
-            self._loop.call_later(ACK_DELAY_S, self._flush_delayed)
+            self._loop.call_later(ACK_DELAY_SECONDS, self._flush_delayed)
         self._dispatch()
 
     def pause_writing(self) -> None:
@@ -192,7 +192,7 @@ class Connection(asyncio.Protocol):
     def _linger(self) -> None:
         """Let the client close first. Input to a closed socket causes a TCP reset, which discards unsent responses."""
         self._release()
-        self._loop.call_later(LINGER_S, self.transport.abort)
+        self._loop.call_later(LINGER_SECONDS, self.transport.abort)
         if self.transport.can_write_eof():
             with suppress(OSError):  # the client has disconnected already
                 self.transport.write_eof()
@@ -236,7 +236,7 @@ class Connection(asyncio.Protocol):
                 self._draining.pop(stream_id).set()
         if self._unsent_bytes and self._reader_check is None:
             self._written_bytes = 0
-            self._reader_check = self._loop.call_later(SLOW_READER_S, self._check_reader, self._unsent_bytes)
+            self._reader_check = self._loop.call_later(SLOW_READER_SECONDS, self._check_reader, self._unsent_bytes)
 
     def _check_reader(self, backlog: int) -> None:
         self._reader_check = None

@@ -19,7 +19,7 @@ from zraft.etcd.accounts import Account, user_field
 from zraft.etcd.api import Api
 from zraft.etcd.errors import permission_denied
 from zraft.etcd.load import Connections
-from zraft.etcd.tls import RefusalLog
+from zraft.etcd.tls import RejectionLog
 from zraft.net.curve import ClientSecurity
 
 
@@ -124,7 +124,7 @@ class Identities:
         self._connections = connections
         self._active: dict[str, _Active] = {}
         self._retired: list[AsyncClient] = []
-        self._refusals = RefusalLog()
+        self._refusals = RejectionLog()
 
     def api_of(self, name: str, transport: asyncio.BaseTransport) -> Api:
         """Return the API of an identity, for a call on `transport`. Raises `EtcdError` if there is no such identity."""

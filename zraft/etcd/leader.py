@@ -10,10 +10,10 @@ from zraft import AsyncClient
 from zraft.errors import Closed, Unavailable, ZraftError
 from zraft.etcd.errors import no_leader
 
-CHECK_S = 1.0
+CHECK_SECONDS = 1.0
 """The timeout of a check, and how long its success is cached. An ordinary election is shorter, and fails nothing."""
 
-RETRY_S = 0.05
+RETRY_SECONDS = 0.05
 
 
 class LeaderCheck:
@@ -41,7 +41,7 @@ class LeaderCheck:
         """Wait until there is no reachable leader, and then raise `EtcdError`."""
         while True:
             await self.require()
-            await asyncio.sleep(CHECK_S)
+            await asyncio.sleep(CHECK_SECONDS)
 
     async def _check(self) -> None:
         try:
@@ -50,16 +50,16 @@ class LeaderCheck:
                 self._is_lost = True
                 self._decided.set()
                 while not await self._can_read():
-                    await asyncio.sleep(RETRY_S)
+                    await asyncio.sleep(RETRY_SECONDS)
         except ZraftError:
             pass  # the request itself reports rejected credentials or a closed client
         finally:
-            self._is_lost, self._valid_until = False, monotonic() + CHECK_S
+            self._is_lost, self._valid_until = False, monotonic() + CHECK_SECONDS
             self._decided.set()
 
     async def _can_read(self) -> bool:
         try:
-            await self._client.revision(timeout=CHECK_S)
+            await self._client.revision(timeout=CHECK_SECONDS)
         except Closed:
             raise
         except Unavailable:

@@ -25,10 +25,10 @@ MAX_REQUESTS = 5_000
 """Unary requests that wait for the cluster. etcd sheds load at the same backlog."""
 
 MAX_ABANDONED = 32
-OVERLOAD_S = 1.0
+OVERLOAD_SECONDS = 1.0
 """Clients that time out and retry can queue work on the nodes faster than it completes. So once the cluster is working
 on `MAX_ABANDONED` requests that nobody waits for, that becomes the limit for requests with a timeout below
-`OVERLOAD_S`, for the same duration.
+`OVERLOAD_SECONDS`, for the same duration.
 """
 
 MAX_RECEIVED_BYTES = MAX_UNSENT_BYTES = 128 * 1024 * 1024
@@ -39,13 +39,13 @@ MAX_ENCODING_BYTES = 8 * 1024 * 1024
 SMALL_BYTES = 4096
 """Smaller messages are limited only in number, so that large ones cannot crowd out lease renewals."""
 
-RECEIVE_TIMEOUT_S = 60.0
+RECEIVE_TIMEOUT_SECONDS = 60.0
 """The time limit for receiving one request, or the first bytes of a connection."""
 
-SLOW_READER_S = 5.0
+SLOW_READER_SECONDS = 5.0
 """While the response buffers are full, a client must read a tenth of its backlog in this time."""
 
-POLL_S = 0.05
+POLL_SECONDS = 0.05
 
 log = logging.getLogger(__name__)
 
@@ -89,7 +89,9 @@ class Load:
 
     def can_meet(self, timeout_s: float) -> bool:
         """Return False if a request with this timeout would probably expire in a queue."""
-        return timeout_s >= OVERLOAD_S or self.requests < MAX_ABANDONED or time.monotonic() > self._overloaded_until
+        return (
+            timeout_s >= OVERLOAD_SECONDS or self.requests < MAX_ABANDONED or time.monotonic() > self._overloaded_until
+        )
 
     def abandon(self, handler: asyncio.Task[None], size: int) -> None:
         """Keep counting a request whose client gave up, because canceling it would not recall it from the nodes."""
@@ -104,8 +106,8 @@ class Load:
         self.requests += 1
         self.received_bytes += size
         if self._abandoned >= MAX_ABANDONED:
-            self._overloaded_until = time.monotonic() + OVERLOAD_S
-        limit = handler.get_loop().call_later(OVERLOAD_S, handler.cancel)
+            self._overloaded_until = time.monotonic() + OVERLOAD_SECONDS
+        limit = handler.get_loop().call_later(OVERLOAD_SECONDS, handler.cancel)
         handler.add_done_callback(release)
 
     def can_receive(self, size: int) -> bool:
@@ -119,15 +121,15 @@ class Load:
     async def wait_to_send(self, size: int) -> None:
         """Wait until a response may be buffered. Streams do so, because they cannot drop a response."""
         while not self.can_send(size):
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_SECONDS)
 
     async def wait_to_send_list(self, size: int) -> None:
         """Wait until a list may leave its queue, which no longer bounds its memory from then on."""
         while not self.can_send(size) or self.encoding_bytes > MAX_ENCODING_BYTES:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_SECONDS)
 
     def evict_if_slow(self, transport: asyncio.Transport, backlog: int, sent: int) -> bool:
-        """Disconnect a client if it took too little of its `backlog` in `SLOW_READER_S`, and others need the room."""
+        """Disconnect a client if it took too little of its `backlog` in `SLOW_READER_SECONDS`, and others need the room."""
         if sent >= backlog // 10 or self.can_send(backlog):
             return False
         log.warning(

@@ -20,13 +20,13 @@ from zraft.etcd.feeds import Feeds
 from zraft.etcd.ranges import key_value
 from zraft.etcd.watches import DENIED, WatchStream
 
-DEFAULT_TTL_S = 60
+DEFAULT_TTL_SECONDS = 60
 """The TTL of the lease for a request that names none. As in etcd, it is not renewed."""
 
-WITHDRAW_S = 60.0
+WITHDRAW_SECONDS = 60.0
 """How long the gateway tries to delete the key of a canceled request, which would block all later contenders."""
 
-RETRY_S = 0.1
+RETRY_SECONDS = 0.1
 
 MAX_WINNERS = 1024
 """How many successful requests are remembered. Repeating one of them needs no write, as in etcd."""
@@ -123,7 +123,7 @@ class Locks:
                 except EtcdError as error:
                     if error.code != Code.UNAVAILABLE:  # a waiter keeps its place during an outage
                         raise
-                await asyncio.sleep(RETRY_S)
+                await asyncio.sleep(RETRY_SECONDS)
         except (Exception, asyncio.CancelledError):
             withdrawal = asyncio.create_task(self._withdraw(enqueuing))
             self._withdrawals.add(withdrawal)
@@ -137,7 +137,7 @@ class Locks:
         return contender.claim, revision
 
     async def _enqueue(self, name: bytes, lease: int, value: bytes) -> _Contender:
-        lease = lease or (await self._ask(self._client.grant_lease, DEFAULT_TTL_S)).id
+        lease = lease or (await self._ask(self._client.grant_lease, DEFAULT_TTL_SECONDS)).id
         key = b"%b/%x" % (name, lease)
         put = txn.put(key, value, lease=lease)
         read = txn.range(txn.key(key), keys_only=True)
@@ -182,7 +182,7 @@ class Locks:
                 is_first = _contenders(claim.name).create_revision > claim.rev - 1
                 delete = txn.txn([is_first], [], [delete])
             is_latest = txn.key(claim.key).mod_revision == contender.written
-            await self._ask(self._client.txn, [is_latest], [delete], timeout=WITHDRAW_S)
+            await self._ask(self._client.txn, [is_latest], [delete], timeout=WITHDRAW_SECONDS)
 
     async def _events(
         self, watches: list[pb.WatchCreateRequest], since: int, needs_leader: bool

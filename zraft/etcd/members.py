@@ -11,7 +11,7 @@ from zraft.etcd.errors import EtcdError
 from zraft.etcd.rpc_pb2 import Member
 from zraft.etcd.store import GatewayStore, member_id_of
 
-REFRESH_S = 5.0
+REFRESH_SECONDS = 5.0
 """How long the list is cached. It is refreshed in the background, because that takes a second if a node is down."""
 
 
@@ -35,7 +35,7 @@ class MemberDirectory:
         now = asyncio.get_running_loop().time()
         if not self._known:
             await self._fetch()
-        elif now > self._fetched_at + REFRESH_S and (self._refresh is None or self._refresh.done()):
+        elif now > self._fetched_at + REFRESH_SECONDS and (self._refresh is None or self._refresh.done()):
             self._fetched_at = now
             self._refresh = asyncio.create_task(self._refetch())
         return self._known

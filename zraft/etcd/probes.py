@@ -17,7 +17,7 @@ from zraft.etcd.documents import dump
 from zraft.etcd.errors import Code, no_answer
 from zraft.etcd.load import Load
 
-CHECK_S = 1.0
+CHECK_SECONDS = 1.0
 """A scrape must not time out when the cluster is down, since that is when its metrics matter most."""
 
 _CHECKS = {"/livez": ("serializable_read",), "/readyz": ("data_corruption", "serializable_read", "linearizable_read")}
@@ -64,14 +64,14 @@ class Probes(Collector):
     async def _live(self, api: Api, request: web.Request) -> web.Response:
         """Succeed whatever the state of the nodes, which a restart of the gateway would not change."""
         names = _selected("/livez", request) if "verbose" in request.query else []
-        reasons = [await _within(CHECK_S / 2, _failure(name, api)) for name in names]  # probes time out after 1 s
+        reasons = [await _within(CHECK_SECONDS / 2, _failure(name, api)) for name in names]  # probes time out after 1 s
         return web.Response(text=_report(names, reasons) + "ok\n")
 
     async def _ready(self, api: Api, request: web.Request) -> web.Response:
         return await _require(_selected("/readyz", request), api, request)
 
     async def _metrics(self, api: Api, request: web.Request) -> web.Response:
-        self._has_leader = not await _within(CHECK_S, api.health_error())
+        self._has_leader = not await _within(CHECK_SECONDS, api.health_error())
         headers = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}
         return web.Response(body=generate_latest(self._registry), headers=headers)
 

@@ -24,10 +24,10 @@ FIRST_PAGE_BYTES = 64 * 1024
 """The first page is requested at once, so it must be small enough for many requests to do so at the same time."""
 
 SHORT_LIST_BYTES = 1024 * 1024
-PAGE_TIMEOUT_S = 60.0
+PAGE_TIMEOUT_SECONDS = 60.0
 MAX_ATTEMPTS = 3
 
-CONGESTED_S = 2.0
+CONGESTED_SECONDS = 2.0
 """If a first page times out, but another page has arrived this recently, the cluster is congested rather than down."""
 
 _ENTRY_OVERHEAD_BYTES = 256
@@ -59,7 +59,7 @@ class RangeReader:
             if _is_complete(first, read):
                 return first
         except Unavailable as error:
-            if isinstance(error, Closed) or monotonic() > self._store.last_page_at[stale] + CONGESTED_S:
+            if isinstance(error, Closed) or monotonic() > self._store.last_page_at[stale] + CONGESTED_SECONDS:
                 raise
         place = self.place = self.place or self._join(first, read)
         if not place.may_read and not place.queue.has_memory:
@@ -103,7 +103,7 @@ class RangeReader:
     async def _queued_page(self, place: Place, read: Read, revision: int, count: int, stale: bool) -> Entries:
         await place.wait_for_turn()
         size, sent_at = place.queue.page_bytes, monotonic()
-        page = await self._page(pages._page(read, revision, size, count, stale), stale, PAGE_TIMEOUT_S)
+        page = await self._page(pages._page(read, revision, size, count, stale), stale, PAGE_TIMEOUT_SECONDS)
         place.queue.adapt_page_size(size, monotonic() - sent_at)
         place.hold(place.held_bytes + _size_of(page))
         return page

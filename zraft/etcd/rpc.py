@@ -18,12 +18,19 @@ from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Access
 from zraft.etcd.compression import decompress
 from zraft.etcd.errors import Code, EtcdError, message_too_large
 from zraft.etcd.http2 import Connection, Headers
-from zraft.etcd.load import POLL_S, RECEIVE_TIMEOUT_S, Load, incomplete_request, response_dropped, too_many_requests
+from zraft.etcd.load import (
+    POLL_SECONDS,
+    RECEIVE_TIMEOUT_SECONDS,
+    Load,
+    incomplete_request,
+    response_dropped,
+    too_many_requests,
+)
 
-GOAWAY_S = 0.1
+GOAWAY_SECONDS = 0.1
 """The time between the two GOAWAY frames of a shutdown, in which requests in transit can arrive."""
 
-REJECT_DELAY_S = 0.05
+REJECT_DELAY_SECONDS = 0.05
 """Without a delay, clients that retry at once would use the CPU time that shedding their requests frees."""
 
 MAX_ERROR_CHARS = 1000
@@ -33,7 +40,7 @@ MAX_SMALL_REQUEST_BYTES = 16 * 1024
 """The decompressed size of a login, or of a request on a stream. One packet can hold hundreds of the latter."""
 
 _PREFIX = struct.Struct(">BI")  # the compression flag and the length of a message
-_UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_UNITS_SECONDS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _HEADERS = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK = ((b"grpc-status", b"0"),)
 _UNESCAPED = string.punctuation.replace("%", " ")
@@ -64,14 +71,14 @@ class RpcServer:
         for connection in self._connections:
             connection.go_away(is_final=False)
         if self._connections:
-            await asyncio.sleep(GOAWAY_S)
+            await asyncio.sleep(GOAWAY_SECONDS)
         for connection in self._connections:
             connection.go_away(is_final=True)
         for call in self.long_calls.values():
             call.fail(EtcdError(Code.UNAVAILABLE, "zraft-etcd: the gateway is shutting down"))
         # A canceled lock waiter still needs the cluster, to delete its key.
         while (self._connections or self.long_calls) and self.loop.time() < deadline:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_SECONDS)
 
 
 class Call:
@@ -151,7 +158,9 @@ class Call:
             if self._half_closed:
                 raise EtcdError(Code.INTERNAL, "grpc: the request message is truncated")
             if self._receive_timeout is None:
-                self._receive_timeout = self._server.loop.call_later(RECEIVE_TIMEOUT_S, self.fail, incomplete_request())
+                self._receive_timeout = self._server.loop.call_later(
+                    RECEIVE_TIMEOUT_SECONDS, self.fail, incomplete_request()
+                )
         elif self._receive_timeout is not None:
             self._receive_timeout.cancel()
             self._receive_timeout = None
@@ -206,7 +215,7 @@ class Call:
             self._task = create_task(self._reject())
 
     async def _reject(self) -> None:
-        await asyncio.sleep(min(REJECT_DELAY_S, self._timeout_s / 2))
+        await asyncio.sleep(min(REJECT_DELAY_SECONDS, self._timeout_s / 2))
         self.fail(too_many_requests())
 
     async def _run(self, request: Message | None) -> None:
@@ -284,9 +293,9 @@ class Call:
 def _seconds(timeout: bytes) -> float:
     """Parse a `grpc-timeout` header."""
     digits, unit = timeout[:-1], timeout[-1:]
-    if not digits.isdigit() or len(digits) > 20 or unit not in _UNITS_S:
+    if not digits.isdigit() or len(digits) > 20 or unit not in _UNITS_SECONDS:
         raise EtcdError(Code.INTERNAL, f"malformed grpc-timeout: {timeout.decode('latin-1')!r}")
-    return int(digits) * _UNITS_S[unit]
+    return int(digits) * _UNITS_SECONDS[unit]
 
 
 def _take_message(buffer: bytearray) -> tuple[bool, bytes] | None:

@@ -29,7 +29,7 @@ from zraft.errors import (
 )
 from zraft.etcd import errors
 from zraft.etcd.errors import Code, EtcdError
-from zraft.etcd.leader import RETRY_S, LeaderCheck
+from zraft.etcd.leader import RETRY_SECONDS, LeaderCheck
 from zraft.etcd.rpc_pb2 import ResponseHeader
 from zraft.txn import Keys
 
@@ -37,12 +37,12 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 log = logging.getLogger("zraft.etcd")
-LOG_S = 60.0
+LOG_SECONDS = 60.0
 
-IDENTIFY_S = 3.0
+IDENTIFY_SECONDS = 3.0
 """How long the first status request is retried. Its own timeout is too short when all clients connect at once."""
 
-CHECK_CLUSTER_S = 0.5
+CHECK_CLUSTER_SECONDS = 0.5
 """A cached response waits this long at most for the check of the cluster id."""
 
 RAFT_TERM = 1
@@ -142,7 +142,7 @@ class GatewayStore:
             except EtcdError as error:
                 if error.code != Code.UNAVAILABLE or isinstance(error.__cause__, Closed):
                     raise
-            await asyncio.sleep(RETRY_S)
+            await asyncio.sleep(RETRY_SECONDS)
 
     async def refresh_ids(self) -> None:
         """Notice a restore before a response that the gateway produces by itself. An idle client takes seconds to."""
@@ -151,7 +151,7 @@ class GatewayStore:
             await self.ask_any_node(self._identify)
             return
         with suppress(ZraftError):  # the last known id is the best there is
-            await self.client.range(Keys(b"", b""), limit=0, stale=True, timeout=CHECK_CLUSTER_S)
+            await self.client.range(Keys(b"", b""), limit=0, stale=True, timeout=CHECK_CLUSTER_SECONDS)
 
     def _follow_cluster(self) -> None:
         """Adopt the id of the cluster that serves the client's requests. It changes with a restore."""
@@ -167,7 +167,7 @@ class GatewayStore:
         """On first use, fetch the ids for response headers. A new cluster has no id until its first election."""
         if self._is_identified:
             return
-        deadline = monotonic() + IDENTIFY_S
+        deadline = monotonic() + IDENTIFY_SECONDS
         while not self._is_identified:
             reports = await self.client.status()
             if known := next(filter(cluster_id_in, reports), None):
@@ -179,7 +179,7 @@ class GatewayStore:
                 if monotonic() > deadline:
                     raise error
                 self._log(error)  # the client may cancel before the last attempt
-                await asyncio.sleep(RETRY_S)
+                await asyncio.sleep(RETRY_SECONDS)
 
     async def _initialize(self) -> None:
         """Commit an empty transaction.
@@ -204,7 +204,7 @@ class GatewayStore:
             return
         now = asyncio.get_running_loop().time()
         if now > self._log_again_at or str(error) != self._logged:
-            self._logged, self._log_again_at = str(error), now + LOG_S
+            self._logged, self._log_again_at = str(error), now + LOG_SECONDS
             log.warning("%s", error)
 
     def header(self, revision: int | None = None) -> ResponseHeader:

@@ -13,8 +13,8 @@ import time
 from contextlib import suppress
 from typing import Any, cast
 
-HANDSHAKE_TIMEOUT_S = 10.0
-LOG_INTERVAL_S = 10.0
+HANDSHAKE_TIMEOUT_SECONDS = 10.0
+LOG_INTERVAL_SECONDS = 10.0
 MAX_LOGGED_REASONS = 10
 
 RECORD_BYTES = 16 * 1024
@@ -23,7 +23,7 @@ RECORD_BYTES = 16 * 1024
 log = logging.getLogger(__name__)
 
 
-class RefusalLog:
+class RejectionLog:
     """Logs each reason once per interval, so that a client that keeps retrying does not hide the others."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class RefusalLog:
 
     def add(self, transport: asyncio.BaseTransport, reason: str) -> None:
         if time.monotonic() >= self._next_at:
-            self._next_at = time.monotonic() + LOG_INTERVAL_S
+            self._next_at = time.monotonic() + LOG_INTERVAL_SECONDS
             self._logged.clear()
         if reason not in self._logged and len(self._logged) < MAX_LOGGED_REASONS:
             self._logged.add(reason)
@@ -45,7 +45,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
     The extra info `common_name` is that of the verified client certificate, or "" unless it has exactly one.
     """
 
-    def __init__(self, context: ssl.SSLContext, protocol: asyncio.Protocol, refusals: RefusalLog) -> None:
+    def __init__(self, context: ssl.SSLContext, protocol: asyncio.Protocol, refusals: RejectionLog) -> None:
         self._protocol = protocol
         self._refusals = refusals
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -57,7 +57,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._tcp = cast(asyncio.Transport, transport)
-        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self.abort)
+        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_SECONDS, self.abort)
         self._protocol.connection_made(self)
 
     def data_received(self, data: bytes) -> None:

@@ -17,7 +17,7 @@ from zraft.etcd.ranges import keys_of
 from zraft.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from zraft.txn import Keys
 
-NOTIFY_S = 600.0
+NOTIFY_SECONDS = 600.0
 """The interval between progress notifications for a watch with `progress_notify` while the revision stays the same."""
 
 FRAGMENT_BYTES = 1536 * 1024
@@ -47,7 +47,7 @@ class _Watch:
         revision = self.subscription.revision
         if not self.request.progress_notify or revision < max(self.created, self.reported):
             return False
-        return revision > self.reported or monotonic() > self._reported_at + NOTIFY_S
+        return revision > self.reported or monotonic() > self._reported_at + NOTIFY_SECONDS
 
 
 class WatchStream:

@@ -18,8 +18,8 @@ from zraft.etcd.concurrency import compute
 from zraft.etcd.documents import dump, error_fields, read_all, stream_error_fields, write
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
 from zraft.etcd.load import (
-    RECEIVE_TIMEOUT_S,
-    SLOW_READER_S,
+    RECEIVE_TIMEOUT_SECONDS,
+    SLOW_READER_SECONDS,
     SMALL_BYTES,
     Load,
     incomplete_request,
@@ -166,7 +166,7 @@ class _Call:
         if self._request.content.is_eof():  # the usual case, which needs no timer
             return await self._read(limit)
         try:
-            return await asyncio.wait_for(self._read(limit), RECEIVE_TIMEOUT_S)
+            return await asyncio.wait_for(self._read(limit), RECEIVE_TIMEOUT_SECONDS)
         except asyncio.TimeoutError:
             raise incomplete_request() from None
 
@@ -274,7 +274,7 @@ class _Call:
             self._load.unsent_bytes -= size
 
     def _check_reader_later(self, backlog: int) -> None:
-        self._reader_check = asyncio.get_running_loop().call_later(SLOW_READER_S, self._check_reader, backlog)
+        self._reader_check = asyncio.get_running_loop().call_later(SLOW_READER_SECONDS, self._check_reader, backlog)
 
     def _check_reader(self, backlog: int) -> None:
         if (transport := self._request.transport) is not None:

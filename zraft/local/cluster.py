@@ -14,11 +14,11 @@ from zraft.auth.directory import ADMIN, create, credentials_path
 from zraft.client.sync import Client
 from zraft.diagnosis import most_authoritative
 from zraft.errors import InvalidRequest, OutcomeUnknown, ZraftError
+from zraft.local.node import Node
+from zraft.local.ports import HOST, PortReservation
 from zraft.node.faults import inject
 from zraft.node.faults import topology as links
 from zraft.node.faults.topology import Edges
-from zraft.local.node import Node
-from zraft.local.ports import HOST, PortReservation
 from zraft.system.platforms import require_unix
 
 START_SECONDS = 15.0

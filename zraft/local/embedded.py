@@ -11,10 +11,10 @@ from contextlib import suppress
 from os import PathLike
 from typing import IO, Any
 
-from zraft.node.config import Config, load_config, parse_config
-from zraft.node.config.settings import LOG_LEVELS
 from zraft.errors import ConfigError, ZraftError
 from zraft.local.interpreter import python_command, python_environment
+from zraft.node.config import Config, load_config, parse_config
+from zraft.node.config.settings import LOG_LEVELS
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:

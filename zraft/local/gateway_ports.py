@@ -5,10 +5,10 @@ from __future__ import annotations
 import socket
 from collections.abc import Sequence
 
-from zraft.node.config import Config
 from zraft.errors import ConfigError
 from zraft.local.ports import HOST
 from zraft.net.addresses import split_endpoint
+from zraft.node.config import Config
 
 ETCD_PORTS = (2379, 22379, 32379)
 """The preferred ports, which match the local clusters in etcd's documentation."""

@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from zraft.node.config import load_config
 from zraft.errors import ZraftError
 from zraft.local.process import NodeProcess
+from zraft.node.config import load_config
 
 STOP_SECONDS = 10.0
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from types import FrameType, TracebackType
 
 import zraft
-from zraft.node.config import Config
 from zraft.errors import ZraftError
+from zraft.node.config import Config
 
 STOP_SECONDS = 10.0
 """Nodes that take longer than this to shut down are killed."""

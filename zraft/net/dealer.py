@@ -8,11 +8,11 @@ from typing import Any
 
 import zmq
 
-from zraft.system.connections import Connections
 from zraft.net.addresses import parse_ip, split_endpoint
 from zraft.net.handshakes import Handshakes
 from zraft.net.lookup import Lookup
 from zraft.net.options import Security, set_options
+from zraft.system.connections import Connections
 
 CHECK_SECONDS = 1.0  # between connection checks
 LOOKUP_SECONDS = 10.0  # between DNS lookups while connected
@@ -105,7 +105,7 @@ class Dealer:
         is_black_holed = is_connected and self._connections is not None and self._connections.are_black_holed()
         self._is_cut = self._is_cut or is_black_holed
         if is_self_connected or is_black_holed or self._has_to_reopen(now):
-            self._connect(address, self.trouble())
+            self._connect(address, self.last_error())
             return True
         return is_new
 
@@ -114,21 +114,21 @@ class Dealer:
         is_cut, self._is_cut = self._is_cut, False
         return is_cut
 
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """Return the DNS or authentication failure as a phrase to print after the endpoint, or "" if none is known."""
         if self._lookup is not None and self._lookup.failure and not self._lookup.address:
             return f"cannot be resolved: {self._lookup.failure}"
         if self._handshakes is None:
             return ""
         self._handshakes.update()
-        trouble = self._handshakes.trouble
-        if trouble and self._handshakes.counts and not self._handshakes.is_over:
-            self._connect(self._address, trouble)  # reconnect, or events during the monitor change would be missed
-        return trouble
+        last_error = self._handshakes.last_error
+        if last_error and self._handshakes.counts and not self._handshakes.is_done:
+            self._connect(self._address, last_error)  # reconnect, or events during the monitor change would be missed
+        return last_error
 
     def _has_to_reopen(self, now: float) -> bool:
         """Return whether to reconnect, because libzmq may have stopped retrying or credentials may have changed."""
-        if self.trouble() and self._handshakes is not None and self._handshakes.is_over:
+        if self.last_error() and self._handshakes is not None and self._handshakes.is_done:
             return True
         is_authenticated_client = self._security is not None and self._is_client
         return now - self._worked_at > (AUTH_REOPEN_SECONDS if is_authenticated_client else REOPEN_SECONDS)
@@ -140,17 +140,19 @@ class Dealer:
             return
         if self._security is None and self._is_client:
             self._watch(None)
-        elif before.counts or before.trouble:
+        elif before.counts or before.last_error:
             self._watch(False)
 
-    def _watch(self, counts: bool | None, trouble: str = "") -> None:
+    def _watch(self, counts: bool | None, last_error: str = "") -> None:
         """Restart handshake monitoring with the given `counts` option, or stop it if `counts` is None."""
         if self._handshakes is not None:
             self._handshakes.close()
             self._handshakes = None
         if counts is not None:
             with suppress(zmq.ZMQError):  # out of descriptors: connect anyway, without diagnostics
-                self._handshakes = Handshakes(self._context, self.socket, self._security is not None, counts, trouble)
+                self._handshakes = Handshakes(
+                    self._context, self.socket, self._security is not None, counts, last_error
+                )
 
     def disconnect(self) -> None:
         """Disconnect until the next send. The socket stays open, because callers poll it."""
@@ -159,13 +161,13 @@ class Dealer:
                 self.socket.disconnect(self._address)
             self._address = ""
 
-    def _connect(self, address: str, trouble: str = "") -> None:
-        """Connect or reconnect. `trouble` is the reason for the previous failure, if known."""
+    def _connect(self, address: str, last_error: str = "") -> None:
+        """Connect or reconnect. `last_error` is the reason for the previous failure, if known."""
         self.disconnect()
         self._worked_at = time.monotonic()
         if address:
-            self._watch(not trouble, trouble)
-            if trouble and self._security is not None:
+            self._watch(not last_error, last_error)
+            if last_error and self._security is not None:
                 self._security.apply(self.socket)  # the credentials may have been rotated
             self.socket.setsockopt(zmq.IPV6, address.startswith("tcp://["))
             self.socket.connect(address)

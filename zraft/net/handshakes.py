@@ -32,11 +32,16 @@ class Handshakes:
     """
 
     def __init__(
-        self, context: zmq.Context[Any], socket: zmq.Socket[Any], has_credentials: bool, counts: bool, trouble: str = ""
+        self,
+        context: zmq.Context[Any],
+        socket: zmq.Socket[Any],
+        has_credentials: bool,
+        counts: bool,
+        last_error: str = "",
     ) -> None:
         self.counts = counts and has_credentials
-        self.trouble = trouble
-        self.is_over = False
+        self.last_error = last_error
+        self.is_done = False
         self._has_credentials = has_credentials
         self._aborted = 0
         self._socket = socket
@@ -57,14 +62,14 @@ class Handshakes:
             event, _ = _EVENT.unpack(self._monitor.recv_multipart()[0])
             if event == _ABORTED:
                 self._aborted += 1
-                if self._aborted == REPEATED and not self.trouble:
-                    self.trouble = "uses another cluster's credentials, or cannot authenticate clients right now"
+                if self._aborted == REPEATED and not self.last_error:
+                    self.last_error = "uses another cluster's credentials, or cannot authenticate clients right now"
                 continue
-            self.is_over = True
+            self.is_done = True
             if event == _REFUSED:
-                self.trouble = "rejected these credentials"
+                self.last_error = "rejected these credentials"
             else:
-                self.trouble = (
+                self.last_error = (
                     "has authentication disabled: connect without credentials"
                     if self._has_credentials
                     else "requires authentication"

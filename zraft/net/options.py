@@ -6,7 +6,7 @@ from typing import Any, Protocol
 
 import zmq
 
-from zraft.protocol.wire import MAX_FRAME_BYTES
+from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
 HANDSHAKE_SECONDS = 5
 

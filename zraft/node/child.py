@@ -14,14 +14,14 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from zraft.node.config import load_config, parse_config
 from zraft.errors import ConfigError, ZraftError
-from zraft.system.hangup import defer_hangups
 from zraft.node import sharing
+from zraft.node.config import load_config, parse_config
 from zraft.node.logs import configure_logging
-from zraft.node.process import run
 from zraft.node.offline import settle
+from zraft.node.process import run
 from zraft.storage import RealDisk
+from zraft.system.hangup import defer_hangups
 
 POLL_SECONDS = 0.05
 ORPHAN_SECONDS = 3.0

@@ -12,8 +12,8 @@ from zraft.actors.transport import Transport
 from zraft.bus.mailbox import Mailbox, Outbox
 from zraft.bus.slot import monotonic_ms
 from zraft.bus.supervisor import FAULT_MAILBOXES
-from zraft.node.config import Config
 from zraft.messages import FaultRequest
+from zraft.node.config import Config
 from zraft.ports.peers import PeerPort
 from zraft.storage import Disk, RealDisk
 

@@ -15,9 +15,9 @@ from typing import TextIO
 from zraft.system.journal import is_journal, with_priority
 
 BURST_LINES = 5
-"""The number of similar lines logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_S."""
-FIRST_PAUSE_S = 10.0
-MAX_PAUSE_S = 3600.0
+"""The number of similar lines logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_SECONDS."""
+FIRST_PAUSE_SECONDS = 10.0
+MAX_PAUSE_SECONDS = 3600.0
 MAX_KINDS = 1000
 WRITE_TIMEOUT_MS = 20
 
@@ -57,7 +57,7 @@ class RepeatState:
     def __init__(self) -> None:
         self.count = 0
         self.suppressed = 0
-        self.pause_s = FIRST_PAUSE_S
+        self.pause_s = FIRST_PAUSE_SECONDS
         self.next_s = 0.0
 
 
@@ -78,7 +78,7 @@ class RepeatFilter(logging.Filter):
             self._kinds.clear()
         kind = self._kinds.setdefault((record.name, _NUMBER.sub("", record.getMessage())), RepeatState())
         if now_s >= kind.next_s + 2 * kind.pause_s:  # reset after a quiet period
-            kind.count, kind.pause_s = 0, FIRST_PAUSE_S
+            kind.count, kind.pause_s = 0, FIRST_PAUSE_SECONDS
         kind.count += 1
         if kind.count <= BURST_LINES:
             kind.next_s = now_s + kind.pause_s
@@ -86,7 +86,7 @@ class RepeatFilter(logging.Filter):
             kind.suppressed += 1
             return False
         else:
-            kind.pause_s = min(2 * kind.pause_s, MAX_PAUSE_S)
+            kind.pause_s = min(2 * kind.pause_s, MAX_PAUSE_SECONDS)
             kind.next_s = now_s + kind.pause_s
         if kind.suppressed:
             record.msg, record.args = f"{record.getMessage()} ({kind.suppressed} similar lines suppressed)", ()

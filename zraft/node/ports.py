@@ -7,10 +7,8 @@ from typing import Any
 import zmq
 
 from zraft.auth.node import NodeAuth, SocketSecurity
-from zraft.node.config import Config
-from zraft.system.memory import usable_memory_bytes
-from zraft.system.open_files import ConnectionLimits, connection_limits
 from zraft.net.listening import PortInUse
+from zraft.node.config import Config
 from zraft.ports.cluster import ClusterPort
 from zraft.ports.gatekeeper import Gatekeeper
 from zraft.ports.input_limit import MAX_UNREAD_BYTES
@@ -18,6 +16,8 @@ from zraft.ports.peers import PeerPort
 from zraft.ports.router import RouterPort
 from zraft.ports.tcp import TcpPort
 from zraft.ports.zap import ZapPort
+from zraft.system.memory import usable_memory_bytes
+from zraft.system.open_files import ConnectionLimits, connection_limits
 
 
 class Ports:

@@ -30,26 +30,26 @@ from zraft.bus.mailbox import Outbox
 from zraft.bus.supervisor import FAULT_MAILBOXES, Supervisor
 from zraft.bus.thread import Host
 from zraft.bus.watchdog import MIN_STALL_MS
-from zraft.node.config import Config, load_config
 from zraft.errors import ZraftError
-from zraft.system.allocator import release_large_blocks
-from zraft.system.hangup import defer_hangups, handling_hangups
-from zraft.system.memory import memory_warning, usable_memory_bytes
-from zraft.system.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
-from zraft.system.service_manager import find_notifier
 from zraft.messages import HostDied, Reconfigure, ReloadRequest, StartActor, StopRequest
 from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.net.listening import wait_for_addresses
+from zraft.node.config import Config, load_config
 from zraft.node.devices import Devices
 from zraft.node.logs import configure_logging
+from zraft.node.offline import settle
 from zraft.node.ports import Ports
 from zraft.node.reload import Reloader, quota_of
-from zraft.node.offline import settle
 from zraft.raft import Address, Membership, Settings
 from zraft.storage import Disk, SnapshotStore, WriteAheadLog
 from zraft.storage.kill_points import KillPointDisk
 from zraft.storage.log.wal import SEGMENT_BYTES
 from zraft.storage.repairs import Repairs
+from zraft.system.allocator import release_large_blocks
+from zraft.system.hangup import defer_hangups, handling_hangups
+from zraft.system.memory import memory_warning, usable_memory_bytes
+from zraft.system.open_files import MIN_FILES, MIN_FREE_FILES, count_open_files, raise_limit
+from zraft.system.service_manager import find_notifier
 from zraft.volume import Volume
 
 JOIN_SECONDS = 1.0
@@ -231,7 +231,7 @@ class NodeRuntime:
         parts = NodeParts(
             node=config.node,
             own=own,
-            founding=Membership(0, {} if config.join else members),
+            initial_membership=Membership(0, {} if config.join else members),
             addresses=members,
             settings=Settings(
                 config.election_timeout_ms,
@@ -256,7 +256,12 @@ class NodeRuntime:
             zap=ports.zap,
             buffer_bytes=ports.buffer_bytes,
             parse_fault=devices.parse_fault,
-            facts={"version": __version__, "pid": os.getpid(), "threads": config.threads, "chaos": config.chaos},
+            process_status={
+                "version": __version__,
+                "pid": os.getpid(),
+                "threads": config.threads,
+                "chaos": config.chaos,
+            },
             classes=classes_of(config)._replace(transport=devices.transport),
         )
         if ports.json is not None:

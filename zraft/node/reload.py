@@ -6,11 +6,11 @@ import logging
 from collections.abc import Callable
 from dataclasses import fields, replace
 
-from zraft.node.config import Config
 from zraft.errors import ConfigError
-from zraft.system.memory import default_quota_bytes, memory_warning, usable_memory_bytes
 from zraft.messages import Reconfigure
+from zraft.node.config import Config
 from zraft.node.logs import configure_logging
+from zraft.system.memory import default_quota_bytes, memory_warning, usable_memory_bytes
 
 RELOADABLE = ("log", "log_level", "quota_bytes")
 

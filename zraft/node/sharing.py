@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from zraft.node.config import Config
 from zraft.errors import ZraftError
+from zraft.node.config import Config
 from zraft.node.offline import settle
 from zraft.storage import RealDisk
 from zraft.version import __version__

@@ -13,7 +13,7 @@ from itertools import count
 
 import zmq
 
-from zraft.auth.access import RefusalLog
+from zraft.auth.access import RejectionLog
 from zraft.bus.poller import is_readable
 from zraft.net.options import HANDSHAKE_SECONDS
 from zraft.ports.connection import BorrowedSocket, Connection
@@ -65,7 +65,7 @@ class Guard:
         self._swept_at = time.monotonic()
         self._has_counters = True
         self._handshake_failed = False  # the next event identifies the connection
-        self._refusals = RefusalLog(log)
+        self._refusals = RejectionLog(log)
         self._lock = threading.Lock()
         # Created first, because libzmq's I/O thread blocks if an event has no reader or no room.
         self.monitor: zmq.Socket[bytes] = router.context.socket(zmq.PAIR)

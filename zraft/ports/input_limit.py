@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
-from zraft.protocol.wire import MAX_FRAME_BYTES
+from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
 if TYPE_CHECKING:
     from zraft.ports.connection import Connection

@@ -67,11 +67,11 @@ class PeerPort:
                     self._log_link_error(peer, dealer)
 
     def _log_link_error(self, peer: str, dealer: Dealer) -> None:
-        trouble = dealer.trouble()
-        if trouble != self._link_errors.get(peer, ""):
-            self._link_errors[peer] = trouble
-            if trouble:
-                log.warning("no connection to %s: %s %s", peer, dealer.endpoint, trouble)
+        last_error = dealer.last_error()
+        if last_error != self._link_errors.get(peer, ""):
+            self._link_errors[peer] = last_error
+            if last_error:
+                log.warning("no connection to %s: %s %s", peer, dealer.endpoint, last_error)
 
     def set_peers(self, addresses: dict[str, str]) -> None:
         """Connect to exactly these peers (ID -> address).

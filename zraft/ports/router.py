@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import zmq
 
-from zraft.auth.access import RefusalLog
+from zraft.auth.access import RejectionLog
 from zraft.auth.connection import connection_of, identity_of
 from zraft.bus.poller import NOBLOCK, is_readable, send_frame
 from zraft.bus.port import Listen
@@ -23,7 +23,7 @@ from zraft.ports.guard import Guard
 from zraft.ports.input_limit import MAX_UNREAD_BYTES
 from zraft.ports.send_queues import SendQueues
 from zraft.ports.zap import SERIAL_PROPERTY
-from zraft.protocol.wire import MAX_FRAME_BYTES
+from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
 SEND_QUEUE_FRAMES = 200  # per connection
 MAX_ABANDONED_FRAMES = 1_000
@@ -66,7 +66,7 @@ class RouterPort:
         self._what = what
         self._requires_auth = security is not None
         self._is_ours = is_ours
-        self._refusals = RefusalLog(log)
+        self._refusals = RejectionLog(log)
         self._send_queues = SendQueues()
         self._abandoned_frames = 0  # read from closed connections, since the last `drain` that found none
         self._socket: zmq.Socket[bytes] = gatekeeper.context.socket(zmq.ROUTER)

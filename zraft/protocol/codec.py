@@ -23,10 +23,10 @@ from typing import Any
 
 import msgpack
 
-from zraft.protocol.enums import direct_members
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2
 from zraft.protocol.command_schema import BATCHED, check_arguments
 from zraft.protocol.command_schema import Op as Op
+from zraft.protocol.enums import direct_members
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2
 from zraft.protocol.limits import (
     MAX_BATCH_COMMANDS,
     MAX_INTEGER,

@@ -14,7 +14,7 @@ KEEP_TAIL_BYTES = 16 * 1024 * 1024  # applied entries kept in memory for followe
 REPLAY_LOG_INTERVAL_MS = 1_000
 
 
-class Applying:
+class ApplyQueue:
     """The state machine's position in the log. Invariant: applied_index <= delivered_index <= commit_index."""
 
     def __init__(self, log: RaftLog, applied: int | None) -> None:

@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from zraft.messages import VACANT, EntryKind, RequestVote, VoteResponse
 from zraft.protocol.levels import LEVEL_3
-from zraft.messages import VACANT, EntryKind, RequestVote, VoteReply
 from zraft.raft import reconfiguration
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
@@ -67,13 +67,13 @@ def first_config(node: RaftState, votes: Mapping[str, int]) -> Membership:
     return initial._replace(cluster_id=cluster_id, stores=stores, level=level, epoch=epoch, base_revision=base)
 
 
-def could_found(node: RaftState, message: Any, meant_for: int) -> bool:
+def could_bootstrap(node: RaftState, message: Any, meant_for: int) -> bool:
     """Whether a message belongs to an election among restored nodes, whose winner would found a cluster.
 
     A node that ignores these still requests votes, which applies for its seat, and votes in a cluster that admitted it.
     """
     kind = type(message)
-    return (kind is VoteReply or kind is RequestVote and meant_for == VACANT) and node.membership.is_provisional
+    return (kind is VoteResponse or kind is RequestVote and meant_for == VACANT) and node.membership.is_provisional
 
 
 def on_arrival(leader: Leader, peer: str, message: Any, store_id: int) -> None:
@@ -83,7 +83,7 @@ def on_arrival(leader: Leader, peer: str, message: Any, store_id: int) -> None:
         if peer not in node.noted_peers:
             node.noted_peers.add(peer)
             node.note(f"{peer} has an empty data directory: stop it, and restore the same backup there")
-    elif (kind is RequestVote or kind is VoteReply and message.granted) and not leader.transferee:
+    elif (kind is RequestVote or kind is VoteResponse and message.granted) and not leader.transferee:
         known_store, _ = leader.arrivals.get(peer, (0, 0))
         if store_id != known_store:
             # A leader that has outlived its quorum must not get a new one from the nodes of a later restore. So it

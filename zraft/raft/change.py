@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from zraft.errors import ZraftError
 from zraft.protocol.levels import LEVEL_4
+from zraft.protocol.limits import MAX_MEMBERS
 from zraft.raft.membership import Address, Addresses, Membership
 
-MAX_MEMBERS = 64
 MAX_BASE_REVISION = 1 << 52  # leaves half of the integers that JSON parsers keep exact
 MIN_VOTERS_FOR_REPAIR = 3
 FIELDS = {
@@ -29,7 +29,7 @@ FIELDS = {
 """The fields that a request of each `op` may have."""
 
 
-class ChangeRefused(ZraftError):
+class ChangeRejected(ZraftError):
     """A membership change was rejected. The message gives the reason and, if possible, a remedy."""
 
 
@@ -53,7 +53,7 @@ def is_finalize_upgrade(data: bytes) -> bool:
 
 
 def requested_revision(data: bytes) -> int | None:
-    """Return the revision if a request asks to advance to it, or None. Raises ChangeRefused if it is invalid."""
+    """Return the revision if a request asks to advance to it, or None. Raises ChangeRejected if it is invalid."""
     try:
         fields = json.loads(data)
     except (ValueError, RecursionError):
@@ -62,12 +62,12 @@ def requested_revision(data: bytes) -> int | None:
         return None
     revision = fields.get("revision")
     if len(fields) != 2 or type(revision) is not int or not 0 < revision <= MAX_BASE_REVISION:
-        raise ChangeRefused(f"advance-revision takes only `revision`, an integer from 1 to {MAX_BASE_REVISION}")
+        raise ChangeRejected(f"advance-revision takes only `revision`, an integer from 1 to {MAX_BASE_REVISION}")
     return revision
 
 
 def parse_change(members: Membership, data: bytes) -> MembershipChange:
-    """Parse a client's JSON request and validate it against the current members. Raises ChangeRefused.
+    """Parse a client's JSON request and validate it against the current members. Raises ChangeRejected.
 
     The accepted forms are:
 
@@ -83,7 +83,7 @@ def parse_change(members: Membership, data: bytes) -> MembershipChange:
         op = fields["op"]
         unknown = fields.keys() - {"op"} - FIELDS.get(op, fields.keys())
         if unknown:  # ignoring a field could result in an unintended change
-            raise ChangeRefused(f"operation {op} has no field {reprlib.repr(min(unknown))}")
+            raise ChangeRejected(f"operation {op} has no field {reprlib.repr(min(unknown))}")
         if op == "add":
             at = Address(_text(fields["client"]), _text(fields["peer"]))
             return _add(members, _text(fields["id"]), at, _flag(fields.get("learner", False)))
@@ -102,9 +102,9 @@ def parse_change(members: Membership, data: bytes) -> MembershipChange:
             }
             return _set(members, [_text(node) for node in fields["voters"]], nodes)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        raise ChangeRefused("not a membership change that this version knows") from None
+        raise ChangeRejected("not a membership change that this version knows") from None
     # Clients detect older nodes by the words "that this version knows".
-    raise ChangeRefused(f"not a membership change that this version knows: {reprlib.repr(op)}")
+    raise ChangeRejected(f"not a membership change that this version knows: {reprlib.repr(op)}")
 
 
 def _text(value: Any) -> str:
@@ -126,18 +126,18 @@ def _listed(nodes: Iterable[str]) -> str:
 def _add(members: Membership, node: str, at: Address, learner: bool) -> MembershipChange:
     if node in members.members:
         what = "a learner" if node in members.learners else "a voting member"
-        raise ChangeRefused(f"{node} is already {what} (members: {_listed(members.members)})")
+        raise ChangeRejected(f"{node} is already {what} (members: {_listed(members.members)})")
     voters = tuple(members.voters) + (() if learner else (node,))
     return MembershipChange(voters, (*members.learners, node) if learner else tuple(members.learners), {node: at})
 
 
 def _move(members: Membership, node: str, at: Address) -> MembershipChange:
     if node not in members.members:
-        raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)})")
+        raise ChangeRejected(f"{node} is not a member (members: {_listed(members.members)})")
     if members.members[node] == at:
-        raise ChangeRefused(f"{node} already has these addresses")
+        raise ChangeRejected(f"{node} already has these addresses")
     if members.level < LEVEL_4:
-        raise ChangeRefused(
+        raise ChangeRejected(
             f"moving a member needs feature level {LEVEL_4}: return {node} to its address and run `zraft-cli "
             "finalize-upgrade`, or correct `cluster` in every node's configuration and restart them"
         )
@@ -147,7 +147,7 @@ def _move(members: Membership, node: str, at: Address) -> MembershipChange:
 
 def _remove(members: Membership, node: str) -> MembershipChange:
     if node not in members.members:
-        raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)})")
+        raise ChangeRejected(f"{node} is not a member (members: {_listed(members.members)})")
     voters = tuple(voter for voter in members.voters if voter != node)
     cancels = node in members.learners and node in members.target
     if cancels and members.voters.keys() <= set(members.target):
@@ -158,19 +158,19 @@ def _remove(members: Membership, node: str) -> MembershipChange:
 
 def _promote(members: Membership, node: str) -> MembershipChange:
     if node in members.voters:
-        raise ChangeRefused(f"{node} is already a voter")
+        raise ChangeRejected(f"{node} is already a voter")
     if node not in members.learners:
-        raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)}); add it first")
+        raise ChangeRejected(f"{node} is not a member (members: {_listed(members.members)}); add it first")
     voters = (*members.voters, node)
     return MembershipChange(voters, tuple(learner for learner in members.learners if learner != node), {})
 
 
 def replacement(members: Membership, node: str, moved: Address | None = None) -> MembershipChange:
-    """Return the change in which an empty data directory takes a member's place and role. Raises ChangeRefused."""
+    """Return the change in which an empty data directory takes a member's place and role. Raises ChangeRejected."""
     if node not in members.members:
-        raise ChangeRefused(f"{node} is not a member (members: {_listed(members.members)}); add it instead")
+        raise ChangeRejected(f"{node} is not a member (members: {_listed(members.members)}); add it instead")
     if node in members.voters and len(members.voters) < MIN_VOTERS_FOR_REPAIR:
-        raise ChangeRefused(f"{node} cannot be replaced, because the other voters are not a quorum without it")
+        raise ChangeRejected(f"{node} cannot be replaced, because the other voters are not a quorum without it")
     joining = {node: moved or members.members[node]}
     return MembershipChange(members.target or tuple(members.voters), tuple(members.learners), joining, replaced=node)
 
@@ -179,13 +179,13 @@ def _set(members: Membership, wanted: list[str], nodes: Addresses) -> Membership
     voters = tuple(dict.fromkeys(wanted))
     unknown = [node for node in voters if node not in members.members and node not in nodes]
     if unknown:
-        raise ChangeRefused(f"the addresses of {_listed(unknown)} are unknown: specify them, or add the nodes first")
+        raise ChangeRejected(f"the addresses of {_listed(unknown)} are unknown: specify them, or add the nodes first")
     surplus = [node for node in nodes if node not in voters]
     if surplus:
-        raise ChangeRefused(f"addresses given for nodes that are not among the new voters: {_listed(surplus)}")
+        raise ChangeRejected(f"addresses given for nodes that are not among the new voters: {_listed(surplus)}")
     known = [node for node in nodes if node in members.members]
     if known:
-        raise ChangeRefused(f"cannot change the addresses of {_listed(known)}: move the node in a separate change")
+        raise ChangeRejected(f"cannot change the addresses of {_listed(known)}: move the node in a separate change")
     learners = tuple(node for node in members.learners if node not in voters)
     cancels = bool(members.target) and not members.outgoing and set(voters) == set(members.voters)
     return MembershipChange(voters, learners, nodes, cancels)
@@ -194,7 +194,7 @@ def _set(members: Membership, wanted: list[str], nodes: Addresses) -> Membership
 def first_step(members: Membership, change: MembershipChange, stores: Mapping[str, int]) -> Membership:
     """Return the first configuration of a change; the leader continues with `next_step`.
 
-    `stores` has the store ids of the joining nodes. Raises ChangeRefused if another change is in progress
+    `stores` has the store ids of the joining nodes. Raises ChangeRejected if another change is in progress
     (one-change-at-a-time), nothing would change, or no voter would remain.
     """
     if change.moving:  # no quorum changes, so it need not wait for another change, which may be waiting for it
@@ -204,11 +204,11 @@ def first_step(members: Membership, change: MembershipChange, stores: Mapping[st
         )
         return members._replace(voters=voters, learners=learners, outgoing=outgoing)
     if not change.voters:
-        raise ChangeRefused("no voting member would be left")
+        raise ChangeRejected("no voting member would be left")
     if change.replaced and not members.outgoing:
         return _replacement_step(members, change, stores)
     if members.is_changing and not change.cancels:
-        raise ChangeRefused(
+        raise ChangeRejected(
             f"another change is in progress (new voters: {_listed(members.target)}): wait for it, remove the nodes "
             "that are not catching up, or cancel it by setting the current voters"
         )
@@ -220,7 +220,7 @@ def first_step(members: Membership, change: MembershipChange, stores: Mapping[st
     known = {node: store for node, store in {**members.stores, **stores}.items() if node in stay}
     step = members._replace(learners=learners, target=target, stores=known)
     if step == members:
-        raise ChangeRefused("the cluster already has this membership")
+        raise ChangeRejected("the cluster already has this membership")
     return step
 
 
@@ -232,7 +232,7 @@ def _replacement_step(members: Membership, change: MembershipChange, stores: Map
     """
     node = change.replaced
     if node in members.voters and node in stores and stores[node] == members.stores.get(node):
-        raise ChangeRefused(
+        raise ChangeRejected(
             f"{node}: its data directory is an older copy, from before its last repair: stop the node, move the "
             "directory away, start it with `join: true`, and try again"
         )
@@ -245,13 +245,13 @@ def _replacement_step(members: Membership, change: MembershipChange, stores: Map
 
 def _check_addresses(addresses: Addresses) -> None:
     if len(addresses) > MAX_MEMBERS:
-        raise ChangeRefused(f"a cluster can have at most {MAX_MEMBERS} members")
+        raise ChangeRejected(f"a cluster can have at most {MAX_MEMBERS} members")
     users: dict[str, str] = {}
     for node, at in addresses.items():
         for use, address in zip(Address._fields, at, strict=True):
             user = users.setdefault(address, f"the {use} address of {node}")
             if user != f"the {use} address of {node}":
-                raise ChangeRefused(f"{node}: {address} is already {user}")
+                raise ChangeRejected(f"{node}: {address} is already {user}")
 
 
 def next_step(members: Membership, caught_up: Collection[str]) -> Membership | None:

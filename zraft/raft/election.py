@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zraft.messages import RequestVote, VoteReply
+from zraft.messages import RequestVote, VoteResponse
 from zraft.raft.node import RaftState
 
 
@@ -49,7 +49,7 @@ def on_request_vote(node: RaftState, candidate: str, request: RequestVote) -> No
     newer = newer and bool(node.membership.voters)  # a node that is waiting to join has no cluster to vote in
     if request.pre_vote:
         granted = newer and request.term > node.current_term and not node.is_sticky()
-        node.send(candidate, VoteReply(request.term if granted else node.current_term, granted, True))
+        node.send(candidate, VoteResponse(request.term if granted else node.current_term, granted, True))
         return
     granted = newer and request.term == node.current_term and node.voted_for in (None, candidate)
     if granted:
@@ -57,4 +57,4 @@ def on_request_vote(node: RaftState, candidate: str, request: RequestVote) -> No
             node.set_hard_state(node.current_term, candidate)
             node.note(f"voted for {candidate} in term {node.current_term}")
         node.arm_election()
-    node.send(candidate, VoteReply(node.current_term, granted, False))
+    node.send(candidate, VoteResponse(node.current_term, granted, False))

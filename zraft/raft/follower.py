@@ -8,7 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from zraft.errors import impossible
-from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, Heartbeat, HeartbeatReply, InstallSnapshot
+from zraft.messages import (
+    AppendEntries,
+    AppendResponse,
+    Entry,
+    EntryKind,
+    Heartbeat,
+    HeartbeatResponse,
+    InstallSnapshot,
+)
 from zraft.raft.identity import on_log_lost
 from zraft.raft.log import MAX_TAIL_BYTES
 from zraft.raft.membership import Membership
@@ -30,17 +38,17 @@ def on_append_entries(node: RaftState, leader: str, message: AppendEntries) -> N
         if prev <= log.last_index:
             conflict_term = log.term(prev)
             conflict_index = log.first_index_of_run(prev)
-        node.send(leader, AppendReply(node.current_term, False, prev, conflict_term, conflict_index))
+        node.send(leader, AppendResponse(node.current_term, False, prev, conflict_term, conflict_index))
         return
     if log.tail_bytes > MAX_TAIL_BYTES or node.must_wait_for_snapshot():
         return  # backpressure from the disk or the state machine: drop the message, and the leader retries
     append(node, prev, entries)
     learn_commit(node, min(message.leader_commit, last_new))
-    reply = AppendReply(node.current_term, True, last_new, 0, 0)
+    response = AppendResponse(node.current_term, True, last_new, 0, 0)
     if last_new <= log.durable_index:
-        node.send(leader, reply)
+        node.send(leader, response)
     else:
-        node.send_when_durable(leader, reply)
+        node.send_when_durable(leader, response)
 
 
 def append(node: RaftState, prev: int, entries: Sequence[Entry]) -> None:
@@ -85,7 +93,7 @@ def on_heartbeat(node: RaftState, leader: str, message: Heartbeat) -> None:
         on_log_lost(node, leader, message.leader_commit)
     else:
         learn_commit(node, message.leader_commit)
-    node.send(leader, HeartbeatReply(node.current_term, message.round))
+    node.send(leader, HeartbeatResponse(node.current_term, message.round))
 
 
 def on_install_snapshot(node: RaftState, leader: str, message: InstallSnapshot) -> None:
@@ -106,4 +114,4 @@ def on_install_snapshot(node: RaftState, leader: str, message: InstallSnapshot) 
 def confirm_committed(node: RaftState, leader: str) -> None:
     """Acknowledge the entries that are both committed and durable on this node."""
     held = min(node.commit_index, node.log.durable_index)
-    node.send(leader, AppendReply(node.current_term, True, held, 0, 0))
+    node.send(leader, AppendResponse(node.current_term, True, held, 0, 0))

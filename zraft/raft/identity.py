@@ -10,7 +10,7 @@ from typing import Any
 
 from zraft.errors import DataLost
 from zraft.messages import (
-    PEER_REPLIES,
+    PEER_RESPONSES,
     VACANT,
     AppendEntries,
     Heartbeat,
@@ -29,18 +29,18 @@ def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for:
     """Whether the node should process a message. The arguments are those of `Raft.step`.
 
     Requests are accepted from any sender, which may have been added by an entry that this node lacks (dissertation
-    4.1). Replies are accepted only from members whose store id matches the active configuration.
+    4.1). Responses are accepted only from members whose store id matches the active configuration.
     """
     if sender == node.id or (node.is_wiped and not meant_for):
         return False
     if meant_for == VACANT and not node.fresh:
-        if not is_founding_election(node, message):
+        if not is_bootstrap_election(node, message):
             return False
     elif meant_for and node.store_id and meant_for != node.store_id:
         on_other_store(node, sender, meant_for)
         return False
     membership = node.membership
-    if type(message) in PEER_REPLIES:
+    if type(message) in PEER_RESPONSES:
         if not (sender in membership.members and (membership.is_store(sender, store_id) or membership.is_provisional)):
             return False  # new-disk-is-a-new-node
     elif store_id and (node.unknown_stores or store_id != membership.stores.get(sender)):
@@ -55,7 +55,7 @@ def admits(node: RaftState, sender: str, message: Any, store_id: int, meant_for:
     return type(message) is not RequestVote or not notify_if_removed(node, sender, message)
 
 
-def is_founding_election(node: RaftState, message: Any) -> bool:
+def is_bootstrap_election(node: RaftState, message: Any) -> bool:
     """Whether this is a vote request between two restored nodes that both hold only the backup.
 
     It is the only message accepted without the receiver's store id (restores-do-not-mix).
@@ -131,7 +131,7 @@ def record_store_id(node: RaftState, peer: str, store_id: int) -> None:
     unknown = 0 if store_id == node.membership.stores.get(peer) else store_id
     if unknown == node.unknown_stores.get(peer, 0):
         return
-    node.drop_replies_to(peer)
+    node.drop_responses_to(peer)
     if unknown:
         node.unknown_stores[peer] = unknown
     else:

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, NamedTuple
 
+from zraft.messages import Entry, InstallSnapshot
 from zraft.protocol.enums import direct_members
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1
-from zraft.messages import Entry, InstallSnapshot
 from zraft.raft.log import RaftLog
 from zraft.raft.membership import Membership
 
@@ -81,7 +81,7 @@ class Write(NamedTuple):
     sequence: int
     hard_state: tuple[int, str | None] | None  # the term and the vote, if they changed
     runs: list[tuple[int, tuple[Entry, ...]]]  # (first index, entries of one term); they replace what is there
-    replies: list[tuple[str, Any]]  # (peer, message) to send when this write and all before it are durable
+    responses: list[tuple[str, Any]]  # (peer, message) to send when this write and all before it are durable
     reset: tuple[int, int] | None = None  # (index, term): discard the log and restart it after this entry first
     level: int = LEVEL_1  # the feature level after this write
 

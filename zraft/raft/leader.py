@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from zraft.messages import AppendResponse, Entry, EntryKind, HeartbeatResponse, InstallSnapshotResponse, TimeoutNow
 from zraft.protocol.levels import LEVEL_1
-from zraft.messages import AppendReply, Entry, EntryKind, HeartbeatReply, InstallSnapshotReply, TimeoutNow
 from zraft.raft import replication, snapshots
 from zraft.raft.membership import Membership
 from zraft.raft.node import RaftState
@@ -119,23 +119,23 @@ class Leader:
         if index > node.commit_index and self.log.term(index) == node.current_term:
             node.commit_index = index
 
-    def on_reply(self, peer: str, reply: AppendReply | HeartbeatReply | InstallSnapshotReply) -> None:
+    def on_response(self, peer: str, response: AppendResponse | HeartbeatResponse | InstallSnapshotResponse) -> None:
         """Handle a member's reply in the current term."""
         node, progress = self.node, self.progress[peer]
         progress.last_contact_ms = node.now_ms
-        if isinstance(reply, AppendReply):
-            replication.on_append_reply(node, peer, progress, reply)
+        if isinstance(response, AppendResponse):
+            replication.on_append_response(node, peer, progress, response)
             self.preferred_quorum.on_answer(peer, progress.match_index)
             if self.transferee:
                 self.maybe_send_timeout_now()
-        elif isinstance(reply, HeartbeatReply):
+        elif isinstance(response, HeartbeatResponse):
             if progress.is_overdue(node.now_ms, node.settings.heartbeat_ms):
                 replication.send_probe(node, peer, progress)
-            self.preferred_quorum.on_answer(peer, progress.match_index, reply.round)
-            self.read_index.on_acknowledged(peer, reply.round)
+            self.preferred_quorum.on_answer(peer, progress.match_index, response.round)
+            self.read_index.on_acknowledged(peer, response.round)
             self.finish_read_round()
-        elif progress.state is ProgressState.SNAPSHOT and reply.last_included_index == progress.snapshot_index:
-            progress.on_chunk_acked(reply.offset, node.now_ms)
+        elif progress.state is ProgressState.SNAPSHOT and response.last_included_index == progress.snapshot_index:
+            progress.on_chunk_acked(response.offset, node.now_ms)
 
     # --- reads
 

@@ -7,9 +7,9 @@ from random import Random
 from typing import Any
 
 from zraft.errors import DataDamaged, NodeMustStop
-from zraft.protocol.levels import LEVEL_1, LEVEL_3
 from zraft.messages import ADDRESSED_TO_REQUESTER, Entry, EntryKind, QuotaNotice, SpeedNotice
-from zraft.raft.applying import Applying
+from zraft.protocol.levels import LEVEL_1, LEVEL_3
+from zraft.raft.applying import ApplyQueue
 from zraft.raft.interface import Durable, Output, Role, Settings, Write
 from zraft.raft.membership import Membership
 from zraft.raft.quotas import Quotas
@@ -47,7 +47,7 @@ class RaftState:
         self.leader_id: str | None = None  # The leader of current_term, if this node knows it.
         self.commit_index = max(durable.applied or 0, self.snapshot.index)  # The highest index known to be committed.
         self.leader_commit = 0  # The highest commit index that a leader has mentioned. Only readiness uses it.
-        self.applying = Applying(self.log, durable.applied)
+        self.applying = ApplyQueue(self.log, durable.applied)
         self.election_deadline_ms = 0  # When this node campaigns, unless it leads or hears from a leader before.
         self.last_leader_contact_ms: int | None = None
 
@@ -73,7 +73,7 @@ class RaftState:
         self.oldest_write_ms: int | None = None  # When the disk last made progress, or None if it is idle.
         self.disk_full = False
         self.log_writer_known = True  # False while the log writer restarts; writes are held back until then.
-        self._replies: list[tuple[str, Any]] = []  # (peer, message) to send once all pending changes are durable.
+        self._responses: list[tuple[str, Any]] = []  # (peer, message) to send once all pending changes are durable.
 
         self.check_snapshot()
         if self.snapshot.index:
@@ -239,15 +239,15 @@ class RaftState:
         if self.hard_state_durable:
             self.output.messages.append((peer, message))
         else:
-            self._replies.append((peer, message))
+            self._responses.append((peer, message))
 
     def send_when_durable(self, peer: str, message: Any) -> None:
         """Send a message once all pending changes, including entries, are durable (durable-before-said)."""
-        self._replies.append((peer, message))
+        self._responses.append((peer, message))
 
-    def drop_replies_to(self, peer: str) -> None:
+    def drop_responses_to(self, peer: str) -> None:
         """Discard unsent replies to a peer."""
-        for messages in (self.output.messages, self._replies):
+        for messages in (self.output.messages, self._responses):
             messages[:] = [each for each in messages if each[0] != peer or type(each[1]) not in ADDRESSED_TO_REQUESTER]
 
     def take_write(self) -> Write | None:
@@ -255,7 +255,7 @@ class RaftState:
         if not self.log_writer_known:
             return None
         log = self.log
-        if log.unsent_index > log.last_index and not (self._replies or self.hard_state_changed or log.reset_unsent):
+        if log.unsent_index > log.last_index and not (self._responses or self.hard_state_changed or log.reset_unsent):
             return None
         runs: list[tuple[int, tuple[Entry, ...]]] = []
         first = log.unsent_index
@@ -267,8 +267,8 @@ class RaftState:
             first += len(entries)
         reset = (log.base_index, log.term(log.base_index)) if log.reset_unsent else None
         if not runs and not self.hard_state_changed and reset is None and self.durable_sequence == self.sequence:
-            self.output.messages += self._replies  # no write is pending
-            self._replies = []
+            self.output.messages += self._responses  # no write is pending
+            self._responses = []
             return None
         self.sequence += 1
         hard_state = None
@@ -281,8 +281,8 @@ class RaftState:
         log.reset_unsent = False
         if self.oldest_write_ms is None:
             self.oldest_write_ms = self.now_ms
-        replies, self._replies = self._replies, []
-        return Write(self.sequence, hard_state, runs, replies, reset, self.membership.level)
+        responses, self._responses = self._responses, []
+        return Write(self.sequence, hard_state, runs, responses, reset, self.membership.level)
 
     def on_volume_measured(self, size_bytes: int) -> None:
         """Adopt the size of the volume, and the default quota that follows from it."""

@@ -7,8 +7,8 @@ bootstrap and joins need no additional entry.
 
 from __future__ import annotations
 
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import QuotaNotice
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.raft.membership import Membership
 
 REPEAT_MS = 250

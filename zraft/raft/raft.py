@@ -10,7 +10,7 @@ The caller creates a `Raft` from the recovered state (`Durable`), feeds it event
 
 Inputs only change state in memory. After each batch, the caller processes the output in this order:
 
-1. Submit `write` to the disk. Only when it is durable, send its `replies` and call `on_appended`. Raft's safety
+1. Submit `write` to the disk. Only when it is durable, send its `responses` and call `on_appended`. Raft's safety
    depends on this (durable-before-said).
 2. Send `messages` to their peers. They may be lost, duplicated or reordered.
 3. Perform `log_reads` and `snapshot_reads`, and store `snapshot_chunks`. Pass the results to `on_log_read`,
@@ -41,25 +41,24 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from zraft.errors import DataDamaged, DataLost, impossible
-from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.messages import (
     VACANT,
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     EntryKind,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     InstallSnapshot,
-    InstallSnapshotReply,
+    InstallSnapshotResponse,
     Removed,
     RepairRequest,
     RequestVote,
     TimeoutNow,
-    VoteReply,
+    VoteResponse,
 )
-from zraft.raft import election, follower, identity, reconfiguration, repair, replication, snapshots
-from zraft.raft import bootstrap
-from zraft.raft.change import ChangeRefused, MembershipChange
+from zraft.protocol.levels import LEVEL_1, LEVEL_4
+from zraft.raft import bootstrap, election, follower, identity, reconfiguration, repair, replication, snapshots
+from zraft.raft.change import ChangeRejected, MembershipChange
 from zraft.raft.election import Election
 from zraft.raft.identity import FROM_LEADERS
 from zraft.raft.interface import NOTHING, Output, Role, SavedSnapshot
@@ -74,7 +73,7 @@ class Raft(RaftState):
     election: Election | None = None  # None unless this node is a candidate or pre-candidate.
     leader: Leader | None = None  # None unless this node leads.
     is_stalled = False  # See `on_stalled`.
-    may_found = False  # Whether a restored node has found no other cluster among its peers (no-second-founding).
+    may_bootstrap = False  # Whether a restored node has found no other cluster among its peers (no-second-founding).
 
     # --- time
 
@@ -187,10 +186,10 @@ class Raft(RaftState):
         self.election = Election(self, self.current_term, is_pre_vote=False, is_transfer=transfer)
         self.election.request_votes()
 
-    def on_vote_reply(self, peer: str, reply: VoteReply, store_id: int = 0) -> None:
+    def on_vote_response(self, peer: str, response: VoteResponse, store_id: int = 0) -> None:
         """Count a vote. `store_id` identifies the voter's data directory, or is 0 if unknown."""
         running = self.election
-        if running and reply.granted and (reply.term, reply.pre_vote) == (running.term, running.is_pre_vote):
+        if running and response.granted and (response.term, response.pre_vote) == (running.term, running.is_pre_vote):
             running.votes[peer] = store_id
             self.maybe_win(running)
 
@@ -265,14 +264,14 @@ class Raft(RaftState):
         if self.leader is not None and self.membership.stores.get(sender) == VACANT:
             bootstrap.on_arrival(self.leader, sender, message, store_id)
             return
-        if not self.may_found and bootstrap.could_found(self, message, meant_for):
+        if not self.may_bootstrap and bootstrap.could_bootstrap(self, message, meant_for):
             return
         if not identity.admits(self, sender, message, store_id, meant_for):
             if self.is_wiped and not self.membership.members:
                 self.become_follower(self.current_term, self.leader_id, "its data directory is empty")
             return
         kind = type(message)
-        is_pre_vote = (kind is RequestVote or kind is VoteReply) and message.pre_vote
+        is_pre_vote = (kind is RequestVote or kind is VoteResponse) and message.pre_vote
         if kind is Removed:
             if identity.on_removed(self, sender, message) and self.role is not Role.FOLLOWER:
                 self.become_follower(self.current_term, None, "it was removed")
@@ -296,12 +295,12 @@ class Raft(RaftState):
             follower.on_install_snapshot(self, sender, message)
         elif kind is RequestVote:
             election.on_request_vote(self, sender, message)
-        elif kind is VoteReply:
-            self.on_vote_reply(sender, message, store_id)
+        elif kind is VoteResponse:
+            self.on_vote_response(sender, message, store_id)
         elif kind is TimeoutNow:
             self.on_timeout_now(sender)
         elif self.leader is not None:
-            self.leader.on_reply(sender, message)
+            self.leader.on_response(sender, message)
 
     def step_newer_term(self, sender: str, message: Any) -> bool:
         """Adopt a message's higher term if permitted. Return whether the message should be processed further."""
@@ -317,17 +316,17 @@ class Raft(RaftState):
         return True
 
     def step_older_term(self, sender: str, message: Any) -> None:
-        """Reply to a stale leader or candidate with the current term. Ignore other stale messages."""
+        """Response to a stale leader or candidate with the current term. Ignore other stale messages."""
         kind = type(message)
         if kind is AppendEntries:
-            refusal = AppendReply(self.current_term, False, message.prev_log_index, 0, self.log.last_index + 1)
+            refusal = AppendResponse(self.current_term, False, message.prev_log_index, 0, self.log.last_index + 1)
             self.send(sender, refusal)
         elif kind is Heartbeat:
-            self.send(sender, HeartbeatReply(self.current_term, message.round))
+            self.send(sender, HeartbeatResponse(self.current_term, message.round))
         elif kind is InstallSnapshot:
-            self.send(sender, InstallSnapshotReply(self.current_term, message.last_included_index, 0))
+            self.send(sender, InstallSnapshotResponse(self.current_term, message.last_included_index, 0))
         elif kind is RequestVote:
-            self.send(sender, VoteReply(self.current_term, False, False))
+            self.send(sender, VoteResponse(self.current_term, False, False))
 
     def on_timeout_now(self, sender: str) -> None:
         """Campaign at the leader's request (dissertation 3.10). If this node is not ready, the leader retries.
@@ -356,7 +355,7 @@ class Raft(RaftState):
             The index of the first command, or None if all were rejected.
 
         Raises:
-            ChangeRefused: A member does not support `level`.
+            ChangeRejected: A member does not support `level`.
         """
         leader = self.leader
         if leader is None or leader.transferee or self.log.tail_bytes > MAX_TAIL_BYTES or self.must_wait_for_snapshot():
@@ -380,10 +379,10 @@ class Raft(RaftState):
     def change_members(self, change: MembershipChange, stores: Mapping[str, int]) -> int:
         """Start a membership change. `stores` has the store ids of the joining nodes.
 
-        Return the index of its first entry; the change proceeds if that entry commits. Raises ChangeRefused.
+        Return the index of its first entry; the change proceeds if that entry commits. Raises ChangeRejected.
         """
         if self.leader is None:
-            raise ChangeRefused("not the leader")
+            raise ChangeRejected("not the leader")
         return reconfiguration.change_members(self.leader, change, stores)
 
     def on_repair_request(self, sender: str, request: RepairRequest, new_store_id: int) -> None:
@@ -391,7 +390,7 @@ class Raft(RaftState):
             repair.on_repair_request(self.leader, sender, request, new_store_id)
 
     def finalize_upgrade(self) -> int | None:
-        """Raise the feature level to the highest that this node supports. Raises ChangeRefused.
+        """Raise the feature level to the highest that this node supports. Raises ChangeRejected.
 
         Return the index of a possibly uncommitted configuration with that level, or None if the caller should retry.
         """
@@ -432,7 +431,7 @@ class Raft(RaftState):
     def on_log_writer_restarted(self, disk_log: RaftLog) -> None:
         """Resume writing, starting with the entries that `disk_log` lacks.
 
-        Replies attached to lost writes are dropped, which Raft tolerates like any message loss.
+        Responses attached to lost writes are dropped, which Raft tolerates like any message loss.
         """
         self.log_writer_known = True
         self.log.restart_writes(disk_log)
@@ -469,7 +468,7 @@ class Raft(RaftState):
     def on_snapshot_written(self, leader_id: str, index: int, offset: int) -> None:
         """Acknowledge to the leader that its snapshot is written up to `offset`."""
         if self.role is Role.FOLLOWER and self.leader_id == leader_id:
-            self.send(leader_id, InstallSnapshotReply(self.current_term, index, offset))
+            self.send(leader_id, InstallSnapshotResponse(self.current_term, index, offset))
 
     def on_snapshot_saved(self, saved: SavedSnapshot) -> None:
         """Handle a local or received snapshot that has become durable, or an older one if that is damaged."""
@@ -485,7 +484,7 @@ class Raft(RaftState):
     # --- this node's state machine
 
     def on_applied(self, index: int, compactable: int = 0, lease_ends_ms: int = 0, snapshot_index: int = 0) -> None:
-        """Record that entries up to `index` are applied. `Applying` documents the other values."""
+        """Record that entries up to `index` are applied. `ApplyQueue` documents the other values."""
         self.applying.compactable_index = max(self.applying.compactable_index, compactable)
         self.applying.lease_ends_ms = lease_ends_ms
         self.applying.snapshot_index = snapshot_index

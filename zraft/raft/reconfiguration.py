@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from zraft.protocol.levels import LEVEL_4
 from zraft.messages import EntryKind
-from zraft.raft.change import ChangeRefused, MembershipChange, first_step, next_step
+from zraft.protocol.levels import LEVEL_4
+from zraft.raft.change import ChangeRejected, MembershipChange, first_step, next_step
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
 from zraft.raft.quorum import is_quorum
@@ -28,20 +28,20 @@ def why_no_change(leader: Leader) -> str:
 
 
 def change_members(leader: Leader, change: MembershipChange, stores: Mapping[str, int]) -> int:
-    """Append the first entry of a change and return its index. Raises ChangeRefused.
+    """Append the first entry of a change and return its index. Raises ChangeRejected.
 
     `stores` has the store ids of the joining nodes. `advance` takes the remaining steps.
     """
     refusal = why_no_change(leader)
     if refusal:
-        raise ChangeRefused(refusal)
+        raise ChangeRejected(refusal)
     if change.replaced == leader.node.id:
-        raise ChangeRefused(f"{change.replaced} is the leader, so its data is intact")
+        raise ChangeRejected(f"{change.replaced} is the leader, so its data is intact")
     step = first_step(leader.node.membership, change, stores)
     voters = step.voters if change.replaced else step.target
     silent = missing_for_quorum(leader, voters, change.joining)
     if silent and not change.moving and not change.cancels:
-        raise ChangeRefused(
+        raise ChangeRejected(
             f"the new configuration ({', '.join(voters)}) would have no quorum: no response from "
             f"{', '.join(silent)}. Start those nodes first, or choose other voters"
         )
@@ -106,7 +106,7 @@ def record_quotas(leader: Leader) -> None:
 def raise_level(leader: Leader, level: int) -> bool:
     """Append a configuration that enables `level`. Return False if the caller should retry.
 
-    Raises ChangeRefused if a member has not announced support for that level.
+    Raises ChangeRejected if a member has not announced support for that level.
     """
     if why_no_change(leader):
         return False
@@ -116,7 +116,7 @@ def raise_level(leader: Leader, level: int) -> bool:
         if node.level_of(member) < level:
             if is_new_leader and not leader.has_heard(member):
                 return False  # its first reply, which announces its level, may be in flight
-            raise ChangeRefused(
+            raise ChangeRejected(
                 f"{member} runs an older version or is not responding: this requires all members to run the version of "
                 f"{node.id} or a later one. Upgrade or remove {member}, then try again"
             )
@@ -132,18 +132,18 @@ def finalize_upgrade(leader: Leader) -> bool:
     # What a stopped member announced last proves nothing: it may be down for a rollback.
     silent = sorted(leader.progress.keys() - leader.active_peers())
     if silent:
-        raise ChangeRefused(f"no response from {', '.join(silent)}: every member must be running, or be removed first")
+        raise ChangeRejected(f"no response from {', '.join(silent)}: every member must be running, or be removed first")
     return all(map(leader.has_heard, leader.progress)) and raise_level(leader, node.settings.level)
 
 
 def advance_revision(leader: Leader, revision: int) -> bool:
     """Append a configuration with this base revision, unless it is reached. Return False if the caller should retry.
 
-    Raises ChangeRefused below feature level 4.
+    Raises ChangeRejected below feature level 4.
     """
     membership = leader.node.membership
     if membership.level < LEVEL_4:
-        raise ChangeRefused("this needs feature level 4: run `zraft-cli finalize-upgrade`")
+        raise ChangeRejected("this needs feature level 4: run `zraft-cli finalize-upgrade`")
     if revision > membership.base_revision:
         if why_no_change(leader):
             return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from zraft.messages import RepairApproved, RepairRequest
 from zraft.raft import reconfiguration
-from zraft.raft.change import ChangeRefused, replacement
+from zraft.raft.change import ChangeRejected, replacement
 from zraft.raft.leader import Leader
 
 
@@ -27,6 +27,6 @@ def on_repair_request(leader: Leader, peer: str, request: RepairRequest, new_sto
         try:
             change = replacement(membership, peer)
             reconfiguration.change_members(leader, change, {peer: new_store_id})
-        except ChangeRefused:
+        except ChangeRejected:
             return
         node.note(f"the data of {peer} is damaged: it continues as a learner until it has copied the data again")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.messages import AppendEntries, AppendReply, Entry, Heartbeat, InstallSnapshot
+from zraft.messages import AppendEntries, AppendResponse, Entry, Heartbeat, InstallSnapshot
 from zraft.raft.log import ENTRY_OVERHEAD_BYTES, MAX_RUN_BYTES, first_run
 from zraft.raft.node import RaftState
 from zraft.raft.progress import Progress, ProgressState
@@ -65,19 +65,19 @@ def send_heartbeat(node: RaftState, peer: str, progress: Progress, round_number:
     node.send(peer, Heartbeat(node.current_term, min(node.commit_index, progress.match_index), round_number))
 
 
-def on_append_reply(node: RaftState, peer: str, progress: Progress, reply: AppendReply) -> None:
+def on_append_response(node: RaftState, peer: str, progress: Progress, response: AppendResponse) -> None:
     """Update a follower's progress after it accepted or rejected entries (paper 5.3)."""
-    if reply.success:
-        if reply.at_index <= node.log.last_index:
-            progress.matched(reply.at_index, node.now_ms)
+    if response.success:
+        if response.at_index <= node.log.last_index:
+            progress.matched(response.at_index, node.now_ms)
         return
-    retry = reply.conflict_index
-    if reply.conflict_term:
-        ours = node.log.last_index_of_term(reply.conflict_term)
-        if ours and node.log.term(ours) == reply.conflict_term:
+    retry = response.conflict_index
+    if response.conflict_term:
+        ours = node.log.last_index_of_term(response.conflict_term)
+        if ours and node.log.term(ours) == response.conflict_term:
             retry = ours + 1
-    if progress.rejected(reply.at_index, retry):
-        node.note(f"{peer} rejected entries after {reply.at_index}: retrying from {progress.next_index}")
+    if progress.rejected(response.at_index, retry):
+        node.note(f"{peer} rejected entries after {response.at_index}: retrying from {progress.next_index}")
 
 
 def send_probe(node: RaftState, peer: str, progress: Progress) -> None:

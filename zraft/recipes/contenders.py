@@ -12,7 +12,7 @@ from zraft.client.txn import entry
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import InvalidRequest, Unsupported
 from zraft.protocol.codec import Query
-from zraft.statemachine.contenders import name_of
+from zraft.protocol.key_layout import name_of
 from zraft.protocol.limits import MAX_INTEGER
 
 

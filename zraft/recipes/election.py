@@ -14,16 +14,16 @@ from zraft.client.requests import Data
 from zraft.client.thread import FOREVER_SECONDS
 from zraft.client.values import KeyValue
 from zraft.errors import Compacted, InvalidRequest
+from zraft.protocol.key_layout import name_of
 from zraft.recipes.adapters import sync_method
 from zraft.recipes.contenders import read_contenders
-from zraft.recipes.line import Line
+from zraft.recipes.lock_base import LockBase
 from zraft.recipes.waiting import Deadline, retrying
-from zraft.statemachine.contenders import name_of
 
 T = TypeVar("T")
 
 
-class _Election(Line):
+class _Election(LockBase):
     async def _campaign(self, value: Data = b"", timeout: Duration | None = None, *, blocking: bool = True) -> bool:
         """Wait to become the leader.
 

@@ -20,7 +20,7 @@ from zraft.recipes.acquisition import READER as READER
 from zraft.recipes.acquisition import UNLIMITED
 from zraft.recipes.acquisition import WRITER as WRITER
 from zraft.recipes.adapters import check_client
-from zraft.recipes.line import AwaitedLine, BlockingLine, Line
+from zraft.recipes.lock_base import AsyncLockBase, BlockingLine, LockBase
 
 AnyLock = TypeVar("AnyLock", "Lock", "AsyncLock")
 
@@ -34,11 +34,11 @@ class Lock(BlockingLine):
     """
 
 
-class AsyncLock(AwaitedLine):
+class AsyncLock(AsyncLockBase):
     """`Lock` for `AsyncClient`: ``async with AsyncLock(client, "nightly-report") as lock``."""
 
 
-class _Semaphore(Line):
+class _Semaphore(LockBase):
     _is_exclusive = False
 
     def __init__(
@@ -75,7 +75,7 @@ class Semaphore(_Semaphore, BlockingLine):
     """A fair lock with up to `limit` holders. Threads may share one object, through which each holds one permit."""
 
 
-class AsyncSemaphore(_Semaphore, AwaitedLine):
+class AsyncSemaphore(_Semaphore, AsyncLockBase):
     """`Semaphore` for `AsyncClient`."""
 
 

@@ -20,7 +20,7 @@ from zraft.errors import Closed, InvalidRequest, Unavailable, ZraftError
 from zraft.recipes.acquisition import UNLIMITED, Acquisition
 from zraft.recipes.adapters import sync_method
 from zraft.recipes.contenders import read_contenders
-from zraft.recipes.line import Line
+from zraft.recipes.lock_base import LockBase
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger(__name__)
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 _rejoining: set[asyncio.Task[None]] = set()  # an event loop keeps only weak references to its tasks
 
 
-class _Party(Line):
+class _Party(LockBase):
     _is_exclusive = False
     _limit = UNLIMITED
     _has_left = False

@@ -31,10 +31,10 @@ from zraft.client.values import KeyValue
 from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
+from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
 from zraft.recipes.adapters import awaited, check_client, guard, sync_method
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
-from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
 
 log = logging.getLogger(__name__)
 

@@ -20,9 +20,9 @@ from zraft.client.sync import Client
 from zraft.client.txn import between
 from zraft.client.values import ChangeBatch
 from zraft.errors import Compacted
+from zraft.protocol.codec import prefix_end
 from zraft.recipes.adapters import awaited
 from zraft.recipes.waiting import Deadline
-from zraft.protocol.codec import prefix_end
 
 T = TypeVar("T")
 

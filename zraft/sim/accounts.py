@@ -9,8 +9,8 @@ from zraft import txn
 from zraft.chaos.checker.accounts import balance_error
 from zraft.client.requests import Request, query
 from zraft.client.txn import read, transaction
-from zraft.sim.violation import Violation
 from zraft.protocol.codec import Query
+from zraft.sim.violation import Violation
 
 ACCOUNTS = "accounts"
 MAX_BYTES = 1 << 20

@@ -134,7 +134,7 @@ class SimCluster:
         self.availability = Availability(shared, self.network)
         self.coordination = Coordination(shared, self.network)
         self.replication = Replication(shared, self.network)
-        for name in shared.founding.voters:
+        for name in shared.initial_membership.voters:
             self.add_machine(name, joins=False)
         for name in OPERATORS:
             self.operators[name] = SimOperator(shared, self.network, name)
@@ -173,8 +173,8 @@ class SimCluster:
             NodeParts(
                 node=name,
                 own=own,
-                founding=Membership(0, {}) if machine.joins else shared.founding,
-                addresses={name: own} if machine.joins else shared.founding.voters,
+                initial_membership=Membership(0, {}) if machine.joins else shared.initial_membership,
+                addresses={name: own} if machine.joins else shared.initial_membership.voters,
                 settings=shared.settings,
                 snapshot_policy=EagerPolicy(self.options.snapshot_entries),
                 open_log=opener.open_log,

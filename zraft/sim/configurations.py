@@ -42,10 +42,14 @@ class Configurations:
     """All configurations seen so far. `committed` lists the committed ones as (index, members), in log order."""
 
     def __init__(
-        self, founding: Membership, entries: list[Entry], disk_models: dict[str, DiskModel], counts: Counter[str]
+        self,
+        initial_membership: Membership,
+        entries: list[Entry],
+        disk_models: dict[str, DiskModel],
+        counts: Counter[str],
     ) -> None:
-        self.founding = founding
-        self.committed: list[tuple[int, Membership]] = [(0, founding)]
+        self.initial_membership = initial_membership
+        self.committed: list[tuple[int, Membership]] = [(0, initial_membership)]
         self.former: dict[tuple[str, int], DiskModel] = {}  # the contents of wiped stores, by (name, store ID)
         self._entries = entries
         self._disk_models = disk_models

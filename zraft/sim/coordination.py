@@ -17,9 +17,9 @@ from zraft.sim.programs import Program
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
-TTL_S = 1.0
-WAIT_S = 1.0  # timeout for acquiring the lock or taking an item
-STEP_S = 0.2  # maximum pause between two steps
+TTL_SECONDS = 1.0
+WAIT_SECONDS = 1.0  # timeout for acquiring the lock or taking an item
+STEP_SECONDS = 0.2  # maximum pause between two steps
 PAUSE_PROBABILITY = 0.3  # while a program holds the lock or an item
 GIVE_BACK_PROBABILITY = 0.2
 LIFE_US = (1_000_000, 10_000_000)
@@ -83,10 +83,10 @@ class Coordination:
     # --- workload
 
     async def _run(self, program: Program) -> None:
-        lock = AsyncLock(program.client, "lock", ttl=TTL_S)
-        queue = AsyncQueue(program.client, "jobs", ttl=TTL_S, retry_delay=TTL_S)
+        lock = AsyncLock(program.client, "lock", ttl=TTL_SECONDS)
+        queue = AsyncQueue(program.client, "jobs", ttl=TTL_SECONDS, retry_delay=TTL_SECONDS)
         while not program.is_killed:
-            await asyncio.sleep(program.rng.random() * STEP_S)
+            await asyncio.sleep(program.rng.random() * STEP_SECONDS)
             dice = 1.0 if self._is_calm else program.rng.random()
             try:
                 if dice < 0.35:
@@ -100,14 +100,14 @@ class Coordination:
 
     async def _work(self, program: Program) -> None:
         """Simulate work, and possibly a process pause, while the program holds the lock or an item."""
-        await asyncio.sleep(program.rng.random() * STEP_S)
+        await asyncio.sleep(program.rng.random() * STEP_SECONDS)
         if not self._is_calm and program.rng.random() < PAUSE_PROBABILITY:
             pause_us = program.rng.randint(*PAUSE_US)
             self._trace(program, f"is paused for {pause_us} us")
             await program.pause(pause_us)
 
     async def _hold(self, program: Program, lock: AsyncLock) -> None:
-        if not await lock.acquire(WAIT_S):
+        if not await lock.acquire(WAIT_SECONDS):
             return
         self._trace(program, f"has the lock with token {lock.token}")
         try:
@@ -133,7 +133,7 @@ class Coordination:
                 raise Violation("no queue item is lost", f"item {item.decode()} from {program.name} was not stored")
 
     async def _confirm(self, program: Program, queue: AsyncQueue) -> None:
-        item = await queue.take(WAIT_S)
+        item = await queue.take(WAIT_SECONDS)
         if item is None:
             return
         self._trace(program, f"has item {item.value.decode()}")

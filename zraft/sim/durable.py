@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from zraft.protocol.levels import LEVEL_1
 from zraft.messages import Entry
+from zraft.protocol.levels import LEVEL_1
 from zraft.sim.disk import SimDisk
 from zraft.sim.scheduler import NEVER_US
 from zraft.storage import BatchFields, HardState, SnapshotInfo, SnapshotStore, WriteAheadLog

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from typing import Any
 
 from zraft.bus.watchdog import MIN_STALL_MS
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import pack_requests
 from zraft.sim.damage_faults import DamageFaults
 from zraft.sim.link_faults import both_ways
 from zraft.sim.node import SimMachine, SimProcess
@@ -17,7 +19,6 @@ from zraft.sim.operators import OPERATORS
 from zraft.sim.options import FAULTS
 from zraft.sim.slow_faults import SlowFaults
 from zraft.sim.violation import Violation
-from zraft.protocol.wire import RequestKind, pack_requests
 
 DOWN_US = (50_000, 3_000_000)  # how long a crashed node stays down
 MAX_KILL_POINTS = 12
@@ -143,7 +144,7 @@ class SimFaults(DamageFaults, SlowFaults):
     def _transfer(self, machine: SimMachine) -> str:
         self._availability.unsettle()
         target = self._rng.choice(["", *self._shared.names])
-        frame = pack_requests([(0, int(RequestKind.TRANSFER), target.encode())])
+        frame = pack_requests([(0, RequestKind.TRANSFER, target.encode())])
         self._network.deliver(machine.name, "frontend", "clients", (OPERATORS[0].encode(), frame))
         return f"{machine.name} is asked to transfer leadership to {target or 'any node'}"
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     CommitNotice,
     Heartbeat,
     IAm,
@@ -19,13 +19,13 @@ from zraft.messages import (
     RequestVote,
     SpeedNotice,
     StallNotice,
-    VoteReply,
+    VoteResponse,
     WhoAreYou,
 )
+from zraft.protocol.wire.peers import peek_bodies, peek_peer
 from zraft.sim.configurations import Configurations
 from zraft.sim.durable import DiskModel
 from zraft.sim.violation import Violation
-from zraft.protocol.wire.peers import peek_bodies, peek_peer
 
 _TERMLESS = (
     Removed, WhoAreYou, IAm, StallNotice, QuotaNotice, CommitNotice, SpeedNotice, MoveNotice, RepairRequest,
@@ -54,18 +54,18 @@ class FrameChecker:
         for body in peek_bodies(frame):
             message = peek(body)
             kind = type(message)
-            if kind in _TERMLESS or (kind is RequestVote or kind is VoteReply) and message.pre_vote:
+            if kind in _TERMLESS or (kind is RequestVote or kind is VoteResponse) and message.pre_vote:
                 continue
             if message.term > term:
                 raise Violation("durable before sent", f"{sender} sent {message}; on disk {disk_model.hard_state}")
-            granted = kind is VoteReply and message.granted and self._disk_models[receiver].terms
-            if granted or (kind is AppendReply and message.success):
+            granted = kind is VoteResponse and message.granted and self._disk_models[receiver].terms
+            if granted or (kind is AppendResponse and message.success):
                 self._check_not_wiped(sender, receiver, message)
-            if kind is AppendReply and message.success:
+            if kind is AppendResponse and message.success:
                 held = len(disk_model.held())
                 if term == message.term and held < message.at_index:
                     raise Violation("durable before sent", f"{sender} sent {message}; on disk {held} entries")
-            elif kind is RequestVote or (kind is VoteReply and message.granted):
+            elif kind is RequestVote or (kind is VoteResponse and message.granted):
                 vote = sender if kind is RequestVote else receiver
                 if term == message.term and voted_for != vote:
                     raise Violation("durable before sent", f"{sender} sent {message}; on disk {disk_model.hard_state}")

@@ -46,11 +46,11 @@ class CheckedState:
 class Invariants:
     """Checks Raft's safety invariants. `committed` lists every entry that any node has committed, in log order."""
 
-    def __init__(self, founding: Membership, counts: Counter[str]) -> None:
+    def __init__(self, initial_membership: Membership, counts: Counter[str]) -> None:
         self.lost: set[str] = set()  # members whose data was wiped
         self.committed: list[Entry] = []
         self.disk_models: dict[str, DiskModel] = {}
-        self.configurations = Configurations(founding, self.committed, self.disk_models, counts)
+        self.configurations = Configurations(initial_membership, self.committed, self.disk_models, counts)
         self.committed_in: list[int] = []  # the term in which each entry was first known to be committed
         self.committed_us: list[int] = []  # the time at which each entry was first known to be committed
         self.leader_of: dict[int, str] = {}
@@ -249,7 +249,7 @@ class Invariants:
     def _check_votes(self, name: str, raft: Raft, seen: CheckedState) -> None:
         """Check that a quorum of the leader's configuration voted for it. Only votes from member stores count."""
         _, config = self.configurations.latest_in(seen.terms)
-        config = config or self.configurations.founding
+        config = config or self.configurations.initial_membership
         stores = {node: config.stores.get(node, 0) or self.disk_models[node].store_id for node in config.electorate}
         own = {name} if self.disk_models[name].store_id == stores.get(name) else set()
         term = raft.current_term
@@ -309,7 +309,7 @@ class Invariants:
         """Check that newly committed entries are durable on a quorum of `config`, or of the initial members if None."""
         index = raft.commit_index
         term = raft.log.term(index)
-        config = config or self.configurations.founding
+        config = config or self.configurations.initial_membership
         holders = []
         for node in config.electorate:
             disk = self.configurations.disk_of(node, config)

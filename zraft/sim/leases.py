@@ -8,15 +8,15 @@ from typing import Any
 
 from zraft import txn
 from zraft.client import leases
-from zraft.client.leases import KeptLease
 from zraft.client.core.core import ClientCore
+from zraft.client.leases import KeptLease
 from zraft.client.requests import Request, delete_key
 from zraft.client.txn import transaction
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
 TTL_MS = (1_000, 3_000)
-TIMEOUT_S = 1.0
+TIMEOUT_SECONDS = 1.0
 POLL_US = 100_000
 PAUSE_US = 1_000_000  # maximum pause between two leases
 HELD_US = 8_000_000  # maximum time for which a lease is renewed
@@ -97,7 +97,7 @@ class SimLease:
     def _submit(
         self, request: Request, on_done: Callable[[Any, Exception | None], None] = lambda *answer: None
     ) -> None:
-        self._core.submit(request, self._shared.scheduler.now_us / 1_000_000 + TIMEOUT_S, on_done)
+        self._core.submit(request, self._shared.scheduler.now_us / 1_000_000 + TIMEOUT_SECONDS, on_done)
 
     def _check_expiry(self, kept: KeptLease) -> None:
         shared = self._shared

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
+from zraft.protocol.wire.peers import peek_bodies
 from zraft.sim.node import SimMachine
 from zraft.sim.shared import Shared
-from zraft.protocol.wire.peers import peek_bodies
 
 LONG_DELAY = 100  # the maximum factor by which a long delay exceeds the usual one
 HELD_FRAMES = 50  # the buffer size of a cut link that holds frames; excess frames are dropped

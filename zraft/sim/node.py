@@ -26,7 +26,7 @@ from zraft.messages import (
     HostStopped,
     KillActor,
     Probe,
-    ProbeReply,
+    ProbeResponse,
     Read,
     ReadAt,
     ReadInTerm,
@@ -123,7 +123,7 @@ class SimProcess:
             slot.waiting += 1
             self.wake(slot)
         elif to == "main" and type(envelope[3]) is Probe:
-            self.deliver("supervisor", ("main", 1, 1, ProbeReply({}, {})))
+            self.deliver("supervisor", ("main", 1, 1, ProbeResponse({}, {})))
         elif to == "main":
             self.scheduler.at(self.scheduler.now_us, self._on_ended, None)
         else:
@@ -260,7 +260,7 @@ class SimProcess:
         if type(message) is StartActor:
             self._start_actor(slot, message)
         elif type(message) is Probe:
-            self.notify_supervisor(slot, ProbeReply({slot.name: slot.waiting}, {}))
+            self.notify_supervisor(slot, ProbeResponse({slot.name: slot.waiting}, {}))
         elif type(message) is KillActor:
             self.kill(slot.name, message.boundary)
         elif type(message) is StopHost:

@@ -10,10 +10,11 @@ import json
 from random import Random
 from typing import Any, NamedTuple
 
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
-from zraft.protocol.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
 
 OPERATORS = ("a1", "a2", "a3")
 MAX_ATTEMPTS = 4
@@ -66,7 +67,7 @@ class SimOperator:
         self._requests += 1
         pending.attempts += 1
         self._pending[self._requests] = pending
-        frame = pack_requests([(self._requests, int(RequestKind.MEMBERS), pending.change.body)])
+        frame = pack_requests([(self._requests, RequestKind.MEMBERS, pending.change.body)])
         if at_once:
             self._network.deliver(node, "frontend", "clients", (self.name.encode(), frame))
         elif not self._network.send_client(self.name, node, frame, answer=False):
@@ -92,15 +93,15 @@ class SimOperator:
         self._send(*again)
 
     def take(self, node: str, frame: bytes) -> None:
-        for request, status, body in unpack_replies(frame).items:
+        for request, status, body in unpack_responses(frame).items:
             pending = self._pending.pop(request, None)
             if pending is None:
                 continue
-            if status in (ReplyStatus.NOT_LEADER, ReplyStatus.BUSY):
+            if status in (ResponseStatus.NOT_LEADER, ResponseStatus.BUSY):
                 self._try_elsewhere(pending, body.decode())
-            elif status == ReplyStatus.OK:
+            elif status == ResponseStatus.OK:
                 self._end(pending, f"done, entry {json.loads(body)['index']}", True)
-            elif status == ReplyStatus.UNKNOWN:
+            elif status == ResponseStatus.UNKNOWN:
                 self._mark_in_doubt()
                 self._end(pending, "unknown", False)
             else:

@@ -9,16 +9,16 @@ from random import Random
 from typing import Any, cast
 
 from zraft.client.aio import AsyncClient
-from zraft.client.event_loop import EventLoopRunner
 from zraft.client.core.core import ClientCore
 from zraft.client.core.outbox import Outgoing
+from zraft.client.event_loop import EventLoopRunner
 from zraft.client.sockets import Sockets
 from zraft.sim.event_loop import SimLoop
 from zraft.sim.network import SimNetwork
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
 
-TIMEOUT_S = 2.0  # per call
+TIMEOUT_SECONDS = 2.0  # per call
 
 
 class Program:
@@ -36,7 +36,7 @@ class Program:
         self._core = ClientCore(endpoints, self.rng)
         loop: Any = self.loop
         self._runner = EventLoopRunner(self._core, loop, cast(Sockets, SimSockets(shared, network, name)))
-        self.client = AsyncClient(endpoints, TIMEOUT_S, key="")
+        self.client = AsyncClient(endpoints, TIMEOUT_SECONDS, key="")
         self.client._runner = self._runner
         self.task = self.loop.create_task(main(self))
         self.task.add_done_callback(self._on_end)

@@ -10,15 +10,15 @@ from collections.abc import Callable, Sequence
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
-from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.messages import Entry, EntryKind
-from zraft.raft.membership import epoch_of, level_of, quota_of
-from zraft.sim.permission_model import is_permitted
-from zraft.sim.quota_model import QuotaModel
 from zraft.protocol.codec import CodecError, Op, decode_command
+from zraft.protocol.levels import LEVEL_1, LEVEL_2, LEVEL_3
 from zraft.protocol.limits import MAX_BATCH_COMMANDS, MAX_EXPIRED_BY_COMMAND, MAX_EXPIRED_BY_NO_OP
 from zraft.protocol.permissions import Permissions, split_header
 from zraft.protocol.txn_schema import Comparison, Delete, Field, Operator, Put, Transaction, parse_transaction
+from zraft.raft.membership import epoch_of, level_of, quota_of
+from zraft.sim.permission_model import is_permitted
+from zraft.sim.quota_model import QuotaModel
 
 Changed = dict[bytes, tuple[bytes, int] | None]
 """Maps each changed key to (new value, lease ID or 0), or to None if it is deleted."""

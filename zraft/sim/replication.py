@@ -20,7 +20,7 @@ from zraft.sim.violation import Violation
 
 CHECKPOINT_EVERY = 5
 CHUNK_BYTES = (16, 100)  # a checkpoint takes several transactions, or one
-STEP_S = 0.1  # maximum pause between two calls
+STEP_SECONDS = 0.1  # maximum pause between two calls
 PAUSE_US = (10_000, 100_000, 500_000, 1_000_000, 2_500_000)
 PAUSE_PROBABILITY = 0.02  # per response
 LOAD_PAUSE_PROBABILITY = 0.25  # higher, so that checkpoints overtake loads
@@ -125,7 +125,7 @@ class Replication:
                     raise Violation("every replica can load and follow the log", f"{program.name}: {error}") from error
 
     async def _step(self, program: Program, ledger: AsyncReplicated[Ledger], is_deployed: bool) -> None:
-        await asyncio.sleep(program.rng.random() * STEP_S)
+        await asyncio.sleep(program.rng.random() * STEP_SECONDS)
         if self._owed[program.name] <= 0:
             return
         dice = program.rng.random()

@@ -15,6 +15,7 @@ from zraft.chaos.checker.history import RecordedOperation
 from zraft.chaos.checker.linearizability import Verdict, check, explain
 from zraft.client.core import term_check
 from zraft.errors import ZraftError
+from zraft.protocol.wire import parts
 from zraft.raft import preferred_quorum as preferred_quorum
 from zraft.raft import progress
 from zraft.sim.cluster import SimCluster
@@ -27,7 +28,6 @@ from zraft.sim.replaced import replaced
 from zraft.sim.transcript import NotesHandler, Trace
 from zraft.sim.violation import Violation
 from zraft.storage import scrub
-from zraft.protocol.wire import parts
 
 CHECK_SECONDS = 60.0  # time limit of the linearizability check
 DEFAULT_FAULTS_MS = 60_000

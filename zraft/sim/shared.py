@@ -30,7 +30,7 @@ class Shared:
         self.addresses = {
             name: Address(f"tcp://127.0.0.1:71{name[1:]:0>2}", f"tcp://127.0.0.1:72{name[1:]:0>2}") for name in possible
         }
-        self.founding = Membership(0, {name: self.addresses[name] for name in initial_members})
+        self.initial_membership = Membership(0, {name: self.addresses[name] for name in initial_members})
         self.endpoint_of = {name: at.client for name, at in self.addresses.items()}
         self.node_at = {at.client: name for name, at in self.addresses.items()}
         self.settings = Settings(
@@ -41,5 +41,5 @@ class Shared:
             quota_bytes=options.quota_bytes,
             sample_ms=options.sample_ms,
         )
-        self.invariants = Invariants(self.founding, self.counts)
+        self.invariants = Invariants(self.initial_membership, self.counts)
         self.answers = ConditionalReadChecker()

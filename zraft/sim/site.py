@@ -52,7 +52,7 @@ class Site:
         self._clients: dict[str, ClientCore] = {}
         self._peer_at = {at.peer: name for name, at in shared.addresses.items()}
         self._hashes: dict[tuple[int, int], str] = {}  # by (cluster id, index)
-        for name in shared.founding.voters:
+        for name in shared.initial_membership.voters:
             disk = SimDisk(self.scheduler, Random(f"disk {shared.seed} {name}"), shared.options.sync_us, shared.counts)
             self.machines[name] = SimMachine(shared, self, self._specs_for, name, disk, joins=False)
             shared.invariants.add(name)
@@ -98,7 +98,7 @@ class Site:
             return newest_state(Path(DATA_DIR), snapshots, log)
 
     def restore(self, name: str, backup: State, small_revisions: bool | None = None) -> None:
-        digest, members = backup.machine.state_hash.encode(), self.shared.founding.voters
+        digest, members = backup.machine.state_hash.encode(), self.shared.initial_membership.voters
         state, term = restored_state(deepcopy(backup), digest, name, members, self.shared.disk_rng, small_revisions)
         self.provisional_id = state.members.provisional_id
         self._write(name, state, term)
@@ -167,8 +167,8 @@ class Site:
         parts = NodeParts(
             node=name,
             own=shared.addresses[name],
-            founding=Membership(0, {}) if machine.joins else shared.founding,
-            addresses=shared.founding.voters,
+            initial_membership=Membership(0, {}) if machine.joins else shared.initial_membership,
+            addresses=shared.initial_membership.voters,
             settings=shared.settings,
             snapshot_policy=EagerPolicy(shared.options.snapshot_entries),
             open_log=partial(

@@ -83,12 +83,12 @@ class SlowFaults(LinkFaults):
         now_us = self._scheduler.now_us
         if leader := leader_of(self._network.machines.values()):
             episode.leaders[leader.current_term] = leader.id
-        is_over = now_us >= episode.end_us or not self._active
+        is_done = now_us >= episode.end_us or not self._active
         for name, machine in self._network.machines.items():
             machine.disk.factor = 1
-            if not is_over and episode.is_slow(name):
+            if not is_done and episode.is_slow(name):
                 self._slow_down(machine, episode.resource)
-        if not is_over:
+        if not is_done:
             self._scheduler.at(now_us + PERIOD_US, self._continue_episode, episode)
         elif self._active:
             self._episode = None

@@ -9,9 +9,9 @@ from typing import Any
 from zraft.client.core.core import ClientCore
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
+from zraft.protocol.query_schema import WatchDetails
 from zraft.sim.shared import Shared
 from zraft.sim.violation import Violation
-from zraft.protocol.query_schema import WatchDetails
 
 INVARIANT = "a watch delivers every change once"
 

@@ -6,17 +6,17 @@ from collections.abc import Callable
 from copy import copy
 from typing import Any
 
-from zraft.protocol.levels import LEVEL_3
-from zraft.statemachine.authorization import lease_denial
-from zraft.statemachine.capacity import Capacity
 from zraft.protocol.codec import Rejected, ResultCode
 from zraft.protocol.command_schema import Op
+from zraft.protocol.levels import LEVEL_3
+from zraft.protocol.limits import LimitExceeded
+from zraft.protocol.txn_schema import Field, Transaction
+from zraft.statemachine.authorization import lease_denial
+from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.fields import field_of
 from zraft.statemachine.leases import Lease
-from zraft.protocol.limits import LimitExceeded
 from zraft.statemachine.quota import OverQuota, admit_grant, admit_set
 from zraft.statemachine.txn_executor import execute
-from zraft.protocol.txn_schema import Field, Transaction
 from zraft.statemachine.write_set import AtomicChanges, Step, WriteSet
 
 Values = tuple[Any, ...]

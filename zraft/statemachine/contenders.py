@@ -9,20 +9,15 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
 
+from zraft.protocol.key_layout import name_of
 from zraft.protocol.limits import MAX_RESPONSE_BYTES
-from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
 from zraft.protocol.txn_schema import Field
+from zraft.statemachine.record import FullEntry, fields_of, full_entry_of, lease_of, value_of
 
 MAX_LISTED = 4096
 
 Contender = tuple[int, bytes]
 """A lock holder or waiter: (create revision, key)."""
-
-
-def name_of(key: bytes, lease: int) -> bytes | None:
-    """Return the name of the lock for which this key contends, or None for any other key."""
-    name, slash, suffix = key.rpartition(b"/")
-    return name if lease and slash and suffix == b"%x" % lease else None
 
 
 class Contenders:

@@ -8,8 +8,8 @@ from operator import eq, gt, itemgetter, lt, ne, not_
 from struct import Struct
 from typing import Any
 
-from zraft.statemachine.record import LEASED_FIELDS_BYTES, fields_of, lease_of, mod_revision_of, value_of
 from zraft.protocol.txn_schema import Condition, Field, Operator
+from zraft.statemachine.record import LEASED_FIELDS_BYTES, fields_of, lease_of, mod_revision_of, value_of
 from zraft.statemachine.work import BYTES_PER_UNIT
 
 OPERATORS = {int(Operator.EQUAL): eq, int(Operator.UNEQUAL): ne, int(Operator.LESS): lt, int(Operator.GREATER): gt}

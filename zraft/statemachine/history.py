@@ -19,10 +19,10 @@ from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from zraft.statemachine.bulk_index import BulkIndex
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.protocol.query_schema import WatchDetails
+from zraft.statemachine.bulk_index import BulkIndex
 from zraft.statemachine.record import FullEntry, create_revision_and_version_of, full_entry_of, lease_of, value_of
 from zraft.statemachine.write_set import Step
 

@@ -14,8 +14,8 @@ from heapq import heapify, heappop, heappush, heapreplace, merge
 from struct import Struct
 from typing import NamedTuple, TypeVar
 
-from zraft.statemachine.contenders import Contenders
 from zraft.protocol.limits import MAX_EXPIRED_BY_NO_OP, LimitExceeded
+from zraft.statemachine.contenders import Contenders
 from zraft.statemachine.record import lease_of
 
 _SUM_MASK = (1 << 64) - 1

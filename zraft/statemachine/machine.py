@@ -9,8 +9,6 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 
 from zraft.errors import impossible
-from zraft.protocol.levels import LEVEL_1, LEVEL_2
-from zraft.statemachine.authorization import authorize_command
 from zraft.protocol.codec import (
     CodecError,
     Command,
@@ -21,9 +19,8 @@ from zraft.protocol.codec import (
     encode_result,
     encode_revisions,
 )
-from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
 from zraft.protocol.command_schema import Op, check_arguments
-from zraft.statemachine.history import History, WatchResult
+from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.protocol.limits import (
     MAX_CACHED_BYTES,
     MAX_EXPIRED_BY_COMMAND,
@@ -33,8 +30,11 @@ from zraft.protocol.limits import (
     failed_command,
 )
 from zraft.protocol.permissions import split_header
-from zraft.statemachine.query_handlers import encode_changes, start_query
 from zraft.protocol.query_schema import WatchDetails
+from zraft.statemachine.authorization import authorize_command
+from zraft.statemachine.command_handlers import COMMAND_HANDLERS, RetryLater
+from zraft.statemachine.history import History, WatchResult
+from zraft.statemachine.query_handlers import encode_changes, start_query
 from zraft.statemachine.quota import KEY_BYTES, admit_set, result_cache_bytes
 from zraft.statemachine.sessions import Answers, Session, Sessions
 from zraft.statemachine.set_groups import SET_START, take_sets
@@ -289,7 +289,7 @@ class StateMachine:
         Takes O(sessions) and copies no keys. `history_bytes` further limits the history in the snapshot. Raises
         `ImpossibleState` if another snapshot is in progress.
         """
-        if self._frozen is not None and not self._frozen.is_over:
+        if self._frozen is not None and not self._frozen.is_done:
             raise impossible("the state was frozen twice", last_applied=self.last_applied)
         self._frozen = StateEncoder(self._store, self._sessions, self.last_applied, self.log_time_ms, history_bytes)
         return self._frozen

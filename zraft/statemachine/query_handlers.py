@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from zraft.statemachine.authorization import authorize_query, not_owner
-from zraft.statemachine.capacity import Capacity
 from zraft.protocol.codec import Rejected, ResultCode, decode_query, encode_result
-from zraft.statemachine.history import WatchResult, Withheld
 from zraft.protocol.limits import MAX_RESPONSE_BYTES, Arguments, CodecError
 from zraft.protocol.permissions import Permissions, split_header
-from zraft.statemachine.pinned_view import PinnedView
 from zraft.protocol.query_schema import Query, WatchDetails
-from zraft.statemachine.store import Store
 from zraft.protocol.txn_schema import Read, Transaction
+from zraft.statemachine.authorization import authorize_query, not_owner
+from zraft.statemachine.capacity import Capacity
+from zraft.statemachine.history import WatchResult, Withheld
+from zraft.statemachine.pinned_view import PinnedView
+from zraft.statemachine.store import Store
 from zraft.statemachine.view import View
 from zraft.statemachine.work import CALL_UNITS, Work, pack_array, pack_rows, smallest
 

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from zraft.statemachine.contenders import name_of
-from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
+from zraft.protocol.key_layout import name_of
 from zraft.protocol.limits import CodecError
+from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.record import FIELDS_BYTES, lease_of
 from zraft.statemachine.write_set import WriteSet
 

@@ -14,8 +14,8 @@ from math import inf
 
 from sortedcontainers import SortedList
 
-from zraft.statemachine.fields import OPERATORS, field_of, numbers_of
 from zraft.protocol.txn_schema import Comparison, Operator
+from zraft.statemachine.fields import OPERATORS, field_of, numbers_of
 from zraft.statemachine.work import STEP_KEYS
 
 MIN_KEYS = 1024

@@ -14,8 +14,8 @@ from copy import copy
 from hashlib import blake2b
 from struct import Struct
 
-from zraft.protocol.levels import LEVEL_3
 from zraft.protocol.codec import MAX_CHUNK_ROWS
+from zraft.protocol.levels import LEVEL_3
 from zraft.protocol.limits import MAX_CACHED_RESULTS, MAX_EXPIRED_SESSIONS, MAX_SESSIONS, SESSION_TIMEOUT_MS
 
 # The size of a snapshot row without its result: up to four integers and the msgpack headers.

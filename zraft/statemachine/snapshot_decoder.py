@@ -10,11 +10,8 @@ from operator import le, lt
 from typing import Any
 
 from zraft.errors import ZraftError
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.protocol.codec import CodecError, decode_chunk
-from zraft.statemachine.contents import LEASE_BYTES
-from zraft.statemachine.history import History, Run, bytes_of, has_distinct_revisions, joined
-from zraft.statemachine.leases import Lease
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_2, LEVEL_3
 from zraft.protocol.limits import (
     MAX_BATCH_COMMANDS,
     MAX_CACHED_RESULTS,
@@ -27,8 +24,11 @@ from zraft.protocol.limits import (
     MIN_TTL_MS,
     max_value_bytes,
 )
-from zraft.statemachine.machine import StateMachine
 from zraft.protocol.permissions import is_owner
+from zraft.statemachine.contents import LEASE_BYTES
+from zraft.statemachine.history import History, Run, bytes_of, has_distinct_revisions, joined
+from zraft.statemachine.leases import Lease
+from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import (
     FIELDS_BYTES,
     LEASED,

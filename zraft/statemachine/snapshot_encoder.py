@@ -30,8 +30,8 @@ from itertools import islice
 from struct import pack
 
 from zraft.errors import impossible
-from zraft.protocol.levels import LEVEL_2
 from zraft.protocol.codec import MAX_CHUNK_ROWS, encode_chunk
+from zraft.protocol.levels import LEVEL_2
 from zraft.statemachine.history import Run, take_runs
 from zraft.statemachine.record import mod_revision_of
 from zraft.statemachine.sessions import Sessions
@@ -93,7 +93,7 @@ class StateEncoder:
         state_format = LEVEL_2_FORMAT if self._has_level_2 else STATE_FORMAT
         self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_optional(store))
         self._is_done = False
-        self.is_over = False
+        self.is_done = False
         """Whether encoding has finished or was aborted."""
 
     def next_chunk(self, max_bytes: int = CHUNK_BYTES) -> bytes | None:
@@ -103,7 +103,7 @@ class StateEncoder:
         regardless of its size. Nodes produce identical chunks only with the same `max_bytes`. Raises `ImpossibleState`
         if encoding was aborted.
         """
-        if self.is_over:
+        if self.is_done:
             if self._is_done:
                 return None
             raise impossible("a chunk was requested after the snapshot was released")
@@ -137,8 +137,8 @@ class StateEncoder:
 
     def release(self) -> None:
         """Stop encoding and release the frozen state. This is idempotent."""
-        if not self.is_over:
-            self.is_over = True
+        if not self.is_done:
+            self.is_done = True
             self._store.unfreeze()
             self._sessions.unfreeze()
             del self._keys, self._rows, self._runs, self._leases

@@ -15,11 +15,11 @@ from typing import Any, cast
 from sortedcontainers import SortedList
 
 from zraft.errors import impossible
-from zraft.protocol.levels import LEVEL_2, LEVEL_3
 from zraft.protocol.codec import MAX_CHUNK_ROWS, Entry
+from zraft.protocol.levels import LEVEL_2, LEVEL_3
+from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of, runs_of_sets
-from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
 from zraft.statemachine.write_set import Step, WriteSet, look_up
 

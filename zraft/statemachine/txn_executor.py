@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from zraft.statemachine.capacity import Capacity
 from zraft.protocol.codec import Rejected, ResultCode
 from zraft.protocol.limits import MAX_RESCANNED_KEYS, LimitExceeded
+from zraft.protocol.txn_schema import Delete, Put, Read, Transaction
+from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.quota import admit_transaction
 from zraft.statemachine.record import full_entry_of, lease_of, value_of
-from zraft.protocol.txn_schema import Delete, Put, Read, Transaction
 from zraft.statemachine.view import ENTRY_OVERHEAD_BYTES, count_between
 from zraft.statemachine.write_set import AtomicChanges, WriteSet
 

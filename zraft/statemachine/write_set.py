@@ -9,9 +9,6 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from zraft.protocol.levels import LEVEL_3
-from zraft.statemachine.capacity import Capacity
-from zraft.statemachine.contents import RECORD_OVERHEAD_BYTES, Contents
-from zraft.statemachine.leases import Lease, in_order
 from zraft.protocol.limits import (
     MAX_BATCH_COMMANDS,
     MAX_CHANGED_BYTES,
@@ -22,6 +19,9 @@ from zraft.protocol.limits import (
     CodecError,
 )
 from zraft.protocol.permissions import Permissions
+from zraft.statemachine.capacity import Capacity
+from zraft.statemachine.contents import RECORD_OVERHEAD_BYTES, Contents
+from zraft.statemachine.leases import Lease, in_order
 from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head
 from zraft.statemachine.view import View
 

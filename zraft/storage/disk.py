@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Protocol, TypeVar
 
-from zraft.system.platforms import IS_UNIX, require_unix
 from zraft.storage.sync import sync_all, sync_data
+from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     import fcntl

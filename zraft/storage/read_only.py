@@ -6,9 +6,9 @@ import errno
 import os
 from typing import NoReturn
 
-from zraft.system.platforms import IS_UNIX
 from zraft.storage.disk import RealDisk
 from zraft.storage.log.opening import LOCK_NAME
+from zraft.system.platforms import IS_UNIX
 
 if IS_UNIX:
     import fcntl

@@ -10,12 +10,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
+from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.model import Model
 from zraft.testing import importing
 from zraft.testing.clocks import Clock, Read
 from zraft.testing.set_order import ORDERS, Order, SetOrder
 from zraft.testing.sources import Sources
-from zraft.recipes.replicated.basic_values import pack, unpack
 
 
 class Action(NamedTuple):

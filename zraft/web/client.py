@@ -11,7 +11,7 @@ from typing import Any
 from zraft.client import requests
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import At, Step
-from zraft.protocol.wire import RequestKind
+from zraft.protocol.kinds import RequestKind
 
 STATUS_SECONDS = 2.5
 """A node waits up to 2 s for a stalled actor before it responds without that actor's fields."""

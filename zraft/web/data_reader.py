@@ -12,9 +12,9 @@ from zraft.client.operations import OPERATIONS, At, Step, Steps
 from zraft.client.requests import READ_HERE, Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import Unsupported
-from zraft.recipes.acquisition import READER
 from zraft.protocol.codec import Query
-from zraft.statemachine.contenders import name_of
+from zraft.protocol.key_layout import name_of
+from zraft.recipes.acquisition import READER
 
 PAGE_ROWS = 50
 MAX_CONTENDERS = 20

@@ -7,7 +7,7 @@ from zraft.actors.consensus.actor import Consensus
 from zraft.messages import (
     Append,
     Appended,
-    AppendReply,
+    AppendResponse,
     Applied,
     Apply,
     ChangeMembers,
@@ -19,18 +19,18 @@ from zraft.messages import (
     Propose,
     Recover,
     Recovered,
-    Replies,
+    Responses,
     SnapshotRead,
     SnapshotSaved,
     Tick,
-    VoteReply,
+    VoteResponse,
 )
-from zraft.raft import Address, Membership, Role, Settings
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
+from zraft.raft import Address, Membership, Role, Settings
 
 OK, NOT_LEADER, BUSY, UNKNOWN, REFUSED = (
-    int(ReplyStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN", "REFUSED")
+    int(ResponseStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN", "REFUSED")
 )
 FRESH = Recovered(0, "", True, (0, 0), 0, (), (), (), 0, 77)
 NO_SNAPSHOT = SnapshotSaved("", 0, 0, b"", 0, 0)
@@ -50,14 +50,16 @@ def progress(last_applied):
 
 
 class Scene:
-    """Node n1 in a cluster of `size` nodes. `writes`, `to_peers` and `replies` drain the messages that it has sent."""
+    """Node n1 in a cluster of `size` nodes. `writes`, `to_peers` and `responses` drain the messages that it has sent."""
 
     def __init__(self, size=3, recovered=FRESH, applied=0, snapshot=NO_SNAPSHOT, settings=None):
         self.clock = Clock()
         self.stores = {}  # the store ID that each peer reports
         self.context = FakeContext("consensus", clock=self.clock)
-        founding = members(size)
-        self.actor = Consensus(self.context, "n1", Membership(0, founding), founding, settings or Settings(), lambda: 0)
+        initial_membership = members(size)
+        self.actor = Consensus(
+            self.context, "n1", Membership(0, initial_membership), initial_membership, settings or Settings(), lambda: 0
+        )
         self.actor.on_start()
         assert self.taken() == [(name, Recover()) for name in ("log_writer", "snapshot_writer", "applier")]
         if recovered is not None:
@@ -97,16 +99,16 @@ class Scene:
         outbound = [message for message in self.context.taken_for("transport") if type(message) is Outbound]
         return [(peer, unpack_peer(body)) for message in outbound for peer, _, body in message.messages]
 
-    def replies(self):
+    def responses(self):
         taken = self.context.taken_for("frontend")
-        return [item for message in taken if type(message) is Replies for item in message.replies]
+        return [item for message in taken if type(message) is Responses for item in message.responses]
 
     def sync(self):
         """Complete all pending log writes, and return the peer responses that were waiting for them."""
         writes = self.writes()
         if writes:
             self.say("log_writer", Appended(writes[-1].sequence))
-        return [(peer, unpack_peer(body)) for write in writes for peer, _, body in write.replies]
+        return [(peer, unpack_peer(body)) for write in writes for peer, _, body in write.responses]
 
     @property
     def raft(self):
@@ -114,13 +116,13 @@ class Scene:
 
     def elect(self, *voters):
         """Win the next election with these votes, or with all votes if none are given."""
-        voters = voters or [name for name in self.actor.founding.voters if name != "n1"]
+        voters = voters or [name for name in self.actor.initial_membership.voters if name != "n1"]
         self.tick()
         while self.raft.role is Role.FOLLOWER:
             self.tick()
         term = self.raft.current_term + 1
         for pre_vote in (True, False):
-            self.peers_say(*((peer, VoteReply(term, True, pre_vote)) for peer in voters))
+            self.peers_say(*((peer, VoteResponse(term, True, pre_vote)) for peer in voters))
             self.sync()
         assert self.raft.role is Role.LEADER
 
@@ -134,8 +136,8 @@ class Scene:
     def commit_all(self):
         """Make all entries durable, replicate them to n2 and apply them."""
         self.sync()
-        if len(self.actor.founding.voters) > 1:
-            self.peers_say(("n2", AppendReply(1, True, self.raft.log.last_index, 0, 0)))
+        if len(self.actor.initial_membership.voters) > 1:
+            self.peers_say(("n2", AppendResponse(1, True, self.raft.log.last_index, 0, 0)))
         self.apply()
 
     def apply(self):
@@ -158,7 +160,7 @@ def asked(scene):
 
 
 def refusal(scene):
-    [(token, status, body)] = scene.replies()
+    [(token, status, body)] = scene.responses()
     assert (token, status) == (1, REFUSED)
     return body.decode()
 

@@ -3,11 +3,12 @@
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
 from zraft.node.faults.state import parse_fault
-from zraft.protocol.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = RequestKind  # fmt: skip
-OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN = ReplyStatus
+OK, NOT_LEADER, BUSY, UNKNOWN, INVALID, REFUSED, IN_TERM, OTHER_CLUSTER, FORBIDDEN = ResponseStatus
 REASONS = (
     "not_leader",
     "busy",
@@ -59,4 +60,4 @@ class Scene:
         """Return the responses sent to a client since the last call."""
         mine = [frame for to, frame in self.port.sent if to == client]
         self.port.sent = [(to, frame) for to, frame in self.port.sent if to != client]
-        return [item for frame in mine for item in unpack_replies(frame).items]
+        return [item for frame in mine for item in unpack_responses(frame).items]

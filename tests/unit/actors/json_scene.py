@@ -5,7 +5,8 @@ import json
 from tests.unit.fake_bus import Clock, FakeContext, FakePort, FakeTcpPort
 from zraft.actors.json_gateway import JsonGateway
 from zraft.protocol.codec import Op, Query, decode_command, decode_query, encode_result
-from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, TermReport, pack_responses, pack_term_report, unpack_requests
 
 HERE, THERE, NEW = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7104"
 
@@ -38,8 +39,8 @@ class Scene:
             frames = []
             for endpoint, frame in sent:
                 items = [item for item in unpack_requests(frame) if item[1] != RequestKind.CLUSTER]
-                replies = [(number, ReplyStatus.OK, self.answer(kind, body)) for number, kind, body in items]
-                frames.append((endpoint, pack_replies(1, replies)))
+                responses = [(number, ResponseStatus.OK, self.answer(kind, body)) for number, kind, body in items]
+                frames.append((endpoint, pack_responses(1, responses)))
             self.actor.receive_frames("cluster", frames)
             self.actor.end_batch()
 
@@ -54,7 +55,7 @@ class Scene:
         if kind == RequestKind.ENDPOINTS:
             return json.dumps(self.members).encode()
         if kind == RequestKind.TERM:
-            return pack_statement(Statement(7, 1, 1))
+            return pack_term_report(TermReport(7, 1, 1))
         assert kind == RequestKind.WRITE
         _, _, _, op, arguments = decode_command(body)
         if op == Op.OPEN_SESSION:

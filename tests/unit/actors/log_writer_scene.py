@@ -56,7 +56,7 @@ def append(sequence, first=0, term=1, count=1, **fields):
     """Return an Append with a batch that starts at index `first`, or without entries if `first` is 0."""
     marked = fields.get("marked", False)
     batches = ((first, count, term, b"entries %d of term %d" % (first, term), marked),) if first else ()
-    return Append(sequence, fields.get("hard_state", ()), batches, fields.get("replies", ()), fields.get("reset", ()))
+    return Append(sequence, fields.get("hard_state", ()), batches, fields.get("responses", ()), fields.get("reset", ()))
 
 
 FULL = OSError(errno.ENOSPC, "no space")

@@ -2,7 +2,7 @@
 
 from tests.unit.fake_bus import FakeContext, FakeTcpPort, run_batch
 from zraft.actors.monitor.actor import QUERY_INTERVAL_MS, Monitor
-from zraft.messages import StatusReply, StatusRequest
+from zraft.messages import StatusRequest, StatusResponse
 from zraft.protocol.status import NodeStatus
 
 SOURCES = ("log_writer", "consensus", "applier", "supervisor")
@@ -28,7 +28,7 @@ class Scene:
         """Respond to the latest status query on behalf of all actors except those in `silent`."""
         assert {*HEALTHY, *fields} <= NodeStatus.__optional_keys__  # mypy does not check the names in `status.get`
         asked = [(to, message.token) for to, message in self.context.taken() if isinstance(message, StatusRequest)]
-        messages = [(name, StatusReply(token, {**HEALTHY, **fields})) for name, token in asked if name not in silent]
+        messages = [(name, StatusResponse(token, {**HEALTHY, **fields})) for name, token in asked if name not in silent]
         run_batch(self.actor, *messages)
 
     def wait(self, milliseconds):

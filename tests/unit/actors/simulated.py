@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.chaos.statistics import is_write
 from zraft.client.core.core import ClientCore
 from zraft.sim.availability import raft_of
@@ -14,7 +15,6 @@ from zraft.sim.options import Options
 from zraft.sim.runner import judge, small_sizes
 from zraft.sim.slot import SimContext
 from zraft.sim.transcript import Trace
-from zraft.bus.encoding import pack_bus, unpack_bus
 
 ACTORS = ("log_writer", "snapshot_writer", "applier", "election_timer", "transport", "consensus", "frontend")
 NEVER_MS = 1_000_000_000

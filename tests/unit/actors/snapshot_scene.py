@@ -9,16 +9,16 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.actors.snapshot_writer import SnapshotWriter
 from zraft.messages import Apply, Entry, EntryKind, Recover, TakeSnapshot, WriteSnapshot
 from zraft.protocol.codec import Op, encode_command
+from zraft.protocol.wire.clients import ResponseStatus
+from zraft.protocol.wire.peers import pack_entries
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
 from zraft.storage import SnapshotStore
 from zraft.storage.snapshots.format import SnapshotParser
-from zraft.protocol.wire import ReplyStatus
-from zraft.protocol.wire.peers import pack_entries
 
 NEVER = SnapshotPolicy(entries=1_000_000, bytes=1 << 40)
 VALUE = bytes(1_000)
-OK, REFUSED = int(ReplyStatus.OK), int(ReplyStatus.REFUSED)
+OK, REFUSED = int(ResponseStatus.OK), int(ResponseStatus.REFUSED)
 
 
 def command(index, key=b"", value=VALUE):
@@ -124,8 +124,8 @@ class Scene:
         self.say(Recover())
         return self
 
-    def replies(self):
-        return [reply for message in self.context.taken_for("frontend") for reply in message.replies]
+    def responses(self):
+        return [response for message in self.context.taken_for("frontend") for response in message.responses]
 
     def files(self):
         return files_of(self.disk)

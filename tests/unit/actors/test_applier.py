@@ -14,15 +14,15 @@ from zraft.messages import (
     ReadAt,
     ReadSnapshot,
     Recover,
-    Replies,
+    Responses,
     SnapshotRead,
-    StatusReply,
     StatusRequest,
+    StatusResponse,
 )
-from zraft.raft.applying import MAX_APPLYING_RUNS
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
+from zraft.raft.applying import MAX_APPLYING_RUNS
 
 OPEN = encode_command(0, 0, 0, Op.OPEN_SESSION)
 GET_K = encode_query(Query.GET, b"k")
@@ -74,14 +74,17 @@ def test_commands_are_applied_in_order_and_answered_by_token(scene):
     opened = entries(1, None, OPEN, tokens={2: 50})
     sent = scene.say(opened, entries(3, put(2, 1, b"a"), put(2, 2, b"b"), tokens={4: 51}))
     assert sent == [
-        ("frontend", Replies(((50, ReplyStatus.OK, encode_result(0, 2)), (51, ReplyStatus.OK, encode_result(0, 2)))))
+        (
+            "frontend",
+            Responses(((50, ResponseStatus.OK, encode_result(0, 2)), (51, ResponseStatus.OK, encode_result(0, 2)))),
+        )
     ]
 
 
 def test_a_malformed_command_gets_an_error_result(scene):
-    [(_, replies)] = scene.say(entries(1, b"\xc1 no command", tokens={1: 9}))
-    [(token, status, body)] = replies.replies
-    assert (token, status, decode_result(body)[0]) == (9, ReplyStatus.OK, ResultCode.BAD_COMMAND)
+    [(_, responses)] = scene.say(entries(1, b"\xc1 no command", tokens={1: 9}))
+    [(token, status, body)] = responses.responses
+    assert (token, status, decode_result(body)[0]) == (9, ResponseStatus.OK, ResultCode.BAD_COMMAND)
     assert scene.actor.machine.last_applied == 1
 
 
@@ -114,17 +117,17 @@ def test_a_read_waits_for_its_index(scene):
     assert scene.say(ReadAt(3, ((70, GET_K),))) == []
     assert scene.say(entries(2, put(1, 1, b"early"))) == []
     sent = scene.say(entries(3, put(1, 2, b"late")), entries(4, None))
-    [(token, status, body)] = sent[0][1].replies
-    assert (token, status) == (70, ReplyStatus.OK)
+    [(token, status, body)] = sent[0][1].responses
+    assert (token, status) == (70, ResponseStatus.OK)
     assert decode_result(body)[1][1] == b"late"
 
 
 def test_the_response_to_a_term_read_starts_with_its_condition(scene):
     scene.say(entries(1, OPEN, put(1, 1, b"v")))
-    [(_, replies)] = scene.say(ReadAt(1, ((70, GET_K), (71, GET_K)), b"if so: "), ReadAt(1, ((72, GET_K),)))
-    [plain] = [body for token, _, body in replies.replies if token == 72]
-    in_term = (ReplyStatus.IN_TERM, b"if so: " + plain)
-    assert replies.replies == ((70, *in_term), (71, *in_term), (72, ReplyStatus.OK, plain))
+    [(_, responses)] = scene.say(ReadAt(1, ((70, GET_K), (71, GET_K)), b"if so: "), ReadAt(1, ((72, GET_K),)))
+    [plain] = [body for token, _, body in responses.responses if token == 72]
+    in_term = (ResponseStatus.IN_TERM, b"if so: " + plain)
+    assert responses.responses == ((70, *in_term), (71, *in_term), (72, ResponseStatus.OK, plain))
 
 
 def test_recover_drops_pending_reads(scene):
@@ -141,7 +144,7 @@ def test_an_unrelated_restart_keeps_pending_reads(scene):
 
 def test_status_describes_the_applied_state(scene):
     scene.say(entries(1, OPEN, put(1, 1, b"v")))
-    [(to, reply)] = scene.say(StatusRequest(3))
+    [(to, response)] = scene.say(StatusRequest(3))
     state_hash = scene.actor.machine.state_hash
     fields = {
         "last_applied": 2,
@@ -154,22 +157,22 @@ def test_status_describes_the_applied_state(scene):
     }
     fields |= {"leases": 0, "locks": 0, "loading": False, "taking_snapshot": None}
     fields |= {"store_bytes": 258, "quota_bytes": None}
-    assert (to, reply) == ("consensus", StatusReply(3, fields))
+    assert (to, response) == ("consensus", StatusResponse(3, fields))
 
 
 def test_large_reads_are_spread_over_several_batches(scene):
     value = bytes(1_000_000)
     scene.say(entries(1, None, OPEN, put(2, 1, value)))
     reads = tuple((token, GET_K) for token in range(12))
-    [(to, replies)] = scene.say(ReadAt(3, reads))
-    assert to == "frontend" and 4 <= len(replies.replies) <= 6
-    answered = [token for token, _, _ in replies.replies]
+    [(to, responses)] = scene.say(ReadAt(3, reads))
+    assert to == "frontend" and 4 <= len(responses.responses) <= 6
+    answered = [token for token, _, _ in responses.responses]
     while scene.actor.wakeup_ms is not None:
         scene.actor.wakeup_ms = None
         scene.actor.on_wakeup(0)
         scene.actor.end_batch()
-        [(to, replies)] = scene.context.taken()
-        answered += [token for token, _, _ in replies.replies]
+        [(to, responses)] = scene.context.taken()
+        answered += [token for token, _, _ in responses.responses]
     assert answered == list(range(12))
 
 
@@ -200,13 +203,13 @@ def test_the_next_lease_expiry_is_reported_to_consensus(scene):
 
 def test_the_remaining_ttl_uses_the_leader_clock(scene):
     scene.say(level_2_entries(1, b'{"level": 2}', OPEN, encode_command(2, 1, 0, Op.GRANT, 7, 5_000)))
-    [(_, replies)] = scene.say(ReadAt(3, ((1, encode_query(Query.LEASE, 7)),), b"", 4_000))
-    assert decode_result(replies.replies[0][2])[:3] == (0, 5_000, 2_000)
+    [(_, responses)] = scene.say(ReadAt(3, ((1, encode_query(Query.LEASE, 7)),), b"", 4_000))
+    assert decode_result(responses.responses[0][2])[:3] == (0, 5_000, 2_000)
 
 
 def test_a_local_read_needs_only_a_loaded_state(scene):
-    assert scene.say(ReadAt(0, ((1, GET_K),))) == [("frontend", Replies(((1, ReplyStatus.BUSY, b""),)))]
+    assert scene.say(ReadAt(0, ((1, GET_K),))) == [("frontend", Responses(((1, ResponseStatus.BUSY, b""),)))]
     scene.say(entries(1, OPEN, put(1, 1, b"a")), ReadAt(9, ((2, GET_K),)))
-    [(_, replies)] = scene.say(ReadAt(0, ((3, GET_K),)))
-    [(token, status, body)] = replies.replies
-    assert (token, status, decode_result(body)[1][1]) == (3, ReplyStatus.OK, b"a")
+    [(_, responses)] = scene.say(ReadAt(0, ((3, GET_K),)))
+    [(token, status, body)] = responses.responses
+    assert (token, status, decode_result(body)[1][1]) == (3, ResponseStatus.OK, b"a")

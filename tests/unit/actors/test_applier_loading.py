@@ -36,8 +36,8 @@ from zraft.messages import (
     WriteSnapshot,
 )
 from zraft.protocol.codec import Op, Query, decode_result, encode_command, encode_query
-from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 from zraft.protocol.wire.peers import pack_entries
+from zraft.storage.snapshots.format import SnapshotEncoder, SnapshotHeader
 
 pytestmark = pytest.mark.slow
 
@@ -138,9 +138,9 @@ def test_loading_switches_to_the_newest_snapshot_if_its_file_disappears():
 def test_reads_wait_until_the_snapshot_is_loaded():
     scene = Scene(disk=taken(30))
     scene.say(Recover(), ReadAt(25, ((70, encode_query(Query.GET, b"key %06d" % 20)),)))
-    assert scene.replies() == []
+    assert scene.responses() == []
     scene.deliver()
-    [(token, status, body)] = scene.replies()
+    [(token, status, body)] = scene.responses()
     assert (token, status, decode_result(body)[1][1]) == (70, OK, VALUE)
 
 
@@ -172,7 +172,7 @@ def test_restoring_aborts_the_snapshot_in_progress():
     assert scene.applier.taker.taking is None
     scene.deliver()
     assert scene.applier.machine.last_applied == 1_500
-    assert [(token, json.loads(body)["index"]) for token, _, body in scene.replies()] == [(9, 1_500)]
+    assert [(token, json.loads(body)["index"]) for token, _, body in scene.responses()] == [(9, 1_500)]
     assert list(scene.files()) == [1_500]
 
 
@@ -183,7 +183,10 @@ def test_local_reads_wait_while_the_state_is_replaced(monkeypatch):
     scene.say(ReadAt(0, ((70, query), (71, query))), sender="frontend")
     scene.say(RestoreSnapshot(1_500))
     scene.deliver()
-    assert scene.replies() == [(71, OK, machine_after(1_000).query(query)), (70, OK, machine_after(1_500).query(query))]
+    assert scene.responses() == [
+        (71, OK, machine_after(1_000).query(query)),
+        (70, OK, machine_after(1_500).query(query)),
+    ]
 
 
 def test_restoring_keeps_a_state_that_is_up_to_date():
@@ -254,5 +257,5 @@ def test_large_reads_and_a_snapshot_take_turns():
     scene.say(TakeSnapshot(99, 0), sender="frontend")
     scene.say(ReadAt(3, tuple((token, encode_query(Query.GET, b"k")) for token in range(12))))
     scene.deliver()
-    assert sorted(token for token, _, _ in scene.replies()) == [*range(12), 99]
+    assert sorted(token for token, _, _ in scene.responses()) == [*range(12), 99]
     assert list(scene.files()) == [3]

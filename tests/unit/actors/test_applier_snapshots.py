@@ -279,7 +279,7 @@ def test_a_snapshot_that_was_saved_but_not_announced_completes_its_request(scene
     scene.restart_writer()
     assert scene.applier.status()["taking_snapshot"] == 1_500
     scene.deliver()
-    assert [(token, json.loads(body)["index"]) for token, _, body in scene.replies()] == [(9, 1_500)]
+    assert [(token, json.loads(body)["index"]) for token, _, body in scene.responses()] == [(9, 1_500)]
     scene.say(entries(1_501, 1_501), TakeSnapshot(10, 0))
     scene.deliver()
     assert sorted(scene.files()) == [1_500, 1_501]
@@ -290,7 +290,7 @@ def test_a_full_disk_rejects_requests_and_delays_the_retry():
     scene.say(TakeSnapshot(9, 50), sender="frontend")
     scene.say(entries(1, 100))
     scene.say(SnapshotFailed("", 100, "no space"), sender="snapshot_writer")
-    assert scene.replies() == [(9, REFUSED, b"no snapshot was taken: no space")]
+    assert scene.responses() == [(9, REFUSED, b"no snapshot was taken: no space")]
     assert scene.applier.taker.taking is None
     scene.say(SnapshotWritten("", 100, 0), sender="snapshot_writer")  # the response to a later chunk
     scene.say(entries(101, 109))
@@ -331,7 +331,7 @@ def test_a_newer_snapshot_from_the_leader_supersedes_the_one_in_progress(scene):
     for _ in range(2):  # one response per chunk
         scene.say(SnapshotSaved("", 900, 3, b"the members", 12_345, 0), sender="snapshot_writer")
     assert scene.applier.taker.taking is None
-    assert [(token, status, json.loads(body)) for token, status, body in scene.replies()] == [
+    assert [(token, status, json.loads(body)) for token, status, body in scene.responses()] == [
         (9, OK, {"index": 900, "bytes": 12_345})
     ]
     scene.say(entries(501, 501))
@@ -343,9 +343,9 @@ def test_a_stale_saved_message_is_ignored(scene):
     scene.say(entries(1, 500), TakeSnapshot(9, 498))
     assert scene.applier.taker.taking is not None and scene.applier.taker.taking.index == 500
     scene.say(SnapshotSaved("", 400, 3, b"the members", 12_345, 0), sender="snapshot_writer")
-    assert scene.applier.taker.taking is not None and scene.replies() == []
+    assert scene.applier.taker.taking is not None and scene.responses() == []
     scene.deliver()
-    assert [(token, json.loads(body)["index"]) for token, _, body in scene.replies()] == [(9, 500)]
+    assert [(token, json.loads(body)["index"]) for token, _, body in scene.responses()] == [(9, 500)]
 
 
 # --- client requests
@@ -354,14 +354,14 @@ def test_a_stale_saved_message_is_ignored(scene):
 def test_a_request_is_answered_when_the_snapshot_is_durable(scene):
     scene.say(entries(1, 300))
     scene.say(TakeSnapshot(9, 250), TakeSnapshot(10, 298), sender="frontend")
-    assert scene.replies() == []
+    assert scene.responses() == []
     scene.deliver()
     [size] = map(len, scene.files().values())
-    replies = scene.replies()
-    assert [(token, status) for token, status, _ in replies] == [(9, OK), (10, OK)]
-    assert {body for _, _, body in replies} == {json.dumps({"index": 300, "bytes": size}).encode()}
+    responses = scene.responses()
+    assert [(token, status) for token, status, _ in responses] == [(9, OK), (10, OK)]
+    assert {body for _, _, body in responses} == {json.dumps({"index": 300, "bytes": size}).encode()}
     scene.say(TakeSnapshot(11, 0), sender="frontend")
-    assert [token for token, _, _ in scene.replies()] == [11], "the existing snapshot is up to date"
+    assert [token for token, _, _ in scene.responses()] == [11], "the existing snapshot is up to date"
     assert scene.applier.taker.taking is None
 
 
@@ -369,22 +369,22 @@ def test_a_request_for_a_future_revision_waits(scene):
     scene.say(entries(1, 300))
     scene.say(TakeSnapshot(9, 299), sender="frontend")
     scene.deliver()
-    assert scene.replies() == [] and not scene.files()
+    assert scene.responses() == [] and not scene.files()
     scene.say(entries(301, 301))  # entries 1 and 2 change no key: this is revision 299
     scene.deliver()
-    assert [token for token, _, _ in scene.replies()] == [9]
+    assert [token for token, _, _ in scene.responses()] == [9]
 
 
 def test_a_request_newer_than_the_snapshot_in_progress_triggers_another(scene):
     scene.say(entries(1, 300), TakeSnapshot(9, 0))
     scene.say(entries(301, 310), TakeSnapshot(10, 305))
     scene.deliver()
-    assert [(token, json.loads(body)["index"]) for token, _, body in scene.replies()] == [(9, 300), (10, 310)]
+    assert [(token, json.loads(body)["index"]) for token, _, body in scene.responses()] == [(9, 300), (10, 310)]
 
 
 def test_pending_snapshot_requests_are_bounded(scene):
     scene.say(*(TakeSnapshot(token, 1 << 60) for token in range(MAX_REQUESTS + 3)), sender="frontend")
-    assert [(token, status) for token, status, _ in scene.replies()] == [(0, REFUSED), (1, REFUSED), (2, REFUSED)]
+    assert [(token, status) for token, status, _ in scene.responses()] == [(0, REFUSED), (1, REFUSED), (2, REFUSED)]
     assert len(scene.applier.taker.requests) == MAX_REQUESTS
 
 

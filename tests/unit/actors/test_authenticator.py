@@ -8,9 +8,9 @@ from zraft.actors.authenticator import RELOAD_INTERVAL_MS, Authenticator
 from zraft.auth import directory as keys
 from zraft.auth.files import read_credentials
 from zraft.auth.node import NodeAuth
-from zraft.auth.roles import Role
 from zraft.messages import AccessListUpdate, Reconfigure
 from zraft.ports.zap import ZapRequest
+from zraft.protocol.kinds import Role
 
 
 class FakeZapPort(FakePort):

@@ -22,7 +22,7 @@ def apply(index, command):
 
 
 def answered(applier):
-    return [token for message in applier.context.taken_for("frontend") for token, _, _ in message.replies]
+    return [token for message in applier.context.taken_for("frontend") for token, _, _ in message.responses]
 
 
 def wait_for_retry(applier):
@@ -64,7 +64,7 @@ def test_a_leader_is_busy_without_credit_at_the_log_writer():
     scene = Scene().lead()
     scene.context.full_mailboxes.add("log_writer")
     scene.say("frontend", propose(7))
-    assert (scene.replies(), scene.writes()) == ([(7, BUSY, b"")], [])
+    assert (scene.responses(), scene.writes()) == ([(7, BUSY, b"")], [])
 
 
 @pytest.mark.parametrize(

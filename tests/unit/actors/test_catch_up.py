@@ -5,17 +5,17 @@ import pytest
 from tests.unit.actors.consensus_scene import Scene, propose, stored
 from zraft.actors.consensus.catch_up import SAMPLE_INTERVAL_MS
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     CommitNotice,
     Entry,
     EntryKind,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     InstallSnapshot,
 )
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 
 STEP_MS = 50
 
@@ -135,11 +135,11 @@ def test_an_older_leader_reveals_its_commit_index_when_it_replicates(message):
 def test_the_leader_measures_every_member_but_notifies_only_those_that_understand_it():
     scene = Scene().lead()
     scene.raft.levels |= {"n2": LEVEL_4, "n3": LEVEL_3}
-    scene.peers_say(("n3", AppendReply(1, True, scene.raft.log.last_index, 0, 0)))
+    scene.peers_say(("n3", AppendResponse(1, True, scene.raft.log.last_index, 0, 0)))
     scene.say("frontend", propose(1))
     scene.commit_all()
     for _ in range(3_000 // STEP_MS):
-        scene.peers_say(("n2", HeartbeatReply(1, 0)))
+        scene.peers_say(("n2", HeartbeatResponse(1, 0)))
         scene.tick(STEP_MS)
     status = scene.actor.status()
     assert status["caught_up"]

@@ -18,7 +18,7 @@ from tests.unit.actors.consensus_scene import (
 from zraft.messages import (
     Appended,
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Applied,
     Arm,
     DiskFull,
@@ -35,17 +35,17 @@ from zraft.messages import (
     ReadLog,
     Recover,
     Recovered,
-    Replies,
     RequestVote,
+    Responses,
     SaveClusterId,
-    StatusReply,
     StatusRequest,
+    StatusResponse,
     Tick,
     TransferLeadership,
-    VoteReply,
+    VoteResponse,
 )
-from zraft.raft import Membership, Role, Settings
 from zraft.protocol.wire.peers import EntriesCache, pack_entries, pack_peer, unpack_entries, unpack_peer
+from zraft.raft import Membership, Role, Settings
 
 PEERS = {"n2": ("peer 2", 0), "n3": ("peer 3", 0)}
 
@@ -63,9 +63,11 @@ def test_consensus_is_inactive_until_both_writers_have_responded():
     scene.tick(10_000)
     scene.say("log_writer", Appended(1), LogRead("n2", 1, ()), DiskFull(True))
     scene.say("frontend", propose(1), Read(((2, b"q"),)), TransferLeadership(3, "n2"))
-    assert scene.taken() == [("frontend", Replies(((1, NOT_LEADER, b""), (2, NOT_LEADER, b""), (3, NOT_LEADER, b""))))]
+    assert scene.taken() == [
+        ("frontend", Responses(((1, NOT_LEADER, b""), (2, NOT_LEADER, b""), (3, NOT_LEADER, b""))))
+    ]
     scene.say("frontend", StatusRequest(4))
-    assert scene.taken() == [("frontend", StatusReply(4, {"role": "recovering"}))]
+    assert scene.taken() == [("frontend", StatusResponse(4, {"role": "recovering"}))]
     scene.say("supervisor", HandOver())
     assert scene.taken() == [("supervisor", HandedOver())]
     scene.say("log_writer", FRESH)
@@ -113,7 +115,7 @@ def test_a_recovered_vote_prevents_a_second_vote_in_the_same_term(voted_for, gra
     scene = Scene(recovered=stored(5, voted_for=voted_for))
     scene.taken()
     scene.peers_say(("n3", RequestVote(4, 9, 3, False, True)))
-    assert [*scene.to_peers(), *scene.sync()] == [("n3", VoteReply(4, granted, False))]
+    assert [*scene.to_peers(), *scene.sync()] == [("n3", VoteResponse(4, granted, False))]
 
 
 # --- restarts of other actors
@@ -210,11 +212,11 @@ def test_a_frontend_restart_drops_pending_requests(scene):
     scene.say("frontend", propose(1), TransferLeadership(2, "n3"))
     scene.restarted("frontend")
     scene.sync()
-    scene.peers_say(("n2", AppendReply(1, True, 2, 0, 0)))
+    scene.peers_say(("n2", AppendResponse(1, True, 2, 0, 0)))
     [apply] = scene.apply()
     assert apply.tokens == ()
     scene.peers_say(("n3", Heartbeat(2, 0, 0)))
-    assert scene.replies() == []
+    assert scene.responses() == []
 
 
 # ---- disk ----------------------------------------------------------------------------------------------------------
@@ -227,14 +229,14 @@ def test_the_vote_goes_with_the_write_that_makes_it_durable():
     assert scene.to_peers() == []
     [write] = scene.writes()
     assert write.hard_state == (5, "n2")
-    assert [(peer, unpack_peer(body)) for peer, _, body in write.replies] == [("n2", VoteReply(5, True, False))]
+    assert [(peer, unpack_peer(body)) for peer, _, body in write.responses] == [("n2", VoteResponse(5, True, False))]
 
 
 def test_a_leader_with_a_full_disk_steps_down(scene):
     scene.say("frontend", propose(1))
     scene.say("log_writer", DiskFull(True))
     assert scene.raft.role is Role.FOLLOWER
-    assert scene.replies() == [(1, UNKNOWN, b"")]
+    assert scene.responses() == [(1, UNKNOWN, b"")]
     scene.say("log_writer", DiskFull(False))
     assert not scene.raft.disk_full
 
@@ -301,14 +303,14 @@ def test_undecodable_messages_are_dropped_and_counted():
     scene.say("transport", Inbound((("n2", 0, 0, (b"\xc1", body)), ("n3", 0, 0, (b"\x91\x00",)))))
     assert [peer for peer, _ in scene.to_peers()] == ["n2"]
     scene.say("frontend", StatusRequest(1))
-    [reply] = scene.context.taken_for("frontend")
-    assert reply.fields["peer_undecodable"] == 2
+    [response] = scene.context.taken_for("frontend")
+    assert response.fields["peer_undecodable"] == 2
 
 
 def test_status_describes_the_role_and_the_members(scene):
     scene.say("frontend", StatusRequest(1))
-    [reply] = scene.context.taken_for("frontend")
-    fields = reply.fields
+    [response] = scene.context.taken_for("frontend")
+    fields = response.fields
     assert {"role": "leader", "term": 1, "leader": "n1", "commit_index": 1, "last_index": 1}.items() <= fields.items()
     member = {"id": "n1", "client": "client 1", "peer": "peer 1", "role": "voter", "outgoing": False}
     member |= {"store_id": f"{77:016x}", "match_index": 1, "active": True, "feature_level": 4, "admitted": True}

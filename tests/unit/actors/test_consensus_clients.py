@@ -6,12 +6,12 @@ from tests.unit.actors.consensus_scene import BUSY, NOT_LEADER, OK, REFUSED, UNK
 from zraft.messages import (
     Appended,
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     EntryKind,
     HandedOver,
     HandOver,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     Inbound,
     Read,
     ReadAt,
@@ -39,7 +39,7 @@ def test_a_batch_of_proposals_shares_one_write_and_one_message(scene):
     sent = scene.to_peers()
     assert [(peer, type(message)) for peer, message in sent] == [("n2", AppendEntries)]  # n3 is still probed
     scene.say("log_writer", Appended(write.sequence))
-    scene.peers_say(("n2", AppendReply(1, True, 4, 0, 0)))
+    scene.peers_say(("n2", AppendResponse(1, True, 4, 0, 0)))
     [apply] = scene.apply()
     assert (apply.first_index, apply.tokens) == (2, ((2, 10), (3, 11), (4, 12)))
 
@@ -47,9 +47,9 @@ def test_a_batch_of_proposals_shares_one_write_and_one_message(scene):
 def test_a_partly_committed_proposal_releases_only_its_committed_tokens(scene):
     scene.say("frontend", propose(10, 11, 12))
     scene.sync()
-    scene.peers_say(("n2", AppendReply(1, True, 3, 0, 0)))
+    scene.peers_say(("n2", AppendResponse(1, True, 3, 0, 0)))
     assert [apply.tokens for apply in scene.apply()] == [((2, 10), (3, 11))]
-    scene.peers_say(("n2", AppendReply(1, True, 4, 0, 0)))
+    scene.peers_say(("n2", AppendResponse(1, True, 4, 0, 0)))
     assert [(apply.first_index, apply.tokens) for apply in scene.apply()] == [(4, ((4, 12),))]
 
 
@@ -60,21 +60,21 @@ def test_a_follower_redirects_requests_to_the_leader():
     scene.taken()
     requests = (propose(1, 2), Read(((3, b"q"),)), TransferLeadership(4, ""), ReadInTerm(((5, b"q"), (6, b"other"))))
     scene.say("frontend", *requests)
-    assert scene.replies() == [(number, NOT_LEADER, b"client 2") for number in range(1, 7)]
+    assert scene.responses() == [(number, NOT_LEADER, b"client 2") for number in range(1, 7)]
 
 
 def test_a_deposed_leader_reports_pending_writes_as_unknown(scene):
     scene.say("frontend", propose(1, 2), Read(((3, b"q"),)))
-    assert scene.replies() == []
+    assert scene.responses() == []
     scene.peers_say(("n3", Heartbeat(2, 0, 0)))
-    assert sorted(scene.replies()) == [(1, UNKNOWN, b""), (2, UNKNOWN, b""), (3, NOT_LEADER, b"client 3")]
+    assert sorted(scene.responses()) == [(1, UNKNOWN, b""), (2, UNKNOWN, b""), (3, NOT_LEADER, b"client 3")]
     scene.tick()
-    assert scene.replies() == []
+    assert scene.responses() == []
 
 
 def test_proposals_are_rejected_during_a_leadership_transfer(scene):
     scene.say("frontend", TransferLeadership(1, "n2"), propose(2))
-    assert scene.replies() == [(2, BUSY, b"")]
+    assert scene.responses() == [(2, BUSY, b"")]
 
 
 def test_a_read_waits_for_a_quorum_to_confirm_the_leader(scene):
@@ -82,16 +82,16 @@ def test_a_read_waits_for_a_quorum_to_confirm_the_leader(scene):
     rounds = {message.round for _, message in scene.to_peers() if type(message) is Heartbeat}
     assert scene.context.taken_for("applier") == []
     [read_round] = rounds
-    scene.peers_say(("n2", HeartbeatReply(1, read_round)))
+    scene.peers_say(("n2", HeartbeatResponse(1, read_round)))
     assert scene.context.taken_for("applier") == [ReadAt(1, ((5, b"query"), (6, b"other")))]
 
 
 def test_a_raised_feature_level_is_included_in_the_log_write(scene):
     scene.tick()
-    scene.peers_say(("n2", HeartbeatReply(1, 1)), ("n3", HeartbeatReply(1, 1)))
+    scene.peers_say(("n2", HeartbeatResponse(1, 1)), ("n3", HeartbeatResponse(1, 1)))
     later = propose(1)._replace(level=2)
     scene.say("frontend", later)
-    [(token, status, text)] = scene.replies()
+    [(token, status, text)] = scene.responses()
     assert (token, status) == (1, REFUSED) and text.startswith(b"n2 runs an older version or is not responding")
     assert scene.writes() == []
     scene.say("transport", Inbound((), (("n2", 2), ("n3", 2))))
@@ -110,18 +110,18 @@ def test_a_transfer_completes_when_there_is_a_new_leader(scene):
     scene.say("frontend", TransferLeadership(1, "n2"))
     assert ("n2", TimeoutNow(1)) in scene.to_peers()
     scene.peers_say(("n2", RequestVote(2, 1, 1, False, True)))
-    assert scene.replies() == [], "there is no leader yet"
+    assert scene.responses() == [], "there is no leader yet"
     scene.sync()
     scene.peers_say(("n2", Heartbeat(2, 0, 0)))
-    assert scene.replies() == [(1, OK, b"n2")]
+    assert scene.responses() == [(1, OK, b"n2")]
 
 
 def test_a_transfer_that_times_out_is_rejected(scene):
     scene.say("frontend", TransferLeadership(1, "n2"))
     for _ in range(40):
-        scene.peers_say(("n2", HeartbeatReply(1, 0)), ("n3", HeartbeatReply(1, 0)))
+        scene.peers_say(("n2", HeartbeatResponse(1, 0)), ("n3", HeartbeatResponse(1, 0)))
         scene.tick()
-    [(token, status, text)] = scene.replies()
+    [(token, status, text)] = scene.responses()
     assert (token, status) == (1, REFUSED)
     assert b"did not take over" in text
 
@@ -129,7 +129,7 @@ def test_a_transfer_that_times_out_is_rejected(scene):
 @pytest.mark.parametrize(("target", "status"), [("n1", OK), ("n9", REFUSED)])
 def test_a_transfer_to_self_or_an_unknown_node_completes_immediately(scene, target, status):
     scene.say("frontend", TransferLeadership(1, target))
-    assert [(token, got) for token, got, _ in scene.replies()] == [(1, status)]
+    assert [(token, got) for token, got, _ in scene.responses()] == [(1, status)]
 
 
 def test_a_leader_transfers_leadership_before_shutdown(scene):
@@ -143,7 +143,7 @@ def test_a_leader_transfers_leadership_before_shutdown(scene):
 def test_shutdown_proceeds_if_the_transfer_times_out(scene):
     scene.say("supervisor", HandOver())
     for _ in range(40):
-        scene.peers_say(("n2", HeartbeatReply(1, 0)), ("n3", HeartbeatReply(1, 0)))
+        scene.peers_say(("n2", HeartbeatResponse(1, 0)), ("n3", HeartbeatResponse(1, 0)))
         scene.tick()
     assert scene.context.taken_for("supervisor") == [HandedOver()]
 

@@ -21,7 +21,7 @@ from tests.wording import mentions
 from zraft.actors.consensus.join_check import ADMISSION_TIMEOUT_MS
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Endpoints,
     Entry,
     EntryKind,
@@ -34,7 +34,7 @@ from zraft.messages import (
     RequestVote,
     SaveClusterId,
     TransferLeadership,
-    VoteReply,
+    VoteResponse,
 )
 from zraft.raft import Address, Membership, Role
 from zraft.raft.reconfiguration import raise_level
@@ -65,9 +65,9 @@ def test_a_joining_node_is_probed_before_anything_is_logged():
     scene.say("transport", FOUND)
     assert scene.raft.log.last_index == last + 1
     assert (list(scene.raft.membership.learners), scene.raft.membership.stores["n4"]) == (["n4"], 44)
-    assert scene.replies() == []
+    assert scene.responses() == []
     scene.commit_all()
-    assert scene.replies() == [(1, OK, json.dumps({"index": last + 1}).encode())]
+    assert scene.responses() == [(1, OK, json.dumps({"index": last + 1}).encode())]
 
 
 @pytest.mark.parametrize(
@@ -92,12 +92,12 @@ def test_an_unreachable_node_is_rejected_after_a_timeout():
     scene = adding(Scene().lead())
     scene.peers_say(("n2", Heartbeat(0, 0, 0)))
     for _ in range(ADMISSION_TIMEOUT_MS // 100 + 1):
-        scene.peers_say(("n2", AppendReply(1, True, 1, 0, 0)), ("n3", AppendReply(1, True, 1, 0, 0)))
-        replies = scene.replies()
-        if replies:
+        scene.peers_say(("n2", AppendResponse(1, True, 1, 0, 0)), ("n3", AppendResponse(1, True, 1, 0, 0)))
+        responses = scene.responses()
+        if responses:
             break
         scene.tick(100)
-    assert replies[0][1] == REFUSED and mentions(replies[0][2].decode(), "no node ... peer 4")
+    assert responses[0][1] == REFUSED and mentions(responses[0][2].decode(), "no node ... peer 4")
 
 
 def test_an_unsolicited_probe_response_is_ignored():
@@ -123,11 +123,11 @@ def test_a_follower_redirects_changes_and_a_new_leader_is_busy():
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
     scene.taken()
     ask(scene, ADD)
-    assert scene.replies() == [(1, NOT_LEADER, b"client 2")]
+    assert scene.responses() == [(1, NOT_LEADER, b"client 2")]
     scene = Scene().lead()
     scene.raft.leader.term_start_index = 99
     ask(scene, ADD)
-    assert scene.replies() == [(1, BUSY, b"")]
+    assert scene.responses() == [(1, BUSY, b"")]
 
 
 def depose(scene):
@@ -138,11 +138,11 @@ def depose(scene):
 def test_a_deposed_leader_reports_unknown_only_for_logged_changes():
     scene = adding(Scene().lead())
     depose(scene)
-    assert scene.replies() == [(1, NOT_LEADER, b"client 2")]
+    assert scene.responses() == [(1, NOT_LEADER, b"client 2")]
     scene = adding(Scene().lead())
     scene.say("transport", FOUND)
     depose(scene)
-    assert scene.replies() == [(1, UNKNOWN, b"")]
+    assert scene.responses() == [(1, UNKNOWN, b"")]
 
 
 def test_a_frontend_restart_drops_admissions_and_resends_the_endpoints():
@@ -152,7 +152,7 @@ def test_a_frontend_restart_drops_admissions_and_resends_the_endpoints():
     assert scene.taken() == [("frontend", Endpoints(("client 1", "client 2", "client 3"), cluster_id))]
     scene.say("transport", FOUND)
     scene.tick()
-    assert scene.raft.log.last_index == 1 and scene.replies() == []
+    assert scene.raft.log.last_index == 1 and scene.responses() == []
 
 
 def test_a_restarted_frontend_gets_no_response_to_an_earlier_change():
@@ -162,14 +162,14 @@ def test_a_restarted_frontend_gets_no_response_to_an_earlier_change():
     assert len(scene.raft.membership.target) == 2, "it has begun"
     scene.restarted("frontend")
     scene.commit_all()
-    assert scene.replies() == []
+    assert scene.responses() == []
 
 
 def test_changes_are_rejected_during_a_leadership_transfer():
     scene = Scene().lead()
     scene.say("frontend", TransferLeadership(7, "n2"))
     ask(scene, {"op": "remove", "id": "n3"})
-    assert scene.replies() == [(1, BUSY, b"")]
+    assert scene.responses() == [(1, BUSY, b"")]
 
 
 def test_a_joining_node_learns_the_cluster_id_from_its_first_entry():
@@ -221,13 +221,13 @@ def test_configured_addresses_override_those_in_the_log(caplog):
     assert ("frontend", Endpoints(("client 1", "proxy c", "client 3"), 9)) in taken
     scene.peers_say(("n2", Heartbeat(5, 0, 0)))
     ask(scene, ADD)
-    assert scene.replies() == [(1, NOT_LEADER, b"proxy c")]
+    assert scene.responses() == [(1, NOT_LEADER, b"proxy c")]
 
 
 def test_responses_go_to_the_requesting_store_and_requests_to_the_configured_store():
     scene = Scene(recovered=stored(5))
     scene.raft.unknown_stores["n2"] = 99
-    answer, request = VoteReply(5, False, False), RequestVote(5, 1, 1, True, False)
+    answer, request = VoteResponse(5, False, False), RequestVote(5, 1, 1, True, False)
     packed = scene.actor.packed([("n2", answer), ("n2", Removed(4, 3)), ("n2", request), ("n3", answer)])
     assert [(peer, store_id) for peer, store_id, _ in packed] == [("n2", 99), ("n2", 99), ("n2", 0), ("n3", 0)]
 
@@ -254,7 +254,7 @@ def test_a_change_during_a_quota_update_is_retried_instead_of_refused():
     scene.tick()
     assert scene.raft.membership.quota_bytes == 5000
     scene.say("transport", FOUND._replace(level=3))
-    assert [reply[:2] for reply in scene.replies()] == [(1, BUSY)]
+    assert [response[:2] for response in scene.responses()] == [(1, BUSY)]
     scene.commit_all()
 
     adding(scene).say("transport", FOUND._replace(level=3))
@@ -262,6 +262,6 @@ def test_a_change_during_a_quota_update_is_retried_instead_of_refused():
     scene.tick()
     assert scene.raft.membership.quota_bytes == 5000, "an update waits for the change in turn"
     scene.commit_all()
-    assert [reply[:2] for reply in scene.replies()] == [(1, OK)]
+    assert [response[:2] for response in scene.responses()] == [(1, OK)]
     scene.tick()
     assert scene.raft.membership.quota_bytes == 4000 and "n4" in scene.raft.membership.target

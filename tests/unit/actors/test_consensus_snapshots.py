@@ -8,14 +8,14 @@ from zraft.errors import DataDamaged, NodeMustStop
 from zraft.messages import (
     Append,
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Applied,
     CompactLog,
     Entry,
     EntryKind,
     Heartbeat,
     InstallSnapshot,
-    InstallSnapshotReply,
+    InstallSnapshotResponse,
     ReadSnapshot,
     Recover,
     Recovered,
@@ -26,9 +26,9 @@ from zraft.messages import (
     SnapshotWritten,
     WriteSnapshot,
 )
+from zraft.protocol.wire.peers import pack_entries, unpack_entries
 from zraft.raft import Membership, Settings
 from zraft.raft.progress import SNAPSHOT_CHUNK_BYTES
-from zraft.protocol.wire.peers import pack_entries, unpack_entries
 
 CONFIG = Membership(9, members(3)).encode()
 SHORT = Settings(snapshot_keep=2)
@@ -191,9 +191,9 @@ def test_chunks_go_to_the_snapshot_writer_and_acknowledgments_to_the_leader(scen
         WriteSnapshot("n2", 100, 3, 6, b"ghij", True),
     ]
     scene.say("snapshot_writer", SnapshotWritten("n2", 100, 6))
-    assert scene.to_peers() == [("n2", InstallSnapshotReply(5, 100, 6))]
+    assert scene.to_peers() == [("n2", InstallSnapshotResponse(5, 100, 6))]
     install(scene, 100)
-    assert scene.to_peers() == [("n2", AppendReply(5, True, 100, 0, 0))]
+    assert scene.to_peers() == [("n2", AppendResponse(5, True, 100, 0, 0))]
 
 
 def test_chunks_are_dropped_before_recovery():
@@ -223,10 +223,10 @@ def leader_with_compacted_log():
     """Return the leader of term 5, whose log starts after index 80. n2 is up to date and n3 is empty."""
     scene = Scene(recovered=log(80, 120), applied=100, snapshot=saved(100, older=90), settings=SHORT)
     scene.elect("n2")
-    scene.peers_say(("n2", AppendReply(5, True, 121, 0, 0)))
+    scene.peers_say(("n2", AppendResponse(5, True, 121, 0, 0)))
     scene.apply()
     scene.taken()
-    scene.peers_say(("n3", AppendReply(5, False, 120, 0, 1)))
+    scene.peers_say(("n3", AppendResponse(5, False, 120, 0, 1)))
     return scene
 
 
@@ -235,8 +235,8 @@ def test_a_follower_that_needs_compacted_entries_is_sent_the_snapshot():
     assert scene.context.taken_for("snapshot_writer") == [ReadSnapshot("n3", 100, 0, SNAPSHOT_CHUNK_BYTES)]
     scene.say("snapshot_writer", SnapshotRead("n3", 100, 0, b"x" * 1_000, 1_000))
     assert ("n3", InstallSnapshot(5, 100, 3, 0, 1_000, b"x" * 1_000)) in scene.to_peers()
-    scene.peers_say(("n3", InstallSnapshotReply(5, 100, 1_000)))
-    scene.peers_say(("n3", AppendReply(5, True, 100, 0, 0)))
+    scene.peers_say(("n3", InstallSnapshotResponse(5, 100, 1_000)))
+    scene.peers_say(("n3", AppendResponse(5, True, 100, 0, 0)))
     sent = [(peer, m.prev_log_index, len(m.entries)) for peer, m in scene.to_peers() if type(m) is AppendEntries]
     assert sent == [("n3", 100, 21)]
 
@@ -249,7 +249,7 @@ def test_the_log_is_compacted_up_to_the_older_snapshot_once_followers_catch_up()
     for index, older in ((8, 0), (16, 8)):
         scene.say("snapshot_writer", SnapshotSaved("", index, 1, CONFIG, 1_000, older))
     assert scene.raft.log.base_index == 0, "n3 is still active and has acknowledged nothing"
-    scene.peers_say(("n3", AppendReply(1, True, 21, 0, 0)))
+    scene.peers_say(("n3", AppendResponse(1, True, 21, 0, 0)))
     scene.taken()
     scene.say("snapshot_writer", SnapshotSaved("", 20, 1, CONFIG, 1_000, 16))
     assert scene.context.taken_for("log_writer") == [CompactLog(16)]

@@ -15,7 +15,7 @@ from zraft.client import requests
 from zraft.client.core import term_check
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Applied,
     Arm,
     CpuSample,
@@ -26,17 +26,17 @@ from zraft.messages import (
     Probe,
     Tick,
 )
+from zraft.protocol import codec
+from zraft.protocol.wire import peers
+from zraft.protocol.wire.peers import peek_bodies, peek_peer
 from zraft.sim.availability import raft_of
 from zraft.sim.cluster import TinyStepApplier
 from zraft.sim.disk import SimDisk
 from zraft.sim.network import SimNetwork
 from zraft.sim.slot import SimContext
-from zraft.protocol import codec
-from zraft.protocol.wire import peers
-from zraft.protocol.wire.peers import peek_bodies, peek_peer
 
 TURN_MS = 2 * OPTIONS.heartbeat_ms
-REPLICATION = (AppendEntries, AppendReply)
+REPLICATION = (AppendEntries, AppendResponse)
 
 
 class Costs:
@@ -158,7 +158,7 @@ WRITES = {
     "syncs": NODES,
     "bus: Appended": NODES,
     "bus: Apply": NODES,
-    "bus: Replies": 1,
+    "bus: Responses": 1,
     "frames to clients": 1,
     "encodings of entries": NODES,  # each node once; the leader's serves its disk, both followers and its applier
 }
@@ -167,7 +167,7 @@ READS = {
     "bus: Read": 1,
     "heartbeats for reads": 1,  # one follower is enough to confirm leadership
     "bus: ReadAt": 1,
-    "bus: Replies": 1,
+    "bus: Responses": 1,
     "frames to clients": 1,
 }
 
@@ -177,7 +177,7 @@ READS_IN_TERM = {
     "bus: ReadInTerm": 1,
     "bus: TermRequest": 1,
     "bus: ReadAt": 1,
-    "bus: Replies": 2,
+    "bus: Responses": 2,
     "frames to clients": 2,
 }
 

@@ -36,22 +36,22 @@ from tests.unit.actors.frontend_scene import (
 )
 from zraft.actors.frontend import pending as module
 from zraft.actors.frontend.actor import MAX_COMMAND_BYTES, OVERLOADED
-from zraft.actors.frontend.responses import REPLY_FRAME_BYTES
+from zraft.actors.frontend.responses import RESPONSE_FRAME_BYTES
+from zraft.bus.encoding import pack_bus
 from zraft.bus.status_gatherer import DISK_STATUS_TIMEOUT_MS, STATUS_TIMEOUT_MS
 from zraft.messages import (
     ChangeMembers,
     Endpoints,
     Read,
     ReadInTerm,
-    Replies,
+    Responses,
     SetFaults,
-    StatusReply,
     StatusRequest,
+    StatusResponse,
     TermRequest,
     TransferLeadership,
 )
-from zraft.protocol.wire import ReplyStatus, pack_requests, unpack_replies
-from zraft.bus.encoding import pack_bus
+from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
 
 def tokens_of(message):
@@ -102,8 +102,8 @@ def test_term_reads_and_term_requests_are_batched_separately(scene):
     assert [body for _, body in sent[0][1].reads] == [b"r1", b"r3"]
     first, second = tokens_of(sent[0][1])
     third, fourth = sent[2][1].tokens
-    scene.say("applier", Replies(((second, IN_TERM, b"a"), (first, IN_TERM, b"b"))))
-    scene.say("consensus", Replies(((third, OK, b"c"), (fourth, OK, b"d"))))
+    scene.say("applier", Responses(((second, IN_TERM, b"a"), (first, IN_TERM, b"b"))))
+    scene.say("consensus", Responses(((third, OK, b"c"), (fourth, OK, b"d"))))
     assert scene.answers(A) == [(1, IN_TERM, b"b"), (3, OK, b"c")]
     assert scene.answers(B) == [(1, IN_TERM, b"a"), (2, OK, b"d")]
 
@@ -113,7 +113,9 @@ def test_each_client_gets_its_responses_in_one_frame(scene):
     [(_, theirs)] = scene.ask((10, READ, b""), client=B)
     first, second = tokens_of(mine)
     [third] = tokens_of(theirs)
-    assert scene.say("applier", Replies(((second, OK, b"2"), (third, OK, b"3"))), Replies(((first, OK, b"1"),))) == []
+    assert (
+        scene.say("applier", Responses(((second, OK, b"2"), (third, OK, b"3"))), Responses(((first, OK, b"1"),))) == []
+    )
     assert len(scene.port.sent) == 2
     assert scene.answers(A) == [(11, OK, b"2"), (10, OK, b"1")]
     assert scene.answers(B) == [(10, OK, b"3")]
@@ -122,8 +124,8 @@ def test_each_client_gets_its_responses_in_one_frame(scene):
 def test_a_request_is_answered_once(scene):
     [(_, propose)] = scene.ask((10, WRITE, b""))
     [token] = tokens_of(propose)
-    scene.say("consensus", Replies(((token, NOT_LEADER, b""), (token, OK, b""))))
-    scene.say("applier", Replies(((token, OK, b""),)))
+    scene.say("consensus", Responses(((token, NOT_LEADER, b""), (token, OK, b""))))
+    scene.say("applier", Responses(((token, OK, b""),)))
     assert scene.answers() == [(10, NOT_LEADER, b"")]
 
 
@@ -151,7 +153,7 @@ def test_requests_beyond_the_pending_limit_get_busy(monkeypatch):
     [(_, propose)] = scene.ask((1, WRITE, b""), (2, WRITE, b""), (3, WRITE, b""), (4, READ, b""), (5, PING, b""))
     assert len(propose.proposals) == 2
     assert scene.answers() == [(3, BUSY, OVERLOADED), (4, BUSY, OVERLOADED), (5, OK, b"")]
-    scene.say("applier", Replies(((tokens_of(propose)[0], OK, b""),)))
+    scene.say("applier", Responses(((tokens_of(propose)[0], OK, b""),)))
     assert len(scene.ask((6, WRITE, b""))) == 1, "there is room again"
 
 
@@ -165,8 +167,8 @@ def test_bad_frames_are_dropped_and_counted(scene, frame):
 
 def test_large_replies_are_spread_over_frames(scene):
     [(_, reads)] = scene.ask(*((number, READ, b"") for number in range(5)))
-    body = bytes(REPLY_FRAME_BYTES // 2)
-    scene.say("applier", Replies(tuple((token, OK, body) for token in tokens_of(reads))))
+    body = bytes(RESPONSE_FRAME_BYTES // 2)
+    scene.say("applier", Responses(tuple((token, OK, body) for token in tokens_of(reads))))
     assert len(scene.port.sent) == 2
     assert [number for number, _, _ in scene.answers()] == [0, 1, 2, 3, 4]
 
@@ -191,7 +193,7 @@ def test_the_outcome_is_unknown_if_a_responsible_actor_restarts(kind, body, answ
         scene.ask((1, kind, body))
         scene.restarted(name)
         assert scene.answers() == [(1, UNKNOWN, b"")] * (name in answered_by)
-        scene.say("consensus", Replies(((scene.actor.pending.last_token, OK, b"late"),)))
+        scene.say("consensus", Responses(((scene.actor.pending.last_token, OK, b"late"),)))
         assert scene.answers() == [(1, OK, b"late")] * (name not in answered_by)
 
 
@@ -200,7 +202,7 @@ def test_tokens_of_earlier_incarnations_are_ignored():
     scene = Scene(incarnation=2)
     [(_, new)] = scene.ask(*((number, WRITE, b"") for number in range(1000)))
     assert not set(tokens_of(old)) & set(tokens_of(new))
-    scene.say("applier", Replies(tuple((token, OK, b"") for token in tokens_of(old))))
+    scene.say("applier", Responses(tuple((token, OK, b"") for token in tokens_of(old))))
     assert scene.answers() == []
 
 
@@ -210,7 +212,7 @@ def test_each_incarnation_has_its_own_epoch():
         scene = Scene(incarnation)
         scene.ask((1, PING, b""))
         scene.ask((2, PING, b""))
-        seen = {unpack_replies(frame).epoch for _, frame in scene.port.sent}
+        seen = {unpack_responses(frame).epoch for _, frame in scene.port.sent}
         assert len(seen) == 1
         incarnations |= seen
     assert len(incarnations) == 2
@@ -222,7 +224,7 @@ def test_each_incarnation_has_its_own_epoch():
 def test_a_membership_change_is_forwarded_without_decoding(scene):
     [(to, message)] = scene.ask((1, MEMBERS, b"\xffwhatever"))
     assert (to, message) == ("consensus", ChangeMembers(scene.actor.pending.last_token, b"\xffwhatever"))
-    scene.say("consensus", Replies(((message.token, REFUSED, b"n4 is a member already"),)))
+    scene.say("consensus", Responses(((message.token, REFUSED, b"n4 is a member already"),)))
     assert scene.answers() == [(1, REFUSED, b"n4 is a member already")]
 
 
@@ -327,10 +329,10 @@ def test_status_combines_the_reports_of_all_actors(scene):
     sent = scene.ask((1, STATUS, b""))
     token = scene.actor.pending.last_token
     assert sent == [(name, StatusRequest(token)) for name in ("log_writer", "consensus", "supervisor")]
-    scene.say("consensus", StatusReply(token, {"role": "leader", "peer_undecodable": 2}))
-    scene.say("log_writer", StatusReply(token, {"log_writes": 5}))
+    scene.say("consensus", StatusResponse(token, {"role": "leader", "peer_undecodable": 2}))
+    scene.say("log_writer", StatusResponse(token, {"log_writes": 5}))
     assert scene.answers() == []
-    scene.say("supervisor", StatusReply(token, {"actors": {}, "peer_dropped_in": 3}))
+    scene.say("supervisor", StatusResponse(token, {"actors": {}, "peer_dropped_in": 3}))
     [(number, status, body)] = scene.answers()
     report = json.loads(body)
     assert (number, status) == (1, OK)
@@ -341,14 +343,14 @@ def test_status_combines_the_reports_of_all_actors(scene):
 
 def test_a_duplicate_status_report_counts_once(scene):
     scene.ask((1, STATUS, b""))
-    reply = StatusReply(scene.actor.pending.last_token, {})
+    response = StatusResponse(scene.actor.pending.last_token, {})
     for _ in range(3):
-        scene.say("consensus", reply)
-    scene.say("supervisor", reply)
+        scene.say("consensus", response)
+    scene.say("supervisor", response)
     assert scene.answers() == []
-    scene.say("log_writer", reply)
+    scene.say("log_writer", response)
     assert len(scene.answers()) == 1
-    scene.say("log_writer", reply)
+    scene.say("log_writer", response)
     assert scene.answers() == []
 
 
@@ -356,26 +358,26 @@ def test_a_status_request_is_resent_to_a_restarted_actor(scene):
     scene.ask((1, STATUS, b""))
     token = scene.actor.pending.last_token
     assert scene.restarted("consensus") == [("consensus", StatusRequest(token))]
-    scene.say("consensus", StatusReply(token, {"role": "follower"}))
+    scene.say("consensus", StatusResponse(token, {"role": "follower"}))
     assert scene.restarted("consensus") == [], "consensus has already reported"
     for name in ("log_writer", "supervisor"):
-        scene.say(name, StatusReply(token, {}))
+        scene.say(name, StatusResponse(token, {}))
     assert json.loads(scene.answers()[0][2])["role"] == "follower"
 
 
 def test_status_uses_a_short_timeout_for_the_log_writer(scene):
     scene.ask((1, STATUS, b""))
     token, asked_ms = scene.actor.pending.last_token, scene.context.now_ms()
-    scene.say("supervisor", StatusReply(token, {"actors": {}}))
+    scene.say("supervisor", StatusResponse(token, {"actors": {}}))
     assert scene.actor.wakeup_ms == asked_ms + STATUS_TIMEOUT_MS, "consensus gets the full timeout"
-    scene.say("consensus", StatusReply(token, {"role": "follower"}))
+    scene.say("consensus", StatusResponse(token, {"role": "follower"}))
     assert scene.answers() == []
     assert scene.actor.wakeup_ms == asked_ms + DISK_STATUS_TIMEOUT_MS
     scene.wake(scene.actor.wakeup_ms)
     [(number, status, body)] = scene.answers()
     assert (number, status, json.loads(body)["role"]) == (1, OK, "follower")
     assert (scene.actor.wakeup_ms, scene.actor.status()["client_pending"]) == (None, 0)
-    scene.say("log_writer", StatusReply(token, {"log_writes": 5}))
+    scene.say("log_writer", StatusResponse(token, {"log_writes": 5}))
     assert scene.answers() == []
 
 
@@ -386,7 +388,7 @@ def test_each_status_request_has_its_own_timeout(scene):
     scene.ask((2, STATUS, b""))
     for token in (first, scene.actor.pending.last_token):
         for name in ("consensus", "supervisor"):
-            scene.say(name, StatusReply(token, {}))
+            scene.say(name, StatusResponse(token, {}))
     for number, due_ms in ((1, asked_ms + DISK_STATUS_TIMEOUT_MS), (2, asked_ms + 2 * DISK_STATUS_TIMEOUT_MS - 1)):
         assert scene.actor.wakeup_ms == due_ms
         scene.wake(due_ms)
@@ -397,9 +399,9 @@ def test_status_reports_latency_by_kind_and_outcome(scene):
     scene.ask((1, WRITE, b"a"), (2, WRITE, b"b"), (3, READ, b"c"))
     last = scene.actor.pending.last_token
     scene.context.clock.now_ms += 7
-    scene.say("applier", Replies(((last - 2, OK, b""), (last - 1, OK, b""))))
+    scene.say("applier", Responses(((last - 2, OK, b""), (last - 1, OK, b""))))
     scene.context.clock.now_ms += 20
-    scene.say("consensus", Replies(((last, ReplyStatus.BUSY, b""),)))
+    scene.say("consensus", Responses(((last, ResponseStatus.BUSY, b""),)))
     requests = scene.actor.status()["requests"]
     assert {kind: list(outcomes) for kind, outcomes in requests.items()} == {"write": ["ok"], "read": ["busy"]}
     assert requests["write"]["ok"] == {"counts": [0, 0, 0, 2, *[0] * 10], "sum_ms": 14}
@@ -433,6 +435,6 @@ def test_rejections_by_any_actor_are_counted_by_reason():
     scene.ask((1, CLUSTER, b"another"), (2, READ, b""), (3, READ, b""))
     scene.ask((4, CHAOS, b""), (5, 77, b""))
     [(_, message)] = scene.ask((6, READ, b""), (7, READ, b""), (8, READ, b""))
-    scene.say("consensus", Replies(tuple(zip(tokens_of(message), (NOT_LEADER, BUSY, OK), [b""] * 3, strict=True))))
+    scene.say("consensus", Responses(tuple(zip(tokens_of(message), (NOT_LEADER, BUSY, OK), [b""] * 3, strict=True))))
     counts = {"surplus_connection": 1, "no_key": 9, "not_leader": 2, "other_cluster": 2, "refused": 1, "invalid": 1}
     assert scene.actor.status()["refusals"] == dict.fromkeys(REASONS, 0) | {**counts, "busy": 1}

@@ -8,10 +8,10 @@ from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.frontend.actor import Frontend
 from zraft.auth.access import LOG_EVERY_MS, Access
 from zraft.auth.connection import connection_of
-from zraft.auth.roles import Role
-from zraft.messages import AccessListUpdate, Propose, Read, Replies, StatusReply, Watch
+from zraft.messages import AccessListUpdate, Propose, Read, Responses, StatusResponse, Watch
 from zraft.protocol.codec import Op, pack_batch, pack_command
-from zraft.protocol.wire import ReplyStatus, RequestKind, pack_requests, unpack_replies
+from zraft.protocol.kinds import RequestKind, Role
+from zraft.protocol.wire.clients import ResponseStatus, pack_requests, unpack_responses
 
 KEYS = {"reader": "r" * 40, "writer": "w" * 40}
 READER, WRITER = (connection_of(b"\0" + key[:4].encode(), f"{key}10.0.0.1") for key in KEYS.values())
@@ -37,7 +37,9 @@ class Scene:
     def answers(self, client):
         mine = [frame for to, frame in self.port.sent if to == client]
         self.port.sent = [(to, frame) for to, frame in self.port.sent if to != client]
-        return [(number, ReplyStatus(status)) for frame in mine for number, status, _ in unpack_replies(frame).items]
+        return [
+            (number, ResponseStatus(status)) for frame in mine for number, status, _ in unpack_responses(frame).items
+        ]
 
 
 @pytest.fixture
@@ -50,14 +52,14 @@ def scene():
 def test_each_request_in_a_frame_is_authorized_separately(scene):
     sent = scene.ask(READER, RequestKind.WRITE, RequestKind.READ, RequestKind.MEMBERS, RequestKind.PING)
     assert [type(message) for message in sent] == [Read]
-    refused = ReplyStatus.FORBIDDEN
-    assert scene.answers(READER) == [(1, refused), (3, refused), (4, ReplyStatus.OK)]
+    refused = ResponseStatus.FORBIDDEN
+    assert scene.answers(READER) == [(1, refused), (3, refused), (4, ResponseStatus.OK)]
 
 
 def test_requests_get_busy_until_the_access_list_arrives():
     scene = Scene()
     assert scene.ask(WRITER, RequestKind.WRITE, RequestKind.PING) == []
-    assert scene.answers(WRITER) == [(1, ReplyStatus.BUSY), (2, ReplyStatus.BUSY)]
+    assert scene.answers(WRITER) == [(1, ResponseStatus.BUSY), (2, ResponseStatus.BUSY)]
 
 
 def test_revoking_credentials_fails_pending_requests(scene):
@@ -67,14 +69,14 @@ def test_revoking_credentials_fails_pending_requests(scene):
     scene.ask(READER, RequestKind.WATCH)
     scene.set_access_list({KEYS["reader"]: ROLES[KEYS["reader"]], "n" * 40: ("writer", int(Role.ADMIN))})
     assert sorted(scene.answers(WRITER)) == [
-        (1, ReplyStatus.FORBIDDEN),
-        (2, ReplyStatus.UNKNOWN),  # it may be applied
-        (3, ReplyStatus.FORBIDDEN),
-        (4, ReplyStatus.FORBIDDEN),
+        (1, ResponseStatus.FORBIDDEN),
+        (2, ResponseStatus.UNKNOWN),  # it may be applied
+        (3, ResponseStatus.FORBIDDEN),
+        (4, ResponseStatus.FORBIDDEN),
     ]
     assert scene.answers(READER) == []
-    replies = Replies(tuple((token, ReplyStatus.OK, b"secret") for token in tokens))
-    run_batch(scene.actor, ("consensus", replies), ("consensus", StatusReply(4, {})))
+    responses = Responses(tuple((token, ResponseStatus.OK, b"secret") for token in tokens))
+    run_batch(scene.actor, ("consensus", responses), ("consensus", StatusResponse(4, {})))
     assert scene.port.sent == []
     load, watch_load = scene.actor.pending.load, scene.actor.pending.watch_load
     assert (load.count, load.size_bytes, watch_load.count) == (0, 0, 1)
@@ -84,7 +86,7 @@ def test_changing_prefixes_makes_pending_requests_retry(scene):
     scene.ask(WRITER, RequestKind.READ, RequestKind.WRITE, RequestKind.WATCH, RequestKind.STATUS)
     restricted = ROLES | {KEYS["writer"]: ("writer", int(Role.WRITE), (b"app/",), ())}
     scene.set_access_list(restricted)
-    assert scene.answers(WRITER) == [(1, ReplyStatus.BUSY), (2, ReplyStatus.UNKNOWN), (3, ReplyStatus.BUSY)]
+    assert scene.answers(WRITER) == [(1, ResponseStatus.BUSY), (2, ResponseStatus.UNKNOWN), (3, ResponseStatus.BUSY)]
     scene.ask(WRITER, RequestKind.READ)
     scene.set_access_list(restricted)
     assert scene.answers(WRITER) == []

@@ -5,9 +5,9 @@ from collections import Counter
 import pytest
 
 from tests.unit.actors.frontend_scene import BUSY, COMMAND, NOT_LEADER, OK, PING, READ, READ_HERE, UNKNOWN, WATCH, Scene
-from zraft.actors.frontend.deferred import RETRY_MS
 from zraft.actors.frontend.abandoned import OVERDUE_MS
-from zraft.messages import CancelReads, Replies
+from zraft.actors.frontend.deferred import RETRY_MS
+from zraft.messages import CancelReads, Responses
 
 MIB = 1024 * 1024
 VALUE = bytes(MIB * 3 // 2)
@@ -41,7 +41,7 @@ class Crowd(Scene):
 
     def respond(self, body=VALUE, status=OK):
         running, self.running = self.running, []
-        self.collect(self.say("applier", Replies(tuple((token, status, body) for token, _ in running))))
+        self.collect(self.say("applier", Responses(tuple((token, status, body) for token, _ in running))))
 
     def clients_read(self, *clients):
         for client in clients or list(self.port.unsent):

@@ -23,12 +23,12 @@ from tests.unit.actors.frontend_scene import (
 )
 from zraft import txn
 from zraft.actors.frontend import group_commit, pending
+from zraft.actors.frontend.abandoned import OVERDUE_MS, SWEEP_INTERVAL_MS
 from zraft.actors.frontend.actor import OVERLOADED
 from zraft.actors.frontend.costs import SCAN_COST, estimate
 from zraft.actors.frontend.scheduler import LIGHT_COST, WriteScheduler
-from zraft.actors.frontend.abandoned import OVERDUE_MS, SWEEP_INTERVAL_MS
 from zraft.client.txn import transaction
-from zraft.messages import CancelReads, Propose, Replies
+from zraft.messages import CancelReads, Propose, Responses
 from zraft.protocol.codec import Op, pack_batch, pack_command
 
 
@@ -58,7 +58,7 @@ def flood(scene, bodies, client=A, kind=WRITE):
 def drain(scene, proposals, status=OK):
     """Respond to each proposal in turn, and return all commands in log order."""
     for token, _ in proposals:
-        proposals.extend(proposed(scene.say("applier", Replies(((token, status, b""),)))))
+        proposals.extend(proposed(scene.say("applier", Responses(((token, status, b""),)))))
     return [body for _, body in proposals]
 
 
@@ -224,6 +224,6 @@ def test_a_new_connection_gets_no_credit_for_the_time_before_it_arrived(scene):
     later = write(128 * 1024, 2)
     in_flight = flood(scene, [LARGE] * 40)
     for _ in range(20):
-        in_flight += proposed(scene.say("applier", Replies(((in_flight.pop(0)[0], NOT_LEADER, b""),))))
+        in_flight += proposed(scene.say("applier", Responses(((in_flight.pop(0)[0], NOT_LEADER, b""),))))
     assert flood(scene, [later] * 20, client=B) == []
     assert Counter(drain(scene, in_flight, NOT_LEADER)[2:12]) == {LARGE: 5, later: 5}

@@ -6,9 +6,9 @@ from tests.unit.actors.frontend_scene import BUSY, COMPACT, INVALID, OK, REFUSED
 from tests.wording import mentions
 from zraft.actors.frontend.actor import BACKUP_CHUNK_BYTES
 from zraft.actors.frontend.pending import MAX_PENDING_BYTES
-from zraft.messages import ReadSnapshot, Replies, SnapshotRead, TakeSnapshot
-from zraft.protocol.wire import unpack_chunk
 from zraft.bus.encoding import pack_bus
+from zraft.messages import ReadSnapshot, Responses, SnapshotRead, TakeSnapshot
+from zraft.protocol.wire.clients import unpack_chunk
 
 READ_START = b'{"index": 0, "offset": 0}'
 
@@ -23,7 +23,7 @@ def test_a_snapshot_request_goes_to_the_applier(scene):
     token = scene.actor.pending.last_token
     assert sent == [("applier", TakeSnapshot(token, 17))]
     assert scene.answers() == []
-    scene.say("applier", Replies(((token, OK, b'{"index": 20}'),)))
+    scene.say("applier", Responses(((token, OK, b'{"index": 20}'),)))
     assert scene.answers() == [(1, OK, b'{"index": 20}')]
     assert (scene.actor.pending.by_token, scene.actor.pending.load.size_bytes) == ({}, 0)
 

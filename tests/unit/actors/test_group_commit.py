@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.actors.frontend_scene import OK, READ, WATCH, WRITE, B, Scene
 from zraft.actors.frontend.group_commit import FULL_GROUP, MAX_DELAY_MS, MIN_IN_PROGRESS, GroupCommit
-from zraft.messages import Replies
+from zraft.messages import Responses
 
 
 def ask(scene, count, kind=READ):
@@ -37,7 +37,7 @@ def test_responses_release_the_waiting_requests():
     scene = Scene()
     tokens = ask(scene, 10)
     assert not ask(scene, 2)
-    assert len(forwarded(scene.say("applier", Replies(tuple((token, OK, b"") for token in tokens))))) == 2
+    assert len(forwarded(scene.say("applier", Responses(tuple((token, OK, b"") for token in tokens))))) == 2
 
 
 def test_later_requests_do_not_extend_the_delay():

@@ -9,7 +9,8 @@ from zraft.actors import json_gateway as module
 from zraft.actors.json_gateway import MAX_RUNNING_READS, RETRY_MS, TIMEOUT_SECONDS, JsonGateway
 from zraft.client.core.discovery import ASK_EVERY_SECONDS
 from zraft.protocol.codec import encode_result
-from zraft.protocol.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, pack_responses, unpack_requests
 
 
 @pytest.fixture
@@ -282,7 +283,7 @@ def test_late_responses_to_a_previous_incarnation_are_discarded():
     scene = Scene()
     scene.line(1, op="get", key="b")
     assert scene.cluster.sent
-    scene.cluster.inbox.append((HERE, pack_replies(1, [(1, ReplyStatus.OK, encode_result(0, None, 5))])))
+    scene.cluster.inbox.append((HERE, pack_responses(1, [(1, ResponseStatus.OK, encode_result(0, None, 5))])))
     successor = JsonGateway(scene.context, [HERE, THERE])
     successor.on_start()
     assert scene.cluster.drain(10) == []

@@ -24,8 +24,8 @@ from tests.unit.actors.simulated import (
 )
 from zraft.actors import transport
 from zraft.client import requests
-from zraft.sim.network import SimNetwork
 from zraft.protocol.wire import parts
+from zraft.sim.network import SimNetwork
 
 pytestmark = pytest.mark.slow
 

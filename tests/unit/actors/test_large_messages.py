@@ -11,11 +11,11 @@ import pytest
 from tests.unit.fake_bus import FakeContext, FakePort, run_batch
 from zraft.actors.transport import Transport
 from zraft.messages import AppendEntries, Entry, Heartbeat, Identity, Inbound, Outbound
-from zraft.raft import Address
-from zraft.raft.change import MAX_MEMBERS
-from zraft.protocol.wire import MAX_FRAME_BYTES, WireError
-from zraft.protocol.wire.parts import LARGE_BYTES, PROBE_AFTER_MS, Part, Receiving, Sending
+from zraft.protocol.limits import MAX_MEMBERS
+from zraft.protocol.wire.parts import LARGE_BYTES, PROBE_AFTER_MS, Part, PartReceiver, PartSender
 from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError
+from zraft.raft import Address
 
 LARGE = bytes(range(256)) * 4096
 HEARTBEAT = pack_peer(Heartbeat(1, 0, 1), EntriesCache())
@@ -45,38 +45,38 @@ def carry(sending, receiving, bytes_a_ms, delay_ms, lose=lambda part: False, sec
 
 
 def test_small_messages_go_whole_unless_they_would_overtake_a_large_one():
-    sending = Sending(Random(1))
+    sending = PartSender(Random(1))
     assert not sending.add([b"s" * LARGE_BYTES, b""])
     assert sending.add([LARGE])
     assert sending.add([b"small"])
-    assert carry(sending, Receiving(), 1_000, 50)[0] == [LARGE, b"small"]
+    assert carry(sending, PartReceiver(), 1_000, 50)[0] == [LARGE, b"small"]
     assert not sending.add([b"small"])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("bytes_a_ms", "delay_ms"), [(1_000, 50), (1_000, 25), (350, 20), (10_000, 50)])
 def test_a_slow_link_is_well_utilized_without_a_long_queue(bytes_a_ms, delay_ms):
-    sending = Sending(Random(1))
+    sending = PartSender(Random(1))
     sending.add([LARGE] * 10)
     seconds = 1 + int(10 * len(LARGE) / bytes_a_ms / 700)
-    arrived, longest_ms = carry(sending, Receiving(), bytes_a_ms, delay_ms, seconds=seconds)
+    arrived, longest_ms = carry(sending, PartReceiver(), bytes_a_ms, delay_ms, seconds=seconds)
     assert arrived == [LARGE] * 10
     assert longest_ms < 600
 
 
 @pytest.mark.parametrize("most_late_ms", [0, 200])
 def test_a_fast_link_is_well_utilized_even_if_the_peer_is_busy(most_late_ms):
-    random, sending = Random(1), Sending(Random(1))
+    random, sending = Random(1), PartSender(Random(1))
     sending.add([LARGE] * 10)
     late_ms = partial(random.uniform, 0, most_late_ms)
-    assert carry(sending, Receiving(), 100_000, 0, seconds=2, late_ms=late_ms)[0] == [LARGE] * 10
+    assert carry(sending, PartReceiver(), 100_000, 0, seconds=2, late_ms=late_ms)[0] == [LARGE] * 10
 
 
 @pytest.mark.thorough
 def test_a_message_with_a_lost_part_is_lost_and_the_next_ones_arrive():
     random = Random(2)
     for _ in range(20):
-        sending, receiving = Sending(Random(1)), Receiving()
+        sending, receiving = PartSender(Random(1)), PartReceiver()
         bodies = [bytes([number]) * random.randrange(1, 300_000) for number in range(20)]
         sending.add([LARGE, *bodies])
         arrived, _ = carry(sending, receiving, 1_000, 50, lambda part: random.random() < 0.1)
@@ -88,7 +88,7 @@ def test_a_message_with_a_lost_part_is_lost_and_the_next_ones_arrive():
 
 
 def test_the_parts_of_two_messages_are_never_mixed():
-    one, other, receiving = Sending(Random(1)), Sending(Random(2)), Receiving()
+    one, other, receiving = PartSender(Random(1)), PartSender(Random(2)), PartReceiver()
     one.add([LARGE])
     other.add([bytes(len(LARGE))])
     [first, *_], [_, *others] = list(one.next_parts(0)), list(other.next_parts(0))
@@ -97,7 +97,7 @@ def test_the_parts_of_two_messages_are_never_mixed():
 
 
 def test_reassembly_buffers_are_bounded():
-    receiving = Receiving()
+    receiving = PartReceiver()
     for number in range(MAX_MEMBERS + 1):
         assert receiving.add(f"n{number}", Part(1, 0, 2, b"a")) is None
     assert receiving.add("n0", Part(2, 1, 2, b"b")) is None
@@ -108,14 +108,14 @@ def test_reassembly_buffers_are_bounded():
 
 
 def test_the_sender_probes_and_resumes_after_losing_a_whole_window():
-    sending = Sending(Random(1))
+    sending = PartSender(Random(1))
     sending.add([LARGE, LARGE])
     lost = list(sending.next_parts(0))
     assert lost and not list(sending.next_parts(PROBE_AFTER_MS - 1))
     [probe] = sending.next_parts(PROBE_AFTER_MS)
     assert probe == Part(lost[-1].number, 0, 0, b"")
     sending.acknowledged(probe.number, PROBE_AFTER_MS + 100)
-    assert carry(sending, Receiving(), 1_000, 50)[0] == [LARGE]
+    assert carry(sending, PartReceiver(), 1_000, 50)[0] == [LARGE]
 
 
 class Node:

@@ -45,8 +45,8 @@ def test_an_absent_vote_is_recovered_as_an_empty_string(scene):
 def test_a_batch_of_appends_is_one_write_and_one_answer(scene):
     syncs = scene.disk.syncs
     sent = scene.say(
-        append(1, 1, replies=(("n2", 0, b"first"),)),
-        append(2, 2, replies=(("n2", 0, b"second"), ("n3", 0, b"third"))),
+        append(1, 1, responses=(("n2", 0, b"first"),)),
+        append(2, 2, responses=(("n2", 0, b"second"), ("n3", 0, b"third"))),
         append(3, hard_state=(2, "n2")),
     )
     assert sent == [
@@ -61,7 +61,7 @@ def test_a_batch_of_appends_is_one_write_and_one_answer(scene):
 def test_a_large_backlog_is_split_into_separately_acknowledged_writes(monkeypatch):
     monkeypatch.setattr(module, "MAX_WRITE_BYTES", 30)
     scene = Scene()
-    sent = scene.say(*(append(number, number, replies=(("n2", 0, b"%d" % number),)) for number in range(1, 6)))
+    sent = scene.say(*(append(number, number, responses=(("n2", 0, b"%d" % number),)) for number in range(1, 6)))
     assert sent == [
         ("transport", Outbound((("n2", 0, b"1"), ("n2", 0, b"2")))),
         ("consensus", Appended(2)),
@@ -96,7 +96,7 @@ def test_the_latest_hard_state_of_a_batch_is_written(scene):
 
 
 def test_responses_without_entries_are_sent_in_order(scene):
-    assert scene.say(append(1, replies=(("n2", 0, b"reply"),))) == [
+    assert scene.say(append(1, responses=(("n2", 0, b"reply"),))) == [
         ("transport", Outbound((("n2", 0, b"reply"),))),
         ("consensus", Appended(1)),
     ]
@@ -104,7 +104,7 @@ def test_responses_without_entries_are_sent_in_order(scene):
 
 def test_no_response_is_sent_before_the_fsync():
     syncs = Scene().disk.syncs
-    for scene in killed_at_each_point(Scene, lambda scene: scene.say(append(1, 1, replies=(("n2", 0, b"vote"),)))):
+    for scene in killed_at_each_point(Scene, lambda scene: scene.say(append(1, 1, responses=(("n2", 0, b"vote"),)))):
         assert scene.disk.syncs > syncs or not scene.context.sent
 
 
@@ -117,7 +117,7 @@ def test_an_overlapping_batch_replaces_the_rest(scene):
 
 def test_the_fence_discards_appends_of_a_previous_consensus(scene):
     """Otherwise a crashed incarnation's vote could be sent after its successor has loaded the older term."""
-    scene.actor.receive("consensus", append(1, 1, hard_state=(9, "n3"), replies=(("n3", 0, b"vote of term 9"),)))
+    scene.actor.receive("consensus", append(1, 1, hard_state=(9, "n3"), responses=(("n3", 0, b"vote of term 9"),)))
     scene.actor.on_neighbour_restarted("consensus")
     sent = scene.say(Recover())
     assert sent == [("consensus", Recovered(0, "", True, (0, 0), 0, (), (), (), 0, 77))]
@@ -127,7 +127,7 @@ def test_the_fence_discards_appends_of_a_previous_consensus(scene):
 
 def test_the_fence_discards_appends_blocked_by_a_full_disk(scene):
     scene.disk.fail("write", FULL)
-    assert scene.say(append(1, 1, replies=(("n3", 0, b"vote"),))) == [("consensus", DiskFull(True))]
+    assert scene.say(append(1, 1, responses=(("n3", 0, b"vote"),))) == [("consensus", DiskFull(True))]
     scene.actor.on_neighbour_restarted("consensus")
     scene.disk.heal()
     assert [type(message) for _, message in scene.say(Recover())] == [Recovered]
@@ -148,7 +148,7 @@ def test_recover_keeps_appends_of_the_current_consensus(scene):
 
 def test_writes_to_a_full_disk_are_retried(scene):
     scene.disk.fail("write", FULL)
-    assert scene.say(append(1, 1, replies=(("n2", 0, b"reply"),))) == [("consensus", DiskFull(True))]
+    assert scene.say(append(1, 1, responses=(("n2", 0, b"reply"),))) == [("consensus", DiskFull(True))]
     assert scene.actor.wakeup_ms == scene.clock.now_ms + RETRY_FULL_DISK_MS
     assert scene.actor.status()["disk_full"]
     assert scene.say(append(2, 2)) == [], "new messages do not trigger a retry"
@@ -169,7 +169,7 @@ def test_writes_to_a_full_disk_are_retried(scene):
 def test_a_failing_disk_is_fatal_and_stays_so(scene, operation):
     scene.disk.fail(operation, BROKEN)
     with pytest.raises(StorageError) as caught:
-        scene.say(append(1, 1, replies=(("n2", 0, b"reply"),)))
+        scene.say(append(1, 1, responses=(("n2", 0, b"reply"),)))
     assert isinstance(caught.value, FATAL_ERRORS)
     assert scene.context.taken() == []
     scene.disk.heal()

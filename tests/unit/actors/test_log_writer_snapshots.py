@@ -12,8 +12,8 @@ from zraft.messages import Append, Appended, CompactLog, DiskFull, LogRead, Outb
 PAYLOAD = bytes(20_000)  # two of them fill a segment
 
 
-def large(index, sequence=0, replies=()):
-    return Append(sequence or index, (), ((index, 1, 1, PAYLOAD, False),), replies, ())
+def large(index, sequence=0, responses=()):
+    return Append(sequence or index, (), ((index, 1, 1, PAYLOAD, False),), responses, ())
 
 
 def grown(last=20):
@@ -40,9 +40,9 @@ def scene():
 def test_a_reset_is_ordered_with_the_surrounding_appends():
     scene = Scene()
     sent = scene.say(
-        append(1, 1, count=3, hard_state=(2, "n2"), replies=(("n2", 0, b"1"),)),
-        append(2, hard_state=(5, "n3"), reset=(100, 4), replies=(("n2", 0, b"2"),)),
-        append(3, 101, term=5, count=2, replies=(("n2", 0, b"3"),)),
+        append(1, 1, count=3, hard_state=(2, "n2"), responses=(("n2", 0, b"1"),)),
+        append(2, hard_state=(5, "n3"), reset=(100, 4), responses=(("n2", 0, b"2"),)),
+        append(3, 101, term=5, count=2, responses=(("n2", 0, b"3"),)),
     )
     assert sent == [
         ("transport", Outbound((("n2", 0, b"1"),))),
@@ -127,7 +127,7 @@ def test_segments_are_removed_only_after_responses_are_sent(scene):
     scene.actor.receive("consensus", CompactLog(15))
     for index in range(21, 24):
         unlinked.clear()
-        sent = scene.say(large(index, replies=(("n2", 0, b"reply"),)))
+        sent = scene.say(large(index, responses=(("n2", 0, b"reply"),)))
         assert sent == [("transport", Outbound((("n2", 0, b"reply"),))), ("consensus", Appended(index))]
         assert unlinked == [] and scene.actor.wakeup_ms == 0, "removal waits for the next batch"
         scene.wake()

@@ -9,13 +9,13 @@ from zraft.actors.applier.fair_queue import FairQueue
 from zraft.messages import Apply, CancelReads, Entry, EntryKind, ReadAt, Recover, RestoreSnapshot, Watch
 from zraft.protocol.codec import Op, Query, decode_result, encode_command, encode_query
 from zraft.protocol.txn_schema import Field, Read
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
 from zraft.protocol.wire.tokens import lane_bits
 
 pytestmark = pytest.mark.slow
 
-OK, BUSY = ReplyStatus.OK, ReplyStatus.BUSY
+OK, BUSY = ResponseStatus.OK, ResponseStatus.BUSY
 HEAVY, LIGHT = lane_bits(b"heavy"), lane_bits(b"light")
 NEWEST = encode_query(Query.READ, 0, 1 << 20, *Read(b"", None, 3, Field.MOD_REVISION, True))
 GET = encode_query(Query.GET, b"key 000020")
@@ -33,7 +33,7 @@ def read(scene, query, *tokens):
 
 
 def answered(scene):
-    return [token for token, _, _ in scene.replies()]
+    return [token for token, _, _ in scene.responses()]
 
 
 def suspended(scene):
@@ -47,7 +47,7 @@ def test_entries_and_gets_overtake_a_long_read_which_keeps_its_revision(scene):
     read(scene, GET, 2)
     assert answered(scene) == [2]
     scene.deliver()
-    assert scene.replies() == [(1, OK, machine_after(1_000).query(NEWEST))]
+    assert scene.responses() == [(1, OK, machine_after(1_000).query(NEWEST))]
 
 
 @pytest.mark.parametrize(("query", "count"), [(NEWEST, 20), (GET, 500)], ids=["long", "cheap"])
@@ -91,7 +91,7 @@ def test_reads_start_again_after_a_snapshot_replaces_the_state(scene):
     scene.wake()
     scene.say(RestoreSnapshot(1_500))
     scene.deliver()
-    assert scene.replies() == [(token, OK, machine_after(1_500).query(NEWEST)) for token in (1, 2)]
+    assert scene.responses() == [(token, OK, machine_after(1_500).query(NEWEST)) for token in (1, 2)]
 
 
 def test_a_restart_of_consensus_releases_running_reads(scene):
@@ -106,7 +106,10 @@ def test_abandoned_requests_are_dropped_unless_they_are_running(scene):
     scene.say(ReadAt(2_000, ((9, GET),)), Watch(((10, encode_query(Query.WATCH, 998, b"", None)),)))
     scene.say(CancelReads(tuple(range(1, 12))), sender="frontend")
     scene.deliver()
-    assert sorted(reply[:2] for reply in scene.replies()) == [(1, OK), *[(token, BUSY) for token in range(2, 11)]]
+    assert sorted(response[:2] for response in scene.responses()) == [
+        (1, OK),
+        *[(token, BUSY) for token in range(2, 11)],
+    ]
 
 
 def test_a_watcher_does_not_wait_for_the_fan_out_of_another_connection(scene):
@@ -119,7 +122,7 @@ def test_a_watcher_does_not_wait_for_the_fan_out_of_another_connection(scene):
     first = answered(scene)
     assert LIGHT in first and len(first) == watches.MAX_REQUESTS
     scene.deliver()
-    assert [len(decode_result(body)[1]) for _, _, body in scene.replies()] == [2] * (1_001 - len(first))
+    assert [len(decode_result(body)[1]) for _, _, body in scene.responses()] == [2] * (1_001 - len(first))
 
 
 def test_compaction_sends_idle_watchers_the_current_revision(scene):
@@ -128,7 +131,7 @@ def test_compaction_sends_idle_watchers_the_current_revision(scene):
     assert answered(scene) == []
     compact = Entry(2, 1_101, EntryKind.COMMAND, encode_command(2, 999, 998, Op.FORGET, 995))
     scene.say(Apply(1_001, pack_entries([compact]), ()))
-    assert [decode_result(body) for _, _, body in scene.replies()] == [(0, (), 998)]
+    assert [decode_result(body) for _, _, body in scene.responses()] == [(0, (), 998)]
 
 
 def test_rechecking_all_watches_does_not_extend_their_timeout(scene):

@@ -16,7 +16,7 @@ from zraft.actors.monitor.actor import ANNOUNCE_MS, CATCH_UP_MS, MAX_REQUEST_BYT
 from zraft.actors.monitor.metrics import expose
 from zraft.bus.latencies import Latencies
 from zraft.bus.status_gatherer import DISK_STATUS_TIMEOUT_MS, STATUS_TIMEOUT_MS
-from zraft.messages import StatusReply
+from zraft.messages import StatusResponse
 
 
 @pytest.fixture
@@ -92,7 +92,7 @@ def test_metrics_use_the_previous_report_while_the_disk_is_busy(scene):
         scene.say(silent=("log_writer",))
         scene.wait(DISK_STATUS_TIMEOUT_MS)
         run_batch(
-            scene.actor, *(("log_writer", StatusReply(token, {"log_bytes": 70 + connection})) for token in tokens)
+            scene.actor, *(("log_writer", StatusResponse(token, {"log_bytes": 70 + connection})) for token in tokens)
         )
     assert "zraft_log_bytes" not in scene.answer(1)[1]
     assert {"zraft_log_bytes 71", "zraft_disk_busy 1"} <= set(scene.answer(2)[1].splitlines())
@@ -200,7 +200,7 @@ def test_unapplied_entries_are_never_negative(scene):
 def test_a_recovering_node_reports_no_leader(scene):
     scene.get("/metrics")
     asked = [(name, message.token) for name, message in scene.context.taken()]
-    run_batch(scene.actor, *((name, StatusReply(token, {"role": "recovering"})) for name, token in asked))
+    run_batch(scene.actor, *((name, StatusResponse(token, {"role": "recovering"})) for name, token in asked))
     assert {"zraft_has_leader 0", "zraft_is_leader 0"} <= set(scene.answer()[1].splitlines())
 
 

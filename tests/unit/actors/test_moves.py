@@ -6,18 +6,18 @@ from tests.unit.actors.consensus_scene import OK, Scene, ask, asked, members, re
 from tests.wording import mentions
 from zraft.actors.consensus.addresses import NOTICE_INTERVAL_MS, AddressBook
 from zraft.actors.consensus.join_check import OLD_ADDRESS_MS
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import (
     AppendEntries,
     Endpoints,
     Entry,
     EntryKind,
     FindNode,
-    HeartbeatReply,
+    HeartbeatResponse,
     Identity,
     MoveNotice,
     NodeFound,
 )
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.raft import Address, Membership
 from zraft.raft.change import first_step, parse_change
 from zraft.raft.membership import MAX_FORMER_ADDRESSES
@@ -37,7 +37,7 @@ def leader(level=LEVEL_4):
 
 def wait(scene, milliseconds):
     for _ in range(milliseconds // 25 + 1):
-        scene.peers_say(("n2", HeartbeatReply(1, 0)))
+        scene.peers_say(("n2", HeartbeatResponse(1, 0)))
         scene.tick(25)
 
 
@@ -62,7 +62,7 @@ def test_a_move_is_logged_once_the_member_responds_at_the_new_address_only():
     scene.say("transport", FOUND._replace(address=OLD.peer), FOUND)  # one process may listen on both
     scene.commit_all()
     assert (scene.raft.membership.voters["n3"], scene.raft.membership.stores["n3"]) == (NEW, 33)
-    assert [(token, status) for token, status, _ in scene.context.sent[-1][1].replies] == [(1, OK)]
+    assert [(token, status) for token, status, _ in scene.context.sent[-1][1].responses] == [(1, OK)]
     scene.restarted("transport")
     scene.restarted("frontend")
     assert announced(scene, "n3") == (NEW.peer, ("client 1", "client 2", NEW.client))

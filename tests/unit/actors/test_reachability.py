@@ -8,7 +8,7 @@ import pytest
 from tests.unit.actors.consensus_scene import Scene, stored
 from tests.wording import mentions
 from zraft.actors.consensus.reachability import REPEAT_INTERVALS_MS
-from zraft.messages import Heartbeat, HeartbeatReply, VoteReply
+from zraft.messages import Heartbeat, HeartbeatResponse, VoteResponse
 from zraft.raft import Role
 
 
@@ -35,8 +35,8 @@ def pass_time(scene, ms, *answering):
     for _ in range(ms // 50):
         scene.tick(50)
         scene.sync()
-        reply = HeartbeatReply(scene.raft.current_term, 1)
-        scene.peers_say(*((peer, reply) for peer in answering))
+        response = HeartbeatResponse(scene.raft.current_term, 1)
+        scene.peers_say(*((peer, response) for peer in answering))
 
 
 def assert_logged(lines, *templates):
@@ -48,7 +48,7 @@ def test_the_first_election_logs_missing_members(lines):
     scene = Scene()
     for _ in range(60):
         scene.tick(50)
-        scene.peers_say(("n2", VoteReply(1, True, True)))
+        scene.peers_say(("n2", VoteResponse(1, True, True)))
     assert_logged(lines, "first election ... n3")
 
 
@@ -101,7 +101,7 @@ def test_a_local_pause_does_not_count_as_leaderless_time(lines):
     scene = Scene(recovered=stored(2))
     for ms in (*[50] * 20, 60_000, *[50] * 10):
         scene.tick(ms)
-        scene.peers_say(("n2", VoteReply(scene.raft.current_term, False, True)))
+        scene.peers_say(("n2", VoteResponse(scene.raft.current_term, False, True)))
         scene.sync()
     assert scene.raft.leader_id is None
     assert lines() == []
@@ -130,7 +130,7 @@ def test_a_new_leader_logs_only_responding_peers_as_reachable(lines):
     while scene.raft.role is not Role.LEADER:
         scene.tick(50)
         term = scene.raft.current_term
-        scene.peers_say(("n2", VoteReply(term + 1, True, True)), ("n2", VoteReply(term, True, False)))
+        scene.peers_say(("n2", VoteResponse(term + 1, True, True)), ("n2", VoteResponse(term, True, False)))
         scene.sync()
     pass_time(scene, 3000, "n2")
     assert_logged(lines, "n1 ... leader ... no leader", "n2 ... reachable again", "n3 ... unreachable ... 2 of 3")

@@ -1,7 +1,7 @@
 """The leader measures how long each member takes to answer a heartbeat."""
 
 from tests.unit.actors.consensus_scene import Scene
-from zraft.messages import Heartbeat, HeartbeatReply, Read
+from zraft.messages import Heartbeat, HeartbeatResponse, Read
 from zraft.raft import Settings
 
 
@@ -11,7 +11,7 @@ def heartbeat(scene):
         scene.tick()
         sent = [message for _, message in scene.to_peers() if type(message) is Heartbeat]
         if sent:
-            return HeartbeatReply(sent[0].term, sent[0].round)
+            return HeartbeatResponse(sent[0].term, sent[0].round)
 
 
 def measured(scene):

@@ -8,8 +8,8 @@ from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.client import requests
 from zraft.diagnosis import diagnose
 from zraft.errors import QuotaExceeded
-from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
 from zraft.messages import Reconfigure
+from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_3
 from zraft.sim.availability import raft_of
 from zraft.sim.options import Options
 from zraft.storage.log.wal import SEGMENT_BYTES

@@ -1,9 +1,9 @@
 """How consensus serves term reads and term requests."""
 
 from tests.unit.actors.consensus_scene import NOT_LEADER, OK, Scene, members
-from zraft.messages import AppendReply, Heartbeat, ReadAt, ReadInTerm, TermRequest
+from zraft.messages import AppendResponse, Heartbeat, ReadAt, ReadInTerm, TermRequest
+from zraft.protocol.wire.clients import Condition, TermReport, pack_condition, pack_term_report, unpack_term_report
 from zraft.raft import Membership
-from zraft.protocol.wire import Condition, Statement, pack_condition, pack_statement, unpack_statement
 
 READS = ReadInTerm(((5, b"query"), (6, b"other")))
 STORES = {"n2": 22, "n3": 33, "n4": 44, "n5": 55}
@@ -15,7 +15,7 @@ def leading(size=3, commit=True):
     scene.stores = STORES
     scene.elect()
     if commit:
-        scene.peers_say(*((peer, AppendReply(1, True, 1, 0, 0)) for peer in scene.raft.peers))
+        scene.peers_say(*((peer, AppendResponse(1, True, 1, 0, 0)) for peer in scene.raft.peers))
         scene.apply()
     scene.taken()
     return scene
@@ -65,8 +65,8 @@ def test_term_reads_require_the_cluster_id():
 def test_only_known_data_directories_count():
     """The term of a node with a wiped disk cannot be trusted (new-disk-is-a-new-node)."""
     scene = leading()
-    founding = scene.raft.membership
-    half = Membership(founding.cluster_id, founding.voters, stores={"n1": 77, "n3": 33})
+    initial_membership = scene.raft.membership
+    half = Membership(initial_membership.cluster_id, initial_membership.voters, stores={"n1": 77, "n3": 33})
     scene.raft.configs.append((scene.raft.log.last_index, half))
     scene.say("frontend", READS)
     assert scene.context.taken_for("applier") == [ReadAt(1, READS.reads, condition(scene, 33))]
@@ -89,20 +89,20 @@ def test_in_joint_consensus_the_confirming_voter_must_complete_both_quorums():
 def test_a_recovering_node_rejects_term_reads():
     scene = Scene(recovered=None)
     scene.say("frontend", READS)
-    assert [status for _, status, _ in scene.replies()] == [NOT_LEADER, NOT_LEADER]
+    assert [status for _, status, _ in scene.responses()] == [NOT_LEADER, NOT_LEADER]
 
 
 def test_a_follower_states_its_term():
     scene = leading()
     scene.say("frontend", TermRequest((8, 9)))
-    statement = pack_statement(Statement(scene.actor.announcer.cluster_id, 77, 1))
-    assert scene.replies() == [(8, OK, statement), (9, OK, statement)]
+    statement = pack_term_report(TermReport(scene.actor.announcer.cluster_id, 77, 1))
+    assert scene.responses() == [(8, OK, statement), (9, OK, statement)]
     scene.peers_say(("n3", Heartbeat(4, 0, 0)))
     scene.sync()
     scene.taken()
     scene.say("frontend", TermRequest((10,)))
-    [(_, _, body)] = scene.replies()
-    stated = unpack_statement(body)
+    [(_, _, body)] = scene.responses()
+    stated = unpack_term_report(body)
     assert stated.term == 4
 
 
@@ -111,10 +111,10 @@ def test_a_term_is_not_reported_until_it_is_durable():
     scene = leading()
     scene.peers_say(("n3", Heartbeat(4, 0, 0)))
     scene.say("frontend", TermRequest((8,)))
-    assert scene.replies() == [(8, OK, b"")]
+    assert scene.responses() == [(8, OK, b"")]
 
 
 def test_a_fresh_or_recovering_node_reports_no_term():
     for scene in (Scene(recovered=None), Scene()):
         scene.say("frontend", TermRequest((8,)))
-        assert scene.replies() == [(8, OK, b"")]
+        assert scene.responses() == [(8, OK, b"")]

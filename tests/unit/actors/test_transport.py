@@ -8,10 +8,9 @@ import pytest
 from tests.unit.actors.transport_scene import ADDRESSES, CLUSTER, PEERS, STORE, Scene, frame
 from tests.wording import mentions
 from zraft.actors.transport import MAX_TEMPORARY_LINKS
-from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     FindNode,
     Heartbeat,
     Identity,
@@ -22,7 +21,8 @@ from zraft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from zraft.raft.change import MAX_MEMBERS
+from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
 
 
@@ -73,7 +73,7 @@ def test_outbound_messages_are_batched_into_one_frame_per_peer(scene):
 
 def test_bulk_messages_use_a_separate_connection(scene):
     entries, chunk = AppendEntries(1, 0, 0, 0, ()), InstallSnapshot(1, 9, 1, 0, 5, b"chunk")
-    others = RequestVote(1, 0, 0, False, False), Heartbeat(1, 0, 1), AppendReply(1, True, 1, 0, 0), TimeoutNow(1)
+    others = RequestVote(1, 0, 0, False, False), Heartbeat(1, 0, 1), AppendResponse(1, True, 1, 0, 0), TimeoutNow(1)
     for message in (entries, chunk, *others):
         scene.say(Outbound((("n2", 0, pack_peer(message, EntriesCache())),)))
     assert scene.port.bulky == [True, True, *[False] * len(others)]

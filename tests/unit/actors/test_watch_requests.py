@@ -8,9 +8,9 @@ from tests.sampling import sampled
 from zraft.actors.applier import watches as module
 from zraft.actors.applier.watches import Watches
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query
-from zraft.statemachine.machine import StateMachine
 from zraft.protocol.txn_schema import Delete, Put, Transaction, fields_of_transaction
-from zraft.protocol.wire import WATCH_MS, ReplyStatus
+from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus
+from zraft.statemachine.machine import StateMachine
 
 KEYS = [b"a", b"b", b"c", b"d"]
 
@@ -92,7 +92,7 @@ def test_each_watcher_receives_every_matching_change_once(seed, monkeypatch):
 
     def turn():
         for token, status, body in watches.answer(store.machine, now_ms):
-            assert status == ReplyStatus.OK
+            assert status == ResponseStatus.OK
             watchers[token].take(body)
             idle.append(watchers[token])
 

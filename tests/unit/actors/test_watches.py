@@ -12,13 +12,13 @@ from tests.unit.actors.snapshot_scene import VALUE, Scene, entries
 from tests.unit.fake_bus import run_batch
 from zraft.actors.applier import watches
 from zraft.actors.applier.reads import PAUSE_MS
-from zraft.messages import Apply, Entry, EntryKind, Read, ReadAt, Replies, RequestVote, RestoreSnapshot, Watch
-from zraft.statemachine import history
+from zraft.messages import Apply, Entry, EntryKind, Read, ReadAt, RequestVote, Responses, RestoreSnapshot, Watch
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, encode_result
-from zraft.protocol.wire import WATCH_MS, ReplyStatus
+from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus
 from zraft.protocol.wire.peers import pack_entries
+from zraft.statemachine import history
 
-OK, NOT_LEADER, BUSY, UNKNOWN = (int(ReplyStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN"))
+OK, NOT_LEADER, BUSY, UNKNOWN = (int(ResponseStatus[name]) for name in ("OK", "NOT_LEADER", "BUSY", "UNKNOWN"))
 ALL = (b"", None)
 
 
@@ -34,7 +34,7 @@ def watch(token, since, start, end):
 def answers(scene):
     """Return token -> (result code, revisions of the changes, revision to resume from)."""
     found = {}
-    for token, status, body in scene.replies():
+    for token, status, body in scene.responses():
         assert status == OK
         code, *values = decode_result(body)
         changes = [change[2] for change in values[0]] if code == ResultCode.OK else []
@@ -49,7 +49,7 @@ def scene(monkeypatch):
     monkeypatch.setattr(history, "SLACK_BYTES", 0)
     scene = Scene().begin()
     scene.say(entries(1, 10))
-    scene.replies()
+    scene.responses()
     return scene
 
 
@@ -77,9 +77,9 @@ def test_changes_of_one_batch_are_delivered_in_one_message(scene):
     scene.say(Watch((watch(1, 8, *ALL), watch(2, 8, *ALL))))
     run_batch(scene.applier, ("consensus", entries(11, 12)))
     [message] = scene.context.taken_for("frontend")
-    assert type(message) is Replies
-    assert [token for token, _, _ in message.replies] == [1, 2]
-    assert message.replies[0][2] is message.replies[1][2], "identical watches share one encoding"
+    assert type(message) is Responses
+    assert [token for token, _, _ in message.responses] == [1, 2]
+    assert message.responses[0][2] is message.responses[1][2], "identical watches share one encoding"
 
 
 def test_a_watch_of_a_future_revision_becomes_a_read_on_timeout(scene):
@@ -174,7 +174,7 @@ def test_large_responses_and_long_scans_are_spread_over_several_batches(scene, m
 
 def test_other_queries_are_rejected_as_watches(scene):
     scene.say(Watch(((1, encode_query(Query.GET, b"k")), (2, b"\xc1"), watch(3, 0, *one(4)))))
-    codes = {token: decode_result(body)[0] for token, _, body in scene.replies()}
+    codes = {token: decode_result(body)[0] for token, _, body in scene.responses()}
     assert codes == {1: ResultCode.BAD_COMMAND, 2: ResultCode.BAD_COMMAND, 3: ResultCode.OK}
 
 
@@ -192,7 +192,7 @@ def test_a_changes_query_waits_and_returns_the_requested_details(scene):
     assert answers(scene) == {}
     scene.say(entries(11, 11))
     put = (b"key 000011", VALUE, 9, 9, 1, 0, None)
-    bodies = {token: decode_result(body)[1:] for token, _, body in scene.replies()}
+    bodies = {token: decode_result(body)[1:] for token, _, body in scene.responses()}
     assert bodies == {1: ((put,), 9), 2: (((put[0], None, *put[2:]),), 9), 3: ((put,), 9)}
 
 
@@ -234,9 +234,9 @@ def test_a_changes_query_for_a_future_revision_reports_the_current_one(scene):
 def test_watchers_are_redirected_after_losing_leadership(scene):
     scene.say(Watch((watch(1, 8, *ALL), watch(2, 8, *ALL))))
     scene.say(Watch((), "tcp://n2"))
-    assert scene.replies() == [(1, NOT_LEADER, b"tcp://n2"), (2, NOT_LEADER, b"tcp://n2")]
+    assert scene.responses() == [(1, NOT_LEADER, b"tcp://n2"), (2, NOT_LEADER, b"tcp://n2")]
     scene.say(entries(11, 11))
-    assert scene.replies() == []
+    assert scene.responses() == []
 
 
 @pytest.mark.parametrize("name", ["frontend", "consensus"])
@@ -245,7 +245,7 @@ def test_a_frontend_or_consensus_restart_dismisses_all_watchers(scene, name):
     scene.say(Watch((watch(1, 8, *ALL),)))
     scene.applier.on_neighbour_restarted(name)
     scene.say(entries(11, 11))
-    assert scene.replies() == [(1, NOT_LEADER, b"")] and not scene.applier.watches
+    assert scene.responses() == [(1, NOT_LEADER, b"")] and not scene.applier.watches
 
 
 def test_a_watch_does_not_delay_a_snapshot(scene):
@@ -268,7 +268,7 @@ def test_only_a_leader_accepts_watches_and_dismisses_them_on_stepping_down():
     message = Watch((watch(1, 0, *ALL),))
     scene.taken()
     scene.say("frontend", message)
-    assert scene.replies() == [(1, NOT_LEADER, b"")]
+    assert scene.responses() == [(1, NOT_LEADER, b"")]
     scene.lead()
     scene.say("frontend", message)
     assert scene.taken() == [("applier", message)]
@@ -292,5 +292,5 @@ def test_the_frontend_forwards_watches():
     [(to, message)] = scene.ask((7, WATCH, b"one"), (8, WATCH, b"other"))
     assert (to, type(message), [body for _, body in message.watches]) == ("consensus", Watch, [b"one", b"other"])
     result = encode_result(0, [], 3)
-    scene.say("applier", Replies(((message.watches[0][0], OK, result),)))
+    scene.say("applier", Responses(((message.watches[0][0], OK, result),)))
     assert scene.answers(A) == [(7, OK, result)]

@@ -5,8 +5,8 @@ from zraft.actors.transport import Transport
 from zraft.messages import (
     Identity,
 )
-from zraft.raft import Address
 from zraft.protocol.wire.peers import PeerFrame, pack_peer_frame
+from zraft.raft import Address
 
 CLUSTER, STORE = 0xABC, 11
 ADDRESSES = {"n2": "tcp://two", "n3": "tcp://three"}

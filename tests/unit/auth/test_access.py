@@ -8,10 +8,10 @@ import pytest
 from tests.wording import mentions
 from zraft.auth.access import Access
 from zraft.auth.connection import address_of, connection_of, identity_of, key_of, user_id
-from zraft.auth.roles import REQUIRED_ROLE, Role
 from zraft.protocol.codec import ResultCode, encode_result
+from zraft.protocol.kinds import RequestKind, Role
 from zraft.protocol.permissions import MARKER
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 
 IDENTITY = b"\0abcd"
 LOG = logging.getLogger("test")
@@ -34,7 +34,7 @@ def access():
 
 def test_every_kind_of_request_has_a_role():
     """A new request kind must be assigned a role here."""
-    kinds = {role: {kind.name for kind, needed in REQUIRED_ROLE.items() if needed == role} for role in Role}
+    kinds = {role: {kind.name for kind in RequestKind if kind.role == role} for role in Role}
     assert kinds == {
         Role.READ: {"READ", "READ_IN_TERM", "READ_HERE", "TERM", "WATCH", "PING", "ENDPOINTS", "STATUS", "CLUSTER"},
         Role.WRITE: {"WRITE", "COMMAND"},
@@ -56,15 +56,13 @@ def test_a_client_cannot_choose_its_identity(identity):
 @pytest.mark.parametrize("role", Role)
 def test_each_role_is_authorized_for_exactly_its_request_kinds(access, role, kind):
     allowed, refusals = access.sort(connection(role), [(7, int(kind), b"body")], 0)
-    if role >= REQUIRED_ROLE[kind]:
+    if role >= kind.role:
         assert (allowed, refusals) == (((7, kind, b"body"),), [])
     else:
         assert allowed == ()
         ((request_id, status, text),) = refusals
-        assert (request_id, status) == (7, ReplyStatus.FORBIDDEN)
-        assert (
-            text.decode() == f"this needs the role {REQUIRED_ROLE[kind].word}; my {role.word} has the role {role.word}"
-        )
+        assert (request_id, status) == (7, ResponseStatus.FORBIDDEN)
+        assert text.decode() == f"this needs the role {kind.role.word}; my {role.word} has the role {role.word}"
 
 
 def test_an_unknown_request_kind_requires_admin(access):
@@ -75,14 +73,14 @@ def test_an_unknown_request_kind_requires_admin(access):
 def test_requests_get_busy_until_the_access_list_is_loaded():
     requests = [(0, RequestKind.CLUSTER, b""), (1, RequestKind.READ, b"")]
     allowed, refusals = Access(LOG).sort(connection(Role.ADMIN), requests, 0)
-    assert (allowed, refusals) == ((), [(1, ReplyStatus.BUSY, b"")])
+    assert (allowed, refusals) == ((), [(1, ResponseStatus.BUSY, b"")])
 
 
 def test_revoked_credentials_are_denied_even_if_the_name_is_reused(access):
     access.set_clients({key(Role.READ): ("my write", int(Role.WRITE))})
     allowed, refusals = access.sort(connection(Role.WRITE), [(1, RequestKind.READ, b""), (2, RequestKind.PING, b"")], 0)
     assert allowed == ()
-    assert [refusal[:2] for refusal in refusals] == [(1, ReplyStatus.FORBIDDEN), (2, ReplyStatus.FORBIDDEN)]
+    assert [refusal[:2] for refusal in refusals] == [(1, ResponseStatus.FORBIDDEN), (2, ResponseStatus.FORBIDDEN)]
     assert mentions(refusals[0][2].decode(), "not in ... access list")
 
 
@@ -90,8 +88,8 @@ def test_revocation_cancels_pending_requests(access):
     who = connection(Role.WRITE)
     assert access.withdraw(who, RequestKind.WATCH) is None
     access.set_clients({})
-    assert access.withdraw(who, RequestKind.WATCH)[0] == ReplyStatus.FORBIDDEN
-    assert access.withdraw(who, RequestKind.WRITE) == (ReplyStatus.UNKNOWN, b"")  # it may have been applied
+    assert access.withdraw(who, RequestKind.WATCH)[0] == ResponseStatus.FORBIDDEN
+    assert access.withdraw(who, RequestKind.WRITE) == (ResponseStatus.UNKNOWN, b"")  # it may have been applied
 
 
 def test_refusals_are_logged_once_a_second(access, caplog):
@@ -115,7 +113,12 @@ def test_pending_requests_are_checked_again_if_their_prefixes_change(access, bef
     if after in (before, "unrestricted"):
         assert responses == [None] * 4
     else:
-        assert responses == [(ReplyStatus.BUSY, b""), (ReplyStatus.BUSY, b""), (ReplyStatus.UNKNOWN, b""), None]
+        assert responses == [
+            (ResponseStatus.BUSY, b""),
+            (ResponseStatus.BUSY, b""),
+            (ResponseStatus.UNKNOWN, b""),
+            None,
+        ]
 
 
 def test_refusals_are_counted_from_the_last_message(access, caplog):
@@ -131,11 +134,11 @@ def test_unknown_clients_and_forged_headers_are_rejected_for_every_kind_that_has
         return [status for _, status, _ in access.sort(connection(Role.ADMIN), [(1, kind, body)], 0)[1]]
 
     count = int(kind != RequestKind.CLUSTER)
-    assert statuses(Access(LOG), b"") == [ReplyStatus.BUSY] * count
-    assert statuses(access, MARKER + b"rest") == [ReplyStatus.INVALID] * count
+    assert statuses(Access(LOG), b"") == [ResponseStatus.BUSY] * count
+    assert statuses(access, MARKER + b"rest") == [ResponseStatus.INVALID] * count
     assert statuses(access, b"\xff\xff") == []
     access.set_clients({})
-    assert statuses(access, b"") == [ReplyStatus.FORBIDDEN] * count
+    assert statuses(access, b"") == [ResponseStatus.FORBIDDEN] * count
     assert len(caplog.messages) == 2 * count
 
 
@@ -149,14 +152,14 @@ def test_the_role_of_a_connection_is_known_only_from_the_access_list(access):
 def test_only_administrative_requests_are_audited(access, caplog, kind):
     with caplog.at_level(logging.INFO, "zraft.auth.audit"):
         access.sort(connection(Role.ADMIN), [(1, kind, b"")], 0)
-    assert ["my admin at 10.1.2.3" in each for each in caplog.messages] == [True] * (REQUIRED_ROLE[kind] == Role.ADMIN)
+    assert ["my admin at 10.1.2.3" in each for each in caplog.messages] == [True] * (kind.role == Role.ADMIN)
 
 
 @pytest.mark.parametrize("role", Role)
 @pytest.mark.parametrize("kind", RequestKind)
 def test_a_changed_role_cancels_only_the_pending_requests_that_it_no_longer_permits(access, role, kind):
     access.set_clients({key(Role.ADMIN): ("demoted", int(role))})
-    assert (access.withdraw(connection(Role.ADMIN), kind) is None) == (role >= REQUIRED_ROLE[kind])
+    assert (access.withdraw(connection(Role.ADMIN), kind) is None) == (role >= kind.role)
 
 
 def test_denials_of_the_state_machine_are_logged_and_other_responses_pass(access, caplog):
@@ -168,9 +171,12 @@ def test_denials_of_the_state_machine_are_logged_and_other_responses_pass(access
         (Role.WRITE, RequestKind.STATUS, text.encode()),
         (Role.WRITE, RequestKind.READ, encode_result(ResultCode.OK, (denial,))),
     ]:
-        assert access.review(connection(role), kind, ReplyStatus.OK, body, 0) == (ReplyStatus.OK, body)
+        assert access.review(connection(role), kind, ResponseStatus.OK, body, 0) == (ResponseStatus.OK, body)
     assert caplog.messages == []
     batch, who = encode_result(ResultCode.OK, (encode_result(ResultCode.OK, 1), denial)), connection(Role.WRITE)
-    assert access.review(who, RequestKind.WRITE, ReplyStatus.OK, batch, 0) == (ReplyStatus.OK, batch)
-    assert access.review(who, RequestKind.READ, ReplyStatus.OK, denial, 1000) == (ReplyStatus.FORBIDDEN, text.encode())
+    assert access.review(who, RequestKind.WRITE, ResponseStatus.OK, batch, 0) == (ResponseStatus.OK, batch)
+    assert access.review(who, RequestKind.READ, ResponseStatus.OK, denial, 1000) == (
+        ResponseStatus.FORBIDDEN,
+        text.encode(),
+    )
     assert [text in message for message in caplog.messages] == [True, True]

@@ -4,8 +4,8 @@ import pytest
 import yaml
 
 from tests.wording import facts, mentions
-from zraft.node.config import load_config
 from zraft.errors import ConfigError
+from zraft.node.config import load_config
 
 FAR = "tcp://10.0.0.1"
 MEMBERS = {"n1": {"client": f"{FAR}:7101", "peer": f"{FAR}:7201"}}

@@ -8,8 +8,8 @@ import pytest
 from zraft.auth import directory
 from zraft.auth.environment import credentials_from_variable
 from zraft.auth.files import read_credentials
-from zraft.auth.roles import Role
 from zraft.errors import ConfigError
+from zraft.protocol.kinds import Role
 
 SAVED = {
     "UTF-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),

@@ -62,7 +62,7 @@ def test_damaged_content_is_rejected_and_never_printed(path, monkeypatch):
 
 def test_a_node_prefers_its_file_and_rejects_client_credentials(path, monkeypatch):
     monkeypatch.setenv(NODE, path.read_text())
-    assert NodeAuth(path.parent).trouble == ""
+    assert NodeAuth(path.parent).last_error == ""
     path.with_name("cluster.key").unlink()
     with pytest.raises(ConfigError, match=f"^{NODE}: expected"):
         NodeAuth(path.parent)

@@ -9,9 +9,9 @@ import pytest
 from tests.wording import facts, mentions
 from zraft.auth import directory
 from zraft.auth.files import parse_clients, read_cluster_key, read_credentials, read_text
-from zraft.auth.roles import Role
 from zraft.errors import ConfigError
 from zraft.net.curve import is_key, new_pair, pair_of
+from zraft.protocol.kinds import Role
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from tests.wording import facts, mentions
 from zraft.auth import directory
 from zraft.auth.files import read_credentials
 from zraft.auth.node import NodeAuth
-from zraft.auth.roles import Role
 from zraft.errors import ConfigError
+from zraft.protocol.kinds import Role
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def test_a_partly_written_access_list_is_ignored(auth_dir):
     assert not node.refresh()
     path.write_text(whole)
     assert [node.refresh(), node.refresh()] == [False, False]
-    assert (len(node.clients.by_key), node.trouble) == (2, "")
+    assert (len(node.clients.by_key), node.last_error) == (2, "")
 
 
 @pytest.mark.parametrize("contents", ["", "cluster nonsense\n", None])
@@ -59,11 +59,11 @@ def test_the_last_valid_access_list_stays_active(auth_dir, contents):
     path.unlink() if contents is None else path.write_text(contents)
     assert [node.refresh(), node.refresh()] == [False, False]
     assert node.clients == before
-    assert str(path) in node.trouble
+    assert str(path) in node.last_error
     path.write_text(good)
     node.refresh()
     assert not node.refresh()
-    assert node.trouble == ""
+    assert node.last_error == ""
 
 
 def test_rotated_credentials_take_effect_after_a_restart(auth_dir):
@@ -72,7 +72,7 @@ def test_rotated_credentials_take_effect_after_a_restart(auth_dir):
     directory.renew(auth_dir)
     assert [node.refresh(), node.refresh()] == [False, False]
     assert node.clients == before
-    assert mentions(node.trouble, "not match ... cluster.key")
+    assert mentions(node.last_error, "not match ... cluster.key")
     assert NodeAuth(auth_dir).clients != before
 
 

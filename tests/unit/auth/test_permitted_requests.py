@@ -21,13 +21,13 @@ from tests.permitted_requests import (
 )
 from zraft.auth.access import Access
 from zraft.auth.connection import connection_of
-from zraft.auth.roles import Role
 from zraft.protocol.codec import Op, Query, encode_command
-from zraft.statemachine.machine import StateMachine
+from zraft.protocol.kinds import RequestKind as Kind
+from zraft.protocol.kinds import Role
 from zraft.protocol.permissions import Permissions
 from zraft.protocol.txn_schema import Operation
-from zraft.protocol.wire import ReplyStatus
-from zraft.protocol.wire import RequestKind as Kind
+from zraft.protocol.wire.clients import ResponseStatus
+from zraft.statemachine.machine import StateMachine
 
 CLIENTS = [
     ("admin", Role.ADMIN),
@@ -56,7 +56,7 @@ class Node:
             result = self.machine.apply(self.machine.last_applied + 1, 0, body)
         elif kind in (*READ_KINDS, Kind.WATCH):
             result = self.machine.query(body)
-        return self.access.review(connection, kind, ReplyStatus.OK, result, 0)
+        return self.access.review(connection, kind, ResponseStatus.OK, result, 0)
 
     def connect(self, name="app"):
         return RawSession(partial(self.send, name))
@@ -105,12 +105,12 @@ def test_watches(node):
 
 
 def test_a_malformed_watch_is_invalid(node):
-    assert node.send("app", Kind.WATCH, b"\xc0")[0] == ReplyStatus.INVALID
+    assert node.send("app", Kind.WATCH, b"\xc0")[0] == ResponseStatus.INVALID
 
 
 def test_other_request_kinds(node):
     assert {kind: node.send("app", kind, b"")[0] for kind in OTHER_KINDS} == OTHER_KINDS
-    assert node.send("app", 99, b"")[0] == ReplyStatus.FORBIDDEN
+    assert node.send("app", 99, b"")[0] == ResponseStatus.FORBIDDEN
 
 
 @pytest.mark.parametrize("name", ["other", "admin"])
@@ -121,9 +121,9 @@ def test_sessions_of_others_are_invisible(node, name):
 @pytest.mark.parametrize("name", ["app", "admin"])
 def test_a_client_cannot_claim_an_owner(node, name):
     body = Permissions("other", (b"z/",), ()).header + encode_command(0, 0, 0, Op.OPEN_SESSION)
-    assert node.send(name, Kind.WRITE, body)[0] == ReplyStatus.INVALID
+    assert node.send(name, Kind.WRITE, body)[0] == ResponseStatus.INVALID
 
 
 @pytest.mark.parametrize("kind", COMMAND_KINDS)
 def test_a_reader_cannot_write_to_its_prefix(node, kind):
-    assert node.send("reader", kind, encode_command(0, 0, 0, Op.OPEN_SESSION))[0] == ReplyStatus.FORBIDDEN
+    assert node.send("reader", kind, encode_command(0, 0, 0, Op.OPEN_SESSION))[0] == ResponseStatus.FORBIDDEN

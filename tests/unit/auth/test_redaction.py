@@ -12,10 +12,10 @@ from zraft.auth import directory
 from zraft.auth.files import read_cluster_key, read_credentials, write_cluster_key, write_credentials
 from zraft.auth.node import NodeAuth
 from zraft.auth.redaction import REDACTED, redact
-from zraft.auth.roles import Role
-from zraft.node.config import load_config
 from zraft.errors import ConfigError
 from zraft.net.curve import pair_of
+from zraft.node.config import load_config
+from zraft.protocol.kinds import Role
 
 SECRET = "*kQ7wZp3Lm//Xv$R9t2bN8c!Hy5dF0gJ4s:Ue6aW"  # has characters that YAML, paths and variables treat specially
 CONFIG = {"node": "n1", "data_dir": "data", "cluster": {"n1": {"client": "127.0.0.1:1", "peer": "127.0.0.1:2"}}}

@@ -7,8 +7,8 @@ import pytest
 from zraft.auth import directory
 from zraft.auth.files import AccessEntry, parse_clients
 from zraft.auth.node import NodeAuth
-from zraft.auth.roles import Role
 from zraft.errors import ConfigError
+from zraft.protocol.kinds import Role
 
 APP = AccessEntry("app", Role.WRITE, (b"app/",), (b"shared/",))
 PREFIXES = "prefix=app/ read-prefix=shared/"
@@ -71,11 +71,11 @@ def test_a_mistake_denies_that_client_and_is_reported(path, line):
     assert [node.refresh(), node.refresh(), node.refresh()] == [False, True, False]
     assert not node.may_connect(key, "clients")
     assert list(by_name(node.clients)) == ["admin"]
-    assert node.trouble.startswith(f"{path}:")
+    assert node.last_error.startswith(f"{path}:")
     with pytest.raises(ConfigError, match=r"clients:\d"):
         directory.renew(path.parent)
     path.write_text(text)
-    assert [node.refresh(), node.refresh(), node.trouble] == [False, True, ""]
+    assert [node.refresh(), node.refresh(), node.last_error] == [False, True, ""]
 
 
 def test_a_truncated_or_uncommented_line_grants_nothing(path):

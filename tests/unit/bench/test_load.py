@@ -32,7 +32,7 @@ class FakeStore:
         """Run the load to its end, in steps of a millisecond."""
         load = Load(plan, self, lambda: self.now)
         load.begin(START)
-        while not load.is_over(self.now):
+        while not load.is_done(self.now):
             load.turn(self.now)
             self.now += 0.001
             due = [on_done for at, on_done in self.open if at <= self.now]

@@ -4,10 +4,10 @@ import threading
 
 import zmq
 
+from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.bus.mailbox import mailbox_address
 from zraft.bus.thread import Host
 from zraft.messages import Credit, HostDied, StopHost
-from zraft.bus.encoding import pack_bus, unpack_bus
 
 WAIT_MS = 10_000
 

@@ -17,19 +17,19 @@ from zraft.messages import (
     KillRequest,
     LinkedPeers,
     Probe,
-    ProbeReply,
-    Replies,
+    ProbeResponse,
+    Responses,
     SetFaults,
     Stalled,
     StallHost,
     StallRequest,
     StartActor,
-    StatusReply,
     StatusRequest,
+    StatusResponse,
     StopHost,
     StopRequest,
 )
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 
 ORDER = ("disk", "consensus", "frontend")
 HOSTS = {"disk": "thread 1", "consensus": "thread 2", "frontend": "thread 2"}
@@ -226,16 +226,16 @@ def test_a_thread_that_crashes_during_shutdown_is_not_replaced(scene):
 def test_a_kill_goes_to_the_actor_s_host(scene, boundary):
     assert scene.say("frontend", KillRequest(9, "disk", boundary)) == [
         ("thread 1", KillActor("disk", boundary)),
-        ("frontend", Replies(((9, ReplyStatus.OK, b""),))),
+        ("frontend", Responses(((9, ResponseStatus.OK, b""),))),
     ]
 
 
 def test_killing_an_unknown_actor_fails_and_lists_the_valid_names(scene):
-    [(to, replies)] = scene.say("frontend", KillRequest(9, "nobody", 0))
+    [(to, responses)] = scene.say("frontend", KillRequest(9, "nobody", 0))
     assert to == "frontend"
-    assert isinstance(replies, Replies)
-    [(token, status, text)] = replies.replies
-    assert (token, status) == (9, ReplyStatus.REFUSED)
+    assert isinstance(responses, Responses)
+    [(token, status, text)] = responses.responses
+    assert (token, status) == (9, ResponseStatus.REFUSED)
     assert text == b"no actor 'nobody' on this node; expected one of: disk, consensus, frontend"
 
 
@@ -309,18 +309,20 @@ def test_faults_are_activated_and_reported(caplog):
     scene = Scene(InjectedFaults()).bring_up()
     sent = scene.say("frontend", SetFaults(7, {"disk": {"full": True}}))
     assert [to for to, _ in sent[:2]] == ["log_writer/disk", "snapshot_writer/disk"]
-    assert sent[2:] == [("frontend", Replies(((7, ReplyStatus.OK, b""),)))]
+    assert sent[2:] == [("frontend", Responses(((7, ResponseStatus.OK, b""),)))]
     assert "chaos: disk {'full': True}" in caplog.text
-    [(_, reply)] = scene.say("frontend", StatusRequest(8))
-    assert reply.fields["faults"] == {"disk": {"full": True}}
+    [(_, response)] = scene.say("frontend", StatusRequest(8))
+    assert response.fields["faults"] == {"disk": {"full": True}}
 
 
 def test_invalid_faults_are_rejected():
     request = SetFaults(7, {"nobody": {}})
     sent = Scene(InjectedFaults()).bring_up().say("frontend", request)
-    assert sent == [("frontend", Replies(((7, ReplyStatus.REFUSED, b"there is no such thing"),)))]
+    assert sent == [("frontend", Responses(((7, ResponseStatus.REFUSED, b"there is no such thing"),)))]
     sent = Scene().bring_up().say("frontend", request)
-    assert sent == [("frontend", Replies(((7, ReplyStatus.REFUSED, b"fault injection is disabled on this node"),)))]
+    assert sent == [
+        ("frontend", Responses(((7, ResponseStatus.REFUSED, b"fault injection is disabled on this node"),)))
+    ]
 
 
 # ---- status --------------------------------------------------------------------------------------------------------
@@ -331,9 +333,9 @@ def test_status_reports_incarnations_and_queues():
     scene.started("disk")
     scene.dies("disk")
     scene.context.taken()
-    [(to, reply)] = scene.say("frontend", StatusRequest(4))
+    [(to, response)] = scene.say("frontend", StatusRequest(4))
     assert to == "frontend"
-    assert reply == StatusReply(
+    assert response == StatusResponse(
         4,
         {
             "faults": {},
@@ -353,7 +355,7 @@ def test_a_stall_is_announced_before_it_is_logged(scene, monkeypatch):
     monkeypatch.setattr("zraft.bus.watchdog.log.warning", lambda *_: announced.extend(scene.context.sent))
     while not scene.supervisor.watchdog.stalled:
         for host in ("main", "thread 2"):
-            scene.say(host, ProbeReply({}, {}))
+            scene.say(host, ProbeResponse({}, {}))
         scene.wake()
     assert ("consensus", Stalled(("disk",))) in announced
 
@@ -364,7 +366,7 @@ def test_a_thread_that_crashed_with_a_probe_is_probed_again(scene):
     for _ in range(2 * MIN_STALL_MS // PROBE_INTERVAL_MS):
         for host, message in scene.wake():
             if message == Probe():
-                scene.say(host, ProbeReply({}, {}))
+                scene.say(host, ProbeResponse({}, {}))
     assert not scene.supervisor.status()["actors"]["consensus"]["stalled"]
 
 
@@ -375,7 +377,7 @@ def run_checks(scene, count, silent=()):
         sent = scene.wake()
         for host, message in sent:
             if type(message) is Probe and host not in silent:
-                scene.say(host, ProbeReply({}, {}))
+                scene.say(host, ProbeResponse({}, {}))
         rounds.append([(to, message) for to, message in sent if type(message) is not Probe])
     return rounds
 
@@ -385,7 +387,7 @@ def test_a_stall_is_announced_to_the_working_listeners_until_it_ends(scene):
     notices = [(name, Stalled(("disk",))) for name in ("consensus", "frontend")]
     assert run_checks(scene, checks + 2, ["thread 1"]) == [[]] * checks + [notices] * 2
     assert scene.clock.now_ms == started_ms + (checks + 2) * PROBE_INTERVAL_MS
-    scene.say("thread 1", ProbeReply({}, {}))
+    scene.say("thread 1", ProbeResponse({}, {}))
     assert run_checks(scene, 2) == [[("consensus", Stalled(())), ("frontend", Stalled(()))], []]
     assert not any(run_checks(scene, checks + 2, ["thread 2"])), "their mailboxes would fill up"
     assert scene.supervisor.watchdog.stalled == ("consensus", "frontend")
@@ -428,7 +430,7 @@ def test_a_hand_over_that_nobody_requested_is_ignored(scene):
 
 
 def test_injected_stalls_are_reported_until_they_end_or_are_healed(caplog):
-    scene, ok = Scene(InjectedFaults()).bring_up(), ("frontend", Replies(((7, ReplyStatus.OK, b""),)))
+    scene, ok = Scene(InjectedFaults()).bring_up(), ("frontend", Responses(((7, ResponseStatus.OK, b""),)))
     now_ms = scene.clock.now_ms
     assert scene.say("frontend", StallRequest(7, "disk", 1500)) == [ok, ("thread 1", StallHost(now_ms + 1500))]
     assert " 1.5 s" in caplog.text
@@ -440,8 +442,8 @@ def test_injected_stalls_are_reported_until_they_end_or_are_healed(caplog):
     sent = scene.say("frontend", SetFaults(7, {}, end_stalls=True))
     assert dict(sent) == dict([ok], **{"thread 1": StallHost(0), "thread 2": StallHost(0)})
     assert scene.supervisor.status()["faults"] == {}
-    [(_, replies)] = scene.say("frontend", StallRequest(7, "nobody", 1))
-    assert replies.replies[0][1] == ReplyStatus.REFUSED
+    [(_, responses)] = scene.say("frontend", StallRequest(7, "nobody", 1))
+    assert responses.responses[0][1] == ResponseStatus.REFUSED
 
 
 @pytest.mark.parametrize(("links_ms", "check"), [(0, None), (999, 1), (1000, 1), (1001, 2)])

@@ -13,6 +13,7 @@ from tests.unit.bus.host_bench import WAIT_MS, HostBench
 from tests.unit.ports.port_bench import client_port
 from zraft.bus.actor import Actor, ActorSpec
 from zraft.bus.delivery import MAX_BATCH
+from zraft.bus.encoding import pack_bus
 from zraft.bus.mailbox import mailbox_address
 from zraft.bus.slot import monotonic_ms
 from zraft.bus.thread import Host
@@ -28,16 +29,15 @@ from zraft.messages import (
     HostStopped,
     KillActor,
     Probe,
-    ProbeReply,
+    ProbeResponse,
     Propose,
     Recover,
     StallHost,
     StartActor,
-    StatusReply,
     StatusRequest,
+    StatusResponse,
     StopHost,
 )
-from zraft.bus.encoding import pack_bus
 
 
 class Echo(Actor):
@@ -373,9 +373,9 @@ def test_a_crashed_thread_is_replaced_on_the_same_mailboxes(bench):
 def test_status_is_answered_and_the_queue_is_counted(bench):
     bench.start()
     bench.pushes["echo"].send(pack_bus("test", 1, 1, StatusRequest(6)))
-    assert bench.heard()[3] == StatusReply(6, {})
+    assert bench.heard()[3] == StatusResponse(6, {})
     bench.control(Probe())
-    assert bench.told() == ProbeReply({"test": 2, "supervisor": 1}, {"echo": 1, "other": 0})
+    assert bench.told() == ProbeResponse({"test": 2, "supervisor": 1}, {"echo": 1, "other": 0})
 
 
 def test_a_long_batch_reports_progress(bench, monkeypatch):
@@ -392,14 +392,14 @@ def test_a_stalled_actor_is_not_replaced_before_its_stall_ends(bench):
     bench.control(Probe())
     assert not bench.pulls["supervisor"].poll(200)
     bench.control(StallHost(0))
-    assert [type(bench.told()), type(bench.told())] == [ActorDied, ProbeReply]
+    assert [type(bench.told()), type(bench.told())] == [ActorDied, ProbeResponse]
 
 
 def test_a_stall_ends_by_itself(bench):
     until_ms = monotonic_ms() + 100
     bench.control(StallHost(until_ms))
     bench.control(Probe())
-    assert type(bench.told()) is ProbeReply
+    assert type(bench.told()) is ProbeResponse
     assert monotonic_ms() >= until_ms
 
 

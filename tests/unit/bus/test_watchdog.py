@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.fake_bus import FakeContext
 from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS, Watchdog
-from zraft.messages import HostBusy, Probe, ProbeReply
+from zraft.messages import HostBusy, Probe, ProbeResponse
 
 CHECKS = MIN_STALL_MS // PROBE_INTERVAL_MS
 
@@ -23,7 +23,7 @@ def watchdog(bus):
 
 def check(watchdog, times=1):
     for _ in range(times):
-        watchdog.on_probe_reply("healthy", ProbeReply({"applier": 7}, {"consensus": 3}))
+        watchdog.on_probe_response("healthy", ProbeResponse({"applier": 7}, {"consensus": 3}))
         before = watchdog.stalled
         watchdog.check()
         watchdog.log_changes(before)
@@ -35,7 +35,7 @@ def test_a_silent_host_is_stalled_until_it_responds(watchdog, bus, caplog):
     assert check(watchdog) == check(watchdog, 100) == ("applier",)
     assert bus.taken_for("silent") == [Probe()]
     assert watchdog.status_of("applier") == {"messages": 0, "queue": 7, "stalled": True}
-    watchdog.on_probe_reply("silent", ProbeReply({"consensus": 3}, {"applier": 7}))
+    watchdog.on_probe_response("silent", ProbeResponse({"consensus": 3}, {"applier": 7}))
     assert check(watchdog) == ()
     assert watchdog.status_of("applier") == {"messages": 7, "queue": 0, "stalled": False}
     assert [caplog.text.count(text) for text in ("applier is stalled", "applier has recovered")] == [1, 1]
@@ -71,9 +71,9 @@ def test_a_stall_time_between_two_checks_is_rounded_up(bus, caplog):
 def test_traffic_is_sampled_when_the_last_host_responds(watchdog, bus):
     before_ms = watchdog.sampled_ms
     bus.clock.now_ms += 10
-    watchdog.on_probe_reply("healthy", ProbeReply({"applier": 7}, {}))
+    watchdog.on_probe_response("healthy", ProbeResponse({"applier": 7}, {}))
     assert (watchdog.sampled_ms, watchdog.status_of("applier")["queue"]) == (before_ms, 0)
-    watchdog.on_probe_reply("silent", ProbeReply({"applier": 4}, {"applier": 2}))
+    watchdog.on_probe_response("silent", ProbeResponse({"applier": 4}, {"applier": 2}))
     assert (watchdog.sampled_ms, watchdog.status_of("applier")["queue"]) == (before_ms + 10, 9)
     bus.clock.now_ms += 10
     watchdog.check()

@@ -10,6 +10,8 @@ from html.parser import HTMLParser
 import pytest
 
 from tests.wording import mentions
+from zraft.chaos.checker.history import RecordedOperation
+from zraft.chaos.checker.linearizability import check
 from zraft.chaos.injector import Injected
 from zraft.chaos.recorder import Recorder
 from zraft.chaos.report import render
@@ -17,8 +19,6 @@ from zraft.chaos.result import make_result
 from zraft.chaos.runner import ChaosPlan, Observations
 from zraft.chaos.schedule import KINDS
 from zraft.chaos.watch import Sample
-from zraft.chaos.checker.history import RecordedOperation
-from zraft.chaos.checker.linearizability import check
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 OPTIONS = (

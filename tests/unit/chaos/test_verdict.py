@@ -3,9 +3,9 @@
 import pytest
 
 from zraft.chaos import statistics, verdict
+from zraft.chaos.checker.history import RecordedOperation
 from zraft.chaos.repairs import Repair
 from zraft.chaos.verdict import CheckResult, FinalState, Holds, damage_repaired
-from zraft.chaos.checker.history import RecordedOperation
 
 
 def write(key, outcome, op="set", result=None, ret=1.0):

@@ -18,13 +18,13 @@ from tests.unit.cli.programs import run_cluster as run
 from tests.wording import facts, mentions
 from zraft.cli.cluster import Row, Screen
 from zraft.cli.shared.program import how_to_run
-from zraft.node.config import load_config
 from zraft.errors import ConfigError
 from zraft.local import process as processes
 from zraft.local.cluster import Cluster
 from zraft.local.configs import NODES, render
 from zraft.local.ports import PortReservation
 from zraft.local.process import NodeProcess, Signals, stop_all
+from zraft.node.config import load_config
 
 pytestmark = pytest.mark.slow
 
@@ -155,7 +155,7 @@ def test_nodes_and_next_steps_are_shown_until_ctrl_c(configs, scripts, client, m
     assert "zraft-cli -c " in result.stdout
     assert " set greeting hello\n" in result.stdout
     assert f"    kill -9 {running.started[0].pid} " in result.stdout
-    assert result.stdout.endswith("zraft-cluster: ending n1, n2, n3\nzraft-cluster: ended\n")
+    assert result.stdout.endswith("zraft-cluster: stopping n1, n2, n3\nzraft-cluster: ended\n")
     assert [node.how_it_ended() for node in running.started] == ["killed by SIGTERM"] * 3
     assert client.made_with[0][0] == ("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102", "tcp://127.0.0.1:7103")
     assert (configs / "var" / "n1.log").read_text() == "up\n"
@@ -172,7 +172,7 @@ def test_a_crashed_node_is_reported_and_not_restarted(configs, scripts, client, 
     assert result.exit_code == 0, result.output
     assert result.stdout.count("n2 killed by SIGKILL\n    to start it again: ") == 1
     assert len(running.started) == 3
-    assert "zraft-cluster: ending n1, n3\n" in result.stdout
+    assert "zraft-cluster: stopping n1, n3\n" in result.stdout
 
 
 def test_members_have_changed_since_the_configurations_were_written(configs, scripts, client, monkeypatch):
@@ -190,7 +190,7 @@ def test_members_have_changed_since_the_configurations_were_written(configs, scr
     assert "n2 killed by" not in result.stdout and "n1 was removed" not in result.stdout
     assert len(re.findall(facts("n5 ... member ... not running ... start ... remove"), result.stdout)) == 1
     assert "n5: not running\n" in result.stdout
-    assert result.stdout.endswith("zraft-cluster: ending n1, n4\nzraft-cluster: ended\n")
+    assert result.stdout.endswith("zraft-cluster: stopping n1, n4\nzraft-cluster: ended\n")
 
 
 def test_closing_the_output_stops_the_nodes(tmp_path):

@@ -5,9 +5,9 @@ import socket
 import pytest
 
 from tests.unit.cli.programs import run_cluster
-from zraft.node.config import load_config
 from zraft.local import gateway_ports
 from zraft.local.configs import write_configs
+from zraft.node.config import load_config
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 from zraft.client.core.outbox import split_request_id
 from zraft.protocol.codec import Op, decode_command, pack_command
-from zraft.protocol.wire import RequestKind
+from zraft.protocol.kinds import RequestKind
 
 
 def single_id(request_id):

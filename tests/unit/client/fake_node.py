@@ -8,8 +8,16 @@ import zmq
 
 from tests.unit.client.batches import singles
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_query, encode_result
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import (
+    ResponseStatus,
+    TermReport,
+    cluster_text,
+    pack_responses,
+    pack_term_report,
+    unpack_requests,
+)
 from zraft.statemachine.machine import StateMachine
-from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, cluster_text, pack_replies, pack_statement, unpack_requests
 
 
 class Store:
@@ -108,13 +116,13 @@ class FakeNode:
                     is_ours = True
                 before = len(self.items)
                 if is_ours:
-                    replies = [reply for item in items if (reply := self._answer(item)) is not None]
+                    responses = [response for item in items if (response := self._answer(item)) is not None]
                 else:
                     body = cluster_text(self.store.cluster_id).encode()
-                    replies = [(request_id, ReplyStatus.OTHER_CLUSTER, body) for request_id, _, _ in items]
+                    responses = [(request_id, ResponseStatus.OTHER_CLUSTER, body) for request_id, _, _ in items]
                 self.frames += len(self.items) > before
-                if replies:
-                    self._router.send_multipart([identity, pack_replies(self.life, replies)])
+                if responses:
+                    self._router.send_multipart([identity, pack_responses(self.life, responses)])
         self._router.close()
         self._context.term()
 
@@ -122,9 +130,9 @@ class FakeNode:
         request_id, kind, body = item
         if kind == RequestKind.ENDPOINTS:
             self.asked += 1
-            return request_id, ReplyStatus.OK, json.dumps(self.members).encode()
+            return request_id, ResponseStatus.OK, json.dumps(self.members).encode()
         if kind == RequestKind.TERM:
-            return request_id, ReplyStatus.OK, pack_statement(Statement(self.store.cluster_id, 1, 1))
+            return request_id, ResponseStatus.OK, pack_term_report(TermReport(self.store.cluster_id, 1, 1))
         self.items.append(item)
         answer = self.intercept(item)
         if answer is self.DROP:
@@ -132,15 +140,15 @@ class FakeNode:
         if answer is not None:
             return (request_id, *answer)
         if kind == RequestKind.WRITE:
-            return request_id, ReplyStatus.OK, self.store.write(body)
+            return request_id, ResponseStatus.OK, self.store.write(body)
         if kind in (RequestKind.COMMAND, RequestKind.READ_HERE) and self.store.level == 1:
-            return request_id, ReplyStatus.INVALID, f"no request of kind {kind} in this version".encode()
+            return request_id, ResponseStatus.INVALID, f"no request of kind {kind} in this version".encode()
         if kind == RequestKind.COMMAND:
-            return request_id, ReplyStatus.OK, self.store.write(body)
+            return request_id, ResponseStatus.OK, self.store.write(body)
         if kind in (RequestKind.READ, RequestKind.READ_HERE, RequestKind.WATCH):
             time.sleep(0.002 * (kind == RequestKind.WATCH))  # a node may send an empty batch at any time
-            return request_id, ReplyStatus.OK, self.store.read(body)
+            return request_id, ResponseStatus.OK, self.store.read(body)
         if kind == RequestKind.STATUS:
             report = {"node": self.name, "role": "leader", "term": 1}
-            return request_id, ReplyStatus.OK, json.dumps(report).encode()
-        return request_id, ReplyStatus.OK, b""
+            return request_id, ResponseStatus.OK, json.dumps(report).encode()
+        return request_id, ResponseStatus.OK, b""

@@ -8,12 +8,13 @@ from tests.unit.client.batches import singles
 from zraft.client import requests
 from zraft.client.core.core import ClientCore
 from zraft.protocol.codec import Op, ResultCode, decode_command, encode_result
-from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, TermReport, pack_responses, pack_term_report, unpack_requests
 
 CLUSTER = 7
 
 A, B, C = (f"tcp://127.0.0.1:{port}" for port in (7101, 7102, 7103))
-NOT_LEADER, BUSY, UNKNOWN = ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.UNKNOWN
+NOT_LEADER, BUSY, UNKNOWN = ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.UNKNOWN
 
 
 class SentAttempt(NamedTuple):
@@ -143,8 +144,8 @@ class Script:
     def _answer_cluster(self, endpoint, request_id):
         cluster = self.cluster_at.get(endpoint, CLUSTER)
         if cluster is not None:
-            body = pack_statement(Statement(cluster, 1, 1)) if cluster else b""
-            frame = pack_replies(self.life.setdefault(endpoint, 9), [(request_id, int(ReplyStatus.OK), body)])
+            body = pack_term_report(TermReport(cluster, 1, 1)) if cluster else b""
+            frame = pack_responses(self.life.setdefault(endpoint, 9), [(request_id, int(ResponseStatus.OK), body)])
             self.core.on_frame(endpoint, frame, self.now)
             self.spare += self.core.dropped_endpoints()
 
@@ -156,23 +157,23 @@ class Script:
             self.held.append((endpoint, request_id))
 
     def answer_endpoints(self, endpoint, request_id):
-        answer = self.members_answer or (ReplyStatus.OK, json.dumps(self.members.get(endpoint, [])).encode())
-        frame = pack_replies(self.life.setdefault(endpoint, 9), [(request_id, int(answer[0]), answer[1])])
+        answer = self.members_answer or (ResponseStatus.OK, json.dumps(self.members.get(endpoint, [])).encode())
+        frame = pack_responses(self.life.setdefault(endpoint, 9), [(request_id, int(answer[0]), answer[1])])
         self.core.on_frame(endpoint, frame, self.now)
 
-    def reply(self, attempt, status=ReplyStatus.OK, body=b""):
+    def response(self, attempt, status=ResponseStatus.OK, body=b""):
         self.reply_all([(attempt, status, body)])
 
     def reply_all(self, answers):
         """Deliver several responses from one endpoint in a single frame."""
         endpoint = answers[0][0].endpoint
         items = [(attempt.id, int(status), body) for attempt, status, body in answers]
-        self.core.on_frame(endpoint, pack_replies(self.life.setdefault(endpoint, 9), items), self.now)
+        self.core.on_frame(endpoint, pack_responses(self.life.setdefault(endpoint, 9), items), self.now)
 
     def sign_of_life(self, endpoint):
         """Deliver a response whose request id is higher than that of every pending attempt."""
         later = self.core._outbox.new_request_id()
-        self.core.on_frame(endpoint, pack_replies(self.life[endpoint], [(later << 10, 0, b"")]), self.now)
+        self.core.on_frame(endpoint, pack_responses(self.life[endpoint], [(later << 10, 0, b"")]), self.now)
 
     def elect(self, endpoint):
         """Keep the old leader silent until `endpoint` is probed and responds as leader. Return what is sent next."""
@@ -181,22 +182,22 @@ class Script:
             for attempt in probes:
                 assert (attempt.kind, len(attempt.body)) == (RequestKind.READ, 4), "nothing else is sent twice"
                 if attempt.endpoint == endpoint:
-                    self.reply(attempt, body=ok(None, 1))
+                    self.response(attempt, body=ok(None, 1))
                     return self.sent()
-                self.reply(attempt, NOT_LEADER)
+                self.response(attempt, NOT_LEADER)
         raise AssertionError(f"{endpoint} was not asked")
 
     def open_session(self, attempts):
         """Respond to the request for a session, which must be the only one, and return what is sent next."""
         (opening,) = attempts
         assert opening.command == (0, 0, 0, Op.OPEN_SESSION, ())
-        self.reply(opening, body=ok(next(self.sessions)))
+        self.response(opening, body=ok(next(self.sessions)))
         return self.sent()
 
     def with_session(self):
         """Open a session with A as the leader, and return this script."""
         outcome = self.set()
         (attempt,) = self.open_session(self.sent())
-        self.reply(attempt, body=ok(1))
+        self.response(attempt, body=ok(1))
         assert outcome.value == 1
         return self

@@ -12,7 +12,8 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.wording import facts
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 
 pytestmark = pytest.mark.slow
 
@@ -55,15 +56,15 @@ async def test_a_batch_keeps_its_order_and_raises_its_first_error(node):
         values = {b"first": b"1", b"second": b"2", b"third": b"3"}
         await client.set_many({})
         await client.set_many(values)
-        scripted = {b"first": [(ReplyStatus.BUSY, b"")]}  # the other responses overtake its retry
+        scripted = {b"first": [(ResponseStatus.BUSY, b"")]}  # the other responses overtake its retry
         node.intercept = lambda item: next(
             (todo.pop(0) for key, todo in scripted.items() if key in item[2] and todo), None
         )
         assert await client.get_many(values) == list(values.values())
         assert not scripted[b"first"]
 
-        scripted[b"first"] = [(ReplyStatus.BUSY, b""), (ReplyStatus.INVALID, b"the first error")]
-        scripted[b"third"] = [(ReplyStatus.INVALID, b"a later error")]
+        scripted[b"first"] = [(ResponseStatus.BUSY, b""), (ResponseStatus.INVALID, b"the first error")]
+        scripted[b"third"] = [(ResponseStatus.INVALID, b"a later error")]
         with pytest.raises(zraft.InvalidRequest, match="the first error"):
             await client.get_many(values)
 

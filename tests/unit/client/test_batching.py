@@ -16,7 +16,8 @@ from zraft.protocol.codec import (
     encode_result,
     encode_revisions,
 )
-from zraft.protocol.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, pack_responses, unpack_requests
 
 
 class Batches(Script):
@@ -44,7 +45,7 @@ class Batches(Script):
         return item
 
     def answer(self, item, status, body=b"", endpoint=A):
-        frame = pack_replies(self.life[endpoint], [(item[0], int(status), body)])
+        frame = pack_responses(self.life[endpoint], [(item[0], int(status), body)])
         self.core.on_frame(endpoint, frame, self.now)
 
 
@@ -78,7 +79,7 @@ def test_queued_writes_form_one_command_with_individual_results(script):
     session, first, acknowledged, op, (commands,) = decode_command(item[2])
     assert (session, first, acknowledged, op) == (1000, 2, 1, Op.BATCH)
     assert commands == ((Op.SET, b"a", b"1"), (Op.DELETE, b"b"), (Op.CAS, b"c", None, b"3"))
-    script.answer(item, ReplyStatus.OK, OF_THREE)
+    script.answer(item, ResponseStatus.OK, OF_THREE)
     assert values(outcomes) == [7, False, True]
     script.set()
     assert decode_command(script.item()[2])[1:4] == (5, 4, Op.SET), "a single write is not batched"
@@ -101,7 +102,7 @@ def test_a_batch_is_retried_with_the_same_sequence_numbers(script, status):
     again = script.item(there)
     assert again[0] != item[0] and numbers(again) == numbers(item) == [2, 3, 4]
     assert decode_command(again[2]) == decode_command(item[2])
-    script.answer(again, ReplyStatus.OK, OF_THREE, there)
+    script.answer(again, ResponseStatus.OK, OF_THREE, there)
     assert values(outcomes) == [7, False, True]
 
 
@@ -116,20 +117,20 @@ def test_errors_distinguish_a_rejected_batch_from_an_unknown_outcome():
 
 def test_a_batch_from_an_expired_session_is_retried_in_a_new_session(script):
     outcomes = three(script)
-    script.answer(script.item(), ReplyStatus.OK, encode_result(ResultCode.SESSION_UNKNOWN))
+    script.answer(script.item(), ResponseStatus.OK, encode_result(ResultCode.SESSION_UNKNOWN))
     opening = script.item()
     assert decode_command(opening[2])[3] == Op.OPEN_SESSION
-    script.answer(opening, ReplyStatus.OK, ok(1001))
+    script.answer(opening, ResponseStatus.OK, ok(1001))
     again = script.item()
     assert decode_command(again[2])[:4] == (1001, 1, 0, Op.BATCH)
-    script.answer(again, ReplyStatus.OK, OF_THREE)
+    script.answer(again, ResponseStatus.OK, OF_THREE)
     assert values(outcomes) == [7, False, True]
 
 
 def test_an_invalid_command_does_not_fail_the_rest_of_its_batch(script):
     first, second, third = three(script)
     bad = encode_result(ResultCode.BAD_COMMAND, "no such thing")
-    script.answer(script.item(), ReplyStatus.OK, ok([ok(7), bad, ok(True, 8)]))
+    script.answer(script.item(), ResponseStatus.OK, ok([ok(7), bad, ok(True, 8)]))
     assert values([first, third]) == [7, True]
     assert isinstance(second.error, InvalidRequest) and "no such thing" in str(second.error)
 
@@ -139,7 +140,7 @@ def test_an_invalid_command_does_not_fail_the_rest_of_its_batch(script):
 )
 def test_a_malformed_batch_result_makes_every_outcome_unknown(script, body):
     outcomes = three(script)
-    script.answer(script.item(), ReplyStatus.OK, body)
+    script.answer(script.item(), ResponseStatus.OK, body)
     assert all(isinstance(outcome.error, OutcomeUnknown) and outcome.times == 1 for outcome in outcomes)
 
 
@@ -147,7 +148,7 @@ def test_responses_to_unknown_request_ids_are_harmless(script):
     outcomes = three(script)
     item = script.item()
     script.answer((item[0] + 5, 0, b""), NOT_LEADER)  # as if the batch had eight calls
-    script.answer((single_id(1 << 40), 0, b""), ReplyStatus.OK, ok(1))
+    script.answer((single_id(1 << 40), 0, b""), ResponseStatus.OK, ok(1))
     script.now += 0.2
     again = script.items(None)
     assert len(again) <= 1 and all(outcome.error is None for outcome in outcomes)
@@ -186,7 +187,7 @@ def test_a_late_response_to_a_retried_batch_is_accepted(script):
         script.now += 0.1
         script.items(None)
         script.sign_of_life(A)
-    script.answer(item, ReplyStatus.OK, OF_THREE)
+    script.answer(item, ResponseStatus.OK, OF_THREE)
     assert values(outcomes) == [7, False, True]
 
 
@@ -203,7 +204,7 @@ def test_each_set_in_a_batch_gets_its_own_revision(script, resent):
         script.sign_of_life(A)
     answer = encode_result(ResultCode.OK, encode_revisions(100_000, 4))
     for _ in range(2):  # the duplicate is ignored
-        script.answer(item, ReplyStatus.OK, answer)
+        script.answer(item, ResponseStatus.OK, answer)
     assert values([outcomes[0], *outcomes[2:]]) == [100_000, 100_002, 100_003] and not outcomes[1].times
     script.set()
     (item,) = script.items(None)

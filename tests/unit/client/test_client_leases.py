@@ -12,8 +12,9 @@ from tests.wording import facts
 from zraft.client.leases import HeldLease, KeptLease, KeptLeases
 from zraft.errors import PermissionDenied
 from zraft.protocol.codec import Op, ResultCode, encode_result
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.txn import get, key, put
-from zraft.protocol.wire import ReplyStatus, RequestKind
 
 
 class Scene:
@@ -50,7 +51,7 @@ def test_a_lease_is_renewed_three_times_per_ttl(scene):
     for expected in (3.3, 6.7, 10.0, 13.3):
         attempt, at = scene.next_renewal()
         assert at == expected
-        scene.script.reply(attempt, body=ok([10_000], 5))
+        scene.script.response(attempt, body=ok([10_000], 5))
     assert scene.lost_at == []
 
 
@@ -83,7 +84,7 @@ def test_leases_are_renewed_several_at_a_time():
 def test_validity_counts_from_the_send_time_of_the_last_acknowledged_renewal(scene):
     attempt, _ = scene.next_renewal()
     scene.wait(0.09)
-    scene.script.reply(attempt, body=ok([10_000], 5))
+    scene.script.response(attempt, body=ok([10_000], 5))
     assert scene.lease.valid_until == pytest.approx(scene.begin + 13.33, abs=0.01)
     scene.script.down = {A, *scene.script.core.endpoints}
     scene.wait(20.0)
@@ -94,7 +95,7 @@ def test_validity_counts_from_the_send_time_of_the_last_acknowledged_renewal(sce
 def test_system_suspend_counts_against_the_ttl(scene):
     attempt, _ = scene.next_renewal()
     scene.slept += 4.0  # before the answer
-    scene.script.reply(attempt, body=ok([10_000], 5))
+    scene.script.response(attempt, body=ok([10_000], 5))
     assert scene.lease.valid_until == pytest.approx(scene.begin + 3.33 + 10.0 - 4.0, abs=0.01)
     scene.slept += 6.0
     assert scene.lease.valid_until <= scene.script.now
@@ -104,17 +105,17 @@ def test_system_suspend_counts_against_the_ttl(scene):
 
 def test_a_lease_that_the_cluster_does_not_know_is_lost_at_once(scene):
     attempt, at = scene.next_renewal()
-    scene.script.reply(attempt, body=ok([0], 5))
+    scene.script.response(attempt, body=ok([0], 5))
     scene.wait(0.0)
     assert scene.lost_at == [pytest.approx(at, abs=0.1)]
 
 
 def test_a_failed_renewal_is_retried(scene):
     attempt, _ = scene.next_renewal()
-    scene.script.reply(attempt, ReplyStatus.REFUSED, b"no")
+    scene.script.response(attempt, ResponseStatus.REFUSED, b"no")
     attempt, at = scene.next_renewal()
     assert at == 4.3
-    scene.script.reply(attempt, body=ok([10_000], 5))
+    scene.script.response(attempt, body=ok([10_000], 5))
     assert scene.next_renewal()[1] == 7.7
     assert scene.lost_at == []
 
@@ -122,7 +123,7 @@ def test_a_failed_renewal_is_retried(scene):
 def test_an_unwanted_lease_is_left_to_expire(scene):
     attempt, _ = scene.next_renewal()
     scene.lease.unwanted = True
-    scene.script.reply(attempt, body=ok([10_000], 5))
+    scene.script.response(attempt, body=ok([10_000], 5))
     assert scene.wait(20.0) == []
     assert scene.lost_at == []
 
@@ -131,7 +132,7 @@ def test_a_lease_is_not_renewed_in_a_replacement_cluster(scene):
     """In the new cluster, the same id may belong to another client."""
     attempt, _ = scene.next_renewal()
     scene.script.cluster_at = dict.fromkeys(scene.script.core.endpoints, CLUSTER + 1)
-    scene.script.reply(attempt, ReplyStatus.OTHER_CLUSTER, b"")
+    scene.script.response(attempt, ResponseStatus.OTHER_CLUSTER, b"")
     attempts = scene.wait(9.0)
     assert len(scene.lost_at) == 1
     assert [
@@ -231,7 +232,7 @@ def test_the_lease_unknown_code_raises_lease_not_found():
     script = Script().with_session()
     outcome = script.submit(zraft.client.leases.revoke(7))
     (attempt,) = script.sent()
-    script.reply(attempt, body=encode_result(ResultCode.LEASE_UNKNOWN, 7))
+    script.response(attempt, body=encode_result(ResultCode.LEASE_UNKNOWN, 7))
     assert type(outcome.error) is zraft.LeaseNotFound
 
 

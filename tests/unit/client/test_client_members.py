@@ -13,7 +13,8 @@ from tests.unit.eventually import eventually
 from tests.wording import facts
 from zraft.client.sockets import Sockets
 from zraft.diagnosis import most_authoritative
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +52,7 @@ def changes(node):
 
 
 def test_each_membership_change_sends_the_expected_request(ask):
-    with leader_that_answers(ReplyStatus.OK, b'{"index": 17}') as leader, FakeNode(name="n4") as new:
+    with leader_that_answers(ResponseStatus.OK, b'{"index": 17}') as leader, FakeNode(name="n4") as new:
         at = {"peer": PEER, "client": new.endpoint}
         calls = [
             lambda client: client.add_member("n4", PEER, new.endpoint),
@@ -76,19 +77,19 @@ def test_each_membership_change_sends_the_expected_request(ask):
 def test_a_rejected_change_reports_the_reason_from_the_leader(ask):
     reason = "n2 is not a member"
     refused = pytest.raises(zraft.InvalidRequest, match=f"^members remove: {reason}$")
-    with leader_that_answers(ReplyStatus.REFUSED, reason.encode()) as leader, refused:
+    with leader_that_answers(ResponseStatus.REFUSED, reason.encode()) as leader, refused:
         ask([leader.endpoint], lambda client: client.remove_member("n2"))
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"index": null}', b"\xff"])
 def test_a_malformed_response_is_an_unknown_outcome(ask, body):
     unknown = pytest.raises(zraft.OutcomeUnknown, match="malformed response")
-    with leader_that_answers(ReplyStatus.OK, body) as leader, unknown:
+    with leader_that_answers(ResponseStatus.OK, body) as leader, unknown:
         ask([leader.endpoint], lambda client: client.remove_member("n2"))
 
 
 def test_adding_a_member_fails_if_another_node_has_its_address(ask):
-    with leader_that_answers(ReplyStatus.OK, b'{"index": 1}') as leader, FakeNode(name="n2") as other:
+    with leader_that_answers(ResponseStatus.OK, b'{"index": 1}') as leader, FakeNode(name="n2") as other:
         at = {"peer": PEER, "client": other.endpoint}
         for call in (
             lambda client: client.add_member("n4", PEER, other.endpoint),
@@ -101,7 +102,7 @@ def test_adding_a_member_fails_if_another_node_has_its_address(ask):
 
 def test_adding_an_unreachable_member_fails_fast(ask, monkeypatch):
     monkeypatch.setattr("zraft.client.requests.NEW_MEMBER_SECONDS", 0.2)
-    with leader_that_answers(ReplyStatus.OK, b'{"index": 1}') as leader:
+    with leader_that_answers(ResponseStatus.OK, b'{"index": 1}') as leader:
         with FakeNode() as gone:
             pass
         start = time.monotonic()
@@ -136,7 +137,7 @@ def report(node, role, term, members, commit_index=5):
 
 
 def set_status(node, status):
-    answer = (int(ReplyStatus.OK), json.dumps(status).encode())
+    answer = (int(ResponseStatus.OK), json.dumps(status).encode())
     node.intercept = lambda item: answer if item[1] == RequestKind.STATUS else None
 
 

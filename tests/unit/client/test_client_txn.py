@@ -10,8 +10,9 @@ from tests.wording import facts
 from zraft import txn
 from zraft.client.txn import transaction
 from zraft.protocol.codec import Op
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.txn import between, delete, entry, get, key, prefix, put
-from zraft.protocol.wire import ReplyStatus, RequestKind
 
 
 def test_exactly_one_branch_is_executed(client):
@@ -145,7 +146,7 @@ def test_unsupported_names_the_outdated_node(node, client):
     with pytest.raises(zraft.Unsupported, match=facts(f"txn: {node.endpoint} ... older version ... upgrade")):
         client.txn([], [put("a", "2")])
     node.intercept = lambda item: (
-        (ReplyStatus.REFUSED, b"n3 runs an older version") if item[1] == RequestKind.COMMAND else None
+        (ResponseStatus.REFUSED, b"n3 runs an older version") if item[1] == RequestKind.COMMAND else None
     )
     with pytest.raises(zraft.Unsupported, match="txn: n3 runs an older version"):
         client.txn([], [put("a", "2")])
@@ -185,7 +186,7 @@ def test_new_commands_are_not_batched_with_basic_writes(script):
 def test_a_rejection_does_not_settle_an_earlier_attempt(script):
     """The previous leader may have appended the first attempt, which can still be committed."""
     outcome = script.submit(put_something())
-    script.reply(script.next_attempt(), ReplyStatus.UNKNOWN)
-    script.reply(script.next_attempt(), ReplyStatus.REFUSED, b"n3 runs an older version")
+    script.response(script.next_attempt(), ResponseStatus.UNKNOWN)
+    script.response(script.next_attempt(), ResponseStatus.REFUSED, b"n3 runs an older version")
     assert type(outcome.error) is zraft.OutcomeUnknown
     assert "n3 runs an older version" in str(outcome.error)

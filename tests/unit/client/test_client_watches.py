@@ -10,8 +10,8 @@ from tests.unit.client.fake_node import FakeNode, Store
 from tests.wording import facts
 from zraft.client.values import Change, ChangeBatch
 from zraft.client.watch import WatchPosition
+from zraft.protocol.kinds import RequestKind
 from zraft.txn import between, delete, put
-from zraft.protocol.wire import RequestKind
 
 
 def take(watch, count):

@@ -24,7 +24,7 @@ def test_a_lost_and_a_regained_connection_are_logged_once(caplog, request_):
     (lost,) = caplog.records
     assert lost.levelname == "WARNING" and mentions(lost.message, "lost ... connection ... tcp://")
     script.down = set()
-    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.response(script.next_attempt(), body=ok(None, 1))
     _, regained = caplog.records
     assert regained.levelname == "INFO" and regained.message.startswith("regained the connection")
 
@@ -32,6 +32,6 @@ def test_a_lost_and_a_regained_connection_are_logged_once(caplog, request_):
 def test_the_first_connection_and_a_redirect_are_not_logged(caplog):
     script = Script().with_session()
     outcome = script.get()
-    script.reply(script.next_attempt(), NOT_LEADER, B.encode())
-    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.response(script.next_attempt(), NOT_LEADER, B.encode())
+    script.response(script.next_attempt(), body=ok(None, 1))
     assert outcome.times == 1 and caplog.records == []

@@ -3,11 +3,11 @@
 import pytest
 
 from tests.unit.client.scripted_cluster import BUSY, A, Script, ok
-from zraft.client.leases import renew
 from zraft.client.core.byte_window import MAX_WINDOW_BYTES
 from zraft.client.core.route import MAX_IN_FLIGHT
+from zraft.client.leases import renew
 from zraft.protocol.codec import Op
-from zraft.protocol.wire import RequestKind
+from zraft.protocol.kinds import RequestKind
 
 QUARTER = bytes(MAX_WINDOW_BYTES // 4)
 
@@ -29,7 +29,7 @@ def test_bytes_in_flight_are_bounded_but_reads_go_on(script):
     assert write(script, b"small", 1) == [], "writes keep their order"
     script.get()
     assert script.next_attempt().kind == RequestKind.READ
-    script.reply(attempts[0], body=ok(2))
+    script.response(attempts[0], body=ok(2))
     assert script.next_attempt().number == 6
 
 
@@ -52,7 +52,7 @@ def test_one_write_is_retried_if_all_were_rejected(script):
 
 @pytest.mark.parametrize(("value", "count"), [(QUARTER, 10), (b"v", MAX_IN_FLIGHT + 10)], ids=["bytes", "requests"])
 def test_a_renewal_overtakes_a_full_window_and_a_backoff(script, value, count):
-    script.reply(write(script, value, count)[-1], BUSY)
+    script.response(write(script, value, count)[-1], BUSY)
     script.submit(renew(7))
     script.submit(renew(8))
     (batch,) = script.sent()
@@ -63,7 +63,7 @@ def test_requests_are_not_resent_while_earlier_ones_complete(script):
     *queued, lost = write(script, b"v", 20)
     script.sign_of_life(A)
     for attempt in queued:
-        script.reply(attempt, body=ok(2))
+        script.response(attempt, body=ok(2))
         assert script.sent(after=0.3) == []
     resent = []
     for _ in range(4):

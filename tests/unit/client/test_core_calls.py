@@ -10,9 +10,10 @@ from zraft.client.core.route import MAX_PROBES
 from zraft.client.core.session import MAX_CACHED_RESULTS
 from zraft.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.protocol.codec import MAX_KEY_BYTES, Op, ResultCode, encode_result
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_LARGE_VALUE_BYTES
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.txn import prefix
-from zraft.protocol.wire import ReplyStatus, RequestKind
 
 
 def test_the_first_write_opens_a_session():
@@ -21,7 +22,7 @@ def test_the_first_write_opens_a_session():
     (attempt,) = script.open_session(script.sent())
     assert attempt.endpoint == A
     assert attempt.command == (1000, 1, 0, Op.SET, (b"k", b"v1"))
-    script.reply(attempt, body=ok(7))
+    script.response(attempt, body=ok(7))
     assert (outcome.value, outcome.error, outcome.times) == (7, None, 1)
 
 
@@ -39,13 +40,13 @@ def test_a_read_needs_no_session():
     outcome = script.get()
     (attempt,) = script.sent()
     assert attempt.kind == RequestKind.READ
-    script.reply(attempt, body=ok((b"k", b"v", 3, 4, 2), 9))
+    script.response(attempt, body=ok((b"k", b"v", 3, 4, 2), 9))
     assert outcome.value == b"v"
     at_revision = script.submit(requests.get_at_revision(b"k"))
     absent = script.get()
     first, second = script.sent()
-    script.reply(first, body=ok((b"k", b"v", 3, 4, 2), 9))
-    script.reply(second, body=ok(None, 9))
+    script.response(first, body=ok((b"k", b"v", 3, 4, 2), 9))
+    script.response(second, body=ok(None, 9))
     assert at_revision.value == (b"v", 9)
     assert absent.times == 1 and absent.value is None
 
@@ -73,12 +74,12 @@ def test_the_low_water_mark_stays_below_the_lowest_pending_number(script):
         script.set()
     two, three, four, five = script.sent()
     assert [attempt.number for attempt in (two, three, four, five)] == [2, 3, 4, 5]
-    script.reply(four, body=ok(4))
-    script.reply(three, body=ok(3))
+    script.response(four, body=ok(4))
+    script.response(three, body=ok(3))
     script.set()
     (six,) = script.sent()
     assert six.command[:3] == (1000, 6, 1)  # 2 is unanswered
-    script.reply(two, body=ok(2))
+    script.response(two, body=ok(2))
     script.set()
     (seven,) = script.sent()
     assert seven.command[:3] == (1000, 7, 4)  # 5 is unanswered
@@ -94,7 +95,7 @@ def test_an_abandoned_write_releases_the_low_water_mark(script):
     assert isinstance(late.error, OutcomeUnknown)
     script.set()
     assert script.sent()[0].command[:3] == (1000, 3, 2)
-    script.reply(two, body=ok(2))  # too late
+    script.response(two, body=ok(2))  # too late
     assert late.times == 1
 
 
@@ -126,7 +127,7 @@ def test_numbers_stay_within_the_window_above_the_low_water_mark(script):
     assert len(attempts) == MAX_CACHED_RESULTS
     script.reply_all([(attempt, 0, ok(1)) for attempt in attempts[1:]])
     assert script.sent() == []  # one response is missing, and nodes must cache all results above it
-    script.reply(attempts[0], body=ok(1))
+    script.response(attempts[0], body=ok(1))
     (first, *rest) = script.sent()
     assert len(rest) == 9
     assert first.number - first.command[2] == 1
@@ -138,7 +139,7 @@ def test_an_unproven_leader_gets_few_requests_until_it_answers_one():
         script.get()
     attempts = script.sent()
     assert len(attempts) == MAX_PROBES
-    script.reply(attempts[0], body=ok(None, 1))
+    script.response(attempts[0], body=ok(None, 1))
     assert len(script.sent()) == 50
 
 
@@ -176,9 +177,9 @@ def test_an_invalid_request_is_not_retried(script):
     by_node, by_machine, refused = script.set(), script.set(), script.submit(requests.transfer_leadership("n9"))
     attempts = {attempt.body: attempt for attempt in script.sent()}
     two, three, transfer = sorted(attempts.values(), key=lambda attempt: (attempt.kind, attempt.id))
-    script.reply(two, ReplyStatus.INVALID, b"too large")
-    script.reply(three, body=encode_result(ResultCode.BAD_COMMAND, "no such op"))
-    script.reply(transfer, ReplyStatus.REFUSED, b"n9 is not a member")
+    script.response(two, ResponseStatus.INVALID, b"too large")
+    script.response(three, body=encode_result(ResultCode.BAD_COMMAND, "no such op"))
+    script.response(transfer, ResponseStatus.REFUSED, b"n9 is not a member")
     for outcome, text in ((by_node, "too large"), (by_machine, "no such op"), (refused, "n9 is not a member")):
         assert isinstance(outcome.error, InvalidRequest)
         assert text in str(outcome.error)
@@ -197,7 +198,7 @@ def test_close_fails_pending_and_later_calls_and_closes_the_session(script):
     (closing,) = script.sent()
     assert closing.command == (1000, 3, 2, Op.CLOSE_SESSION, ())
     assert not closed
-    script.reply(closing, body=ok())
+    script.response(closing, body=ok())
     assert closed == [True]
     assert script.core.next_wakeup(script.now) is None or script.sent(after=1.0) == []
 

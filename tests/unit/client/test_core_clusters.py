@@ -13,8 +13,9 @@ from zraft.client.core.link import REFUSED_GRACE_SECONDS
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted, OutcomeUnknown, Unavailable
 from zraft.protocol.codec import Op
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_SIGNED
-from zraft.protocol.wire import ReplyStatus, RequestKind, cluster_text
+from zraft.protocol.wire.clients import ResponseStatus, cluster_text
 
 D = "tcp://127.0.0.1:7104"
 NEXT = 8
@@ -34,7 +35,7 @@ class Clusters(Script):
         there = self.cluster_at.get(attempt.endpoint, CLUSTER)
         if attempt.cluster == there:
             return False
-        self.reply(attempt, ReplyStatus.OTHER_CLUSTER, cluster_text(there or 0).encode())
+        self.response(attempt, ResponseStatus.OTHER_CLUSTER, cluster_text(there or 0).encode())
         return True
 
     def next_accepted(self, within=0.5):
@@ -49,7 +50,7 @@ class Clusters(Script):
         while read.times == 0:
             for attempt in self.sent(after=0.01):
                 if not self.is_refused(attempt) and attempt.kind == RequestKind.READ:
-                    self.reply(attempt, body=ok(None, 9))
+                    self.response(attempt, body=ok(None, 9))
 
     def begin_watching(self, since):
         position = WatchPosition(b"k", False, since)
@@ -57,7 +58,7 @@ class Clusters(Script):
 
     def read_revision(self, revision):
         outcome = self.submit(requests.get_at_revision(b""))
-        self.reply(self.next_accepted(), body=ok(None, revision))
+        self.response(self.next_accepted(), body=ok(None, revision))
         assert outcome.value == (None, revision)
 
 
@@ -101,7 +102,7 @@ def test_calls_wait_for_a_cluster_to_bootstrap():
     outcome = script.get()
     assert script.sent(after=1.0) == []
     script.cluster_at = {}
-    script.reply(script.next_attempt(), body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.response(script.next_attempt(), body=ok((b"k", b"v", 1, 1, 1), 1))
     assert outcome.value == b"v"
 
 
@@ -123,10 +124,10 @@ def test_a_session_is_not_reused_in_another_cluster(script):
     outcome = script.set(b"new")
     opening = script.next_accepted()
     assert (opening.cluster, opening.command[3]) == (NEXT, Op.OPEN_SESSION)
-    script.reply(opening, body=ok(1000))  # session ids start over too
+    script.response(opening, body=ok(1000))  # session ids start over too
     attempt = script.next_attempt()
     assert (attempt.cluster, attempt.command) == (NEXT, (1000, 1, 0, Op.SET, (b"k", b"new")))
-    script.reply(attempt, body=ok(1))
+    script.response(attempt, body=ok(1))
     assert outcome.value == 1
 
 
@@ -144,26 +145,26 @@ def test_a_write_in_doubt_is_not_retried_in_another_cluster(script):
         for attempt in script.sent(after=0.01):
             if not script.is_refused(attempt):
                 kinds.append(attempt.kind)
-                script.reply(attempt, body=ok(1000) if attempt.kind == RequestKind.WRITE else ok(None, 0))
+                script.response(attempt, body=ok(1000) if attempt.kind == RequestKind.WRITE else ok(None, 0))
     assert isinstance(sent.error, OutcomeUnknown) and cluster_text(NEXT) in str(sent.error)
     if unsent.times == 0:
         attempt = script.next_accepted()
         assert attempt.command == (1000, 1, 0, Op.SET, (b"k", b"unsent"))
-        script.reply(attempt, body=ok(1))
+        script.response(attempt, body=ok(1))
     assert (unsent.value, read.times, read.error) == (1, 1, None)
-    script.reply(lost, body=ok(9))
+    script.response(lost, body=ok(9))
     assert sent.times == 1
 
 
-@pytest.mark.parametrize("refusal", [NOT_LEADER, ReplyStatus.BUSY])
+@pytest.mark.parametrize("refusal", [NOT_LEADER, ResponseStatus.BUSY])
 def test_a_rejected_write_is_retried_in_another_cluster(script, refusal):
     outcome = script.set(b"v")
-    script.reply(script.next_attempt(), refusal)
+    script.response(script.next_attempt(), refusal)
     script.replace_cluster()
-    script.reply(script.next_accepted(), body=ok(1000))
+    script.response(script.next_accepted(), body=ok(1000))
     attempt = script.next_attempt()
     assert attempt.command == (1000, 1, 0, Op.SET, (b"k", b"v"))
-    script.reply(attempt, body=ok(1))
+    script.response(attempt, body=ok(1))
     assert outcome.value == 1
 
 
@@ -187,7 +188,7 @@ def test_a_write_is_retried_if_its_rejection_arrives_after_the_switch(script, ca
     assert script.is_refused(in_flight)
     (attempt,) = script.open_session(script.sent())
     assert (attempt.cluster, attempt.command) == (NEXT, (1001, 1, 0, Op.SET, (b"k", b"v")))
-    script.reply(attempt, body=ok(1))
+    script.response(attempt, body=ok(1))
     assert outcome.value == 1
 
 
@@ -203,17 +204,17 @@ def test_the_fence_of_a_pending_write_does_not_hold_in_another_cluster():
     script = Clusters()
     for expected in (5, MAX_SIGNED):
         script.submit(request)
-        script.reply(script.next_accepted(), body=ok(1000))
+        script.response(script.next_accepted(), body=ok(1000))
         attempt = script.next_attempt()
         assert [comparison[-1] for comparison in attempt.command[4][0]] == [expected]
-        script.reply(attempt, body=ok(1, False, []))
+        script.response(attempt, body=ok(1, False, []))
         script.replace_cluster()
 
 
 def test_other_comparisons_of_a_pending_transaction_are_unchanged_in_another_cluster(script):
     script.replace_cluster()
     script.submit(txn.transaction(txn.txn([txn.key("k").create_revision == 5], [txn.put("k", "v")])))
-    script.reply(script.next_accepted(), body=ok(1001))
+    script.response(script.next_accepted(), body=ok(1001))
     attempt = script.next_attempt()
     assert (attempt.cluster, [comparison[-1] for comparison in attempt.command[4][0]]) == (NEXT, [5])
 
@@ -255,7 +256,7 @@ def test_a_watch_fails_when_its_cluster_is_replaced(script):
     _, pending = script.begin_watching(5)
     answered, outcome = script.begin_watching(0)
     _, second = script.sent()
-    script.reply(second, body=ok([(b"k", b"v", 5, 5, 1)], 5))
+    script.response(second, body=ok([(b"k", b"v", 5, 5, 1)], 5))
     answered.take(outcome.value)
     script.replace_cluster()
     script.notice()
@@ -287,7 +288,7 @@ def test_a_new_watch_starts_in_the_replacement_cluster():
         _, outcome = script.begin_watching(since)
         attempt = script.next_attempt()
         assert (attempt.kind, attempt.cluster) == (RequestKind.WATCH, NEXT)
-        script.reply(attempt, body=ok([], 9))
+        script.response(attempt, body=ok([], 9))
         assert outcome.value.revision == 9
 
 
@@ -309,7 +310,7 @@ def test_endpoints_of_two_clusters_are_an_error_that_names_both():
     assert isinstance(again.error, Unavailable), "later calls fail without the full wait"
     del script.cluster_at[C]
     healed = script.get()
-    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.response(script.next_attempt(), body=ok(None, 1))
     assert healed.error is None and healed.times == 1
 
 
@@ -319,7 +320,7 @@ def test_clusters_that_overlap_for_a_moment_fail_no_call():
     outcome = script.get()
     script.sent(after=DISPUTE_SECONDS / 2)
     script.replace_cluster()
-    script.reply(script.next_accepted(), body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.response(script.next_accepted(), body=ok((b"k", b"v", 1, 1, 1), 1))
     assert outcome.value == b"v"
 
 
@@ -340,8 +341,8 @@ def test_the_client_does_not_leave_a_working_leader_for_another_cluster():
     script.members = {A: [A, D], D: [A, D]}
     script.with_session()
     script.get()
-    script.reply(script.next_attempt(), NOT_LEADER, D.encode())
-    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.response(script.next_attempt(), NOT_LEADER, D.encode())
+    script.response(script.next_attempt(), body=ok(None, 1))
     script.replace_cluster(A)
     script.sent(after=2 * ASK_ONE_EVERY_SECONDS)
     outcome = script.get()
@@ -355,8 +356,8 @@ def test_a_former_member_that_joined_another_cluster_is_skipped():
     script.with_session()
     script.replace_cluster(D)
     outcome = script.get()
-    script.reply(script.next_attempt(), NOT_LEADER, D.encode())
+    script.response(script.next_attempt(), NOT_LEADER, D.encode())
     attempt = script.next_accepted()
     assert attempt.endpoint != D and attempt.cluster == CLUSTER
-    script.reply(attempt, body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.response(attempt, body=ok((b"k", b"v", 1, 1, 1), 1))
     assert outcome.value == b"v"

@@ -16,22 +16,22 @@ from tests.unit.client.scripted_cluster import Outcome
 from zraft.client import requests
 from zraft.client.core import term_check
 from zraft.client.core.core import ClientCore
-from zraft.statemachine.machine import StateMachine
-from zraft.protocol.wire import (
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import (
     Condition,
-    ReplyStatus,
-    RequestKind,
-    Statement,
+    ResponseStatus,
+    TermReport,
     pack_condition,
-    pack_replies,
-    pack_statement,
+    pack_responses,
+    pack_term_report,
     unpack_requests,
 )
+from zraft.statemachine.machine import StateMachine
 
 POOL = [f"tcp://127.0.0.1:{port}" for port in range(7101, 7110)]
 MAX_SECONDS = 10.0
 
-NOT_LEADER, BUSY, UNKNOWN = ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.UNKNOWN
+NOT_LEADER, BUSY, UNKNOWN = ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.UNKNOWN
 MUTE = None  # the node ignores all requests that need a leader
 REJECTIONS = (NOT_LEADER, NOT_LEADER, NOT_LEADER, BUSY, UNKNOWN, MUTE)
 
@@ -193,7 +193,7 @@ class Simulation:
         if not node.is_up or node.connection != frame.connection:
             return
         if frame.life is not None:
-            self.core.on_frame(frame.endpoint, pack_replies(frame.life, frame.items), self.now)
+            self.core.on_frame(frame.endpoint, pack_responses(frame.life, frame.items), self.now)
         elif not node.is_paused:
             answers = [(number, *self._answer(frame.endpoint, kind, body)) for number, kind, body in frame.items]
             kept = tuple(answer for answer in answers if answer[1] >= 0 and self.random.random() >= self.loss)
@@ -202,23 +202,23 @@ class Simulation:
     def _answer(self, endpoint, kind, body):
         node = self.nodes[endpoint]
         if kind == RequestKind.PING:
-            return int(ReplyStatus.OK), b""
+            return int(ResponseStatus.OK), b""
         if kind == RequestKind.ENDPOINTS:
-            return int(ReplyStatus.OK), json.dumps(node.members).encode()
+            return int(ResponseStatus.OK), json.dumps(node.members).encode()
         if kind == RequestKind.TERM:
             said = node.rejection is not MUTE and self.random.random() < 0.7
-            return int(ReplyStatus.OK), pack_statement(Statement(1, 1 + POOL.index(endpoint), 1)) if said else b""
+            return int(ResponseStatus.OK), pack_term_report(TermReport(1, 1 + POOL.index(endpoint), 1)) if said else b""
         if endpoint == self.leader:
             machine = self.machine
             if kind == RequestKind.READ_IN_TERM and self.random.random() < 0.8:
                 self.in_term += 1
                 condition = Condition(1, 1, (1 + POOL.index(self.members[-1]), 1 + POOL.index(self.members[0])))
-                return int(ReplyStatus.IN_TERM), pack_condition(condition) + machine.query(body)
+                return int(ResponseStatus.IN_TERM), pack_condition(condition) + machine.query(body)
             if kind == RequestKind.READ_IN_TERM:
-                return int(self.random.choice((ReplyStatus.OK, ReplyStatus.INVALID))), machine.query(body)
+                return int(self.random.choice((ResponseStatus.OK, ResponseStatus.INVALID))), machine.query(body)
             if kind == RequestKind.READ:
-                return int(ReplyStatus.OK), machine.query(body)
-            return int(ReplyStatus.OK), machine.apply(machine.last_applied + 1, int(self.now * 1000), body)
+                return int(ResponseStatus.OK), machine.query(body)
+            return int(ResponseStatus.OK), machine.apply(machine.last_applied + 1, int(self.now * 1000), body)
         if node.rejection is MUTE:
             return -1, b""
         return int(node.rejection), node.hint.encode() if node.rejection == NOT_LEADER else b""

@@ -16,7 +16,8 @@ from zraft.client.core.discovery import (
 from zraft.client.core.link import PING_AFTER_SECONDS, REFUSED_GRACE_SECONDS, SILENT_AFTER_PING_SECONDS
 from zraft.client.core.route import LAST_RESORT_SECONDS, MAX_HOLD_SECONDS, MAX_LINKS
 from zraft.errors import Unavailable
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 
 D, E, F = (f"tcp://127.0.0.1:{port}" for port in (7104, 7105, 7106))
 OLD, NEW = [A, B, C], [D, E, F]
@@ -28,11 +29,11 @@ def read_from(script, endpoint):
     for _ in range(10):
         attempt = script.next_attempt()
         if attempt.endpoint == endpoint:
-            script.reply(attempt, body=ok(None, 1))
+            script.response(attempt, body=ok(None, 1))
             script.sent()
             assert outcome.times == 1
             return
-        script.reply(attempt, NOT_LEADER, endpoint.encode())
+        script.response(attempt, NOT_LEADER, endpoint.encode())
     raise AssertionError("it was not found")
 
 
@@ -94,7 +95,7 @@ def test_the_leader_can_remove_endpoints():
     for _ in range(6):
         attempt = script.next_attempt()
         asked.append(attempt.endpoint)
-        script.reply(attempt, NOT_LEADER)
+        script.response(attempt, NOT_LEADER)
     assert asked == [D, E, F, D, E, F], "the old ones are not asked while the new ones live"
 
 
@@ -102,14 +103,14 @@ def test_links_that_are_not_needed_are_dropped_once():
     script = with_members(A, B, C)
     script.members[A] = [A, B, D]
     script.get()
-    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.response(script.next_attempt(), body=ok(None, 1))
     script.sent(after=ASK_EVERY_SECONDS + 0.01)
     script.sent()
     assert script.dropped == [C]
     assert script.core.endpoints == [A, B, C, D], "configured endpoints are kept"
     script.members[A] = [A, B]
     script.get()
-    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.response(script.next_attempt(), body=ok(None, 1))
     script.sent(after=ASK_EVERY_SECONDS + 0.01)
     script.sent()
     assert script.core.endpoints == [A, B, C] and script.dropped.count(D) == 1
@@ -126,7 +127,7 @@ def test_other_nodes_can_only_add_endpoints():
     script.get()
     attempt = script.next_attempt()
     assert attempt.endpoint == D
-    script.reply(attempt, NOT_LEADER)
+    script.response(attempt, NOT_LEADER)
     assert script.next_attempt().endpoint == E
 
 
@@ -155,10 +156,10 @@ def test_a_slow_discovery_response_still_adds_members_during_a_search():
     while not outcome.times and script.now < end:
         for attempt in script.sent(after=0.005):
             if attempt.endpoint == D:
-                script.reply(attempt, body=ok(None, 1))
+                script.response(attempt, body=ok(None, 1))
             else:
                 delay = 0.5 if attempt.endpoint == B else 0.0
-                late.append((script.now + delay, partial(script.reply, attempt, NOT_LEADER)))
+                late.append((script.now + delay, partial(script.response, attempt, NOT_LEADER)))
         for endpoint, number in script.held:
             delay = 0.5 if endpoint == B else 0.0
             late.append((script.now + delay, partial(script.answer_endpoints, endpoint, number)))
@@ -179,13 +180,13 @@ def test_a_late_redirect_still_adds_a_member():
     while not outcome.times and script.now < end:
         for attempt in script.sent(after=0.005):
             if attempt.endpoint == D:
-                script.reply(attempt, body=ok(None, 1))
+                script.response(attempt, body=ok(None, 1))
             elif attempt.endpoint == B:
-                script.reply(attempt, NOT_LEADER)
+                script.response(attempt, NOT_LEADER)
             else:
                 late.append((script.now + PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.1, attempt))
         while late and late[0][0] <= script.now:
-            script.reply(late.pop(0)[1], NOT_LEADER, D.encode())
+            script.response(late.pop(0)[1], NOT_LEADER, D.encode())
     assert outcome.times == 1 and outcome.error is None
 
 
@@ -198,7 +199,7 @@ def test_the_leader_is_kept_if_it_advertises_a_different_address():
         script.get()
         attempt = script.next_attempt()
         assert attempt.endpoint == A
-        script.reply(attempt, body=ok(None, 1))
+        script.response(attempt, body=ok(None, 1))
         script.sent(after=ASK_EVERY_SECONDS)
     assert A not in script.dropped and A in script.core._route.links
 
@@ -209,7 +210,7 @@ def test_a_former_leader_cannot_remove_endpoints():
     script.members = {endpoint: [endpoint] for endpoint in OLD}
     script.get()
     for _ in range(12):
-        script.reply(script.next_attempt(), NOT_LEADER)
+        script.response(script.next_attempt(), NOT_LEADER)
     script.sent()
     assert len(script.asked) > 1 and script.dropped == []
 
@@ -222,13 +223,13 @@ def test_a_link_stays_open_until_its_pending_response_arrives():
     for _ in range(2):
         script.get()
         (attempt,) = script.sent()
-        script.reply(attempt, body=ok(None, 1))
+        script.response(attempt, body=ok(None, 1))
         for _ in range(11):
             script.sign_of_life(B)
             script.sent(after=ASK_EVERY_SECONDS / 10)
         if status.times == 0:
             assert B not in script.dropped
-            script.reply(asked, body=b"{}")
+            script.response(asked, body=b"{}")
             assert status.value == {}
     assert B in script.dropped
 
@@ -237,7 +238,7 @@ def test_a_late_frame_from_a_dropped_node_is_ignored():
     script = with_members(D, E, endpoints=(D,))
     script.members[D] = [D, F]
     script.get()
-    script.reply(script.next_attempt(), body=ok(None, 1))
+    script.response(script.next_attempt(), body=ok(None, 1))
     script.sent(after=ASK_EVERY_SECONDS + 0.01)
     script.sent()
     assert script.dropped == [E]
@@ -267,7 +268,7 @@ def test_a_client_survives_the_replacement_of_all_configured_nodes():
         outcome = script.get(timeout=1.0)
         attempt = script.next_attempt()
         assert attempt.endpoint in NEW
-        script.reply(attempt, body=ok(None, 1))
+        script.response(attempt, body=ok(None, 1))
         assert outcome.error is None and outcome.times == 1
 
 
@@ -281,9 +282,9 @@ def test_a_client_finds_the_new_members_soon_when_all_nodes_are_replaced_at_once
     while not outcome.times:
         attempt = script.next_attempt()
         if attempt.endpoint in NEW:
-            script.reply(attempt, body=ok(None, 1))
+            script.response(attempt, body=ok(None, 1))
         else:
-            script.reply(attempt, NOT_LEADER)
+            script.response(attempt, NOT_LEADER)
         assert script.now < start + 2 * (MAX_HOLD_SECONDS + ASK_IN_SEARCH_SECONDS)
 
 
@@ -305,7 +306,7 @@ def test_an_idle_client_survives_more_replacements_than_the_link_limit():
 def test_a_redirect_is_followed_at_the_link_limit():
     script = with_members(A, B, C, *(f"tcp://10.0.0.1:{port}" for port in range(1, MAX_LINKS - 2)))
     script.get()
-    script.reply(script.next_attempt(), NOT_LEADER, D.encode())
+    script.response(script.next_attempt(), NOT_LEADER, D.encode())
     assert script.next_attempt().endpoint == D
 
 
@@ -322,9 +323,9 @@ def test_discovery_falls_back_to_the_configured_endpoints():
         while not outcome.times and script.now < end:
             for attempt in script.sent(after=0.001):
                 if attempt.endpoint == G:
-                    script.reply(attempt, body=ok(None, 1))
+                    script.response(attempt, body=ok(None, 1))
                 else:
-                    script.reply(attempt, NOT_LEADER)
+                    script.response(attempt, NOT_LEADER)
         assert outcome.times == 1 and outcome.error is None
 
 
@@ -335,7 +336,7 @@ def test_discovery_is_rate_limited_while_there_is_no_leader():
     end = script.now + 2.0
     while script.now < end:
         for attempt in script.sent(after=0.001):
-            script.reply(attempt, NOT_LEADER)
+            script.response(attempt, NOT_LEADER)
     assert 2.0 / (ASK_IN_SEARCH_SECONDS + MAX_HOLD_SECONDS) - 1 <= len(script.asked) <= 2.0 / ASK_IN_SEARCH_SECONDS + 1
     assert set(script.asked) == set(OLD)
 
@@ -355,7 +356,7 @@ def test_a_long_search_also_tries_the_configured_endpoints():
     while script.now < start + 2 * LAST_RESORT_SECONDS:
         for attempt in script.sent(after=0.001):
             asked.setdefault(attempt.endpoint, script.now - start)
-            script.reply(attempt, NOT_LEADER)
+            script.response(attempt, NOT_LEADER)
     assert set(asked) == {*OLD, *NEW}
     assert all((asked[endpoint] >= LAST_RESORT_SECONDS * 0.99) == (endpoint in OLD) for endpoint in asked)
 
@@ -370,7 +371,7 @@ def test_dead_given_endpoints_do_not_slow_a_search():
     while script.now < end:
         for attempt in script.sent(after=0.001):
             asked += 1
-            script.reply(attempt, NOT_LEADER)
+            script.response(attempt, NOT_LEADER)
     assert asked >= 3 * 0.5 / (MAX_HOLD_SECONDS + 0.01)
     assert script.core.refused_endpoints() == []
 
@@ -403,14 +404,14 @@ def test_an_idle_client_rarely_wakes_while_all_nodes_are_down():
 )
 def test_malformed_discovery_responses_are_ignored(body):
     script = Script()
-    script.members_answer = (ReplyStatus.OK, body)
+    script.members_answer = (ResponseStatus.OK, body)
     read_from(script, A)
     assert script.core.endpoints == OLD and script.dropped == []
 
 
 def test_a_node_without_discovery_support_is_tolerated():
     script = Script()
-    script.members_answer = (ReplyStatus.INVALID, b"no request of kind 10 in this version")
+    script.members_answer = (ResponseStatus.INVALID, b"no request of kind 10 in this version")
     read_from(script, A)
     assert script.core.endpoints == OLD
     script.sent(after=5 * ASK_EVERY_SECONDS)
@@ -445,13 +446,13 @@ def test_a_pinned_request_does_not_make_its_endpoint_a_member():
     script.submit(requests.status(), timeout=0.5, endpoint=D)
     (attempt,) = script.sent()
     assert (attempt.endpoint, attempt.kind) == (D, RequestKind.STATUS)
-    script.reply(attempt, body=b"{}")
+    script.response(attempt, body=b"{}")
     script.get()
     endpoints = []
     for _ in range(7):
         attempt = script.next_attempt()
         endpoints.append(attempt.endpoint)
-        script.reply(attempt, NOT_LEADER)
+        script.response(attempt, NOT_LEADER)
     assert D not in endpoints
     assert script.core.endpoints == OLD
 
@@ -471,10 +472,10 @@ def test_a_change_of_members_goes_to_the_leader_and_is_not_repeated():
     outcome = script.submit(requests.remove_member("n2"))
     (attempt,) = script.sent()
     assert (attempt.kind, json.loads(attempt.body)) == (RequestKind.MEMBERS, {"op": "remove", "id": "n2"})
-    script.reply(attempt, NOT_LEADER, B.encode())
+    script.response(attempt, NOT_LEADER, B.encode())
     (attempt,) = script.sent()
     assert attempt.endpoint == B
-    script.reply(attempt, body=b'{"index": 17}')
+    script.response(attempt, body=b'{"index": 17}')
     assert outcome.value == 17
 
     outcome = script.submit(requests.remove_member("n2"), timeout=2.0)

@@ -6,7 +6,7 @@ from tests.unit.client.scripted_cluster import BUSY, NOT_LEADER, UNKNOWN, A, B, 
 from zraft.client import requests
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
 from zraft.protocol.codec import Op, ResultCode, encode_result
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 
 SESSION_UNKNOWN = encode_result(ResultCode.SESSION_UNKNOWN)
 
@@ -36,7 +36,7 @@ def test_a_write_refused_by_every_node_is_unavailable(script):
     for _ in range(300):
         for attempt in script.sent(after=0.01):
             refusals += 1
-            script.reply(attempt, (NOT_LEADER, BUSY)[refusals % 2])
+            script.response(attempt, (NOT_LEADER, BUSY)[refusals % 2])
     assert refusals > 10
     assert isinstance(outcome.error, Unavailable)
     assert "last error: " in str(outcome.error)
@@ -53,11 +53,11 @@ def test_a_write_without_an_answer_has_an_unknown_outcome(script):
 def test_one_attempt_in_doubt_makes_the_outcome_unknown(script):
     outcome = script.set(timeout=2.0)
     (first,) = script.sent()
-    script.reply(first, UNKNOWN)
+    script.response(first, UNKNOWN)
     for _ in range(300):
         for attempt in script.sent(after=0.01):
             assert attempt.body == first.body
-            script.reply(attempt, NOT_LEADER)
+            script.response(attempt, NOT_LEADER)
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
@@ -66,8 +66,8 @@ def test_a_late_rejection_resolves_the_doubt(script):
     (first,) = script.sent()
     (second,) = script.sent(after=0.45)  # A was silent
     assert second.endpoint == B
-    script.reply(second, NOT_LEADER)
-    script.reply(first, NOT_LEADER)  # so A's attempt was not appended either
+    script.response(second, NOT_LEADER)
+    script.response(first, NOT_LEADER)  # so A's attempt was not appended either
     script.down = {A, B, C}
     script.sent(after=1.0)
     assert isinstance(outcome.error, Unavailable)
@@ -86,7 +86,7 @@ def test_an_attempt_sent_before_a_frontend_restart_stays_in_doubt(script):
     script.life[A] += 1
     script.sign_of_life(A)
     (again,) = script.sent()
-    script.reply(again, NOT_LEADER)
+    script.response(again, NOT_LEADER)
     script.down = {A, B, C}
     script.sent(after=1.1)
     assert isinstance(outcome.error, OutcomeUnknown)
@@ -96,7 +96,7 @@ def test_a_read_is_never_in_doubt():
     script = Script()
     outcome = script.get(timeout=0.5)
     (attempt,) = script.sent()
-    script.reply(attempt, UNKNOWN)
+    script.response(attempt, UNKNOWN)
     script.sent(after=0.6)
     assert isinstance(outcome.error, Unavailable)
     assert "applied" not in str(outcome.error)
@@ -120,7 +120,7 @@ def test_an_expired_call_is_not_sent_later(script):
     script.down = set()
     kept = script.set()
     (attempt,) = script.sent(after=0.2)
-    script.reply(attempt, body=ok(5))
+    script.response(attempt, body=ok(5))
     assert kept.value == 5
 
 
@@ -140,15 +140,15 @@ def test_every_attempt_of_a_write_has_the_same_bytes(script):
     outcome = script.set(timeout=30.0)
     other = script.set()
     first, second = script.sent()
-    script.reply(second, body=ok(3))  # the low-water mark could move now, were it not for the first
+    script.response(second, body=ok(3))  # the low-water mark could move now, were it not for the first
     bodies = [first.body]
     answers = iter([UNKNOWN, NOT_LEADER, BUSY, UNKNOWN, None, ok(2)])
     attempt = first
     for answer in answers:
         if isinstance(answer, bytes):
-            script.reply(attempt, body=answer)
+            script.response(attempt, body=answer)
         elif answer is not None:
-            script.reply(attempt, answer)
+            script.response(attempt, answer)
         if not outcome.times:
             attempt = (
                 script.next_attempt() if answer is not None else script.elect(B if attempt.endpoint == A else A)[0]
@@ -164,12 +164,12 @@ def test_every_attempt_of_a_write_has_the_same_bytes(script):
 def test_an_expired_session_is_replaced_if_no_attempt_is_in_doubt(script):
     outcomes = [script.set(value) for value in (b"1", b"2")]
     attempts = script.sent()
-    script.reply(attempts[0], NOT_LEADER, B.encode())
+    script.response(attempts[0], NOT_LEADER, B.encode())
     (moved,) = script.sent()
-    script.reply(moved, body=SESSION_UNKNOWN)
+    script.response(moved, body=SESSION_UNKNOWN)
     (one,) = script.open_session(script.sent())
     assert one.command == (1001, 1, 0, Op.SET, (b"k", b"1"))
-    script.reply(attempts[1], body=SESSION_UNKNOWN)
+    script.response(attempts[1], body=SESSION_UNKNOWN)
     (two,) = script.sent()  # it joins the new session
     assert two.command == (1001, 2, 0, Op.SET, (b"k", b"2"))
     script.reply_all([(one, 0, ok(8)), (two, 0, ok(9))])
@@ -190,13 +190,13 @@ def test_an_expired_session_with_an_attempt_in_doubt_is_an_unknown_outcome(scrip
     outcome = script.set()
     (first,) = script.sent()
     if doubt == "unknown":
-        script.reply(first, UNKNOWN)
+        script.response(first, UNKNOWN)
     elif doubt == "new life":
         script.life[A] += 1
         script.sign_of_life(A)
     second = script.elect(B)[0] if doubt == "silent" else script.next_attempt()
     assert second.body == first.body
-    script.reply(second, body=SESSION_UNKNOWN)
+    script.response(second, body=SESSION_UNKNOWN)
     assert isinstance(outcome.error, OutcomeUnknown)
     script.set()
     (opening,) = script.sent()
@@ -207,9 +207,9 @@ def test_a_late_session_error_defers_to_the_attempt_in_flight(script):
     outcome = script.set(b"x")
     (first,) = script.sent()
     (second,) = script.elect(B)
-    script.reply(first, body=SESSION_UNKNOWN)
+    script.response(first, body=SESSION_UNKNOWN)
     assert outcome.times == 0
-    script.reply(second, body=SESSION_UNKNOWN)
+    script.response(second, body=SESSION_UNKNOWN)
     (third,) = script.open_session(script.sent())
     assert third.command == (1001, 1, 0, Op.SET, (b"k", b"x"))
 
@@ -219,7 +219,7 @@ def test_a_session_that_is_refused_fails_the_writes_that_wait_for_it():
     outcomes = [script.set(), script.set()]
     read = script.get()
     opening, _ = script.sent()
-    script.reply(opening, ReplyStatus.INVALID, b"no")
+    script.response(opening, ResponseStatus.INVALID, b"no")
     assert [type(outcome.error) for outcome in outcomes] == [InvalidRequest, InvalidRequest]
     assert read.times == 0
 
@@ -229,10 +229,10 @@ def test_opening_a_session_is_repeated_like_any_request(status):
     script = Script()
     script.set()
     (opening,) = script.sent()
-    script.reply(opening, status, B.encode() if status == NOT_LEADER else b"")
+    script.response(opening, status, B.encode() if status == NOT_LEADER else b"")
     again = script.next_attempt(within=0.06)
     assert (again.endpoint, again.body) == (B if status == NOT_LEADER else A, opening.body)
-    script.reply(again, body=ok(1000))
+    script.response(again, body=ok(1000))
     assert script.sent()[0].command[:2] == (1000, 1)
 
 
@@ -251,7 +251,7 @@ def test_opening_a_session_is_retried_while_writes_wait():
             script.sign_of_life(endpoint)
     (opening,) = attempts
     assert opening.command[3] == Op.OPEN_SESSION
-    script.reply(opening, body=ok(4242))
+    script.response(opening, body=ok(4242))
     (attempt,) = script.sent()
     assert attempt.command[:2] == (4242, 1)
 
@@ -262,14 +262,14 @@ def test_opening_a_session_is_retried_while_writes_wait():
 def test_a_discarded_result_is_an_unknown_outcome(script):
     outcome = script.set()
     (attempt,) = script.sent()
-    script.reply(attempt, body=encode_result(ResultCode.ALREADY_ANSWERED))
+    script.response(attempt, body=encode_result(ResultCode.ALREADY_ANSWERED))
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
 def test_too_many_unanswered_is_tried_again_later(script):
     script.set()
     (attempt,) = script.sent()
-    script.reply(attempt, body=encode_result(ResultCode.TOO_MANY_UNANSWERED))
+    script.response(attempt, body=encode_result(ResultCode.TOO_MANY_UNANSWERED))
     assert script.sent() == []
     assert [again.body for again in script.sent(after=0.1)] == [attempt.body]
 
@@ -286,7 +286,7 @@ def test_a_malformed_result_fails_only_its_own_call(script, body):
 
 def test_an_unknown_status_code_is_an_unknown_outcome(script):
     outcome = script.set()
-    script.reply(script.sent()[0], 99)
+    script.response(script.sent()[0], 99)
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
@@ -298,16 +298,16 @@ def test_a_transfer_follows_the_leader():
     outcome = script.submit(requests.transfer_leadership("n2"))
     (attempt,) = script.sent()
     assert attempt.body == b"n2"
-    script.reply(attempt, NOT_LEADER, C.encode())
+    script.response(attempt, NOT_LEADER, C.encode())
     (attempt,) = script.sent()
     assert attempt.endpoint == C
-    script.reply(attempt)
+    script.response(attempt)
     assert outcome.times == 1 and outcome.error is None
 
 
 def test_a_transfer_in_doubt_is_not_repeated(script):
     told = script.submit(requests.transfer_leadership(None))
-    script.reply(script.sent()[0], UNKNOWN)
+    script.response(script.sent()[0], UNKNOWN)
     assert isinstance(told.error, OutcomeUnknown)
     orphan = script.submit(requests.transfer_leadership(None))
     script.sent()
@@ -326,8 +326,8 @@ def test_a_fault_goes_to_its_node_and_a_refusal_is_final():
     refused = script.submit(requests.inject_fault({"op": "kill-actor"}), endpoint=B)
     first, second = script.sent()
     assert first.endpoint == second.endpoint == B
-    script.reply(first, BUSY)
-    script.reply(second, ReplyStatus.REFUSED, b"chaos is off")
+    script.response(first, BUSY)
+    script.response(second, ResponseStatus.REFUSED, b"chaos is off")
     assert isinstance(busy.error, Unavailable)
     assert isinstance(refused.error, InvalidRequest) and "chaos is off" in str(refused.error)
     assert script.sent(after=1.0) == []

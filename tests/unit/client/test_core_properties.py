@@ -13,8 +13,9 @@ from tests.unit.client.scripted_cluster import CLUSTER, NOT_LEADER, UNKNOWN, A, 
 from zraft.client import requests
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.protocol.codec import Op, decode_command, encode_command
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, cluster_text
 from zraft.statemachine.machine import StateMachine
-from zraft.protocol.wire import ReplyStatus, RequestKind, cluster_text
 
 pytestmark = pytest.mark.slow
 
@@ -54,19 +55,19 @@ class Cluster:
     def _deliver(self, direction, attempt, status, body):
         if direction == "from":
             if attempt.endpoint not in self.script.down:
-                self.script.reply(attempt, status, body)
+                self.script.response(attempt, status, body)
             return
         lossy = self.random.random() < self.faults
         if attempt.cluster != self.cluster_id:
-            answer = (ReplyStatus.OTHER_CLUSTER, cluster_text(self.cluster_id).encode())
+            answer = (ResponseStatus.OTHER_CLUSTER, cluster_text(self.cluster_id).encode())
         elif attempt.endpoint != self.leader:
             answer = (NOT_LEADER, (self.leader or "").encode())
         elif lossy and self.random.random() < 0.5:
             return  # lost on the way
         elif attempt.kind == RequestKind.READ:
-            answer = (ReplyStatus.OK, self.machine.query(attempt.body))
+            answer = (ResponseStatus.OK, self.machine.query(attempt.body))
         else:
-            answer = (ReplyStatus.OK, self._apply(attempt.body))
+            answer = (ResponseStatus.OK, self._apply(attempt.body))
         if lossy and attempt.endpoint == self.leader:
             answer = (UNKNOWN, b"")
         self.network.append(("from", attempt, *answer))

@@ -13,7 +13,7 @@ from zraft.client.core.link import (
 )
 from zraft.client.core.route import BUSY_SECONDS, DEAD_SECONDS, MAX_HOLD_SECONDS, MIN_HOLD_SECONDS
 from zraft.errors import Unavailable
-from zraft.protocol.wire import RequestKind
+from zraft.protocol.kinds import RequestKind
 
 D = "tcp://127.0.0.1:7199"
 
@@ -21,10 +21,10 @@ D = "tcp://127.0.0.1:7199"
 def test_a_redirect_is_followed_at_once_and_remembered(script):
     outcome = script.set()
     (first,) = script.sent()
-    script.reply(first, NOT_LEADER, B.encode())
+    script.response(first, NOT_LEADER, B.encode())
     (second,) = script.sent()
     assert (second.endpoint, second.body) == (B, first.body)
-    script.reply(second, body=ok(2))
+    script.response(second, body=ok(2))
     assert outcome.value == 2
     script.get()
     assert script.sent()[0].endpoint == B
@@ -33,7 +33,7 @@ def test_a_redirect_is_followed_at_once_and_remembered(script):
 def test_a_redirect_may_name_an_endpoint_that_was_not_known():
     script = Script()
     script.get()
-    script.reply(script.sent()[0], NOT_LEADER, D.encode())
+    script.response(script.sent()[0], NOT_LEADER, D.encode())
     assert script.sent()[0].endpoint == D
     assert script.core.endpoints == [A, B, C, D]
 
@@ -42,7 +42,7 @@ def test_a_redirect_to_an_invalid_endpoint_is_ignored():
     for hint in (b"n2", b"ipc:///tmp/x", b"tcp://*:7101", b"tcp://host:99999", b"\xff\xfe"):
         script = Script()
         script.get()
-        script.reply(script.sent()[0], NOT_LEADER, hint)
+        script.response(script.sent()[0], NOT_LEADER, hint)
         assert script.sent()[0].endpoint == B
         assert script.core.endpoints == [A, B, C]
 
@@ -64,11 +64,11 @@ def test_without_a_leader_all_nodes_are_tried_between_backoffs():
         for endpoint in (A, B, C):
             (attempt,) = script.sent()
             assert attempt.endpoint == endpoint
-            script.reply(attempt, NOT_LEADER)
+            script.response(attempt, NOT_LEADER)
         assert script.sent(after=MIN_HOLD_SECONDS * 0.99) == []
         script.now += MAX_HOLD_SECONDS - MIN_HOLD_SECONDS * 0.99
     (attempt,) = script.sent()
-    script.reply(attempt, body=ok(None, 1))
+    script.response(attempt, body=ok(None, 1))
     assert outcome.times == 1
 
 
@@ -80,7 +80,7 @@ def test_a_redirect_loop_is_rate_limited():
     while script.now < until:
         for attempt in script.sent(after=0.005):
             asked += 1
-            script.reply(attempt, NOT_LEADER, (B if attempt.endpoint == A else A).encode())
+            script.response(attempt, NOT_LEADER, (B if attempt.endpoint == A else A).encode())
     assert 20 <= asked <= 2 * 1.0 / MIN_HOLD_SECONDS
 
 
@@ -89,9 +89,9 @@ def test_a_leadership_that_returns_is_followed_at_once(script):
         script.get()
         (attempt,) = script.sent()
         assert attempt.endpoint == here
-        script.reply(attempt, NOT_LEADER, there.encode())
+        script.response(attempt, NOT_LEADER, there.encode())
         (attempt,) = script.sent()  # each success clears the set of tried nodes
-        script.reply(attempt, body=ok(None, 1))
+        script.response(attempt, body=ok(None, 1))
 
 
 def test_the_error_names_a_leader_that_only_the_client_cannot_reach(script):
@@ -100,7 +100,7 @@ def test_the_error_names_a_leader_that_only_the_client_cannot_reach(script):
     outcome = script.get(timeout=0.5)
     while not outcome.times:
         for attempt in script.sent(after=0.01):
-            script.reply(attempt, NOT_LEADER, A.encode())
+            script.response(attempt, NOT_LEADER, A.encode())
     assert mentions(str(outcome.error), f"{A} ... cannot ... reach")
 
 
@@ -109,7 +109,7 @@ def test_a_busy_node_is_retried_after_a_backoff():
         script = Script().with_session()
         script.set()
         (attempt,) = script.sent()
-        script.reply(attempt, status)
+        script.response(attempt, status)
         assert script.sent(after=MIN_HOLD_SECONDS * 0.99) == []
         (again,) = script.sent(after=MAX_HOLD_SECONDS)
         assert (again.endpoint, again.body) == (A, attempt.body)
@@ -127,11 +127,11 @@ def test_the_client_fails_over_from_a_permanently_busy_node():
                 assert (attempt.endpoint == A) >= (script.now < start + BUSY_SECONDS)
                 assert script.now < start + BUSY_SECONDS + 4 * MAX_HOLD_SECONDS
                 if attempt.endpoint == A:
-                    script.reply(attempt, status)
+                    script.response(attempt, status)
                 elif attempt.endpoint == B:
-                    script.reply(attempt, NOT_LEADER, b_says)
+                    script.response(attempt, NOT_LEADER, b_says)
                 else:
-                    script.reply(attempt, body=ok(None, 1))
+                    script.response(attempt, body=ok(None, 1))
 
 
 def test_a_leader_that_is_busy_for_long_is_left_and_found_again(script):
@@ -142,11 +142,11 @@ def test_a_leader_that_is_busy_for_long_is_left_and_found_again(script):
         attempt = script.next_attempt()
         asked += 1
         if attempt.endpoint != A:
-            script.reply(attempt, NOT_LEADER, A.encode())
+            script.response(attempt, NOT_LEADER, A.encode())
         elif script.now < start + 3 * BUSY_SECONDS:
-            script.reply(attempt, BUSY)
+            script.response(attempt, BUSY)
         else:
-            script.reply(attempt, body=ok(2))
+            script.response(attempt, body=ok(2))
     assert outcome.value == 2 and script.now < start + 3 * BUSY_SECONDS + 2 * MAX_HOLD_SECONDS
     assert asked < 3 * 3 * BUSY_SECONDS / MIN_HOLD_SECONDS
 
@@ -155,10 +155,10 @@ def test_a_late_refusal_of_another_node_does_not_change_the_target(script):
     script.get()
     script.get()
     first, second = script.sent()
-    script.reply(first, NOT_LEADER, B.encode())
+    script.response(first, NOT_LEADER, B.encode())
     (moved,) = script.sent()
-    script.reply(moved, body=ok(None, 1))
-    script.reply(second, NOT_LEADER, C.encode())  # older than B's response
+    script.response(moved, body=ok(None, 1))
+    script.response(second, NOT_LEADER, C.encode())  # older than B's response
     assert [attempt.endpoint for attempt in script.sent()] == [B]
 
 
@@ -226,7 +226,7 @@ def test_a_full_send_queue_does_not_cause_failover(script):
     script.set()
     assert script.sent(after=REFUSED_GRACE_SECONDS * 0.9) == []
     script.down = set()
-    script.reply(attempt, body=ok(None, 1))
+    script.response(attempt, body=ok(None, 1))
     assert [(attempt.endpoint, attempt.number) for attempt in script.sent()] == [(A, 2), (A, 3)]
 
 
@@ -247,14 +247,14 @@ def test_calls_on_a_silent_link_move_to_the_new_leader(script):
     assert script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS - 0.01) == []
     (probe,) = script.sent(after=0.02)
     assert probe.endpoint == B
-    script.reply(probe, body=ok(None, 1))
+    script.response(probe, body=ok(None, 1))
     moved = script.sent()
     assert [attempt.endpoint for attempt in moved] == [B, B, B]
     assert [attempt.body for attempt in moved] == [attempt.body for attempt in attempts]
-    script.reply(moved[0], body=ok(2))
-    script.reply(attempts[1], body=ok(3))  # the link was only slow: its answers still count
+    script.response(moved[0], body=ok(2))
+    script.response(attempts[1], body=ok(3))  # the link was only slow: its answers still count
     assert [outcome.value for outcome in outcomes] == [2, 3, None]
-    script.reply(moved[1], body=ok(3))
+    script.response(moved[1], body=ok(3))
     assert outcomes[1].times == 1
 
 
@@ -262,7 +262,7 @@ def test_a_stale_read_leaves_silent_nodes_without_waiting_for_a_leader(script):
     outcome = script.submit(requests.get_value(b"k")._replace(kind=requests.READ_HERE), timeout=60)
     attempts = [attempt for attempt in script.sent(after=1.5) if attempt.kind == RequestKind.READ_HERE]
     assert [attempt.endpoint for attempt in attempts] == [A, B, C], "once each, since the response may be large"
-    script.reply(attempts[-1], body=ok(None, 1))
+    script.response(attempts[-1], body=ok(None, 1))
     assert (outcome.times, outcome.error) == (1, None)
 
 
@@ -272,7 +272,7 @@ def test_a_leader_that_was_silent_because_of_a_large_value_gets_the_next_one(scr
     (attempt,) = script.sent()
     (probe,) = script.sent(after=PING_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
     assert probe.endpoint == B
-    script.reply(attempt, body=ok(2))
+    script.response(attempt, body=ok(2))
     assert outcome.value == 2
     script.set(value)
     assert script.next_attempt().endpoint == A
@@ -290,15 +290,15 @@ def test_a_dead_link_is_skipped_until_it_reconnects(script):
     script.sent()
     script.down = {A}
     (attempt,) = script.sent(after=PING_AFTER_SECONDS + 0.01)
-    script.reply(attempt, NOT_LEADER, A.encode())  # B has not noticed yet
+    script.response(attempt, NOT_LEADER, A.encode())  # B has not noticed yet
     (attempt,) = script.sent()
     assert attempt.endpoint == C
-    script.reply(attempt, NOT_LEADER, A.encode())
+    script.response(attempt, NOT_LEADER, A.encode())
     (attempt,) = script.sent(after=MAX_HOLD_SECONDS)
     assert attempt.endpoint != A
     script.down = set()
     script.core.on_writable(A, script.now)
-    script.reply(attempt, NOT_LEADER, A.encode())
+    script.response(attempt, NOT_LEADER, A.encode())
     assert [attempt.endpoint for attempt in script.sent()] == [A]
 
 
@@ -310,7 +310,7 @@ def test_a_dead_link_is_tried_again_after_a_while(script):
     script.down = set()
     script.sign_of_life(B)
     script.now += DEAD_SECONDS
-    script.reply(attempt, NOT_LEADER, A.encode())
+    script.response(attempt, NOT_LEADER, A.encode())
     assert script.next_attempt().endpoint == A
 
 
@@ -324,7 +324,7 @@ def test_stale_redirects_do_not_hide_other_nodes():
             attempt = script.next_attempt()
             asked.append(attempt.endpoint)
             says = {A: B.encode(), B: b_says}.get(attempt.endpoint, b"")
-            script.reply(attempt, NOT_LEADER, says) if attempt.endpoint != D else script.reply(
+            script.response(attempt, NOT_LEADER, says) if attempt.endpoint != D else script.response(
                 attempt, body=ok(None, 1)
             )
         assert {A, B, C, D} == set(asked) and len(asked) <= 6
@@ -346,7 +346,7 @@ def test_requests_are_retried_after_a_frontend_restart(script):
     outcomes = [script.set() for _ in range(3)]
     attempts = script.sent()
     script.life[A] += 1
-    script.reply(attempts[1], body=ok(3))  # the restarted frontend received this request
+    script.response(attempts[1], body=ok(3))  # the restarted frontend received this request
     again = script.sent()
     assert [attempt.body for attempt in again] == [attempts[0].body, attempts[2].body]
     assert {attempt.endpoint for attempt in again} == {A}
@@ -362,7 +362,7 @@ def test_the_first_response_is_not_mistaken_for_a_restart():
     script.get()
     script.get()
     first, _ = script.sent()
-    script.reply(first, body=ok(None, 1))
+    script.response(first, body=ok(None, 1))
     assert script.sent() == []
 
 
@@ -382,7 +382,7 @@ def test_a_lost_request_is_retried_with_exponential_backoff(script):
 
 
 def refuse(script):
-    script.reply(script.next_attempt(), NOT_LEADER)
+    script.response(script.next_attempt(), NOT_LEADER)
 
 
 def break_link(script):
@@ -402,7 +402,7 @@ def test_only_lost_requests_increase_the_retry_delay(happens, times):
     while not (attempts := script.sent(after=0.05)):
         assert script.now < start + 1.5 * REPEAT_AFTER_SECONDS
         script.sign_of_life(lost.endpoint)
-    script.reply(attempts[0], body=ok(None, 1))
+    script.response(attempts[0], body=ok(None, 1))
     assert outcome.error is None and outcome.times == 1
 
 
@@ -422,9 +422,9 @@ def test_a_malformed_frame_is_ignored(script):
     (attempt,) = script.sent()
     for frame in (b"", b"garbage", b"\x93\x02\x01\x90", b"\x93\x01\x01\x91\x93\xa1x\x00\xc4\x00", b"\xc1" * 100):
         script.core.on_frame(A, frame, script.now)
-    script.reply(attempt._replace(id=attempt.id + (100 << 10)), body=ok(9))  # an id that was never allocated
+    script.response(attempt._replace(id=attempt.id + (100 << 10)), body=ok(9))  # an id that was never allocated
     assert outcome.times == 0
-    script.reply(attempt, body=ok(2))
+    script.response(attempt, body=ok(2))
     assert outcome.value == 2
 
 
@@ -437,7 +437,7 @@ def test_status_goes_to_the_endpoint_named_and_nowhere_else(script):
         (A, RequestKind.STATUS),
         (B, RequestKind.STATUS),
     ]
-    script.reply(attempts[0], body=b'{"node": "n1"}')
+    script.response(attempts[0], body=b'{"node": "n1"}')
     assert script.sent(after=1.1) == []  # B is silent, C has no connection
     assert outcomes[0].value == {"node": "n1"}
     assert isinstance(outcomes[1].error, Unavailable)
@@ -467,7 +467,7 @@ def test_a_pinned_call_to_a_failed_node_backs_off():
     """With a single endpoint, the leader search returns to it immediately, which must not cancel the backoff."""
     script = Script(A)
     script.submit(requests.status(), endpoint=A)
-    script.reply(script.sent()[0], body=b"{}")
+    script.response(script.sent()[0], body=b"{}")
     outcome = script.submit(requests.status(), timeout=1.0, endpoint=A)
     core, now, tries = script.core, script.now, 0
     while outcome.error is None and tries < 1000:

@@ -11,9 +11,10 @@ from zraft.client.core.link import PING_WATCHED_AFTER_SECONDS, SILENT_AFTER_PING
 from zraft.client.values import Change, ChangeBatch
 from zraft.errors import Compacted, Unavailable
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_result
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 
-OK = ReplyStatus.OK
+OK = ResponseStatus.OK
 
 CHANGE = (b"k", b"v", 7, 7, 1)
 
@@ -26,7 +27,7 @@ def settled():
     """A client that knows that A leads."""
     script = Script()
     script.get()
-    script.reply(script.next_attempt(), body=ok(None, 0))
+    script.response(script.next_attempt(), body=ok(None, 0))
     return script
 
 
@@ -40,7 +41,7 @@ def test_a_watch_goes_to_the_leader_and_returns_changes(script):
     attempt = script.next_attempt()
     assert (attempt.endpoint, attempt.kind) == (A, RequestKind.WATCH)
     assert decode_query(attempt.body) == (Query.WATCH, (6, b"k", b"k\0"))
-    script.reply(attempt, body=ok([CHANGE], 9))
+    script.response(attempt, body=ok([CHANGE], 9))
     assert outcome.value == ChangeBatch([Change(*CHANGE)], 9)
     assert outcome.times == 1
 
@@ -51,10 +52,10 @@ def test_a_read_finds_the_leader_before_watches_are_sent():
         begin(script)
     read = script.next_attempt()
     assert read.kind == RequestKind.READ
-    script.reply(read, NOT_LEADER, C.encode())
+    script.response(read, NOT_LEADER, C.encode())
     read = script.next_attempt()
     assert (read.endpoint, read.kind) == (C, RequestKind.READ)
-    script.reply(read, body=ok(None, 0))
+    script.response(read, body=ok(None, 0))
     attempts = script.sent()
     assert {(attempt.endpoint, attempt.kind) for attempt in attempts} == {(C, RequestKind.WATCH)} and len(
         attempts
@@ -67,7 +68,7 @@ def test_others_do_not_wait_behind_watches(script):
         begin(script)
     assert len(script.sent()) == 5_000
     got = script.get()
-    script.reply(script.next_attempt(), body=ok((b"k", b"v", 1, 1, 1), 1))
+    script.response(script.next_attempt(), body=ok((b"k", b"v", 1, 1, 1), 1))
     assert got.value == b"v"
 
 
@@ -87,21 +88,21 @@ def test_a_watch_moves_to_the_new_leader_after_a_crash(script):
     attempt = script.next_attempt()
     [read] = script.sent(PING_WATCHED_AFTER_SECONDS + SILENT_AFTER_PING_SECONDS + 0.01)
     assert (read.endpoint, read.kind) == (B, RequestKind.READ)
-    script.reply(read, body=ok(None, 0))
+    script.response(read, body=ok(None, 0))
     again = script.next_attempt()
     assert (again.endpoint, again.body) == (B, attempt.body)
-    script.reply(again, body=ok([CHANGE], 9))
-    script.reply(attempt, body=ok([CHANGE], 8))
+    script.response(again, body=ok([CHANGE], 9))
+    script.response(attempt, body=ok([CHANGE], 8))
     assert (outcome.times, outcome.value.revision) == (1, 9), "a late response to the first attempt is ignored"
 
 
 @pytest.mark.parametrize("status", [NOT_LEADER, UNKNOWN])
 def test_a_watch_is_retried_if_the_leader_steps_down_or_loses_it(script, status):
     outcome = begin(script)
-    script.reply(script.next_attempt(), status, B.encode() if status == NOT_LEADER else b"")
+    script.response(script.next_attempt(), status, B.encode() if status == NOT_LEADER else b"")
     while True:
         attempt = script.next_attempt()
-        script.reply(attempt, body=ok([], 9) if attempt.kind == RequestKind.WATCH else ok(None, 0))
+        script.response(attempt, body=ok([], 9) if attempt.kind == RequestKind.WATCH else ok(None, 0))
         if attempt.kind == RequestKind.WATCH:
             break
     assert attempt.endpoint == (B if status == NOT_LEADER else A)
@@ -152,7 +153,7 @@ def test_watches_do_not_delay_the_failover_of_others():
 
 def test_compacted_reports_the_oldest_available_revision(script):
     outcome = begin(script)
-    script.reply(script.next_attempt(), body=encode_result(ResultCode.FORGOTTEN, 50))
+    script.response(script.next_attempt(), body=encode_result(ResultCode.FORGOTTEN, 50))
     assert isinstance(outcome.error, Compacted) and outcome.error.since == 50
     assert mentions(str(outcome.error), "revision 50 ... compacted")
 
@@ -188,5 +189,5 @@ def test_a_watch_is_retried_immediately_after_a_lost_connection(script):
         for attempt in script.sent(after=0.02):
             again.append(attempt.kind)
             if attempt.kind != RequestKind.WATCH:
-                script.reply(attempt, body=ok(None, 0))
+                script.response(attempt, body=ok(None, 0))
     assert RequestKind.WATCH in again

@@ -11,11 +11,11 @@ from tests.unit.client.scripted_cluster import A, B, C, Script
 from tests.wording import facts
 from zraft import AsyncClient, Client
 from zraft.auth import directory as keys
-from zraft.client.credentials import CredentialsFile, find_credentials
 from zraft.client.core.route import REVOKED
+from zraft.client.credentials import CredentialsFile, find_credentials
 from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.protocol.permissions import NEEDS_LEVEL_3, Denied
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 
 WHY = b"this needs the role write; web has the role read"
 
@@ -35,7 +35,7 @@ def no_variable(monkeypatch):
 def test_a_forbidden_read_raises_permission_denied_with_the_reason():
     script = Script()
     outcome = script.get()
-    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
+    script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, WHY)
     assert type(outcome.error) is PermissionDenied
     assert str(outcome.error) == f"get: {WHY.decode()}"
 
@@ -46,16 +46,16 @@ def test_the_client_reconnects_after_a_denial_to_load_rotated_credentials():
     attempt = script.next_attempt()
     script.get()
     later = script.next_attempt()
-    script.reply(attempt, ReplyStatus.FORBIDDEN, WHY)
+    script.response(attempt, ResponseStatus.FORBIDDEN, WHY)
     assert attempt.endpoint not in script.core.dropped_endpoints()  # a response is still pending there
-    script.reply(later, ReplyStatus.FORBIDDEN, WHY)
+    script.response(later, ResponseStatus.FORBIDDEN, WHY)
     assert script.core.dropped_endpoints() == {A, B, C}
 
 
 def test_a_forbidden_session_fails_all_writes_with_permission_denied():
     script = Script()
     outcomes = [script.set(), script.set()]
-    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
+    script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, WHY)
     assert [type(outcome.error) for outcome in outcomes] == [PermissionDenied, PermissionDenied]
     assert str(outcomes[0].error) == f"set: {WHY.decode()}"
 
@@ -64,12 +64,12 @@ def test_a_write_in_doubt_before_revocation_has_an_unknown_outcome():
     script = Script()
     outcome = script.set()
     (attempt,) = script.open_session(script.sent())
-    script.reply(attempt, ReplyStatus.UNKNOWN)
-    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
+    script.response(attempt, ResponseStatus.UNKNOWN)
+    script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, WHY)
     assert type(outcome.error) is OutcomeUnknown
 
     not_applied = script.set()
-    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
+    script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, WHY)
     assert type(not_applied.error) is PermissionDenied
 
 
@@ -80,8 +80,8 @@ def test_only_a_denial_that_the_session_caches_settles_earlier_attempts(reason, 
     script = Script()
     outcome = script.set()
     (attempt,) = script.open_session(script.sent())
-    script.reply(attempt, ReplyStatus.UNKNOWN)
-    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, str(Denied("app", reason)).encode())
+    script.response(attempt, ResponseStatus.UNKNOWN)
+    script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, str(Denied("app", reason)).encode())
     assert type(outcome.error) is error
 
 
@@ -102,14 +102,14 @@ def test_the_timeout_error_includes_the_authentication_failure():
 def test_credentials_count_as_revoked_once_most_nodes_reject_them(rejecting, is_revoked):
     script = Script()
     script.get()
-    script.reply(script.next_attempt(), ReplyStatus.FORBIDDEN, WHY)
+    script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, WHY)
     outcome = script.get(timeout=3.0)
     for _ in range(200):
         script.now += 0.02
         script.core.tick(script.now)
         for outgoing in script.core.frames_to_send(script.now):
-            trouble = "rejected these credentials" if outgoing.endpoint in rejecting else ""
-            script.core.on_send_failed(outgoing, script.now, trouble)
+            last_error = "rejected these credentials" if outgoing.endpoint in rejecting else ""
+            script.core.on_send_failed(outgoing, script.now, last_error)
     assert type(outcome.error) is Unavailable
     assert (REVOKED in str(outcome.error)) == is_revoked
 

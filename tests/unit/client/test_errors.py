@@ -6,7 +6,7 @@ from tests.unit.client.scripted_cluster import A, Script
 from zraft import Client, ZraftError
 from zraft.client import requests
 from zraft.client.connection_log import ConnectionLog
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 
 TEXT = "é\x1b[2J\x9b\r\u202e"
 ESCAPED = r"é\x1b[2J\x9b\r\u202e"
@@ -30,7 +30,7 @@ def test_control_characters_in_arguments_are_escaped(call):
 def test_control_characters_in_a_rejection_are_escaped():
     script = Script()
     outcome = script.get()
-    script.reply(script.next_attempt(), ReplyStatus.INVALID, TEXT.encode())
+    script.response(script.next_attempt(), ResponseStatus.INVALID, TEXT.encode())
     assert str(outcome.error) == f"get: {ESCAPED}"
 
 

@@ -18,7 +18,8 @@ from tests.wording import facts
 from zraft.auth.files import write_credentials
 from zraft.net import shared_context
 from zraft.net.curve import new_pair
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 
 pytestmark = pytest.mark.slow
 
@@ -109,7 +110,7 @@ def test_a_redirect_at_the_limit_names_it(store, node, with_kind):
         assert client.get("k") is None
 
     with FakeNode(store, name="n2") as follower:
-        redirect = (ReplyStatus.NOT_LEADER, node.endpoint.encode())
+        redirect = (ResponseStatus.NOT_LEADER, node.endpoint.encode())
         follower.intercept = lambda item: None if item[1] == RequestKind.STATUS else redirect
         with_kind(test)
 

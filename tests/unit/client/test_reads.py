@@ -10,9 +10,10 @@ from zraft.client.pages import read_pages
 from zraft.client.values import Entries, KeyValue
 from zraft.errors import FutureRevision, RevisionCompacted
 from zraft.protocol.codec import decode_query
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.txn_schema import Read
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.txn import between, entry, key
-from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 
@@ -71,7 +72,7 @@ def test_an_entry_has_its_lease(client):
 
 
 def test_a_stale_read_needs_no_leader(node, client):
-    node.intercept = lambda item: None if item[1] == RequestKind.READ_HERE else (ReplyStatus.NOT_LEADER, b"")
+    node.intercept = lambda item: None if item[1] == RequestKind.READ_HERE else (ResponseStatus.NOT_LEADER, b"")
     assert client.get("a", stale=True) == b"2"
     assert keys(client.range("", stale=True)) == "abcd"
     with pytest.raises(zraft.Unavailable):

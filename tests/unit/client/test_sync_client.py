@@ -13,7 +13,8 @@ import zraft
 from tests.unit.client.fake_node import FakeNode, Store
 from tests.wording import facts
 from zraft.client.core.core import ClientCore
-from zraft.protocol.wire import ReplyStatus, RequestKind, pack_chunk
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, pack_chunk
 
 pytestmark = pytest.mark.slow
 
@@ -49,9 +50,9 @@ def test_snapshot_requests_go_to_one_node(node, client):
 
     def answer(item):
         if item[1] == RequestKind.COMPACT:
-            return ReplyStatus.OK, b'{"index": 12, "bytes": 3000}'
+            return ResponseStatus.OK, b'{"index": 12, "bytes": 3000}'
         if item[1] == RequestKind.SNAPSHOT:
-            return ReplyStatus.OK, pack_chunk(12, 7, 3000, b"some bytes")
+            return ResponseStatus.OK, pack_chunk(12, 7, 3000, b"some bytes")
         return None
 
     node.intercept = answer
@@ -67,9 +68,9 @@ def test_snapshot_requests_go_to_one_node(node, client):
 
 @pytest.mark.parametrize("kind", [RequestKind.COMPACT, RequestKind.SNAPSHOT])
 def test_rejected_or_malformed_snapshot_responses_raise(kind, node):
-    answers = [(int(ReplyStatus.REFUSED), b"no space")]
+    answers = [(int(ResponseStatus.REFUSED), b"no space")]
     nonsense = (b"", b"{}", b"[]", b'{"index": 1}', b'{"index": "x", "bytes": 1}', b"\xc1", b"\x93")
-    answers += [(int(ReplyStatus.OK), body) for body in nonsense]
+    answers += [(int(ResponseStatus.OK), body) for body in nonsense]
     with zraft.Client([node.endpoint], timeout=0.2) as client:
         node.intercept = lambda item: answers[0] if item[1] == kind else None
         call = partial(client.snapshot, node.endpoint)
@@ -281,7 +282,7 @@ def test_a_backoff_that_ends_just_before_polling_is_not_missed(monkeypatch, node
     with zraft.Client([node.endpoint], timeout=60.0) as client:
         assert client.set("k", "v") == 2
         refusals = iter(range(3))
-        node.intercept = lambda item: (ReplyStatus.NOT_LEADER, b"") if next(refusals, None) is not None else None
+        node.intercept = lambda item: (ResponseStatus.NOT_LEADER, b"") if next(refusals, None) is not None else None
         monkeypatch.setattr("zraft.client.polling.time", SlowClock())
         started = time.monotonic()
         assert client.set("k", "w", timeout=60.0) == 3

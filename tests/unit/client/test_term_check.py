@@ -8,7 +8,8 @@ from zraft.client.core import term_check
 from zraft.client.core.term_check import SKIP_SECONDS, STATEMENT_SECONDS, WORTHWHILE_READS
 from zraft.errors import Unavailable
 from zraft.protocol.codec import MAX_VALUE_BYTES
-from zraft.protocol.wire import Condition, ReplyStatus, RequestKind, Statement, pack_condition, pack_statement
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import Condition, ResponseStatus, TermReport, pack_condition, pack_term_report
 
 READ, READ_IN_TERM, TERM = RequestKind.READ, RequestKind.READ_IN_TERM, RequestKind.TERM
 CLUSTER, TERM_NUMBER = 7, 5
@@ -24,7 +25,7 @@ def conditional(value=b"v", term=TERM_NUMBER, stores=(22, 33)):
 
 
 def statement(endpoint, term=TERM_NUMBER, cluster=CLUSTER):
-    return pack_statement(Statement(cluster, STORES[endpoint], term))
+    return pack_term_report(TermReport(cluster, STORES[endpoint], term))
 
 
 class Script(ScriptedCluster):
@@ -49,7 +50,7 @@ class Reader(Script):
         outcome = self.get()
         (attempt,) = self.sent()
         assert (attempt.endpoint, attempt.kind) == (A, READ)
-        self.reply(attempt, body=entry(value))
+        self.response(attempt, body=entry(value))
         assert outcome.value == value
 
     def ask(self):
@@ -61,14 +62,14 @@ class Reader(Script):
         return outcome, read, term
 
     def answer(self, read, body):
-        self.reply(read, ReplyStatus.IN_TERM, body)
+        self.response(read, ResponseStatus.IN_TERM, body)
 
     def expect_plain_retry(self, outcome, value=b"asked again"):
         """Assert that the read is retried immediately as a plain read, and complete it."""
         assert outcome.times == 0
         (again,) = self.sent()
         assert (again.endpoint, again.kind) == (A, READ)
-        self.reply(again, body=entry(value))
+        self.response(again, body=entry(value))
         assert (outcome.times, outcome.value) == (1, value)
 
 
@@ -80,9 +81,9 @@ def script():
 def test_a_few_reads_open_no_second_connection():
     script = Script()
     for _ in range(WORTHWHILE_READS):
-        script.reply(script.get_attempt(), body=entry(b"v"))
+        script.response(script.get_attempt(), body=entry(b"v"))
     assert (script.sent(), script.pings) == ([], 0)
-    script.reply(script.get_attempt(), body=entry(b"v"))
+    script.response(script.get_attempt(), body=entry(b"v"))
     assert (script.sent(), script.pings) == ([], 1)
 
 
@@ -90,12 +91,12 @@ def test_an_unreachable_partner_is_replaced():
     script = Script()
     script.down.add(B)
     script.get()
-    script.reply(script.next_attempt(), body=entry(b"v"))
+    script.response(script.next_attempt(), body=entry(b"v"))
     for _ in range(WORTHWHILE_READS + 1):
-        script.reply(script.get_attempt(), body=entry(b"v"))
+        script.response(script.get_attempt(), body=entry(b"v"))
     assert (script.sent(), script.pings) == ([], 0)
     script.sent(SKIP_SECONDS)
-    script.reply(script.get_attempt(), body=entry(b"v"))
+    script.response(script.get_attempt(), body=entry(b"v"))
     assert (script.sent(), script.pings) == ([], 1)
     script.sign_of_life(C)
     script.get()
@@ -109,9 +110,9 @@ def test_a_response_is_accepted_if_the_partner_is_in_the_same_term(script, first
         script.answer(read, conditional(b"new"))
         assert script.sent() == []
         assert outcome.times == 0
-        script.reply(term, body=statement(B))
+        script.response(term, body=statement(B))
     else:
-        script.reply(term, body=statement(B))
+        script.response(term, body=statement(B))
         assert script.sent() == []
         assert outcome.times == 0
         script.answer(read, conditional(b"new"))
@@ -123,7 +124,7 @@ REFUTED = {
     "a newer term": statement(B, term=TERM_NUMBER + 1),
     "an older term": statement(B, term=TERM_NUMBER - 1),
     "another cluster": statement(B, cluster=CLUSTER + 1),
-    "a data directory that is no member's": pack_statement(Statement(CLUSTER, 99, TERM_NUMBER)),
+    "a data directory that is no member's": pack_term_report(TermReport(CLUSTER, 99, TERM_NUMBER)),
     "the leader's own": statement(A),
     "nothing": b"",
     "no statement": b"\xc1",
@@ -137,9 +138,9 @@ def test_a_response_without_a_matching_statement_is_discarded(script, body, firs
     outcome, read, term = script.ask()
     if first == "leader":
         script.answer(read, conditional(b"stale"))
-        script.reply(term, body=body)
+        script.response(term, body=body)
     else:
-        script.reply(term, body=body)
+        script.response(term, body=body)
         script.answer(read, conditional(b"stale"))
     script.expect_plain_retry(outcome)
 
@@ -147,7 +148,7 @@ def test_a_response_without_a_matching_statement_is_discarded(script, body, firs
 def test_a_partner_that_fails_a_check_is_skipped(script):
     outcome, read, term = script.ask()
     script.answer(read, conditional())
-    script.reply(term, body=statement(B, term=TERM_NUMBER + 1))
+    script.response(term, body=statement(B, term=TERM_NUMBER + 1))
     script.expect_plain_retry(outcome)
     script.read_plainly(b"v")  # this also pings C
     script.sign_of_life(C)
@@ -161,9 +162,9 @@ def test_a_late_statement_is_not_waited_for(script):
     assert script.sent(STATEMENT_SECONDS / 2) == []
     (again,) = script.sent(STATEMENT_SECONDS)
     assert (again.endpoint, again.kind, outcome.times) == (A, READ, 0)
-    script.reply(term, body=statement(B))
+    script.response(term, body=statement(B))
     assert (script.sent(), outcome.times) == ([], 0)
-    script.reply(again, body=entry(b"new"))
+    script.response(again, body=entry(b"new"))
     assert (outcome.times, outcome.value) == (1, b"new")
 
 
@@ -171,19 +172,19 @@ def test_a_statement_is_valid_only_for_its_own_check(script):
     """read-joins-a-later-round: a statement requested before the read began proves nothing about it."""
     outcome, read, early = script.ask()
     script.answer(read, conditional())
-    script.reply(early, body=statement(B))
+    script.response(early, body=statement(B))
     script.sent()
     assert outcome.times == 1
     outcome, read, _ = script.ask()
     script.answer(read, conditional(b"stale"))
-    script.reply(early, body=statement(B))
+    script.response(early, body=statement(B))
     assert (script.sent(), outcome.times) == ([], 0)
 
 
 def test_a_statement_is_valid_only_from_the_partner(script):
     outcome, read, term = script.ask()
     script.answer(read, conditional(b"stale"))
-    script.reply(term._replace(endpoint=C), body=statement(C))
+    script.response(term._replace(endpoint=C), body=statement(C))
     assert (script.sent(), outcome.times) == ([], 0)
 
 
@@ -198,8 +199,8 @@ def test_a_disconnected_partner_costs_one_retry(script):
 
 def test_checks_pause_when_the_leader_confirms_reads_itself(script):
     outcome, read, term = script.ask()
-    script.reply(term, body=statement(B))
-    script.reply(read, body=entry(b"v"))
+    script.response(term, body=statement(B))
+    script.response(read, body=entry(b"v"))
     assert (outcome.times, outcome.value) == (1, b"v")
     script.read_plainly(b"v")
     script.sent(SKIP_SECONDS)
@@ -208,8 +209,8 @@ def test_checks_pause_when_the_leader_confirms_reads_itself(script):
 
 def test_an_older_node_gets_plain_reads(script):
     outcome, read, term = script.ask()
-    script.reply(read, ReplyStatus.INVALID, b"no request of kind 11 in this version")
-    script.reply(term, ReplyStatus.INVALID, b"no request of kind 12 in this version")
+    script.response(read, ResponseStatus.INVALID, b"no request of kind 11 in this version")
+    script.response(term, ResponseStatus.INVALID, b"no request of kind 12 in this version")
     script.expect_plain_retry(outcome)
     script.read_plainly(b"v")
 
@@ -217,7 +218,7 @@ def test_an_older_node_gets_plain_reads(script):
 @pytest.mark.parametrize("body", [b"", b"\x00\x05ab", b"\xff\xff", b"\x00\x01\xc1", entry(b"v"), b"\x00\x02\x91\x01"])
 def test_a_response_with_a_malformed_condition_is_discarded(script, body):
     outcome, read, term = script.ask()
-    script.reply(term, body=statement(B))
+    script.response(term, body=statement(B))
     script.answer(read, body)
     script.expect_plain_retry(outcome)
 
@@ -225,11 +226,11 @@ def test_a_response_with_a_malformed_condition_is_discarded(script, body):
 @pytest.mark.parametrize("status", [NOT_LEADER, UNKNOWN])
 def test_a_rejected_checked_read_is_retried_normally(script, status):
     outcome, read, term = script.ask()
-    script.reply(term, body=statement(B))
-    script.reply(read, status, C.encode() if status is NOT_LEADER else b"")
+    script.response(term, body=statement(B))
+    script.response(read, status, C.encode() if status is NOT_LEADER else b"")
     attempt = script.next_attempt()
     assert (attempt.endpoint, attempt.kind) == (C if status is NOT_LEADER else A, READ)
-    script.reply(attempt, body=entry(b"v"))
+    script.response(attempt, body=entry(b"v"))
     assert (outcome.times, outcome.value) == (1, b"v")
 
 
@@ -241,7 +242,7 @@ def test_reads_are_checked_only_when_nothing_else_is_in_flight():
     script.get()
     (read,) = script.sent()
     assert read.kind == READ, "other requests are in flight"
-    script.reply(read, body=entry(b"v"))
+    script.response(read, body=entry(b"v"))
     script.reply_all([(write_and_read[0], 0, entry(b"v")), (write_and_read[1], 0, ok(2))])
     assert (first.times, second.times) == (1, 1)
     script.ask()
@@ -251,8 +252,8 @@ def test_reads_that_begin_together_share_a_check(script):
     outcomes = [script.get() for _ in range(3)]
     *reads, term = script.sent()
     assert [attempt.kind for attempt in (*reads, term)] == [READ_IN_TERM] * 3 + [TERM]
-    script.reply_all([(attempt, ReplyStatus.IN_TERM, conditional(b"%d" % n)) for n, attempt in enumerate(reads)])
-    script.reply(term, body=statement(B))
+    script.reply_all([(attempt, ResponseStatus.IN_TERM, conditional(b"%d" % n)) for n, attempt in enumerate(reads)])
+    script.response(term, body=statement(B))
     script.sent()
     assert [(outcome.times, outcome.value) for outcome in outcomes] == [(1, b"0"), (1, b"1"), (1, b"2")]
     for _ in range(term_check.MAX_CHECKED_READS + 1):
@@ -267,7 +268,7 @@ def test_a_read_can_time_out_while_waiting_for_a_statement(script):
     script.sent(STATEMENT_SECONDS / 2)
     assert outcome.times == 1
     assert isinstance(outcome.error, Unavailable)
-    script.reply(term, body=statement(B))
+    script.response(term, body=statement(B))
     assert script.sent(1.0) == []
     assert outcome.times == 1
 
@@ -277,23 +278,23 @@ def test_close_fails_a_read_that_waits_for_a_statement(script):
     script.answer(read, conditional(b"stale"))
     script.core.close(script.now + 1.0, lambda: None)
     assert isinstance(outcome.error, Unavailable)
-    script.reply(term, body=statement(B))
+    script.response(term, body=statement(B))
     assert script.sent() == []
     assert outcome.times == 1
 
 
 def test_a_checked_read_fails_over_when_the_leader_dies(script):
     outcome, _, term = script.ask()
-    script.reply(term, body=statement(B))
+    script.response(term, body=statement(B))
     attempts = script.elect(B)
     assert [(attempt.endpoint, attempt.kind) for attempt in attempts] == [(B, READ)]
-    script.reply(attempts[0], body=entry(b"v"))
+    script.response(attempts[0], body=entry(b"v"))
     assert (outcome.times, outcome.value) == (1, b"v")
 
 
 def test_a_checked_read_returns_a_large_value_intact(script):
     outcome, read, term = script.ask()
-    script.reply(term, body=statement(B))
+    script.response(term, body=statement(B))
     script.answer(read, conditional(bytes(MAX_VALUE_BYTES)))
     script.sent()
     assert outcome.value == bytes(MAX_VALUE_BYTES)

@@ -9,8 +9,8 @@ import pytest
 import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.wording import facts
+from zraft.protocol.kinds import RequestKind
 from zraft.txn import key
-from zraft.protocol.wire import RequestKind
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from zraft.errors import InvalidRequest, ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.members import MemberDirectory
 from zraft.etcd.store import GatewayStore
-from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.protocol.codec import Op, decode_result, encode_command
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.statemachine.machine import StateMachine
 
 MEMBERS = [

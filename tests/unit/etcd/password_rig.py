@@ -37,8 +37,8 @@ class Rig:
 
     def __init__(self, folder, monkeypatch):
         monkeypatch.setattr("zraft.auth.passwords.COST", {"n": 2, "r": 1, "p": 1})
-        monkeypatch.setattr("zraft.etcd.gateway.RELOAD_S", 0.01)
-        monkeypatch.setattr("zraft.etcd.rpc.GOAWAY_S", 0)
+        monkeypatch.setattr("zraft.etcd.gateway.RELOAD_SECONDS", 0.01)
+        monkeypatch.setattr("zraft.etcd.rpc.GOAWAY_SECONDS", 0)
         monkeypatch.setattr("zraft.etcd.identities.AsyncClient", self._new_store)
         self.folder, self.stores, self.tls = folder, {}, None
         self.exits = AsyncExitStack()
@@ -94,26 +94,28 @@ class Rig:
 
     async def json(self, path, request=None, token="", header="Authorization"):
         fields, headers = MessageToDict(request) if request else {}, {header: token} if token else {}
-        async with self.http.post(f"{self.url}/v3/{path}", json=fields, headers=headers, ssl=self.tls or True) as reply:
-            return await self._outcome(reply)
+        async with self.http.post(
+            f"{self.url}/v3/{path}", json=fields, headers=headers, ssl=self.tls or True
+        ) as response:
+            return await self._outcome(response)
 
     async def websocket(self, path, token=""):
         """Perform a handshake. A WebSocket client would not return the body of a refusal."""
         headers = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"}
         headers["Sec-WebSocket-Key"] = "A" * 22 + "=="
         headers |= {"Sec-WebSocket-Protocol": f"Bearer, {token}"} if token else {}
-        async with self.http.get(f"{self.url}/v3/{path}", headers=headers) as reply:
-            return OK if reply.status == 101 else await self._outcome(reply)
+        async with self.http.get(f"{self.url}/v3/{path}", headers=headers) as response:
+            return OK if response.status == 101 else await self._outcome(response)
 
-    async def _outcome(self, reply):
-        self.document = await reply.json()
+    async def _outcome(self, response):
+        self.document = await response.json()
         code = self.document.get("code", 0)
-        assert reply.status == HTTP_STATUS.get(code, 200)
+        assert response.status == HTTP_STATUS.get(code, 200)
         return code, self.document.get("message", "")
 
     async def get(self, path):
-        async with self.http.get(self.url + path, ssl=self.tls or True) as reply:
-            return reply.status
+        async with self.http.get(self.url + path, ssl=self.tls or True) as response:
+            return response.status
 
     async def served_as(self, token=""):
         """Return the identities whose store a write reaches."""

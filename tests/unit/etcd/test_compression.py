@@ -29,8 +29,8 @@ def watch(key):
 
 
 async def post(rig, body, encoding="gzip", path="kv/put"):
-    async with rig.http.post(f"{rig.url}/v3/{path}", data=body, headers={"Content-Encoding": encoding}) as reply:
-        return (await reply.json()).get("code", 0)
+    async with rig.http.post(f"{rig.url}/v3/{path}", data=body, headers={"Content-Encoding": encoding}) as response:
+        return (await response.json()).get("code", 0)
 
 
 def test_no_more_than_the_limit_is_decompressed():

@@ -118,7 +118,7 @@ async def test_a_compaction_during_the_wait_is_not_a_failed_attempt(client, api,
 @pytest.mark.parametrize("gauge", ["unsent_bytes", "encoding_bytes"])
 @with_api
 async def test_a_list_keeps_its_place_until_there_is_room_for_its_response(client, api, monkeypatch, gauge):
-    monkeypatch.setattr(load, "POLL_S", 0)
+    monkeypatch.setattr(load, "POLL_SECONDS", 0)
     link = await filled(client, api)
     link.is_open.set()
     setattr(api._load, gauge, load.MAX_UNSENT_BYTES + 1)
@@ -147,7 +147,7 @@ async def test_a_first_page_that_times_out_is_queued_only_while_other_pages_arri
         client._answer = link.answer
         raise Unavailable("timeout")
 
-    monkeypatch.setattr(reader, "CONGESTED_S", 60)
+    monkeypatch.setattr(reader, "CONGESTED_SECONDS", 60)
     link = await filled(client, api)
     link.is_open.set()
     await start_list(api, serializable=True)  # says nothing about the quorum

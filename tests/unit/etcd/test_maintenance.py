@@ -67,7 +67,7 @@ async def test_the_first_request_survives_a_status_timeout(client, api):
 
 @with_api
 async def test_the_cluster_id_is_neither_zero_nor_stale(client, api, monkeypatch):
-    monkeypatch.setattr("zraft.etcd.store.IDENTIFY_S", 0)
+    monkeypatch.setattr("zraft.etcd.store.IDENTIFY_SECONDS", 0)
     client.report = {"cluster_id": "0" * 16}
     assert "timed out" in await api.health_error(serializable=True)
     client.report = {}

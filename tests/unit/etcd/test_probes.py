@@ -89,7 +89,7 @@ def test_metrics_show_the_certificate_in_use_and_failed_reloads(tmp_path, monkey
         for source, target in zip(pair, (pki.certificate, pki.key), strict=True):
             source.replace(target)
 
-    monkeypatch.setattr("zraft.etcd.gateway.RELOAD_S", 0.02)
+    monkeypatch.setattr("zraft.etcd.gateway.RELOAD_SECONDS", 0.02)
     pki, end = Pki(tmp_path), datetime(2100, 1, 1, tzinfo=timezone.utc)
     errors, expiry = ("zraft_etcd_reload_errors", None), ("zraft_etcd_certificate_expiry_timestamp_seconds", "server")
     with closing(PortReservation()) as ports:

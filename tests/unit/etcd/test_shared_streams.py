@@ -17,7 +17,7 @@ RENEWALS = "lease/keepalive"
 
 @pytest.fixture(autouse=True)
 def quick_retries(monkeypatch):
-    monkeypatch.setattr("zraft.etcd.store.RETRY_S", 0)
+    monkeypatch.setattr("zraft.etcd.store.RETRY_SECONDS", 0)
 
 
 def fail(monkeypatch, owner, name, *failures):

@@ -43,7 +43,7 @@ def other(tmp_path):
 @pytest.fixture
 def secured(pki, tmp_path, monkeypatch):
     """A gateway that reaches its files through a symlink, as in a Kubernetes volume."""
-    monkeypatch.setattr("zraft.etcd.gateway.RELOAD_S", 0.02)
+    monkeypatch.setattr("zraft.etcd.gateway.RELOAD_SECONDS", 0.02)
     (tmp_path / "..data").symlink_to(pki.folder)
     files = [tmp_path / "..data" / path.name for path in (pki.certificate, pki.key, pki.ca)]
     with serving(certificates=Certificates(*files)) as gateway:
@@ -96,12 +96,12 @@ def test_plain_text_is_refused(secured, sent):
 
 
 def test_handshakes_count_as_connections_and_time_out(secured, pki, monkeypatch):
-    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_S", 60)
+    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_SECONDS", 60)
     secured.load.connections.limit = 1
     with socket.create_connection(("127.0.0.1", secured.port), 30) as evicted:
         assert accepts(secured, pki.context(pki.issue("app")))
         assert evicted.recv(1) == b""
-    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("zraft.etcd.tls.HANDSHAKE_TIMEOUT_SECONDS", 0.01)
     with socket.create_connection(("127.0.0.1", secured.port), 30) as silent:
         assert silent.recv(1) == b""
     eventually("all connections are released", lambda: not secured.load.connections.open)

@@ -234,7 +234,7 @@ async def test_excess_requests_are_rejected_but_probes_are_not(rig, monkeypatch)
 @scenario
 async def test_expired_requests_count_as_load_and_shed_only_short_timeouts(rig, monkeypatch):
     monkeypatch.setattr(load, "MAX_ABANDONED", 1)
-    monkeypatch.setattr(load, "OVERLOAD_S", 600)
+    monkeypatch.setattr(load, "OVERLOAD_SECONDS", 600)
     rig.gate.clear()
     first = rig.client.start(PUT, SMALL)
     assert await rig.client.call(RANGE, GET, {"grpc-timeout": "1M"}) == OK
@@ -264,7 +264,7 @@ async def test_full_request_buffers_reject_only_large_requests(rig, monkeypatch)
 
 @scenario
 async def test_a_slow_reader_is_disconnected_only_when_the_buffers_are_full(rig, monkeypatch):
-    monkeypatch.setattr(http2, "SLOW_READER_S", 0.01)
+    monkeypatch.setattr(http2, "SLOW_READER_SECONDS", 0.01)
     assert await rig.client.call(PUT, LARGE) == OK
     slow = await rig.connect(consumes=False)
     slow.start(RANGE, GET)
@@ -278,7 +278,7 @@ async def test_a_slow_reader_is_disconnected_only_when_the_buffers_are_full(rig,
 @scenario
 async def test_full_response_buffers_drop_large_responses(rig, monkeypatch):
     monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 100_000)
-    monkeypatch.setattr(http2, "SLOW_READER_S", 600)
+    monkeypatch.setattr(http2, "SLOW_READER_SECONDS", 600)
     assert await rig.client.call(PUT, LARGE) == OK
     (await rig.connect(consumes=False)).start(RANGE, GET)
     await until(lambda: rig.load.unsent_bytes)
@@ -289,7 +289,7 @@ async def test_full_response_buffers_drop_large_responses(rig, monkeypatch):
 @scenario
 async def test_a_slow_json_reader_is_disconnected(rig, monkeypatch, caplog):
     monkeypatch.setattr(load, "MAX_UNSENT_BYTES", 100_000)
-    monkeypatch.setattr(web, "SLOW_READER_S", 0.01)
+    monkeypatch.setattr(web, "SLOW_READER_SECONDS", 0.01)
     assert await rig.client.call(PUT, LARGE) == OK
     await rig.send(post(b"kv/range", b'{"key":"YQ=="}') * 100)
     await until(lambda: len(rig.load.connections.open) == 1 and "slow client" in caplog.text)
@@ -298,10 +298,10 @@ async def test_a_slow_json_reader_is_disconnected(rig, monkeypatch, caplog):
 @scenario
 async def test_incomplete_requests_time_out(rig, monkeypatch):
     for module in (rpc, web):
-        monkeypatch.setattr(module, "RECEIVE_TIMEOUT_S", 0.01)
+        monkeypatch.setattr(module, "RECEIVE_TIMEOUT_SECONDS", 0.01)
     assert await rig.client.call(PUT, framed(SMALL)[:-1], end=False) == Code.DEADLINE_EXCEEDED
     assert b" 504 " in await (await rig.send(post(b"kv/put", b"{}")[:-1])).readline()
-    monkeypatch.setattr(front, "RECEIVE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(front, "RECEIVE_TIMEOUT_SECONDS", 0.01)
     assert await (await rig.send(b"")).read() == b""
 
 

@@ -132,7 +132,7 @@ async def test_bad_messages_end_the_stream(rig):
 
 @with_rig
 async def test_a_client_that_stops_reading_is_counted_and_disconnected(rig, monkeypatch, caplog):
-    monkeypatch.setattr("zraft.etcd.web.SLOW_READER_S", 0.02)
+    monkeypatch.setattr("zraft.etcd.web.SLOW_READER_SECONDS", 0.02)
     await rig.start(anonymous="plain")
     load, socket = rig.gateway.load, await connect(rig)
     assert (await ask(socket, CREATE))["created"]
@@ -147,7 +147,7 @@ async def test_a_client_that_stops_reading_is_counted_and_disconnected(rig, monk
 
 @with_rig
 async def test_a_shutdown_ends_open_websockets_at_once(rig, monkeypatch):
-    monkeypatch.setattr("zraft.etcd.gateway.SHUTDOWN_S", 600)
+    monkeypatch.setattr("zraft.etcd.gateway.SHUTDOWN_SECONDS", 600)
     await rig.start(anonymous="plain")
     socket = await connect(rig)
     assert (await ask(socket, CREATE))["created"]

@@ -12,12 +12,14 @@ from tests.unit.fuzz.mutation import mutate, mutate_bytes
 from tests.unit.statemachine.driver import User, chunks_of, restored
 from tests.unit.statemachine.random_commands import Draw
 from zraft.actors.json_gateway import FIELDS
-from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.messages import PEER_MESSAGES, Entry
-from zraft.raft import Address, Membership
-from zraft.raft.change import ChangeRefused, parse_change
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
-from zraft.protocol.wire import RequestKind, WireError, clients, peers
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.levels import HIGHEST_LEVEL
+from zraft.protocol.wire import clients, peers
+from zraft.protocol.wire.values import WireError
+from zraft.raft import Address, Membership
+from zraft.raft.change import ChangeRejected, parse_change
 
 pytestmark = pytest.mark.slow
 
@@ -62,9 +64,9 @@ def test_client_frames(fuzz):
 @pytest.mark.parametrize(
     ("unpack", "data"),
     [
-        (clients.unpack_replies, clients.pack_replies(1, [(1, 0, b"result")])),
+        (clients.unpack_responses, clients.pack_responses(1, [(1, 0, b"result")])),
         (clients.unpack_chunk, clients.pack_chunk(1, 0, 4, b"data")),
-        (clients.unpack_statement, clients.pack_statement(clients.Statement(1, 2, 3))),
+        (clients.unpack_term_report, clients.pack_term_report(clients.TermReport(1, 2, 3))),
         (clients.split_condition, clients.pack_condition(clients.Condition(1, 2, (3, 4)))),
     ],
     ids=["frame", "chunk", "statement", "condition"],
@@ -126,7 +128,7 @@ def test_commands_and_queries_leave_a_state_that_can_be_restored(fuzz):
 
 def test_membership_changes(fuzz):
     members = Membership(1, {"n1": Address("tcp://127.0.0.1:7101", "tcp://127.0.0.1:7201")})
-    fuzz(lambda rng: parse_change(members, mutate(rng, json.dumps(rng.choice(CHANGES)).encode())), 500, ChangeRefused)
+    fuzz(lambda rng: parse_change(members, mutate(rng, json.dumps(rng.choice(CHANGES)).encode())), 500, ChangeRejected)
 
 
 def test_every_json_line_gets_one_response(fuzz):

@@ -14,8 +14,8 @@ from tests.unit.statemachine.driver import User, chunks_of
 from tests.unit.statemachine.random_commands import Draw
 from tests.unit.storage.wal_model import STORE_ID, contents_of, damaged, open_log
 from zraft.errors import StorageError
-from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.node.offline.backups import entries_in, read_backup
+from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.raft import Address, Membership
 from zraft.storage import Batch, HardState, RealDisk, documents
 from zraft.storage.log import format as layout

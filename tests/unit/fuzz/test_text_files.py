@@ -8,10 +8,10 @@ from zmq.utils import z85
 
 from tests.unit.fuzz.mutation import TOKENS, mutate_bytes, mutate_value
 from zraft.auth import files
-from zraft.auth.roles import ROLES
-from zraft.node.config import load_config
 from zraft.errors import ConfigError
 from zraft.net.curve import pair_of
+from zraft.node.config import load_config
+from zraft.protocol.kinds import ROLES
 
 CONFIG = {
     "node": "n1",

@@ -70,8 +70,8 @@ def exchange(server, dealer, seconds=5.0):
         dealer.send(b"hello")
         if frames := server.serve():
             return frames[0]
-        if dealer.trouble():
-            return dealer.trouble()
+        if dealer.last_error():
+            return dealer.last_error()
         time.sleep(0.005)
     return None
 
@@ -94,7 +94,7 @@ def test_a_reply_finds_the_connection(make):
 
 
 @pytest.mark.parametrize(
-    ("listening", "key", "trouble"),
+    ("listening", "key", "last_error"),
     [
         (LISTENING, None, "requires authentication"),
         (LISTENING, ClientSecurity(new_pair(), NODES.public), "rejected these credentials"),
@@ -106,10 +106,10 @@ def test_a_reply_finds_the_connection(make):
         (None, KNOWN, "has authentication disabled: connect without credentials"),
     ],
 )
-def test_other_clients_are_rejected_with_a_reason(make, listening, key, trouble):
+def test_other_clients_are_rejected_with_a_reason(make, listening, key, last_error):
     server = make(Server, listening)
     dealer = make(Dealer, server.endpoint, 10, True, key)
-    eventually(lambda: exchange(server, dealer).startswith(trouble))
+    eventually(lambda: exchange(server, dealer).startswith(last_error))
 
 
 def test_a_rejected_node_logs_the_reason_without_incoming_traffic(make, context, exit_stack, monkeypatch, caplog):
@@ -184,4 +184,4 @@ def test_a_client_reports_rotated_cluster_credentials(make, monkeypatch):
     assert exchange(second, dealer) == "uses another cluster's credentials, or cannot authenticate clients right now"
     time.sleep(0.2)
     assert not dealer._handshakes.counts
-    assert dealer.trouble() == "uses another cluster's credentials, or cannot authenticate clients right now"
+    assert dealer.last_error() == "uses another cluster's credentials, or cannot authenticate clients right now"

@@ -13,12 +13,12 @@ import pytest
 import zmq
 
 from tests.unit.eventually import eventually
-from zraft.system.connections import Connections
 from zraft.local.ports import PortReservation
 from zraft.net import dealer as module
 from zraft.net import lookup
 from zraft.net.dealer import Dealer
 from zraft.net.native_threads import native
+from zraft.system.connections import Connections
 
 NAMES = {}
 ports = PortReservation()  # an ephemeral port may be in use at another loopback address
@@ -106,10 +106,10 @@ def test_the_last_good_address_serves_while_lookups_fail(context):
 def test_an_unresolvable_name_is_reported(context, monkeypatch):
     NAMES["n1.test"] = []
     dealer = Dealer(context, "tcp://n1.test:7101", 10)
-    eventually(lambda: dealer.trouble() == "cannot be resolved: no name server")
+    eventually(lambda: dealer.last_error() == "cannot be resolved: no name server")
     silence.clear()
     monkeypatch.setattr(lookup, "SLOW_SECONDS", 0.0)
-    eventually(lambda: dealer.maintain() or dealer.trouble() == "cannot be resolved: the DNS lookup timed out")
+    eventually(lambda: dealer.maintain() or dealer.last_error() == "cannot be resolved: the DNS lookup timed out")
     silence.set()
     router, port = listen(context, "127.0.0.1")
     NAMES["n2.test"] = ["127.0.0.1"]
@@ -118,7 +118,7 @@ def test_an_unresolvable_name_is_reported(context, monkeypatch):
     NAMES["n2.test"] = []
     dealer._lookup.begin(True)
     eventually(lambda: dealer._lookup.failure)
-    assert dealer.trouble() == "", "it has an address"
+    assert dealer.last_error() == "", "it has an address"
 
 
 def test_a_changed_address_is_followed(context):

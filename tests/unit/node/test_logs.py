@@ -40,7 +40,7 @@ def test_repeated_lines_are_suppressed_and_counted(clock):
 def test_the_rate_limit_resets_after_a_quiet_period(clock):
     keep = logs.RepeatFilter().filter
     assert [keep(record("n1 leads")) for _ in range(logs.BURST_LINES + 1)] == [True] * logs.BURST_LINES + [False]
-    clock[0] += 10 * logs.FIRST_PAUSE_S
+    clock[0] += 10 * logs.FIRST_PAUSE_SECONDS
     assert all(keep(record("n2 leads")) for _ in range(logs.BURST_LINES))
 
 

@@ -12,11 +12,11 @@ import zmq
 
 from tests.unit.eventually import eventually
 from tests.unit.ports.port_bench import peer_port
-from zraft.system import open_files
-from zraft.system.open_files import RESERVED_FILES, connection_limits
 from zraft.ports.slots import spare_slots
 from zraft.protocol.wire.clients import pack_requests
 from zraft.protocol.wire.peers import PeerFrame, pack_peer_frame
+from zraft.system import open_files
+from zraft.system.open_files import RESERVED_FILES, connection_limits
 
 PEER_FRAME = pack_peer_frame(PeerFrame(1, "n2", 2, "tcp://127.0.0.1:1", "n1", 3, (b"body",), 1))
 

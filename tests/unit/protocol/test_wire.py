@@ -8,33 +8,31 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.message_strategies import ENTRIES, NUMBERS, TEXTS, of_class
+from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.messages import (
     BUS_MESSAGES,
     PEER_MESSAGES,
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Entry,
     Heartbeat,
     RequestVote,
 )
-from zraft.protocol.wire import (
+from zraft.protocol.wire.clients import (
     CLIENT_VERSION,
-    MAX_FRAME_BYTES,
     MAX_REQUESTS_PER_FRAME,
     Condition,
-    ReplyFrame,
-    Statement,
-    WireError,
+    ResponseFrame,
+    TermReport,
     pack_condition,
-    pack_replies,
     pack_requests,
-    pack_statement,
+    pack_responses,
+    pack_term_report,
     split_condition,
-    unpack_replies,
     unpack_requests,
-    unpack_statement,
+    unpack_responses,
+    unpack_term_report,
 )
-from zraft.bus.encoding import pack_bus, unpack_bus
 from zraft.protocol.wire.peers import (
     PEER_VERSION,
     EntriesCache,
@@ -46,6 +44,7 @@ from zraft.protocol.wire.peers import (
     unpack_peer,
     unpack_peer_frame,
 )
+from zraft.protocol.wire.values import MAX_FRAME_BYTES, WireError
 
 quick = settings(max_examples=25)
 thorough = settings(max_examples=100)
@@ -101,8 +100,8 @@ def test_unknown_trailing_fields_are_ignored():
     heartbeat = Heartbeat(3, 4, 5)
     assert unpack_peer(msgpack.packb([PEER_MESSAGES.index(Heartbeat), *heartbeat, "new", 7])) == heartbeat
 
-    statement = Statement(3, 4, 5)
-    assert unpack_statement(msgpack.packb([*statement, "new"])) == statement
+    statement = TermReport(3, 4, 5)
+    assert unpack_term_report(msgpack.packb([*statement, "new"])) == statement
     condition = Condition(3, 4, (5, 6))
     packed = msgpack.packb([*condition, "new"])
     assert split_condition(len(packed).to_bytes(2, "big") + packed + b"rest") == (condition, b"rest")
@@ -114,18 +113,18 @@ POSITIVE = st.integers(1, (1 << 64) - 1)
 @quick
 @given(POSITIVE, POSITIVE, POSITIVE, st.lists(POSITIVE, max_size=9), st.binary(max_size=9))
 def test_terms_round_trip(cluster, store, term, stores, result):
-    statement, condition = Statement(cluster, store, term), Condition(cluster, term, tuple(stores))
-    assert unpack_statement(pack_statement(statement)) == statement
+    statement, condition = TermReport(cluster, store, term), Condition(cluster, term, tuple(stores))
+    assert unpack_term_report(pack_term_report(statement)) == statement
     assert split_condition(pack_condition(condition) + result) == (condition, result)
     assert condition.holds(statement) == (store in stores)
 
 
 def test_an_unknown_or_malformed_term_satisfies_no_condition():
-    assert unpack_statement(b"") is None
+    assert unpack_term_report(b"") is None
     assert not Condition(1, 1, (0, 1)).holds(None)
     for fields in ([0, 1, 1], [1, 0, 1], [1, 1, 0], [1, 1], [1, 1, True], [1, 1, "1"], [1, 1, 1.0]):
         with pytest.raises(WireError):
-            unpack_statement(msgpack.packb(fields))
+            unpack_term_report(msgpack.packb(fields))
     for fields in ([0, 1, [1]], [1, 0, [1]], [1, 1], [1, 1, 1], [1, 1, ["1"]]):
         packed = msgpack.packb(fields)
         with pytest.raises(WireError):
@@ -136,7 +135,7 @@ def test_an_unknown_or_malformed_term_satisfies_no_condition():
 @given(NUMBERS, ITEMS)
 def test_client_frames_round_trip(epoch, items):
     assert unpack_requests(pack_requests(items)) == items
-    assert unpack_replies(pack_replies(epoch, items)) == ReplyFrame(epoch, items)
+    assert unpack_responses(pack_responses(epoch, items)) == ResponseFrame(epoch, items)
 
 
 @quick
@@ -163,9 +162,9 @@ DECODERS = {
     "peer": unpack_peer,
     "peer frame": unpack_peer_frame,
     "requests": unpack_requests,
-    "replies": unpack_replies,
+    "replies": unpack_responses,
     "entries": unpack_entries,
-    "statement": unpack_statement,
+    "statement": unpack_term_report,
     "condition": split_condition,
     "condition, with its length": lambda frame: split_condition(len(frame).to_bytes(2, "big") + frame),
 }
@@ -210,7 +209,7 @@ def test_damaged_peer_messages(cls, data):
 @given(data=st.data(), items=ITEMS)
 def test_damaged_frames(data, items):
     check_damaged(data, unpack_requests, pack_requests(items))
-    check_damaged(data, unpack_replies, pack_replies(5, items))
+    check_damaged(data, unpack_responses, pack_responses(5, items))
     check_damaged(
         data, unpack_peer_frame, pack_peer_frame(PeerFrame(1, "n1", 2, "a", "n2", 0, tuple(item[2] for item in items)))
     )
@@ -257,14 +256,14 @@ def test_version_errors_name_both_versions():
     with pytest.raises(WireError, match=f"version 9 .*speaks {CLIENT_VERSION}"):
         unpack_requests(msgpack.packb([9, "whatever that version says"]))
     with pytest.raises(WireError, match=f"version 9 .*speaks {CLIENT_VERSION}"):
-        unpack_replies(msgpack.packb([9]))
+        unpack_responses(msgpack.packb([9]))
     with pytest.raises(WireError, match=f"version 9 .*speaks {PEER_VERSION}"):
         unpack_peer_frame(msgpack.packb([9, 1, 2]))
 
 
 def test_oversized_frames_are_rejected_before_decoding():
     frame = bytes(MAX_FRAME_BYTES + 1)
-    for decode in (unpack_requests, unpack_replies, unpack_peer_frame):
+    for decode in (unpack_requests, unpack_responses, unpack_peer_frame):
         with pytest.raises(WireError, match=f"frame of {len(frame)} bytes"):
             decode(frame)
 
@@ -281,7 +280,7 @@ def test_items_of_client_frames_are_checked(item):
     with pytest.raises(WireError, match="invalid fields"):
         unpack_requests(msgpack.packb([CLIENT_VERSION, [item]]))
     with pytest.raises(WireError, match="invalid fields"):
-        unpack_replies(msgpack.packb([CLIENT_VERSION, 1, [item]]))
+        unpack_responses(msgpack.packb([CLIENT_VERSION, 1, [item]]))
 
 
 def test_declared_sizes_are_not_trusted():
@@ -295,9 +294,9 @@ def test_declared_sizes_are_not_trusted():
 def test_a_vote_is_not_taken_for_an_append():
     cache = EntriesCache()
     assert type(unpack_peer(pack_peer(RequestVote(1, 2, 3, True, False), cache))) is RequestVote
-    assert type(unpack_peer(pack_peer(AppendReply(1, True, 2, 3, 4), cache))) is AppendReply
+    assert type(unpack_peer(pack_peer(AppendResponse(1, True, 2, 3, 4), cache))) is AppendResponse
 
 
-@pytest.mark.parametrize("decode", [unpack_requests, unpack_replies, unpack_peer_frame])
+@pytest.mark.parametrize("decode", [unpack_requests, unpack_responses, unpack_peer_frame])
 def test_a_version_error_stays_on_one_line(decode):
     assert not try_decode(decode, msgpack.packb(["\n"]))

@@ -196,7 +196,7 @@ class Cluster:
             item = node.disk.queue.popleft()
             if isinstance(item, Write):
                 node.disk.write(item)
-                self.send(node, item.replies)
+                self.send(node, item.responses)
                 sequence = item.sequence
                 continue
             if isinstance(item, CompactLog):

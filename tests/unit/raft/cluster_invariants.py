@@ -1,6 +1,6 @@
 """Raft's safety properties (paper, figure 3), checked with a global view of all nodes and disks."""
 
-from zraft.messages import AppendReply, EntryKind, Removed, RequestVote, VoteReply
+from zraft.messages import AppendResponse, EntryKind, Removed, RequestVote, VoteResponse
 from zraft.raft import Membership, Role
 
 
@@ -157,7 +157,7 @@ class Invariants:
         raft = self.nodes[packet.sender].raft
         log = raft.log
         term, voted_for = disk.hard_state or (0, None)
-        if type(message) in (RequestVote, VoteReply) and message.pre_vote:
+        if type(message) in (RequestVote, VoteResponse) and message.pre_vote:
             if not getattr(message, "granted", True):
                 assert message.term <= term, f"{packet}: term {term} on disk"
             return
@@ -165,9 +165,9 @@ class Invariants:
         vote = None
         if type(message) is RequestVote:
             vote = packet.sender
-        elif type(message) is VoteReply and message.granted:
+        elif type(message) is VoteResponse and message.granted:
             vote = packet.receiver
-        elif type(message) is AppendReply and message.success:
+        elif type(message) is AppendResponse and message.success:
             held = disk.holds(message.at_index) if message.at_index else None
             if term == message.term and message.at_index:
                 assert held, f"{packet}: on disk up to {len(disk.entries)}"

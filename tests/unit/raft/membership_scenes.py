@@ -5,7 +5,7 @@ import json
 from tests.unit.raft.cluster_harness import Cluster
 from zraft.messages import EntryKind
 from zraft.raft import Membership
-from zraft.raft.change import ChangeRefused, parse_change
+from zraft.raft.change import ChangeRejected, parse_change
 
 STORES = {f"n{number}": 100 + number for number in range(1, 10)}
 
@@ -47,11 +47,11 @@ def ask(cluster, change, stores=STORES, name="n1"):
         try:
             wanted = parse_change(raft.membership, json.dumps(change).encode())
             return int(raft.change_members(wanted, {node: stores[node] for node in wanted.joining}))
-        except ChangeRefused as refusal:
+        except ChangeRejected as refusal:
             return refusal
 
     result = cluster.input(cluster[name], begin)
-    if isinstance(result, ChangeRefused):
+    if isinstance(result, ChangeRejected):
         raise result
     return int(result)
 

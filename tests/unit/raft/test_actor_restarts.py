@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from zraft.messages import AppendReply, Entry, EntryKind, Heartbeat, HeartbeatReply, VoteReply
+from zraft.messages import AppendResponse, Entry, EntryKind, Heartbeat, HeartbeatResponse, VoteResponse
+from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
+from zraft.protocol.wire.values import MAX_ARRAY
 from zraft.raft import Address, Durable, Membership, Raft, Role, Settings
 from zraft.raft.log import MAX_APPLY_BYTES, RaftLog
-from zraft.protocol.wire import MAX_ARRAY
-from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 
 MEMBERS = Membership(7, {name: Address(f"tcp://{name}:1", f"tcp://{name}:2") for name in ("n1", "n2", "n3")})
 ENTRIES = [Entry(1, 0, EntryKind.COMMAND, b"%d" % index) for index in range(1, 11)]
@@ -45,7 +45,7 @@ def test_writes_wait_until_the_log_writer_has_recovered():
     raft.on_log_writer_restarted(RaftLog([(1, 1)], 10, ENTRIES[9:]))
     write = raft.take_output().write
     assert write is not None and write.hard_state == (2, None)
-    assert [type(message).__name__ for _, message in write.replies] == ["HeartbeatReply"]
+    assert [type(message).__name__ for _, message in write.responses] == ["HeartbeatResponse"]
 
 
 def test_entries_read_from_disk_are_applied_in_runs_that_fit_a_message():
@@ -64,7 +64,7 @@ def test_entries_read_from_disk_are_applied_in_runs_that_fit_a_message():
 
 def test_entries_read_for_a_lagging_peer_fit_its_decoding_limits():
     raft = leader(RaftLog([(1, 1)], 30_000, [Entry(1, 0, EntryKind.COMMAND, b"")] * 5))
-    raft.step("n2", AppendReply(2, False, 30_000, 0, 1))
+    raft.step("n2", AppendResponse(2, False, 30_000, 0, 1))
     assert ("n2", 1) in [read[:2] for read in raft.take_output().log_reads]
     raft.on_log_read("n2", 1, [Entry(1, 0, EntryKind.COMMAND, b"")] * 29_000)
     [message] = [message for peer, message in raft.take_output().messages if peer == "n2"]
@@ -79,7 +79,7 @@ def test_a_leader_steps_down_if_its_log_writer_does_not_recover():
     for now_ms in range(1_000, 4_000, 40):
         raft.tick(now_ms)
         for peer in ("n2", "n3"):
-            raft.step(peer, HeartbeatReply(raft.current_term, 0))
+            raft.step(peer, HeartbeatResponse(raft.current_term, 0))
         raft.take_output()
     assert raft.role is Role.FOLLOWER and raft.leader_id is None
 
@@ -90,7 +90,7 @@ def leader(log):
     for now_ms in range(10, 400, 40):
         raft.tick(now_ms)
     for pre_vote in (True, False):
-        raft.step("n2", VoteReply(2, True, pre_vote))
+        raft.step("n2", VoteResponse(2, True, pre_vote))
         write = raft.take_output().write
         if write is not None:
             raft.on_appended(write.sequence)

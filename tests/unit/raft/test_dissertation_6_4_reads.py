@@ -1,7 +1,7 @@
 """Dissertation, section 6.4: read-only queries without the log (ReadIndex)."""
 
 from tests.unit.raft.cluster_harness import SETTINGS, Packet, elected_cluster
-from zraft.messages import Heartbeat, HeartbeatReply
+from zraft.messages import Heartbeat, HeartbeatResponse
 from zraft.raft import Role
 from zraft.raft.read_index import ReadIndex
 
@@ -25,8 +25,8 @@ def test_a_reply_from_an_older_round_or_term_does_not_count(cluster):
     leader = cluster["n1"]
     cluster.read(leader, "r")
     cluster.network.clear()
-    cluster.deliver(Packet("n2", "n1", HeartbeatReply(1, leader.raft.leader.read_index.round - 1)))
-    cluster.deliver(Packet("n2", "n1", HeartbeatReply(0, leader.raft.leader.read_index.round)))
+    cluster.deliver(Packet("n2", "n1", HeartbeatResponse(1, leader.raft.leader.read_index.round - 1)))
+    cluster.deliver(Packet("n2", "n1", HeartbeatResponse(0, leader.raft.leader.read_index.round)))
     assert not leader.answers
 
 

@@ -1,7 +1,7 @@
 """Dissertation, sections 9.6 and 4.2.3: pre-vote and leader stickiness."""
 
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, Packet
-from zraft.messages import RequestVote, VoteReply
+from zraft.messages import RequestVote, VoteResponse
 from zraft.raft import Role
 
 
@@ -13,7 +13,7 @@ def test_a_pre_vote_changes_no_state_and_can_be_granted_to_several_candidates(cl
     deadline = voter.raft.election_deadline_ms
     for candidate in ("n1", "n2"):
         cluster.deliver(Packet(candidate, "n3", RequestVote(2, 1, 1, True, False)))
-    assert [packet.message for packet in cluster.network] == [VoteReply(2, True, True)] * 2
+    assert [packet.message for packet in cluster.network] == [VoteResponse(2, True, True)] * 2
     assert (voter.raft.current_term, voter.raft.voted_for) == (1, "n1") and not voter.disk.queue
     assert voter.raft.election_deadline_ms == deadline
 
@@ -59,7 +59,7 @@ def test_a_late_pre_vote_for_another_term_does_not_count(cluster):
     cluster.run(3 * MAX_TIMEOUT_MS)
     assert node.raft.role is Role.PRE_CANDIDATE and node.raft.leader_id is None
     cluster.heal()
-    cluster.deliver(Packet("n2", "n3", VoteReply(1, True, True)), Packet("n2", "n3", VoteReply(5, True, True)))
+    cluster.deliver(Packet("n2", "n3", VoteResponse(1, True, True)), Packet("n2", "n3", VoteResponse(5, True, True)))
     assert node.raft.role is Role.PRE_CANDIDATE and node.raft.current_term == 1
-    cluster.deliver(Packet("n2", "n3", VoteReply(2, True, True)))
+    cluster.deliver(Packet("n2", "n3", VoteResponse(2, True, True)))
     assert node.raft.role is Role.CANDIDATE

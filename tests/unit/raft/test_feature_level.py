@@ -18,7 +18,7 @@ from tests.unit.raft.membership_scenes import (
 )
 from tests.wording import mentions
 from zraft.messages import AppendEntries, EntryKind, Heartbeat, InstallSnapshot
-from zraft.raft.change import ChangeRefused, requested_revision
+from zraft.raft.change import ChangeRejected, requested_revision
 
 
 def announce(cluster, level=2, *names):
@@ -33,7 +33,7 @@ def propose(cluster, *commands):
     def begin(raft):
         try:
             return raft.propose(commands, 2)
-        except ChangeRefused as refusal:
+        except ChangeRejected as refusal:
             return refusal
 
     return cluster.input(cluster.leader(), begin)
@@ -63,7 +63,7 @@ def test_nothing_is_appended_until_all_members_support_the_level(cluster):
     announce(cluster, 2, "n1", "n2")
     last = cluster["n1"].raft.log.last_index
     refusal = propose(cluster, b"a")
-    assert isinstance(refusal, ChangeRefused) and str(refusal).startswith(
+    assert isinstance(refusal, ChangeRejected) and str(refusal).startswith(
         "n3 runs an older version or is not responding"
     )
     assert cluster["n1"].raft.log.last_index == last
@@ -180,12 +180,12 @@ def test_the_highest_level_is_reached_only_on_request_and_once(cluster):
 def test_an_upgrade_is_not_finalized_while_a_member_is_old_or_down(cluster):
     announce(cluster, 4)
     announce(cluster, 3, "n2")
-    with pytest.raises(ChangeRefused, match="n2 runs an older version"):
+    with pytest.raises(ChangeRejected, match="n2 runs an older version"):
         finalize(cluster)
     announce(cluster, 4)
     cluster.stop(cluster["n3"])
     cluster.run(1_000)
-    with pytest.raises(ChangeRefused, match="no response from n3"):
+    with pytest.raises(ChangeRejected, match="no response from n3"):
         finalize(cluster)
     assert members(cluster["n1"]).level == 1
 
@@ -285,7 +285,7 @@ def advance(cluster, revision):
 
 def test_the_revision_advances_only_at_level_4_and_one_change_at_a_time(cluster):
     announce(cluster, 4)
-    with pytest.raises(ChangeRefused, match="finalize-upgrade"):
+    with pytest.raises(ChangeRejected, match="finalize-upgrade"):
         advance(cluster, 50)
     finalize(cluster)
     assert advance(cluster, 50) is None
@@ -298,5 +298,5 @@ def test_the_revision_advances_only_at_level_4_and_one_change_at_a_time(cluster)
 
 @pytest.mark.parametrize("rest", ['"revision": 0', '"revision": true', f'"revision": {2**52 + 1}', '"to": 5'])
 def test_an_invalid_revision_is_refused(rest):
-    with pytest.raises(ChangeRefused, match="`revision`"):
+    with pytest.raises(ChangeRejected, match="`revision`"):
         requested_revision(f'{{"op": "advance-revision", {rest}}}'.encode())

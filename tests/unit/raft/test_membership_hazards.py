@@ -15,9 +15,9 @@ from tests.unit.raft.membership_scenes import (
     until,
 )
 from zraft.actors.consensus.status import role_of
-from zraft.messages import AppendEntries, EntryKind, Heartbeat, HeartbeatReply, Removed, RequestVote, VoteReply
+from zraft.messages import AppendEntries, EntryKind, Heartbeat, HeartbeatResponse, Removed, RequestVote, VoteResponse
 from zraft.raft import Membership, Role
-from zraft.raft.change import ChangeRefused
+from zraft.raft.change import ChangeRejected
 
 
 def test_new_disk_is_a_new_node__an_old_configuration_does_not_misdirect_replies():
@@ -47,8 +47,8 @@ def test_new_disk_is_a_new_node__deferred_replies_to_a_predecessor_are_dropped()
     raft.step("n2", RequestVote(9, 99, 9, False, True), STORES["n2"])
     raft.step("n2", Heartbeat(9, 0, 1), 222)
     output = raft.take_output()
-    replies = [*output.messages, *(output.write.replies if output.write else [])]
-    assert [type(message) for _, message in replies] == [HeartbeatReply]
+    responses = [*output.messages, *(output.write.responses if output.write else [])]
+    assert [type(message) for _, message in responses] == [HeartbeatResponse]
     assert raft.unknown_stores == {"n2": 222}
 
 
@@ -58,7 +58,7 @@ def test_new_disk_is_a_new_node__immediate_replies_to_a_predecessor_are_dropped(
     late = RequestVote(raft.current_term - 1, 9, 1, False, True)
     raft.step("n2", late, STORES["n2"])
     raft.step("n2", late, 222)
-    assert [type(message) for _, message in raft.take_output().messages] == [VoteReply]
+    assert [type(message) for _, message in raft.take_output().messages] == [VoteResponse]
 
 
 def test_no_campaign_in_vain__a_replaced_node_is_notified_although_its_name_is_reused():
@@ -94,7 +94,7 @@ def test_a_change_that_would_lose_the_quorum_is_rejected():
     cluster = elected_cluster()
     cluster.stop(cluster["n3"])
     cluster.run(500)
-    with pytest.raises(ChangeRefused, match="no response from n3"):
+    with pytest.raises(ChangeRejected, match="no response from n3"):
         ask(cluster, remove("n2"))
     assert set(members(cluster["n1"]).voters) == {"n1", "n2", "n3"} and not members(cluster["n1"]).is_changing
     carry_out(cluster, remove("n3"), "n1", "n2")
@@ -105,7 +105,7 @@ def test_a_peer_counts_as_unresponsive_until_it_answers_the_new_leader():
     cluster.stop(cluster["n3"])
     cluster.input(cluster["n1"], lambda raft: raft.transfer_leadership("n2"))
     assert cluster.run(500, until=lambda: (leader := cluster["n2"].raft.leader) and leader.knows_commit_index)
-    with pytest.raises(ChangeRefused, match="no response from n3"):
+    with pytest.raises(ChangeRejected, match="no response from n3"):
         ask(cluster, remove("n1"), name="n2")
 
 
@@ -131,7 +131,7 @@ def test_a_change_waits_for_unresponsive_voters_and_then_resumes():
 
 def test_setting_the_current_voters_cancels_a_waiting_change():
     cluster = silenced()
-    with pytest.raises(ChangeRefused, match="another change is in progress"):
+    with pytest.raises(ChangeRejected, match="another change is in progress"):
         ask(cluster, remove("n3"))
     carry_out(cluster, change_to("n1", "n2", "n3"), "n1", "n2", "n3")
     assert set(members(cluster["n1"]).learners) == {"n4"}

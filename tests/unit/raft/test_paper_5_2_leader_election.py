@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, SETTINGS, Cluster, Packet
-from zraft.messages import AppendEntries, EntryKind, Heartbeat, RequestVote, VoteReply
+from zraft.messages import AppendEntries, EntryKind, Heartbeat, RequestVote, VoteResponse
 from zraft.raft import Role
 
 
@@ -54,9 +54,11 @@ def test_a_leader_sends_heartbeats_periodically_and_so_prevents_new_elections(cl
     assert len(beats) == 2_000 // SETTINGS.heartbeat_ms
 
 
-@pytest.mark.parametrize("reply", [VoteReply(1, True, False), VoteReply(2, False, False), VoteReply(2, True, True)])
-def test_stale_votes_rejections_and_pre_votes_do_not_elect(cluster, candidate, reply):
-    cluster.deliver(Packet("n2", "n1", reply), Packet("n3", "n1", reply))
+@pytest.mark.parametrize(
+    "response", [VoteResponse(1, True, False), VoteResponse(2, False, False), VoteResponse(2, True, True)]
+)
+def test_stale_votes_rejections_and_pre_votes_do_not_elect(cluster, candidate, response):
+    cluster.deliver(Packet("n2", "n1", response), Packet("n3", "n1", response))
     assert candidate.raft.role is Role.CANDIDATE and candidate.raft.current_term == 2
 
 
@@ -70,8 +72,8 @@ def test_a_candidate_that_hears_from_the_leader_of_its_term_becomes_its_follower
 def test_a_candidate_refuses_the_leader_of_an_older_term_and_stays_candidate(cluster, candidate):
     cluster.deliver(Packet("n2", "n1", AppendEntries(1, 1, 1, 0, ())))
     assert candidate.raft.role is Role.CANDIDATE and candidate.raft.log.last_index == 1
-    reply = [packet.message for packet in cluster.network if packet.receiver == "n2"][-1]
-    assert (reply.term, reply.success) == (2, False)
+    response = [packet.message for packet in cluster.network if packet.receiver == "n2"][-1]
+    assert (response.term, response.success) == (2, False)
 
 
 def test_the_first_leader_logs_the_cluster_id_and_members():
@@ -86,6 +88,6 @@ def test_the_first_leader_logs_the_cluster_id_and_members():
 
 
 def test_replies_from_nonmembers_and_messages_from_self_are_ignored(cluster):
-    cluster.deliver(Packet("stranger", "n1", VoteReply(9, False, False)))
+    cluster.deliver(Packet("stranger", "n1", VoteResponse(9, False, False)))
     cluster.deliver(Packet("n1", "n1", RequestVote(9, 9, 9, False, True)))
     assert cluster["n1"].raft.current_term == 1 and not cluster.network

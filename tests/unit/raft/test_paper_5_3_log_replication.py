@@ -1,7 +1,7 @@
 """Paper, section 5.3: log replication. The figures are in tests/simulation/scenarios."""
 
 from tests.unit.raft.cluster_harness import Cluster, Packet, elected_cluster, log_of_terms
-from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, Heartbeat
+from zraft.messages import AppendEntries, AppendResponse, Entry, EntryKind, Heartbeat
 from zraft.raft import Role
 
 
@@ -23,7 +23,7 @@ def test_a_reply_is_sent_immediately_if_its_write_completes_in_the_same_batch(cl
     cluster.complete(follower)
     cluster.network.clear()
     cluster.input(follower, lambda raft: raft.step("n1", message), *follower.done)
-    assert [type(packet.message) for packet in cluster.network] == [AppendReply]
+    assert [type(packet.message) for packet in cluster.network] == [AppendResponse]
 
 
 def test_a_lagging_follower_catches_up_if_the_log_writer_dies_during_a_read(monkeypatch):

@@ -7,13 +7,13 @@ from tests.unit.raft.model_disk import StoreChunk
 from tests.unit.raft.snapshot_cases import follower, grow, left_behind, saved_snapshot, settled
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Entry,
     EntryKind,
     InstallSnapshot,
-    InstallSnapshotReply,
+    InstallSnapshotResponse,
     RequestVote,
-    VoteReply,
+    VoteResponse,
 )
 from zraft.raft import Durable, Raft, Role, SavedSnapshot
 from zraft.raft.log import RaftLog
@@ -134,15 +134,15 @@ def test_a_lost_chunk_is_resent(cluster, lost):
 
 
 def test_chunk_acknowledgments_do_not_advance_match_index(cluster):
-    """Replies about other snapshots are ignored entirely."""
+    """Responses about other snapshots are ignored entirely."""
     first_chunks(cluster)
     progress = cluster["n1"].raft.leader.progress["n3"]
     size = progress.snapshot_size
     for index, offset in ((4, size), (9, size), (7, size)):
-        cluster.deliver(Packet("n3", "n1", InstallSnapshotReply(1, index, offset)))
+        cluster.deliver(Packet("n3", "n1", InstallSnapshotResponse(1, index, offset)))
         assert progress.match_index == 1 and progress.state is ProgressState.SNAPSHOT
         assert progress.snapshot_acked == (size if index == 7 else 0)
-    cluster.deliver(Packet("n3", "n1", AppendReply(1, True, 7, 0, 0)))
+    cluster.deliver(Packet("n3", "n1", AppendResponse(1, True, 7, 0, 0)))
     assert progress.match_index == 7 and progress.state is ProgressState.REPLICATE
 
 
@@ -168,7 +168,7 @@ def test_a_deposed_leaders_snapshot_is_refused_with_the_new_term(cluster):
     cluster.notify(node)
     cluster.network.clear()
     cluster.deliver(found[0])
-    assert not node.disk.files and [p.message for p in cluster.network] == [InstallSnapshotReply(5, 7, 0)]
+    assert not node.disk.files and [p.message for p in cluster.network] == [InstallSnapshotResponse(5, 7, 0)]
 
 
 def test_a_deposed_leaders_snapshot_is_installed_if_already_saved(cluster):
@@ -182,8 +182,8 @@ def test_a_deposed_leaders_snapshot_is_installed_if_already_saved(cluster):
     cluster.restart_snapshot_writer(node)
     cluster.notify(node)
     assert (node.raft.commit_index, node.raft.log.last_index, node.must_load) == (7, 7, True)
-    replies = [p for p in cluster.network if type(p.message) is AppendReply]
-    assert [(p.receiver, p.message.at_index, p.message.term) for p in replies] == [("n2", 7, 5)]
+    responses = [p for p in cluster.network if type(p.message) is AppendResponse]
+    assert [(p.receiver, p.message.at_index, p.message.term) for p in responses] == [("n2", 7, 5)]
 
 
 def test_chunks_from_a_deposed_leader_are_not_acknowledged(cluster):
@@ -193,7 +193,7 @@ def test_chunks_from_a_deposed_leader_are_not_acknowledged(cluster):
     cluster.input(node, lambda raft: raft.on_snapshot_written("n2", 7, 100))
     assert not cluster.network
     cluster.input(node, lambda raft: raft.on_snapshot_written("n1", 7, 100))
-    assert [p.message for p in cluster.network] == [InstallSnapshotReply(1, 7, 100)]
+    assert [p.message for p in cluster.network] == [InstallSnapshotResponse(1, 7, 100)]
 
 
 # --- installation on the follower
@@ -207,7 +207,7 @@ def test_a_snapshot_within_the_log_only_advances_the_commit_index():
     cluster, node = follower([1, 1, 2, 2])
     cluster.deliver(install(3, 2))
     assert not node.disk.files and node.raft.commit_index == 3 and node.raft.log.last_index == 4
-    assert [p.message for p in cluster.network] == [AppendReply(3, True, 3, 0, 0)]
+    assert [p.message for p in cluster.network] == [AppendResponse(3, True, 3, 0, 0)]
 
 
 def test_a_snapshot_beyond_the_log_replaces_it():
@@ -218,7 +218,7 @@ def test_a_snapshot_beyond_the_log_replaces_it():
     log = node.raft.log
     assert (log.base_index, log.last_index, log.last_term, node.raft.commit_index) == (5, 5, 2, 5)
     assert node.must_load and node.disk.queue[-1].reset == (5, 2) and not node.disk.queue[-1].runs
-    assert [p.message for p in cluster.network] == [AppendReply(3, True, 5, 0, 0)]
+    assert [p.message for p in cluster.network] == [AppendResponse(3, True, 5, 0, 0)]
 
 
 def test_a_snapshot_overtaken_by_the_log_discards_nothing():
@@ -233,8 +233,8 @@ def test_a_snapshot_overtaken_by_the_log_discards_nothing():
     cluster.input(node, lambda raft: raft.on_snapshot_saved(saved_snapshot(node, 5, 2)))
     assert (node.raft.log.base_index, node.raft.log.last_index, node.raft.commit_index) == (0, 6, 5)
     assert not node.must_load
-    replies = [p.message.at_index for p in cluster.network if type(p.message) is AppendReply]
-    assert replies == [3], "only what is durable"
+    responses = [p.message.at_index for p in cluster.network if type(p.message) is AppendResponse]
+    assert responses == [3], "only what is durable"
 
 
 def test_append_entries_skips_entries_before_the_base():
@@ -255,7 +255,7 @@ def test_append_entries_skips_entries_before_the_base():
         cluster.complete(node) if acked <= 5 else None
         assert node.raft.log.last_index == last
         if acked <= 5:
-            assert [p.message for p in cluster.network if type(p.message) is AppendReply][-1].at_index == acked
+            assert [p.message for p in cluster.network if type(p.message) is AppendResponse][-1].at_index == acked
     assert [node.raft.log.slice(index, index)[0] for index in (6, 7)] == list(entries[3:])
 
 
@@ -266,7 +266,7 @@ def test_elections_use_the_snapshot_position_if_the_log_is_empty():
     for index, term, granted in ((9, 1, False), (4, 2, False), (5, 2, True), (1, 3, True)):
         cluster.network.clear()
         cluster.deliver(Packet("n3", "n2", RequestVote(4, index, term, True, False)))
-        assert [p.message.granted for p in cluster.network if type(p.message) is VoteReply] == [granted]
+        assert [p.message.granted for p in cluster.network if type(p.message) is VoteResponse] == [granted]
     cluster.load(node)
     node.applied = [Entry(2, 0, EntryKind.NOOP, b"")] * 5
     cluster.input(node, lambda raft: raft.on_applier_restarted(5, 0))

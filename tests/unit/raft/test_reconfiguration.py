@@ -20,9 +20,9 @@ from tests.unit.raft.membership_scenes import (
     until,
 )
 from tests.wording import facts
-from zraft.messages import AppendReply, HeartbeatReply, TimeoutNow
+from zraft.messages import AppendResponse, HeartbeatResponse, TimeoutNow
 from zraft.raft import Address, Membership, Role
-from zraft.raft.change import ChangeRefused, parse_change
+from zraft.raft.change import ChangeRejected, parse_change
 from zraft.raft.progress import Progress
 
 # ---- the steps of a change
@@ -155,7 +155,7 @@ def joint_cluster():
         ask(cluster, add(name, learner=True))
         cluster.run(500)
     ask(cluster, change_to("n3", "n4", "n5"))
-    cluster.drop = lambda packet: type(packet.message) is AppendReply and bool(members(cluster["n1"]).outgoing)
+    cluster.drop = lambda packet: type(packet.message) is AppendResponse and bool(members(cluster["n1"]).outgoing)
     cluster.run(100)
     cluster.drop = lambda packet: False
     assert all(members(node).outgoing for node in cluster.nodes.values())
@@ -194,7 +194,7 @@ def test_majorities_of_voters__a_joint_read_needs_both_majorities():
 def test_pending_reads_complete_when_the_leader_becomes_the_only_voter():
     """No follower remains to acknowledge the round."""
     cluster = elected_cluster(2)
-    cluster.drop = lambda packet: type(packet.message) is HeartbeatReply
+    cluster.drop = lambda packet: type(packet.message) is HeartbeatResponse
     ask(cluster, remove("n2"))
     assert cluster.read(cluster["n1"], "r")
     assert cluster.run(200, until=lambda: done(cluster, "n1"))
@@ -214,10 +214,10 @@ def test_a_leader_with_only_one_of_two_majorities_steps_down():
 def test_own_commit_first__no_change_before_the_leaders_own_first_entry_has_committed():
     cluster = elected_cluster()
     cluster.stop(cluster["n1"])
-    cluster.drop = lambda packet: type(packet.message) is AppendReply
+    cluster.drop = lambda packet: type(packet.message) is AppendResponse
     cluster.elect("n3")
     assert cluster["n3"].raft.commit_index < cluster["n3"].raft.leader.term_start_index
-    with pytest.raises(ChangeRefused, match="was just elected"):
+    with pytest.raises(ChangeRejected, match="was just elected"):
         ask(cluster, remove("n1"), name="n3")
 
 
@@ -225,12 +225,12 @@ def test_one_change_at_a_time__a_concurrent_change_is_rejected():
     cluster = elected_cluster(3, "n4", "n5")
     cluster.isolate("n1")
     ask(cluster, add("n4"))
-    with pytest.raises(ChangeRefused, match="in progress"):
+    with pytest.raises(ChangeRejected, match="in progress"):
         ask(cluster, add("n5"))
     cluster.heal()
     cluster.isolate("n4")
     cluster.run(1_000)
-    with pytest.raises(ChangeRefused, match=facts("in progress ... n1, n2, n3, n4")):
+    with pytest.raises(ChangeRejected, match=facts("in progress ... n1, n2, n3, n4")):
         ask(cluster, add("n5"), name=cluster.leader().id)
 
 
@@ -294,20 +294,20 @@ def test_of_two_changes_on_either_side_of_a_partition_one_wins():
 def test_an_invalid_change_is_rejected_with_a_reason_and_appends_nothing(change, why):
     cluster = elected_cluster()
     before = cluster["n1"].raft.log.last_index
-    with pytest.raises(ChangeRefused, match=why):
+    with pytest.raises(ChangeRejected, match=why):
         ask(cluster, change)
     assert cluster["n1"].raft.log.last_index == before
 
 
 def test_an_error_message_abbreviates_long_input():
-    with pytest.raises(ChangeRefused, match="knows: 'xxx") as refusal:
+    with pytest.raises(ChangeRejected, match="knows: 'xxx") as refusal:
         parse_change(Membership(1, {"n1": Address("a", "b")}), json.dumps({"op": "x" * 900_000}).encode())
     assert len(str(refusal.value)) < 200
 
 
 @pytest.mark.parametrize("data", [b"", b"[1]", b"{}", b"\xff", b'{"op": 5}', b"[" * 5000])
 def test_a_malformed_request_is_rejected(data):
-    with pytest.raises(ChangeRefused, match="not a membership change"):
+    with pytest.raises(ChangeRejected, match="not a membership change"):
         parse_change(Membership(1, {"n1": Address("a", "b")}), data)
 
 

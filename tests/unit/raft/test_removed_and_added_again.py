@@ -8,7 +8,7 @@ import pytest
 from tests.unit.raft.cluster_harness import Node, Packet
 from tests.unit.raft.membership_scenes import STORES, add, ask, carry_out, elected_cluster, members, remove, until
 from zraft.actors.consensus.status import role_of
-from zraft.messages import AppendEntries, AppendReply, Heartbeat, Removed, RequestVote, VoteReply
+from zraft.messages import AppendEntries, AppendResponse, Heartbeat, Removed, RequestVote, VoteResponse
 from zraft.raft import Role
 
 # ---- removed nodes
@@ -48,7 +48,7 @@ def is_notified(cluster, candidate, last_log_index):
 
 
 def test_an_uncommitted_removal_is_not_announced(cluster):
-    cluster.drop = lambda packet: type(packet.message) is AppendReply and "n3" not in members(cluster["n1"]).members
+    cluster.drop = lambda packet: type(packet.message) is AppendResponse and "n3" not in members(cluster["n1"]).members
     ask(cluster, remove("n3"))
     cluster.settle()
     raft = cluster["n2"].raft
@@ -108,7 +108,7 @@ def test_a_member_ignores_a_stale_removal_notice(cluster):
 def test_new_disk_is_a_new_node__a_predecessors_acknowledgments_do_not_count(cluster):
     cluster.propose(cluster["n1"], b"x")
     cluster.settle()
-    late = Packet("n3", "n1", AppendReply(1, True, cluster["n1"].raft.log.last_index, 0, 0), STORES["n3"])
+    late = Packet("n3", "n1", AppendResponse(1, True, cluster["n1"].raft.log.last_index, 0, 0), STORES["n3"])
     carry_out(cluster, remove("n3"), "n1", "n2")
     cluster.join("n3", 333)
     cluster.isolate("n3")
@@ -173,9 +173,9 @@ def test_wiped_disk_does_not_vote__a_wiped_member_no_longer_counts():
     assert any("different data directory" in note for note in cluster["n4"].notes)
     cluster.deliver(Packet("n1", "n4", RequestVote(9, 0, 0, False, True), STORES["n1"]))
     cluster.settle()
-    votes = [p.message for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteReply]
+    votes = [p.message for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteResponse]
     assert not any(vote.granted for vote in votes)
-    cluster.deliver(Packet("n4", "n1", VoteReply(cluster["n1"].raft.current_term, True, False), 444))
+    cluster.deliver(Packet("n4", "n1", VoteResponse(cluster["n1"].raft.current_term, True, False), 444))
 
 
 def test_wiped_disk_does_not_vote__a_wiped_initial_member_waits_to_be_replaced(cluster):
@@ -227,11 +227,11 @@ def test_learners_answer_candidates__a_learner_that_is_asked_to_vote_answers():
     cluster.stop(cluster["n1"])
     cluster.deliver(Packet("n2", "n4", RequestVote(term + 1, log.last_index, log.last_term, False, True), STORES["n2"]))
     cluster.settle()
-    assert [p.message.granted for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteReply] == [True]
+    assert [p.message.granted for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteResponse] == [True]
 
 
 def test_wiped_disk_does_not_vote__a_joining_node_grants_no_votes():
     cluster = elected_cluster(3, "n4")
     cluster.deliver(Packet("n1", "n4", RequestVote(5, 9, 1, False, True), STORES["n1"], STORES["n4"]))
     cluster.settle()
-    assert [p.message.granted for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteReply] == [False]
+    assert [p.message.granted for p in cluster.sent if p.sender == "n4" and type(p.message) is VoteResponse] == [False]

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.raft.membership_scenes import elected_cluster
 from zraft.messages import RepairApproved, RepairRequest
-from zraft.raft.change import ChangeRefused, parse_change
+from zraft.raft.change import ChangeRejected, parse_change
 
 NEW = 999
 
@@ -62,11 +62,11 @@ def test_nothing_changes_unless_the_other_voters_respond(cluster):
     [(2, {"id": "n2"}, "quorum"), (3, {"id": "n9"}, "not a member"), (3, {"id": "n2", "peer": "tcp://a:1"}, "")],
 )
 def test_an_impossible_replacement_is_refused(voters, fields, reason):
-    with pytest.raises(ChangeRefused, match=reason or None):
+    with pytest.raises(ChangeRejected, match=reason or None):
         parse_change(elected_cluster(voters)["n1"].raft.membership, json.dumps({"op": "replace", **fields}).encode())
 
 
 def test_the_leader_is_not_replaced(cluster):
     raft = cluster["n1"].raft
-    with pytest.raises(ChangeRefused, match="leader"):
+    with pytest.raises(ChangeRejected, match="leader"):
         raft.change_members(parse_change(raft.membership, b'{"op": "replace", "id": "n1"}'), {"n1": NEW})

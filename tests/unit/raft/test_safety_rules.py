@@ -15,12 +15,12 @@ from tests.unit.raft.cluster_harness import (
 from tests.wording import mentions
 from zraft.messages import (
     AppendEntries,
-    AppendReply,
+    AppendResponse,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     RequestVote,
     TimeoutNow,
-    VoteReply,
+    VoteResponse,
 )
 from zraft.raft import Role
 
@@ -33,9 +33,9 @@ def test_commit_own_term__only_entries_of_the_current_term_commit_by_counting():
     cluster.drop = lambda packet: type(packet.message) is AppendEntries
     leader = cluster.elect("n1")
     for peer in ("n2", "n3"):
-        cluster.deliver(Packet(peer, "n1", AppendReply(2, True, 3, 0, 0)))
+        cluster.deliver(Packet(peer, "n1", AppendResponse(2, True, 3, 0, 0)))
     assert leader.raft.commit_index == 0
-    cluster.deliver(Packet("n2", "n1", AppendReply(2, True, 4, 0, 0)))
+    cluster.deliver(Packet("n2", "n1", AppendResponse(2, True, 4, 0, 0)))
     assert leader.raft.commit_index == 4
 
 
@@ -46,7 +46,7 @@ def test_own_commit_first__no_read_before_the_leaders_own_no_op_has_committed(cl
     cluster.settle()
     cluster.stop(cluster["n1"])
     cluster.heal()
-    cluster.drop = lambda packet: type(packet.message) in (AppendEntries, AppendReply)
+    cluster.drop = lambda packet: type(packet.message) in (AppendEntries, AppendResponse)
     leader = cluster.elect("n2")
     assert leader.raft.commit_index < last
     cluster.read(leader, "r")
@@ -103,17 +103,17 @@ def test_durable_before_said__a_vote_is_granted_only_when_it_is_durable(cluster)
     cluster.deliver(Packet("n2", "n3", RequestVote(2, 1, 1, False, False)))
     assert not cluster.network and node.disk.queue[0].hard_state == (2, "n2") and node.raft.leader_id is None
     cluster.complete(node)
-    assert messages_to(cluster, "n2") == [VoteReply(2, True, False)]
+    assert messages_to(cluster, "n2") == [VoteResponse(2, True, False)]
     cluster.restart("n3")
     cluster.deliver(Packet("n1", "n3", RequestVote(2, 1, 1, False, False)))
-    assert messages_to(cluster, "n1") == [VoteReply(2, False, False)], "and it is given once"
+    assert messages_to(cluster, "n1") == [VoteResponse(2, False, False)], "and it is given once"
 
 
 def test_durable_before_said__a_candidate_asks_and_counts_itself_only_when_its_own_vote_is_durable(cluster):
     node = cluster["n2"]
     cluster.deliver(Packet("n1", "n2", TimeoutNow(1)))
     assert node.raft.role is Role.CANDIDATE and not cluster.network
-    cluster.deliver(*[Packet(peer, "n2", VoteReply(2, True, False)) for peer in ("n1", "n3")])
+    cluster.deliver(*[Packet(peer, "n2", VoteResponse(2, True, False)) for peer in ("n1", "n3")])
     assert node.raft.role is Role.CANDIDATE, "two of three have voted, but its own vote is not on disk"
     cluster.complete(node)
     cluster.notify(node)
@@ -128,8 +128,8 @@ def test_durable_before_said__no_answer_carries_a_term_that_is_not_durable(clust
     cluster.deliver(Packet("n1", "n3", Heartbeat(1, 0, 1)))
     assert not cluster.network
     cluster.complete(node)
-    assert [(m.term, type(m)) for m in messages_to(cluster, "n2")] == [(5, HeartbeatReply)] * 2
-    assert messages_to(cluster, "n1") == [HeartbeatReply(5, 1)]
+    assert [(m.term, type(m)) for m in messages_to(cluster, "n2")] == [(5, HeartbeatResponse)] * 2
+    assert messages_to(cluster, "n1") == [HeartbeatResponse(5, 1)]
 
 
 def test_durable_before_said__an_entry_is_acknowledged_only_when_it_is_durable(cluster):
@@ -139,9 +139,9 @@ def test_durable_before_said__an_entry_is_acknowledged_only_when_it_is_durable(c
     cluster.deliver(append)  # a duplicate while the first write is in progress
     assert not cluster.network and node.raft.log.last_index == 2
     cluster.complete(node, 1)
-    assert messages_to(cluster, "n1") == [AppendReply(1, True, 2, 0, 0)]
+    assert messages_to(cluster, "n1") == [AppendResponse(1, True, 2, 0, 0)]
     cluster.complete(node)
-    assert messages_to(cluster, "n1") == [AppendReply(1, True, 2, 0, 0)] * 2
+    assert messages_to(cluster, "n1") == [AppendResponse(1, True, 2, 0, 0)] * 2
 
 
 def test_durable_before_said__lost_entries_term_and_vote_are_rewritten(cluster):
@@ -157,7 +157,7 @@ def test_durable_before_said__lost_entries_term_and_vote_are_rewritten(cluster):
     assert not cluster.network
     cluster.complete(node)
     assert node.disk.hard_state == (2, "n2") and node.disk.entries[1:] == [command(2)]
-    assert messages_to(cluster, "n2") == [HeartbeatReply(2, 1)]
+    assert messages_to(cluster, "n2") == [HeartbeatResponse(2, 1)]
 
 
 def test_overwritten_append_proves_nothing__its_completion_does_not_cover_newer_entries(cluster):
@@ -173,14 +173,14 @@ def test_overwritten_append_proves_nothing__its_completion_does_not_cover_newer_
     assert not messages_to(cluster, "n3"), "nothing of term 2 is durable"
     cluster.complete(node)
     cluster.notify(node)
-    assert log.durable_index == 4 and messages_to(cluster, "n3") == [AppendReply(2, True, 4, 0, 0)]
+    assert log.durable_index == 4 and messages_to(cluster, "n3") == [AppendResponse(2, True, 4, 0, 0)]
 
 
 def test_overwritten_append_proves_nothing__a_leader_counts_no_acknowledgement_of_an_older_term(cluster):
     cluster.propose(cluster["n1"], b"x")
     cluster["n1"].disk.stalled = True
     cluster.network.clear()
-    cluster.deliver(*[Packet(peer, "n1", AppendReply(0, True, 2, 0, 0)) for peer in ("n2", "n3")])
+    cluster.deliver(*[Packet(peer, "n1", AppendResponse(0, True, 2, 0, 0)) for peer in ("n2", "n3")])
     assert cluster["n1"].raft.leader.progress["n2"].match_index == 1 and cluster["n1"].raft.commit_index == 1
 
 
@@ -284,7 +284,7 @@ def test_read_joins_a_later_round__a_leader_that_was_paused_and_deposed_serves_n
     old = cluster["n1"]
     cluster.read(old, "before")
     cluster.settle()
-    waiting = [Packet(peer, "n1", HeartbeatReply(1, old.raft.leader.read_index.round)) for peer in ("n2", "n3")]
+    waiting = [Packet(peer, "n1", HeartbeatResponse(1, old.raft.leader.read_index.round)) for peer in ("n2", "n3")]
     cluster.isolate("n1")
     for _ in range(100):  # n1's process is stopped meanwhile
         cluster.now_ms += 10
@@ -384,7 +384,9 @@ def test_wiped_disk_does_not_vote__a_wiped_node_that_hears_only_of_a_term_remain
     assert [node.id for node in cluster.leaders()] in ([], ["n1"])
 
 
-@pytest.mark.parametrize("message", [VoteReply(5, False, True), VoteReply(5, True, False), HeartbeatReply(5, 0)])
+@pytest.mark.parametrize(
+    "message", [VoteResponse(5, False, True), VoteResponse(5, True, False), HeartbeatResponse(5, 0)]
+)
 def test_wiped_disk_does_not_vote__a_term_alone_does_not_end_freshness(message):
     cluster = Cluster(3)
     cluster.deliver(Packet("n2", "n1", message))

@@ -5,7 +5,7 @@ import pytest
 from tests.sampling import sampled
 from tests.unit.raft.cluster_harness import MAX_TIMEOUT_MS, Packet, command, elected_cluster, messages_to
 from tests.unit.raft.model_disk import Snapshot
-from zraft.messages import AppendEntries, AppendReply, Entry, EntryKind, InstallSnapshot
+from zraft.messages import AppendEntries, AppendResponse, Entry, EntryKind, InstallSnapshot
 from zraft.raft import Address, Role
 
 
@@ -63,7 +63,7 @@ def test_no_snapshot_of_the_past__a_snapshot_at_or_below_the_commit_index_is_ign
     before = (node.raft.log.last_index, node.raft.commit_index, node.raft.log.base_index)
     for index in (2, 4, node.raft.commit_index):
         cluster.deliver(Packet("n1", "n2", InstallSnapshot(1, index, 1, 0, 9, b"something")))
-        assert messages_to(cluster, "n1") == [AppendReply(1, True, node.raft.commit_index, 0, 0)], (
+        assert messages_to(cluster, "n1") == [AppendResponse(1, True, node.raft.commit_index, 0, 0)], (
             "it reports its position, so the leader stops sending"
         )
         cluster.network.clear()

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.unit.raft.cluster_harness import elected_cluster
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import SpeedNotice
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.raft.slowness import DECLINE_SAMPLES, IDLE_SAMPLES, RETRY_SAMPLES, SNAPSHOT_SAMPLES, WINDOW, Slowness
 
 FAST_MS, SLOW_MS = 2, 400

@@ -14,9 +14,10 @@ from tests.unit.client.fake_node import FakeNode
 from tests.unit.client.forking import in_forked_child
 from tests.unit.eventually import eventually
 from tests.wording import facts
-from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mirror, Party, Queue, Semaphore, mirror
 from zraft.protocol.codec import Op, ResultCode, decode_command, encode_result
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
+from zraft.recipes import AsyncLock, AsyncMirror, AsyncQueue, Election, Lock, Mirror, Party, Queue, Semaphore, mirror
 
 pytestmark = pytest.mark.slow
 
@@ -103,7 +104,7 @@ def test_a_lease_that_expires_before_its_key_is_created_is_replaced(node, other)
         if not is_transaction(item) or ended:
             return None
         ended.append(True)
-        return ReplyStatus.OK, encode_result(ResultCode.LEASE_UNKNOWN, 1)
+        return ResponseStatus.OK, encode_result(ResultCode.LEASE_UNKNOWN, 1)
 
     node.intercept = intercept
     assert Lock(other, "a").acquire()
@@ -281,7 +282,7 @@ def compacted_then_unavailable(answers):
     def intercept(item):
         if item[1] == RequestKind.WATCH and "none" not in answers:
             answers.append("forgotten")
-            return ReplyStatus.OK, encode_result(ResultCode.FORGOTTEN, 50)
+            return ResponseStatus.OK, encode_result(ResultCode.FORGOTTEN, 50)
         if item[1] == RequestKind.READ:
             answers.append("none")
             return FakeNode.DROP

@@ -4,13 +4,14 @@ import pytest
 
 from tests.unit.eventually import eventually
 from zraft import LockLost, txn
-from zraft.recipes import Election, Lock, Semaphore
 from zraft.protocol.codec import Query, ResultCode, decode_query, encode_result
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
+from zraft.recipes import Election, Lock, Semaphore
 
 
 def test_a_holder_reads_its_key_when_its_watch_has_missed_changes(node, client):
-    forgotten = ReplyStatus.OK, encode_result(ResultCode.FORGOTTEN, 50)
+    forgotten = ResponseStatus.OK, encode_result(ResultCode.FORGOTTEN, 50)
     node.intercept = lambda item: forgotten if item[1] == RequestKind.WATCH else None
     with Lock(client, "a", ttl=600) as lock:
         node.wait_for(RequestKind.WATCH, 3)
@@ -44,9 +45,9 @@ def test_nodes_without_the_index_are_scanned(node, client, can_filter):
             return None
         query, arguments = decode_query(item[2])
         if query > Query.LEASES:
-            return ReplyStatus.OK, encode_result(ResultCode.BAD_COMMAND, f"unknown query {query}")
+            return ResponseStatus.OK, encode_result(ResultCode.BAD_COMMAND, f"unknown query {query}")
         if query == Query.READ and arguments[2].conditions and not can_filter:
-            return ReplyStatus.OK, encode_result(ResultCode.BAD_COMMAND, "too many keys")
+            return ResponseStatus.OK, encode_result(ResultCode.BAD_COMMAND, "too many keys")
         return None
 
     node.intercept = intercept

@@ -16,9 +16,10 @@ import zraft
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.eventually import eventually
 from zraft.client import pages
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.recipes import AsyncMirror, Mirror, mirror
 from zraft.txn import delete, put
-from zraft.protocol.wire import ReplyStatus, RequestKind
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +30,7 @@ def _quick_retries(monkeypatch):
 
 
 def reject_watches(item):
-    return (ReplyStatus.INVALID, b"rejected") if item[1] == RequestKind.WATCH else None
+    return (ResponseStatus.INVALID, b"rejected") if item[1] == RequestKind.WATCH else None
 
 
 def test_readers_see_whole_revisions_at_every_line_of_the_update(client):

@@ -12,10 +12,10 @@ import zraft
 from tests.unit.client.batches import count_commands
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.eventually import eventually
+from zraft.protocol.kinds import RequestKind
 from zraft.recipes import AsyncQueue, Counter, Queue
 from zraft.recipes.queue import exponential_backoff
 from zraft.txn import txn
-from zraft.protocol.wire import RequestKind
 
 pytestmark = pytest.mark.slow
 

@@ -28,7 +28,7 @@ from zraft.recipes import ResultLost
 from zraft.recipes.replicated import checkpoints, reserve
 from zraft.recipes.replicated.checkpoints import POLL_SECONDS, RETRY_SECONDS, TAKEOVER_SECONDS
 from zraft.recipes.replicated.layout import Manifest
-from zraft.sim.programs import TIMEOUT_S
+from zraft.sim.programs import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.slow
 
@@ -133,7 +133,7 @@ async def test_a_failed_checkpoint_is_logged_once_and_retried(node, caplog):
         await journal.call.add("a")
         undo = before_writes_to(node, "live/manifest", fail)
         seconds = await seconds_to_fail(node, zraft.OutcomeUnknown, journal.checkpoint())
-        assert seconds == about(TIMEOUT_S + TAKEOVER_SECONDS)
+        assert seconds == about(TIMEOUT_SECONDS + TAKEOVER_SECONDS)
         assert times[2] - times[1] == about(RETRY_SECONDS)
         assert (type(journal.error), len(logged(caplog, logging.WARNING))) == (zraft.Unavailable, 1)
         undo()
@@ -197,7 +197,7 @@ async def test_closing_waits_for_a_pending_checkpoint_in_proportion_to_its_size(
     await journal.call.inflate(size)
     start = node.now
     await journal.close()
-    assert node.now - start == about(TIMEOUT_S + TAKEOVER_SECONDS + size / 2**20)
+    assert node.now - start == about(TIMEOUT_SECONDS + TAKEOVER_SECONDS + size / 2**20)
 
 
 @in_virtual_time

@@ -22,10 +22,10 @@ from tests.unit.recipes.replicated_scene import (
 from tests.unit.recipes.virtual_node import in_virtual_time
 from tests.wording import facts
 from zraft.recipes import Diverged, ReplicaFailed, ResultLost, command
+from zraft.recipes.replicated.basic_values import pack
 from zraft.recipes.replicated.failures import CALLER_SECONDS, GIVE_UP_SECONDS, WITNESS_SECONDS
 from zraft.recipes.replicated.layout import Entry
 from zraft.txn import put
-from zraft.recipes.replicated.basic_values import pack
 
 pytestmark = pytest.mark.slow
 

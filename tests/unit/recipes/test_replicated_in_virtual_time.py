@@ -31,7 +31,7 @@ from zraft.recipes.replicated import follower, lifecycle, loading
 from zraft.recipes.replicated.appender import GRACE_SECONDS
 from zraft.recipes.replicated.layout import Entry, Manifest
 from zraft.recipes.replicated.model import Model
-from zraft.sim.programs import TIMEOUT_S
+from zraft.sim.programs import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.slow
 
@@ -161,7 +161,7 @@ async def test_only_calls_with_similar_deadlines_share_an_entry(node):
 async def test_a_command_that_was_never_sent_is_reported_as_not_applied(node):
     async with opened(node) as journal:
         node.is_down = True
-        assert await seconds_to_fail(node, zraft.Unavailable, journal.call.add("first")) == about(TIMEOUT_S)
+        assert await seconds_to_fail(node, zraft.Unavailable, journal.call.add("first")) == about(TIMEOUT_SECONDS)
         node.is_down = False
         await asyncio.sleep(3)
         assert await journal.call.add("a") == 1
@@ -170,7 +170,7 @@ async def test_a_command_that_was_never_sent_is_reported_as_not_applied(node):
         await asyncio.sleep(0.1)
         undo()
         queued = await seconds_to_fail(node, zraft.Unavailable, journal.call.add("queued"))
-        assert [await slow, queued] == [about(TIMEOUT_S + GRACE_SECONDS)] * 2
+        assert [await slow, queued] == [about(TIMEOUT_SECONDS + GRACE_SECONDS)] * 2
         await asyncio.sleep(5)
         assert await journal.call.read() == ["a", "slow"]
 
@@ -193,7 +193,7 @@ async def test_a_queued_command_gets_only_the_rest_of_its_timeout(node):
         with pytest.raises((zraft.Unavailable, zraft.OutcomeUnknown)):
             start = node.now
             await journal.call.add("c")
-        assert [await first, node.now - start] == [about(TIMEOUT_S)] * 2
+        assert [await first, node.now - start] == [about(TIMEOUT_SECONDS)] * 2
 
 
 @in_virtual_time
@@ -205,8 +205,10 @@ async def test_a_replica_that_gets_no_changes_reports_its_lag_and_then_an_outage
         node.holds_watches = True
         start = node.now
         for item in "de":
-            assert await seconds_to_fail(node, ResultLost, journal.call.add(item)) == about(TIMEOUT_S + GRACE_SECONDS)
-        assert await seconds_to_fail(node, zraft.Unavailable, journal.call.read()) == about(TIMEOUT_S)
+            assert await seconds_to_fail(node, ResultLost, journal.call.add(item)) == about(
+                TIMEOUT_SECONDS + GRACE_SECONDS
+            )
+        assert await seconds_to_fail(node, zraft.Unavailable, journal.call.read()) == about(TIMEOUT_SECONDS)
         assert (journal.position, journal.lag, journal.stale.read()) == (3, 2, list("abc"))
         await seconds_until(node, lambda: journal.error)
         assert isinstance(journal.error, zraft.Unavailable) and node.now - start < max(SILENCE_SECONDS, 6.5) + 0.2
@@ -220,7 +222,7 @@ async def test_a_late_result_reaches_its_caller_although_other_entries_were_sent
     async with opened(node) as journal:
         await asyncio.sleep(7)
         node.holds_watches, calls = True, []
-        for pause in (0.5, 0.5, TIMEOUT_S - 0.9, 0.05):
+        for pause in (0.5, 0.5, TIMEOUT_SECONDS - 0.9, 0.05):
             calls.append(asyncio.Task(journal.call.add("a")))
             await asyncio.sleep(pause)
         node.holds_watches = False
@@ -234,7 +236,7 @@ async def test_results_that_nobody_awaits_are_not_kept(node):
         undo = before_writes_to(node, "live/log", raising(zraft.OutcomeUnknown("no response")))
         await seconds_to_fail(node, zraft.OutcomeUnknown, journal.call.add("lost"))
         undo()
-        await asyncio.sleep(TIMEOUT_S + GRACE_SECONDS + 0.1)
+        await asyncio.sleep(TIMEOUT_SECONDS + GRACE_SECONDS + 0.1)
         await journal.call.add("b")
         assert journal._running().follower.outcomes == {}
 

@@ -9,10 +9,10 @@ import pytest
 from tests.unit.recipes.journal import Journal
 from tests.wording import facts
 from zraft.recipes import Diverged, VersionMismatch, command, query
+from zraft.recipes.replicated.basic_values import pack
 from zraft.recipes.replicated.layout import Entry, Layout, Manifest, digest, head_value
 from zraft.recipes.replicated.model import Model
 from zraft.recipes.replicated.replica import RECENT_HASHES, CallFailure, Replica
-from zraft.recipes.replicated.basic_values import pack
 
 KIB = 1024
 

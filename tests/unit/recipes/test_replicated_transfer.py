@@ -25,10 +25,10 @@ from tests.unit.recipes.virtual_node import in_virtual_time
 from zraft.errors import StorageError
 from zraft.recipes import AsyncReplicated, Diverged, ReplicaFailed, command
 from zraft.recipes.replicated import loading
+from zraft.recipes.replicated.basic_values import pack
 from zraft.recipes.replicated.layout import Entry
 from zraft.recipes.replicated.transfer import Dump, Loader, _moved, locate
 from zraft.txn import put
-from zraft.recipes.replicated.basic_values import pack
 
 pytestmark = pytest.mark.slow
 

@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 from tests.wording import facts
 from zraft.recipes import VersionMismatch, command, query, register_type
 from zraft.recipes.replicated import classes
+from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.model import Model
 from zraft.recipes.replicated.values import MAX_ARGUMENT_DEPTH, is_extended
-from zraft.recipes.replicated.basic_values import pack, unpack
 
 T = TypeVar("T")
 

@@ -7,11 +7,12 @@ from types import SimpleNamespace
 
 from tests.unit.client.batches import singles
 from tests.unit.client.fake_node import Store
+from zraft.protocol.codec import decode_query
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, TermReport, pack_responses, pack_term_report, unpack_requests
 from zraft.sim.event_loop import recipes_in_virtual_time
 from zraft.sim.programs import Program
 from zraft.sim.scheduler import Scheduler
-from zraft.protocol.codec import decode_query
-from zraft.protocol.wire import ReplyStatus, RequestKind, Statement, pack_replies, pack_statement, unpack_requests
 
 ENDPOINT = "tcp://127.0.0.1:1"  # never connected to
 LATENCY_US = 1_000
@@ -97,7 +98,7 @@ class VirtualNode:
         if kind in (RequestKind.READ, RequestKind.READ_HERE):
             return self.store.read(body)
         if kind == RequestKind.TERM:
-            return pack_statement(Statement(self.store.cluster_id, 1, 1))
+            return pack_term_report(TermReport(self.store.cluster_id, 1, 1))
         return b"[]" if kind == RequestKind.ENDPOINTS else b""
 
     def _serve_watches(self):
@@ -109,7 +110,7 @@ class VirtualNode:
                 self._respond(request_id, self.store.read(body))
 
     def _respond(self, request_id, body):
-        self._program.take("n1", pack_replies(1, [(request_id, ReplyStatus.OK, body)]))
+        self._program.take("n1", pack_responses(1, [(request_id, ResponseStatus.OK, body)]))
 
 
 def in_virtual_time(test):

@@ -16,9 +16,9 @@ from tests.dashboard import DASHBOARD, TARGETS, VARIABLES, query_of
 from zraft.actors.monitor.actor import CATCH_UP_MS
 from zraft.actors.monitor.metrics import METRICS, process_metrics
 from zraft.bus.status_gatherer import STATUS_TIMEOUT_MS
-from zraft.node.config import load_config
 from zraft.diagnosis import CHECKS
 from zraft.diagnosis.checks import MAX_LAG_MS, QUOTA_WARNING_PERCENT
+from zraft.node.config import load_config
 from zraft.system.memory import MIB, default_quota_bytes, memory_warning
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"

@@ -49,14 +49,23 @@ class Forbidden(NamedTuple):
 RULES = {
     "raft is pure": Allowed(
         ("zraft/raft/",),
-        (*PURE, "zraft.raft", "zraft.messages", "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels", "zraft.volume"),
+        (
+            *PURE,
+            "zraft.raft",
+            "zraft.messages",
+            "zraft.errors",
+            "zraft.protocol.enums",
+            "zraft.protocol.levels",
+            "zraft.protocol.limits",
+            "zraft.volume",
+        ),
     ),
     "statemachine is pure": Allowed(
         ("zraft/statemachine/",),
-        (*PURE, "msgpack", "zraft.statemachine", "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels"),
+        (*PURE, "zraft.statemachine", "zraft.errors", "zraft.protocol"),
     ),
     "the diagnosis is pure": Allowed(("zraft/diagnosis/",), (*PURE, "zraft.diagnosis")),
-    "the client protocol is pure": Allowed(
+    "the client core is pure": Allowed(
         ("zraft/client/core/",),
         (
             *PURE,
@@ -65,23 +74,49 @@ RULES = {
             "zraft.client.leases",
             "zraft.client.connection_log",  # write-only, so the protocol stays deterministic
             "zraft.client.endpoints",
-            "zraft.protocol.wire",
-            "zraft.statemachine",
+            "zraft.protocol",
             "zraft.errors",
         ),
     ),  # fmt: skip
     "the dependencies of raft and statemachine are pure": Allowed(
-        ("zraft/messages.py", "zraft/errors.py", "zraft/protocol/enums.py", "zraft/protocol/levels.py", "zraft/volume.py"),
+        (
+            "zraft/messages.py",
+            "zraft/errors.py",
+            "zraft/protocol/enums.py",
+            "zraft/protocol/levels.py",
+            "zraft/volume.py",
+        ),
         (*PURE, "zraft.errors", "zraft.protocol.enums", "zraft.protocol.levels"),
+    ),
+    "the protocol is pure": Allowed(
+        ("zraft/protocol/",), (*PURE, "msgpack", "zraft.protocol", "zraft.errors", "zraft.messages")
+    ),
+    "clients do not import the state machine": Forbidden(
+        ("zraft/client/", "zraft/recipes/", "zraft/etcd/", "zraft/web/", "zraft/cli/"), ("zraft.statemachine",)
     ),
     "storage handles only bytes": Forbidden(
         ("zraft/storage/",), ("zmq", "msgpack", "zraft.raft", "zraft.messages", "zraft.protocol.wire", "zraft.bus")
     ),
     "ZeroMQ stays at the edges": Reserved(
-        ("zmq",), ("zraft/net/", "zraft/bus/", "zraft/ports/", "zraft/client/", "zraft/node/")
+        ("zmq",),
+        (
+            "zraft/net/",
+            "zraft/bus/",
+            "zraft/ports/",
+            "zraft/client/",
+            "zraft/node/process.py",
+            "zraft/node/ports.py",
+            "zraft/node/devices.py",
+        ),
     ),
     "only codecs use msgpack": Reserved(
-        ("msgpack",), ("zraft/protocol/wire/", "zraft/protocol/codec.py", "zraft/recipes/replicated/values.py")
+        ("msgpack",),
+        (
+            "zraft/protocol/wire/",
+            "zraft/protocol/codec.py",
+            "zraft/recipes/replicated/values.py",
+            "zraft/recipes/replicated/basic_values.py",
+        ),
     ),
     "pickle is not used": Reserved(("pickle", "marshal", "shelve"), ()),
     "threading is restricted": Reserved(
@@ -99,26 +134,25 @@ RULES = {
     ),
     "the simulator is deterministic": Forbidden(
         ("zraft/sim/",),
-        ("zmq", "time", "os.urandom", "secrets", "threading", "socket", "zraft.bus.thread", "zraft.node"),
+        ("zmq", "time", "os.urandom", "secrets", "threading", "socket", "zraft.bus.thread", "zraft.node.process"),
     ),
     "only zraft-bench imports bench": Reserved(("zraft.bench",), ("zraft/bench/", "zraft/cli/bench.py")),
 }
 
 
 LAYERS = (
-    "errors enums levels platforms status version volume linux diagnosis",
-    "messages statemachine storage checker",
-    "wire raft",
+    "errors version volume system diagnosis",
+    "messages protocol",
+    "raft statemachine storage",
     "net",
     "auth",
-    "config bus client offline",
+    "bus client",
     "ports recipes",
     "actors",
-    "faults sim profiling",
     "node",
     "local",
     "chaos testing",
-    "bench",
+    "bench sim",
     "cli etcd web",
 )
 """The parts of zraft, lowest first. A file imports from its own layer and from lower ones."""

@@ -9,9 +9,9 @@ from tests.sampling import sampled
 from zraft.client import leases, requests
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
-from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.messages import VACANT
 from zraft.node.offline import backups
+from zraft.protocol.levels import LEVEL_3, LEVEL_4
 from zraft.sim.availability import leader_of, raft_of
 from zraft.sim.options import Options
 from zraft.sim.runner import SimPlan, run

@@ -2,11 +2,11 @@
 
 import pytest
 
+from zraft.protocol.wire.peers import PeerFrame, pack_peer_frame
 from zraft.sim.cluster import SimCluster
 from zraft.sim.network import HELD_FRAMES
 from zraft.sim.options import Options
 from zraft.sim.transcript import Trace
-from zraft.protocol.wire.peers import PeerFrame, pack_peer_frame
 
 DELAY_US = (1_000, 20_000)
 

@@ -5,11 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, pack_responses, unpack_requests
 from zraft.sim.operators import GIVE_UP_US, MAX_ATTEMPTS, MemberChange, SimOperator, as_json
 from zraft.sim.scheduler import Scheduler
 from zraft.sim.transcript import Trace
 from zraft.sim.violation import Violation
-from zraft.protocol.wire import ReplyStatus, RequestKind, pack_replies, unpack_requests
 
 BODY = as_json(op="remove", id="n2")
 
@@ -49,7 +50,7 @@ class World:
 
     def answer(self, status, body=b""):
         node, request = self.attempts[-1]
-        self.operator.take(node, pack_replies(7, [(request, int(status), body)]))
+        self.operator.take(node, pack_responses(7, [(request, int(status), body)]))
 
     def advance(self, us):
         self.scheduler.run_until(self.scheduler.now_us + us)
@@ -59,7 +60,7 @@ def test_accepted_change_leaves_the_operator_idle():
     world = World()
     world.ask()
     assert not world.operator.is_idle
-    world.answer(ReplyStatus.OK, b'{"index": 3}')
+    world.answer(ResponseStatus.OK, b'{"index": 3}')
     assert world.outcomes == [True] and world.operator.is_idle
 
 
@@ -67,13 +68,13 @@ def test_accepting_an_invalid_change_is_a_violation():
     world = World()
     world.ask(must_fail=True)
     with pytest.raises(Violation, match="an invalid change is rejected"):
-        world.answer(ReplyStatus.OK, b'{"index": 3}')
+        world.answer(ResponseStatus.OK, b'{"index": 3}')
 
 
 def test_rejection_is_counted_and_not_retried():
     world = World()
     world.ask(must_fail=True)
-    world.answer(ReplyStatus.REFUSED, b"no")
+    world.answer(ResponseStatus.REFUSED, b"no")
     assert world.outcomes == [False] and world.shared.counts["changes-refused"] == 1 and world.operator.is_idle
 
 
@@ -83,7 +84,7 @@ def test_leader_hint_is_followed_only_sometimes():
         world = World()
         world.operator._rng.seed(len(followed))
         world.ask()
-        world.answer(ReplyStatus.NOT_LEADER, b"tcp://n3")
+        world.answer(ResponseStatus.NOT_LEADER, b"tcp://n3")
         world.advance(1)
         followed.append([node for node, _ in world.attempts[1:]])
     assert ["n3"] in followed and [] in followed
@@ -98,7 +99,7 @@ def test_operator_gives_up_after_max_attempts():
     world = World()
     world.ask()
     for _ in range(MAX_ATTEMPTS):
-        world.answer(ReplyStatus.BUSY)
+        world.answer(ResponseStatus.BUSY)
         world.advance(300_000)
     assert len(world.attempts) <= MAX_ATTEMPTS and world.outcomes == [False]
 
@@ -108,7 +109,7 @@ def test_unknown_outcome_keeps_the_operator_busy_for_a_while(answered):
     world = World()
     world.ask()
     if answered:
-        world.answer(ReplyStatus.UNKNOWN)
+        world.answer(ResponseStatus.UNKNOWN)
     else:
         world.advance(GIVE_UP_US[1])
     assert world.outcomes == [False] and not world.operator.is_idle

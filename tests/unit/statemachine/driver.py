@@ -1,9 +1,9 @@
 """Drives a state machine like the applier does, one entry at a time at consecutive indexes."""
 
 from zraft.protocol.codec import Op, Query, decode_result, encode_command, encode_query
+from zraft.protocol.txn_schema import Transaction, fields_of_transaction
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import StateDecoder
-from zraft.protocol.txn_schema import Transaction, fields_of_transaction
 
 
 def drain(frozen, max_bytes=64 * 1024):

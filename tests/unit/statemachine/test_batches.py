@@ -6,8 +6,8 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.statemachine.batch_driver import LOG_KEYS, VALUES, Pair, any_command, send
-from zraft.statemachine import sessions
 from zraft.protocol.codec import MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, ResultCode, columns_of_sets
+from zraft.statemachine import sessions
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS, Session
 
 MAX_UINT64 = 2**64 - 1

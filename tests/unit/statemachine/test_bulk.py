@@ -10,12 +10,12 @@ from zraft.client.values import ChangeBatch
 from zraft.client.watch import WatchPosition
 from zraft.errors import Compacted
 from zraft.messages import Entry, EntryKind
-from zraft.sim.reference import Reference
-from zraft.statemachine import capacity, history, write_set
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, pack_batch
 from zraft.protocol.limits import MAX_EXPIRED_SESSIONS, MAX_LARGE_VALUE_BYTES, SESSION_TIMEOUT_MS
 from zraft.protocol.query_schema import WatchDetails
 from zraft.protocol.txn_schema import Delete, Put
+from zraft.sim.reference import Reference
+from zraft.statemachine import capacity, history, write_set
 
 pytestmark = pytest.mark.slow
 

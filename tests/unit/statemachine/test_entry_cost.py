@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from tests.unit.statemachine.driver import User, one
-from zraft.statemachine import capacity, fields, txn_executor
 from zraft.protocol.codec import Op, ResultCode, decode_result, pack_batch
-from zraft.statemachine.record import make_record
 from zraft.protocol.txn_schema import Condition, Delete, Field, Put, Read, Transaction, fields_of_transaction
+from zraft.statemachine import capacity, fields, txn_executor
+from zraft.statemachine.record import make_record
 
 SORTED = Read(b"k", b"l", 1, Field.VERSION)
 

@@ -4,8 +4,8 @@ import pytest
 
 from tests.unit.statemachine.driver import Driver, User, chunks_of, restored
 from tests.wording import facts
-from zraft.statemachine import history
 from zraft.protocol.codec import Op, Query, ResultCode, decode_chunk, decode_result, encode_chunk, encode_query
+from zraft.statemachine import history
 from zraft.statemachine.history import ChangeBatch
 from zraft.statemachine.snapshot_decoder import SnapshotError, StateDecoder
 from zraft.statemachine.snapshot_encoder import END, HEAD, HISTORY

@@ -4,9 +4,9 @@ Safety rule: leases-last.
 """
 
 from tests.unit.statemachine.driver import chunks_of, one, restored
-from zraft.statemachine import write_set
 from zraft.protocol.codec import Op, Query, ResultCode, pack_batch
 from zraft.protocol.txn_schema import Delete, Put
+from zraft.statemachine import write_set
 
 
 def test_lease_expires_at_the_first_entry_past_its_ttl_and_deletes_its_keys(user):

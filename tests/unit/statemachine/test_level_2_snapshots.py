@@ -3,14 +3,14 @@
 import pytest
 
 from tests.unit.statemachine.driver import User, chunks_of, restored
-from zraft.statemachine import history
 from zraft.protocol.codec import MAX_CHUNK_BYTES, Op, Query, ResultCode, decode_chunk, encode_chunk
 from zraft.protocol.limits import MAX_VALUE_BYTES
+from zraft.protocol.txn_schema import Delete, Put
+from zraft.statemachine import history
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import make_record
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.statemachine.snapshot_encoder import HEAD, HISTORY, KEYS, LEASES
-from zraft.protocol.txn_schema import Delete, Put
 
 
 @pytest.fixture

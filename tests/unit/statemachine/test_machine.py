@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from tests.unit.statemachine.driver import Driver, chunks_of, drain
 from zraft.errors import ImpossibleState
-from zraft.statemachine import query_handlers, write_set
 from zraft.protocol import codec
-from zraft.statemachine import machine as machine_module
 from zraft.protocol.codec import Op, Query, ResultCode, decode_result, encode_command, encode_query, pack_batch
+from zraft.statemachine import machine as machine_module
+from zraft.statemachine import query_handlers, write_set
 from zraft.statemachine.sessions import FrozenSessions, Session, Sessions
 from zraft.statemachine.store import FrozenKeys
 from zraft.statemachine.write_set import AtomicChanges, WriteSet

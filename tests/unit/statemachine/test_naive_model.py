@@ -10,8 +10,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.unit.statemachine.naive_model import Model
 from tests.unit.statemachine.random_commands import Draw
-from zraft.statemachine import history
 from zraft.protocol.codec import Query, ResultCode, decode_result, encode_query, pack_batch
+from zraft.statemachine import history
 
 seeds = st.integers(0, 2**32 - 1)
 

@@ -6,11 +6,11 @@ import pytest
 
 from tests.unit.statemachine.driver import User, chunks_of, one, restored
 from zraft.messages import Entry, EntryKind
+from zraft.protocol.codec import Op, ResultCode, decode_result, pack_batch
+from zraft.protocol.txn_schema import Delete, Put, Transaction, fields_of_transaction
 from zraft.raft import Address, Membership
 from zraft.sim.reference import Reference
 from zraft.statemachine import quota
-from zraft.protocol.codec import Op, ResultCode, decode_result, pack_batch
-from zraft.protocol.txn_schema import Delete, Put, Transaction, fields_of_transaction
 
 QUOTA, RESERVE = 10_000, 8_000
 FULL = (

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.unit.statemachine.driver import User, one
-from zraft.statemachine import quota
 from zraft.protocol.codec import Op, pack_batch
 from zraft.protocol.txn_schema import Delete, Put
+from zraft.statemachine import quota
 
 MIB = 1024 * 1024
 QUOTA, RESERVE = 10_001, 20_003

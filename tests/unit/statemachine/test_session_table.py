@@ -8,8 +8,8 @@ from struct import pack
 
 import pytest
 
-from zraft.statemachine import sessions
 from zraft.protocol.codec import MAX_CHUNK_ROWS
+from zraft.statemachine import sessions
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS, Sessions
 
 MAX_SESSIONS, MAX_EXPIRED, MAX_RESULTS = 7, 2, 6

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.unit.statemachine.driver import Driver
-from zraft.statemachine import sessions
 from zraft.protocol.codec import Op, ResultCode
+from zraft.statemachine import sessions
 from zraft.statemachine.sessions import MAX_CACHED_RESULTS, SESSION_TIMEOUT_MS, Sessions
 
 SESSION_UNKNOWN = (ResultCode.SESSION_UNKNOWN,)

@@ -6,12 +6,12 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.statemachine.driver import chunks_of, drain
-from zraft.statemachine import quota, sessions, set_groups
 from zraft.protocol.codec import Op, pack_command
 from zraft.protocol.limits import SESSION_TIMEOUT_MS
+from zraft.protocol.txn_schema import Put, Transaction, fields_of_transaction
+from zraft.statemachine import quota, sessions, set_groups
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.store import Store
-from zraft.protocol.txn_schema import Put, Transaction, fields_of_transaction
 
 CLIENTS = 12
 OPEN = pack_command(0, 0, 0, Op.OPEN_SESSION, ())

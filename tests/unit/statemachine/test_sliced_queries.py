@@ -6,9 +6,9 @@ import pytest
 
 from tests.sampling import sampled
 from tests.unit.statemachine.driver import User
-from zraft.statemachine import range_bounds
 from zraft.protocol.codec import Op, Packer, Query, ResultCode, decode_result, encode_query, pack_batch
 from zraft.protocol.txn_schema import Comparison, Delete, Field, Put, Read, Transaction, fields_of_transaction
+from zraft.statemachine import range_bounds
 
 KEYS = [b"%02d" % number for number in range(24)]
 NUMBERS = [Field.CREATE_REVISION, Field.MOD_REVISION, Field.VERSION, Field.LEASE]

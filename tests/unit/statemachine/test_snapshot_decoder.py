@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from tests.unit.statemachine.driver import Driver, chunks_of, restored
 from tests.wording import facts
 from zraft.errors import ZraftError
-from zraft.statemachine import sessions
 from zraft.protocol.codec import (
     MAX_BATCH_COMMANDS,
     MAX_CHUNK_BYTES,
@@ -21,6 +20,7 @@ from zraft.protocol.codec import (
     ResultCode,
     encode_chunk,
 )
+from zraft.statemachine import sessions
 from zraft.statemachine.record import FIELDS_BYTES, make_record
 from zraft.statemachine.sessions import MAX_CACHED_RESULTS, MAX_SESSIONS, SESSION_TIMEOUT_MS
 from zraft.statemachine.snapshot_decoder import SnapshotError, StateDecoder

@@ -7,7 +7,6 @@ import pytest
 
 from tests.unit.statemachine.driver import Driver, drain
 from zraft.errors import ImpossibleState
-from zraft.statemachine import sessions
 from zraft.protocol.codec import (
     MAX_CHUNK_BYTES,
     MAX_CHUNK_ROWS,
@@ -17,6 +16,7 @@ from zraft.protocol.codec import (
     decode_chunk,
     pack_batch,
 )
+from zraft.statemachine import sessions
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import make_record
 from zraft.statemachine.sessions import MAX_CACHED_RESULTS, SESSION_TIMEOUT_MS
@@ -175,7 +175,7 @@ def test_only_one_snapshot_can_be_in_progress():
     with pytest.raises(ImpossibleState, match="frozen twice"):
         driver.machine.freeze()
     drain(frozen)
-    assert frozen.is_over
+    assert frozen.is_done
     assert frozen.next_chunk() is None
     second = driver.machine.freeze()
     frozen.release()
@@ -207,7 +207,7 @@ def test_a_machine_is_discarded_in_slices():
     assert left == [(700, 2), (400, 2), (100, 2), (0, 2), (0, 2), (0, 2)], "keys, then changes, then sessions"
     assert (machine.key_count, machine.session_count) == (0, 0)
     assert machine.discard_slice(300) is False
-    assert frozen.is_over
+    assert frozen.is_done
 
 
 def test_discarding_counts_cached_results():

@@ -9,8 +9,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from tests.unit.statemachine.driver import Driver, chunks_of
 from tests.unit.statemachine.random_commands import Draw
-from zraft.statemachine import history, sessions, store
 from zraft.protocol.codec import Op, encode_command, pack_batch
+from zraft.statemachine import history, sessions, store
 from zraft.statemachine.sessions import SESSION_TIMEOUT_MS
 from zraft.statemachine.snapshot_decoder import StateDecoder
 

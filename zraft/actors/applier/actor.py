@@ -27,7 +27,7 @@ from zraft.messages import (
     Read,
     ReadAt,
     Recover,
-    Replies,
+    Responses,
     RestoreSnapshot,
     SnapshotFailed,
     SnapshotRead,
@@ -37,14 +37,14 @@ from zraft.messages import (
     VolumeMeasured,
     Watch,
 )
+from zraft.protocol.status import ApplierStatus
+from zraft.protocol.wire.clients import ResponseStatus
+from zraft.protocol.wire.peers import unpack_rows
 from zraft.raft.applying import MAX_APPLYING_RUNS
 from zraft.raft.membership import base_revision_of, epoch_of, level_of, quota_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import STEP_KEYS
-from zraft.protocol.status import ApplierStatus
 from zraft.storage.snapshots.format import SnapshotHeader
-from zraft.protocol.wire import ReplyStatus
-from zraft.protocol.wire.peers import unpack_rows
 
 ANNOUNCED_RUNS = MAX_APPLYING_RUNS // 2
 """The number of Apply messages between progress reports to consensus: half of its flow control window."""
@@ -53,7 +53,7 @@ CREDIT_RETRY_MS = 10
 
 _COMMAND = int(EntryKind.COMMAND)
 _CONFIG = int(EntryKind.CONFIG)
-_OK = int(ReplyStatus.OK)
+_OK = int(ResponseStatus.OK)
 _time_and_kind, _data = itemgetter(1, 2), itemgetter(3)  # of an entry
 
 log = logging.getLogger(__name__)
@@ -77,13 +77,13 @@ class Applier(Actor):
         self.history_bytes = history_bytes
         self.term = 0  # of the last applied entry
         self.config = b""  # the data of the last applied CONFIG entry
-        self.replies: list[tuple[int, int, bytes]] = []  # shared with `reads` and `taker`
-        self.reads = Reads(context, self.replies, self.step_keys)
+        self.responses: list[tuple[int, int, bytes]] = []  # shared with `reads` and `taker`
+        self.reads = Reads(context, self.responses, self.step_keys)
         self.watches = Watches()
         self.watches_deferred = False  # for lack of credit
         self.watches_resume_ms = 0  # the end of the pause after a full slice of watch responses
         self.loader = SnapshotLoader(context, history_bytes)
-        self.taker = SnapshotTaker(context, policy, self.replies)
+        self.taker = SnapshotTaker(context, policy, self.responses)
         self.unanswered = 0  # outstanding Recover and RestoreSnapshot requests
         self.unannounced_runs = 0  # Apply messages since the last progress report
         self.announced_lease_ms = 0  # the next lease expiry last reported to consensus, or 0
@@ -200,7 +200,7 @@ class Applier(Actor):
             for data in map(_data, group):
                 self.skip(time_ms, kind, data)
                 results.append(b"")
-        self.replies += [(token, _OK, results[at - index]) for at, token in message.tokens if at >= index]
+        self.responses += [(token, _OK, results[at - index]) for at, token in message.tokens if at >= index]
         if entries:
             self.term = entries[-1][0]
         self.taker.on_applied(machine, len(message.entries))
@@ -228,15 +228,15 @@ class Applier(Actor):
     def on_watch(self, sender: str, message: Watch) -> None:
         """Register watch requests. An empty message redirects all watchers to the new leader."""
         if message.watches:
-            self.replies += self.watches.add(message.watches)
+            self.responses += self.watches.add(message.watches)
             self.answer_watches()
         else:
-            self.replies += self.watches.dismiss(message.leader)
+            self.responses += self.watches.dismiss(message.leader)
 
     def on_cancel_reads(self, sender: str, message: CancelReads) -> None:
         """Drop reads and watches that no client waits for."""
         self.reads.cancel(message.tokens)
-        self.replies += self.watches.cancel(message.tokens)
+        self.responses += self.watches.cancel(message.tokens)
 
     def answer_watches(self) -> None:
         """Respond to watch requests that have matching changes or have timed out."""
@@ -247,7 +247,7 @@ class Applier(Actor):
         if self.watches_deferred or now_ms < self.watches_resume_ms:
             self.watches.observe(self.machine)
             return
-        self.replies += self.watches.answer(self.machine, now_ms)
+        self.responses += self.watches.answer(self.machine, now_ms)
         if self.watches.next_ms == 0:  # without a pause, other responses would queue behind the whole fan-out
             self.watches_resume_ms = self.context.now_ms() + PAUSE_MS
         if ahead := self.watches.take_ahead():
@@ -265,7 +265,7 @@ class Applier(Actor):
         elif name == "consensus":
             self.unanswered = 0
         if name in ("frontend", "consensus"):
-            self.replies += self.watches.dismiss("")
+            self.responses += self.watches.dismiss("")
 
     def on_wakeup(self, now_ms: int) -> None:
         """Continue deferred work."""
@@ -286,10 +286,10 @@ class Applier(Actor):
             self.taker.begin(machine, SnapshotHeader(machine.last_applied, self.term, self.config))
         if is_complete and self.taker.taking_index != self.announced_snapshot:
             self.announce(0)  # consensus must also know how far it may compact the log before the snapshot is saved
-        if self.replies:
-            replies = tuple(self.replies)
-            self.replies.clear()
-            self.context.send("frontend", Replies(replies))
+        if self.responses:
+            responses = tuple(self.responses)
+            self.responses.clear()
+            self.context.send("frontend", Responses(responses))
         if is_complete and (self.unannounced_runs >= ANNOUNCED_RUNS or self.is_lease_time_outdated):
             self.announce(0)
         if not self.context.has_credit("frontend"):

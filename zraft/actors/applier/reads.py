@@ -13,10 +13,10 @@ from typing import NamedTuple
 from zraft.actors.applier.fair_queue import FairQueue
 from zraft.bus.actor import Context
 from zraft.messages import ReadAt
+from zraft.protocol.wire.clients import ResponseStatus
+from zraft.protocol.wire.tokens import lane_of
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, Work
-from zraft.protocol.wire import ReplyStatus
-from zraft.protocol.wire.tokens import lane_of
 
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 """The response size limit per batch. Responses are sent before any more are computed."""
@@ -38,7 +38,7 @@ DOUBLING_BYTES = 16 * 1024 * 1024
 """A running read retains the records that writes replace. To bound them, its slices double after this much."""
 
 _GET_UNITS = 8
-_OK, _IN_TERM, _BUSY = int(ReplyStatus.OK), int(ReplyStatus.IN_TERM), int(ReplyStatus.BUSY)
+_OK, _IN_TERM, _BUSY = int(ResponseStatus.OK), int(ResponseStatus.IN_TERM), int(ResponseStatus.BUSY)
 
 PendingRead = tuple[int, int, bytes, bytes, int]
 """(read index, token, query, condition, log time): see `messages.ReadAt`."""
@@ -51,11 +51,11 @@ class _Running(NamedTuple):
 
 
 class Reads:
-    """The pending reads. Responses are appended to `replies` in the format of `messages.Replies`."""
+    """The pending reads. Responses are appended to `responses` in the format of `messages.Responses`."""
 
-    def __init__(self, context: Context, replies: list[tuple[int, int, bytes]], step: int) -> None:
+    def __init__(self, context: Context, responses: list[tuple[int, int, bytes]], step: int) -> None:
         self.context = context
-        self.replies = replies
+        self.responses = responses
         self.waiting: deque[PendingRead] = deque()  # for their read index
         self._step = step
         self._ready: dict[int, PendingRead] = {}  # by token; they wait for their first attempt
@@ -84,7 +84,7 @@ class Reads:
             # Require index 1, because the state may be replaced by one that is empty until its snapshot is loaded.
             self.waiting.extendleft((1, *read, condition, time_ms) for read in reads)
         else:
-            self.replies += [(token, _BUSY, b"") for token, _ in reads]
+            self.responses += [(token, _BUSY, b"") for token, _ in reads]
 
     def answer(self, machine: StateMachine) -> None:
         """Attempt the reads whose index has been applied, as far as this batch's budget allows."""
@@ -136,7 +136,7 @@ class Reads:
             if self._ready.pop(token, None) or self._unqueue(token):
                 self._ready_turns.discard(token)
                 dropped.append(token)
-        self.replies += [(token, _BUSY, b"") for token in dropped]
+        self.responses += [(token, _BUSY, b"") for token in dropped]
 
     def restart(self) -> None:
         """Release the state, which is about to be replaced. Unfinished reads start again on the new state."""
@@ -210,4 +210,4 @@ class Reads:
         size = len(result)
         self._batch_bytes += size
         self._batch_units += _GET_UNITS + size // BYTES_PER_UNIT
-        self.replies.append((token, _IN_TERM, condition + result) if condition else (token, _OK, result))
+        self.responses.append((token, _IN_TERM, condition + result) if condition else (token, _OK, result))

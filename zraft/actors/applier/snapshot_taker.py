@@ -11,10 +11,10 @@ from zraft.actors.applier.state_transfer import SnapshotWriteJob
 from zraft.bus.actor import Context, earliest
 from zraft.errors import impossible
 from zraft.messages import NeedSnapshot, SnapshotFailed, SnapshotSaved, SnapshotWritten, TakeSnapshot, VolumeMeasured
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.statemachine.machine import StateMachine
 from zraft.storage.snapshots.format import SnapshotHeader
 from zraft.volume import Volume
-from zraft.protocol.wire import ReplyStatus
 
 SLICE_PAUSE_MS = 2
 """The pause between serialization steps, which lets client requests run during a snapshot."""
@@ -28,7 +28,7 @@ MAX_REQUESTS = 1_000
 APPLIED_COUNTS = 64
 """The number of (index, command count) samples retained. They span twice `SnapshotPolicy.keep` commands."""
 
-_OK, _REFUSED = int(ReplyStatus.OK), int(ReplyStatus.REFUSED)
+_OK, _REFUSED = int(ResponseStatus.OK), int(ResponseStatus.REFUSED)
 
 log = logging.getLogger(__name__)
 
@@ -38,15 +38,15 @@ class SnapshotTaker:
 
     Attributes:
         taking: The snapshot in progress, or None.
-        replies: The list that client responses are appended to, as in `messages.Replies`.
+        replies: The list that client responses are appended to, as in `messages.Responses`.
         trimmable: How far the log may be compacted, as in `messages.Applied`.
     """
 
-    def __init__(self, context: Context, policy: SnapshotPolicy, replies: list[tuple[int, int, bytes]]) -> None:
+    def __init__(self, context: Context, policy: SnapshotPolicy, responses: list[tuple[int, int, bytes]]) -> None:
         self.context = context
         self.policy = self.configured_policy = policy
         self.volume = Volume()
-        self.replies = replies
+        self.responses = responses
         self.taking: SnapshotWriteJob | None = None
         self.requests: list[tuple[int, int]] = []  # (token, minimum revision)
         self.trimmable = 0
@@ -203,7 +203,7 @@ class SnapshotTaker:
         self.retry_index, self.retry_commands = machine.last_applied + wait, machine.commands + wait
         self.retry_log_bytes = self.log_bytes + self.policy.bytes // 4
         text = f"no snapshot was taken: {message.reason}".encode()
-        self.replies += [(token, _REFUSED, text) for token, _ in self.requests]
+        self.responses += [(token, _REFUSED, text) for token, _ in self.requests]
         self.requests.clear()
 
     def on_needed(self, message: NeedSnapshot) -> None:
@@ -217,10 +217,10 @@ class SnapshotTaker:
         self.requests.append((message.token, message.revision))
         if len(self.requests) > MAX_REQUESTS:
             token, revision = self.requests.pop(0)
-            self.replies.append((token, _REFUSED, f"revision {revision} has not been applied yet".encode()))
+            self.responses.append((token, _REFUSED, f"revision {revision} has not been applied yet".encode()))
 
     def answer_requests(self, revision: int) -> None:
         """Complete the requests that are satisfied by the newest snapshot, whose state is at `revision`."""
         body = json.dumps({"index": self.snapshot_index, "bytes": self.snapshot_bytes}).encode()
-        self.replies += [(token, _OK, body) for token, minimum in self.requests if minimum <= revision]
+        self.responses += [(token, _OK, body) for token, minimum in self.requests if minimum <= revision]
         self.requests = [(token, minimum) for token, minimum in self.requests if minimum > revision]

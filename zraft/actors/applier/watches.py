@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 
 from zraft.actors.applier.fair_queue import FairQueue
 from zraft.protocol.codec import CodecError, Query, ResultCode, decode_query, encode_query, encode_result
+from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.wire.clients import WATCH_MS, ResponseStatus
 from zraft.statemachine.history import MAX_SCANNED_CHANGES, SAVED_WEIGHT
 from zraft.statemachine.machine import StateMachine
-from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_KEYS
-from zraft.protocol.wire import WATCH_MS, ReplyStatus
 
 PROGRESS_NOTIFY_BYTES = SAVED_WEIGHT * 3 // 4
 """A watcher is sent the current revision after this many bytes of unrelated changes. The next leader may have only the
@@ -30,10 +30,10 @@ MAX_PROGRESS_RESPONSES = 512
 MAX_CHANGES = 2048
 MAX_RESPONSE_BYTES = 1024 * 1024
 
-_OK = int(ReplyStatus.OK)
+_OK = int(ResponseStatus.OK)
 
-Reply = tuple[int, int, bytes]
-"""(token, status, body), as in `messages.Replies`."""
+Response = tuple[int, int, bytes]
+"""(token, status, body), as in `messages.Responses`."""
 
 
 class WatchRequest(NamedTuple):
@@ -83,9 +83,9 @@ class Watches:
             return 0
         return next(iter(self._deadlines.values()))[0] if self._deadlines else None
 
-    def add(self, watches: Sequence[tuple[int, bytes]]) -> list[Reply]:
+    def add(self, watches: Sequence[tuple[int, bytes]]) -> list[Response]:
         """Register (token, query) pairs. Return error responses for the malformed ones."""
-        replies: list[Reply] = []
+        responses: list[Response] = []
         for token, query in watches:
             try:
                 kind, arguments = decode_query(query)
@@ -94,12 +94,14 @@ class Watches:
                 self._requests[token] = WatchRequest(token, *arguments)
                 self._unchecked.add(token)
             except CodecError as error:
-                replies.append((token, _OK, encode_result(ResultCode.BAD_COMMAND, str(error))))
-        return replies
+                responses.append((token, _OK, encode_result(ResultCode.BAD_COMMAND, str(error))))
+        return responses
 
-    def cancel(self, tokens: Iterable[int]) -> list[Reply]:
+    def cancel(self, tokens: Iterable[int]) -> list[Response]:
         """Remove the requests with these tokens, if any, and return a BUSY response for each."""
-        return [(self._remove(token).token, int(ReplyStatus.BUSY), b"") for token in tokens if token in self._requests]
+        return [
+            (self._remove(token).token, int(ResponseStatus.BUSY), b"") for token in tokens if token in self._requests
+        ]
 
     def observe(self, machine: StateMachine) -> None:
         """Take note of applied entries before the history can evict them. `answer` includes this."""
@@ -110,13 +112,13 @@ class Watches:
             idle = {token: (0, 0) for token in self._deadlines if self._requests[token].since <= self._seen}
             self._deadlines = {**idle, **self._deadlines, **idle}  # moves them to the front
 
-    def answer(self, machine: StateMachine, now_ms: int) -> list[Reply]:
+    def answer(self, machine: StateMachine, now_ms: int) -> list[Response]:
         """Return responses for the requests that have matching changes or have timed out.
 
         The timeout frees the requests of disconnected clients. Live clients simply poll again.
         """
         self.observe(machine)
-        replies: list[Reply] = []
+        responses: list[Response] = []
         added_bytes = machine.history.added_bytes
         bodies: dict[tuple[object, ...], bytes] = {}  # shared by identical queries; b"" means no changes yet
         left_bytes, left_changes = MAX_RESPONSE_BYTES, MAX_CHANGES
@@ -139,11 +141,11 @@ class Watches:
             self._unchecked.charge(token, units)
             if body:
                 self._remove(token)
-                replies.append((token, _OK, body))
+                responses.append((token, _OK, body))
                 left_bytes -= len(body)
             else:
                 self._wait(request, now_ms + WATCH_MS, added_bytes + PROGRESS_NOTIFY_BYTES)
-        return replies + self._answer_due(added_bytes, now_ms)
+        return responses + self._answer_due(added_bytes, now_ms)
 
     def take_ahead(self) -> tuple[tuple[int, bytes], ...]:
         """Remove and return the (token, query) pairs of requests that timed out waiting for a future revision.
@@ -164,12 +166,12 @@ class Watches:
         self._by_key.clear()
         self._ranges.clear()
 
-    def dismiss(self, leader: str) -> list[Reply]:
+    def dismiss(self, leader: str) -> list[Response]:
         """Redirect all watchers to the endpoint `leader`, which is "" if the leader is unknown."""
         tokens = list(self._requests)
         for waiting in (self._requests, self._unchecked, self._deadlines, self._by_key, self._ranges):
             waiting.clear()
-        return [(token, int(ReplyStatus.NOT_LEADER), leader.encode()) for token in tokens]
+        return [(token, int(ResponseStatus.NOT_LEADER), leader.encode()) for token in tokens]
 
     def _find_changed(self, machine: StateMachine) -> None:
         """Mark the requests that the latest changes may affect."""
@@ -227,7 +229,7 @@ class Watches:
     def _index_of(self, request: WatchRequest) -> tuple[dict[Any, dict[int, None]], object]:
         return (self._by_key, request.start) if request.is_single_key else (self._ranges, (request.start, request.end))
 
-    def _answer_due(self, added_bytes: int, now_ms: int) -> list[Reply]:
+    def _answer_due(self, added_bytes: int, now_ms: int) -> list[Response]:
         """Respond to timed-out requests that there were no matching changes up to revision `_seen`."""
         due = []
         for token, (due_ms, due_bytes) in islice(self._deadlines.items(), MAX_PROGRESS_RESPONSES):

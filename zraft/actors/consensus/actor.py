@@ -28,7 +28,6 @@ from zraft.actors.consensus.status import report_of
 from zraft.actors.consensus.term_reads import Conditions, state_term
 from zraft.bus.actor import Actor, Context, RestartActor
 from zraft.errors import DataDamaged
-from zraft.protocol.levels import LEVEL_1
 from zraft.messages import (
     Append,
     Appended,
@@ -79,11 +78,13 @@ from zraft.messages import (
     Watch,
     WriteSnapshot,
 )
-from zraft.raft import NOTHING, Address, Membership, Output, Raft, SavedSnapshot, Settings, Write
-from zraft.raft.change import ChangeRefused
+from zraft.protocol.levels import LEVEL_1
 from zraft.protocol.status import ConsensusStatus
-from zraft.protocol.wire import ReplyStatus, WireError
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.peers import EntriesCache, unpack_peer
+from zraft.protocol.wire.values import WireError
+from zraft.raft import NOTHING, Address, Membership, Output, Raft, SavedSnapshot, Settings, Write
+from zraft.raft.change import ChangeRejected
 
 log = logging.getLogger(__name__)
 
@@ -111,14 +112,14 @@ class Consensus(Actor):
         self,
         context: Context,
         node: str,
-        founding: Membership,
+        initial_membership: Membership,
         overrides: Mapping[str, Address],
         settings: Settings,
         unix_us: Callable[[], int],
     ) -> None:
         super().__init__(context)
         self.node = node
-        self.founding = founding
+        self.initial_membership = initial_membership
         self.settings = settings
         self.unix_us = unix_us
         self.raft: Raft | None = None  # None until log_writer and snapshot_writer have answered
@@ -130,7 +131,7 @@ class Consensus(Actor):
         self.tick_ms = 0  # the interval last sent to election_timer
         self.cache = EntriesCache()
         self.addresses = AddressBook(overrides)
-        self.announcer = Announcer(context, self.addresses, founding)
+        self.announcer = Announcer(context, self.addresses, initial_membership)
         self.applier = ApplierProgress(context)
         self.conditions = Conditions()
         self.answers = ResponseBuffer(context, self.addresses)
@@ -222,15 +223,15 @@ class Consensus(Actor):
         if recovered is None or snapshot is None or self.repair is not None:
             return
         if isinstance(recovered, Damaged):
-            members = known_members(recovered, snapshot, self.founding)
+            members = known_members(recovered, snapshot, self.initial_membership)
             self.repair = Repair(self.context, self.node, recovered, members, self.settings, self.addresses)
             self.repair.start()
             return
         if recovered.is_replacement:
-            self.founding = self.announcer.founding = Membership(0, {})
+            self.initial_membership = self.announcer.initial_membership = Membership(0, {})
         self.announcer.store_id, self.announcer.cluster_id = recovered.store_id, recovered.cluster_id
         durable = durable_from(recovered, snapshot)
-        raft = self.raft = Raft(self.node, self.founding, durable, self.settings, self.context.rng)
+        raft = self.raft = Raft(self.node, self.initial_membership, durable, self.settings, self.context.rng)
         raft.on_volume_measured(self.volume_bytes)
         self.recovered = self.snapshot = None
         last = raft.log.last_index
@@ -383,8 +384,8 @@ class Consensus(Actor):
         try:
             now_ms = self.context.now_ms() if message.level > LEVEL_1 else 0
             first = raft.propose(commands, message.level, now_ms) if raft is not None else None
-        except ChangeRefused as refusal:
-            self.answers.add(ReplyStatus.REFUSED, tokens, str(refusal).encode())
+        except ChangeRejected as refusal:
+            self.answers.add(ResponseStatus.REFUSED, tokens, str(refusal).encode())
             return
         if raft is None or first is None:
             self.answers.refuse(raft, tokens)
@@ -406,7 +407,7 @@ class Consensus(Actor):
     def on_term_request(self, sender: str, message: TermRequest) -> None:
         """Respond with this node's term. The response is empty until the term is durable (durable-before-said)."""
         body = state_term(self.raft, self.announcer.cluster_id, self.announcer.store_id)
-        self.answers.add(ReplyStatus.OK, message.tokens, body)
+        self.answers.add(ResponseStatus.OK, message.tokens, body)
 
     def on_node_found(self, sender: str, message: NodeFound) -> None:
         if self.raft is not None:
@@ -442,7 +443,7 @@ class Consensus(Actor):
                     part.advance(raft)
             if raft.configs[-1] is not self.announcer.settled_config:
                 self.announcer.announce(raft)
-        if self.answers.replies:
+        if self.answers.responses:
             self.answers.send()
 
     def send_output(self, output: Output) -> None:
@@ -482,9 +483,9 @@ class Consensus(Actor):
         """Send a write to log_writer. Entries are encoded once, for the disk and for all peers."""
         sequence, state, runs, waiting, reset, level = write
         batches = [(at, len(run), run[0].term, self.cache.pack(run), _CONFIG in map(_kind, run)) for at, run in runs]
-        replies = self.packed(waiting) if waiting else ()
+        responses = self.packed(waiting) if waiting else ()
         hard_state = (state[0], state[1] or "") if state else ()
-        self.context.send("log_writer", Append(sequence, hard_state, tuple(batches), replies, reset or (), level))
+        self.context.send("log_writer", Append(sequence, hard_state, tuple(batches), responses, reset or (), level))
 
     def send_apply(self, first: int, entries: Sequence[Entry]) -> None:
         """Send committed entries to the applier, along with the tokens of the requests that are waiting for them."""

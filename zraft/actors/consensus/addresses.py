@@ -93,13 +93,13 @@ class AddressBook:
 class Announcer:
     """Keeps transport, the frontend and log_writer up to date with the node's identity and the membership.
 
-    `founding` is the bootstrap membership. `cluster_id` is 0 until the ID is final.
+    `initial_membership` is the bootstrap membership. `cluster_id` is 0 until the ID is final.
     """
 
-    def __init__(self, context: Context, addresses: AddressBook, founding: Membership) -> None:
+    def __init__(self, context: Context, addresses: AddressBook, initial_membership: Membership) -> None:
         self.context = context
         self.addresses = addresses
-        self.founding = founding
+        self.initial_membership = initial_membership
         self.store_id = self.cluster_id = 0
         self.identity: Identity | None = None  # last sent to transport
         self.membership: Membership | None = None  # last sent to the frontend
@@ -140,7 +140,7 @@ class Announcer:
             # The entry must also be durable: if a crash lost it, this node could help bootstrap another cluster.
             stable = min(raft.commit_index, raft.log.durable_index)
             return any(index <= stable and not config.is_provisional for index, config in raft.configs)
-        return raft.commit_index > 0 or not self.founding.voters
+        return raft.commit_index > 0 or not self.initial_membership.voters
 
     def update_frontend(self, membership: Membership) -> None:
         """Send the frontend the members' client endpoints and the cluster ID."""

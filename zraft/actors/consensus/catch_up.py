@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections import deque
 
 from zraft.diagnosis.checks import CAUGHT_UP_MS, MAX_LAG_MS
-from zraft.protocol.levels import LEVEL_4
 from zraft.messages import CommitNotice
+from zraft.protocol.levels import LEVEL_4
+from zraft.protocol.status import ConsensusStatus
 from zraft.raft import Raft
 from zraft.raft.leader import Leader
-from zraft.protocol.status import ConsensusStatus
 
 SAMPLE_INTERVAL_MS = 250
 MAX_SAMPLES = 4 * MAX_LAG_MS // SAMPLE_INTERVAL_MS

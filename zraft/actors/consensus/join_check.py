@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from zraft.messages import NodeFound
 from zraft.raft import Membership
-from zraft.raft.change import ChangeRefused, MembershipChange
+from zraft.raft.change import ChangeRejected, MembershipChange
 
 ADMISSION_TIMEOUT_MS = 3_000  # the timeout for joining nodes to respond
 PROBE_INTERVAL_MS = 50
@@ -32,10 +32,10 @@ class JoinCheck:
         return not self._missing
 
     def due_probes(self, now_ms: int) -> list[str]:
-        """Return the peer addresses that are due for a probe. Raises ChangeRefused on timeout."""
+        """Return the peer addresses that are due for a probe. Raises ChangeRejected on timeout."""
         if now_ms >= self._deadline_ms:
             address, (node, _) = next(iter(self._missing.items()))
-            raise ChangeRefused(
+            raise ChangeRejected(
                 f"{node}: no node answers at {address} within {ADMISSION_TIMEOUT_MS // 1000} s: check that the node is "
                 "running this version and that this is its peer address"
             )
@@ -47,32 +47,32 @@ class JoinCheck:
     def on_found(self, cluster_id: int, level: int, found: NodeFound) -> None:
         """Validate a node's response against the cluster's ID and feature level.
 
-        Raises ChangeRefused if the node cannot join.
+        Raises ChangeRejected if the node cannot join.
         """
         if found.address not in self._missing:
             return
         node, client = self._missing[found.address]
         if found.node != node:
-            raise ChangeRefused(f"{node}: the node at {found.address} is {found.node}, not {node}")
+            raise ChangeRejected(f"{node}: the node at {found.address} is {found.node}, not {node}")
         if found.cluster_id and found.cluster_id != cluster_id:
-            raise ChangeRefused(
+            raise ChangeRejected(
                 f"{node}: it belongs to another cluster ({found.cluster_id:016x}; this one is {cluster_id:016x}). To "
                 "move it here, stop it, move its data directory aside, and start it with `join: true`"
             )
         if not found.waiting and self._is_replacing:
-            raise ChangeRefused(
+            raise ChangeRejected(
                 f"{node}: it is running with its data, so there is nothing to replace. To discard that data, stop "
                 "the node, move its data directory away, and start it with `join: true`"
             )
         if not found.waiting:
-            raise ChangeRefused(
+            raise ChangeRejected(
                 f"{node}: it is not waiting to be added: it has existing data or is bootstrapping its own cluster. "
                 "Stop it, move its data directory aside, and start it with `join: true`"
             )
         if found.client and found.client != client:
-            raise ChangeRefused(f"{node}: its config advertises the client address {found.client}, not {client}")
+            raise ChangeRejected(f"{node}: its config advertises the client address {found.client}, not {client}")
         if found.level < level:
-            raise ChangeRefused(f"{node}: it runs an older version, which cannot read this cluster's log: upgrade it")
+            raise ChangeRejected(f"{node}: it runs an older version, which cannot read this cluster's log: upgrade it")
         del self._missing[found.address]
         self.stores[node] = found.store_id
 
@@ -103,15 +103,15 @@ class MoveCheck(JoinCheck):
         is_elsewhere = found.client not in ("", new.client)
         if found.address != new.peer:
             if found.address == self._old_peer and is_member and is_elsewhere:
-                raise ChangeRefused(f"{node}: it is still running at {found.address}: stop it there first")
+                raise ChangeRejected(f"{node}: it is still running at {found.address}: stop it there first")
         elif found.node != node:
-            raise ChangeRefused(f"{node}: the node at {found.address} is {found.node}, not {node}")
+            raise ChangeRejected(f"{node}: the node at {found.address} is {found.node}, not {node}")
         elif not is_member:
-            raise ChangeRefused(
+            raise ChangeRejected(
                 f"{node}: the node at {found.address} does not have the data of this member: start it with {node}'s "
                 "data directory or, if that is lost, replace the member"
             )
         elif is_elsewhere:
-            raise ChangeRefused(f"{node}: its config advertises the client address {found.client}, not {new.client}")
+            raise ChangeRejected(f"{node}: its config advertises the client address {found.client}, not {new.client}")
         elif self._has_waited:
             self._missing.clear()

@@ -9,9 +9,9 @@ from zraft.actors.consensus.join_check import JoinCheck, MoveCheck
 from zraft.actors.consensus.pending_requests import ResponseBuffer
 from zraft.bus.actor import Context
 from zraft.messages import ChangeMembers, FindNode, NodeFound
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.raft import Raft
-from zraft.raft.change import ChangeRefused, first_step, is_finalize_upgrade, parse_change, requested_revision
-from zraft.protocol.wire import ReplyStatus
+from zraft.raft.change import ChangeRejected, first_step, is_finalize_upgrade, parse_change, requested_revision
 
 
 class ProposedChange(NamedTuple):
@@ -46,7 +46,7 @@ class MemberChanges:
                 return
             change = parse_change(raft.membership, message.change)
             first_step(raft.membership, change, {})
-        except ChangeRefused as refusal:
+        except ChangeRejected as refusal:
             self._refuse(message.token, refusal)
             return
         if change.moving:
@@ -58,7 +58,7 @@ class MemberChanges:
     def _finalize_upgrade(self, raft: Raft, token: int) -> None:
         try:
             index = raft.finalize_upgrade()
-        except ChangeRefused as refusal:
+        except ChangeRejected as refusal:
             self._refuse(token, refusal)
         else:
             self._await_commit(raft, index, token, raft.membership.level)
@@ -75,7 +75,7 @@ class MemberChanges:
         for admission in self._admissions():
             try:
                 admission.on_found(cluster_id, raft.membership.level, found)
-            except ChangeRefused as refusal:
+            except ChangeRejected as refusal:
                 self.waiting.remove(admission)
                 self._refuse(admission.token, refusal)
         self._begin_complete(raft)
@@ -93,7 +93,7 @@ class MemberChanges:
             try:
                 index = raft.change_members(parse_change(raft.membership, admission.data), admission.stores)
                 self.waiting.append(ProposedChange(index, raft.current_term, admission.token))
-            except ChangeRefused as refusal:
+            except ChangeRejected as refusal:
                 self._refuse(admission.token, refusal)
 
     def advance(self, raft: Raft) -> None:
@@ -106,13 +106,13 @@ class MemberChanges:
                             self.context.send("transport", FindNode(address))
                         continue
                     self.answers.refuse(raft, [request.token])
-                except ChangeRefused as refusal:
+                except ChangeRejected as refusal:
                     self._refuse(request.token, refusal)
             elif raft.leader is None or raft.current_term != request.term:
-                self.answers.add(ReplyStatus.UNKNOWN, [request.token])
+                self.answers.add(ResponseStatus.UNKNOWN, [request.token])
             elif raft.commit_index >= request.index:
                 response = {"index": request.index} | ({"feature_level": request.level} if request.level else {})
-                self.answers.add(ReplyStatus.OK, [request.token], json.dumps(response).encode())
+                self.answers.add(ResponseStatus.OK, [request.token], json.dumps(response).encode())
             else:
                 continue
             self.waiting.remove(request)
@@ -121,8 +121,8 @@ class MemberChanges:
         """Drop all pending requests, whose tokens mean nothing to a restarted frontend."""
         self.waiting.clear()
 
-    def _refuse(self, token: int, refusal: ChangeRefused) -> None:
-        self.answers.add(ReplyStatus.REFUSED, [token], str(refusal).encode())
+    def _refuse(self, token: int, refusal: ChangeRejected) -> None:
+        self.answers.add(ResponseStatus.REFUSED, [token], str(refusal).encode())
 
 
 def _is_recording_quotas(raft: Raft) -> bool:

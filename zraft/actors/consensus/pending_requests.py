@@ -11,9 +11,9 @@ from collections.abc import Iterable, Sequence
 
 from zraft.actors.consensus.addresses import AddressBook
 from zraft.bus.actor import Context
-from zraft.messages import HandedOver, Replies, Watch
+from zraft.messages import HandedOver, Responses, Watch
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.raft import Raft
-from zraft.protocol.wire import ReplyStatus
 
 
 class ResponseBuffer:
@@ -22,24 +22,24 @@ class ResponseBuffer:
     def __init__(self, context: Context, addresses: AddressBook) -> None:
         self.context = context
         self.addresses = addresses
-        self.replies: list[tuple[int, int, bytes]] = []
+        self.responses: list[tuple[int, int, bytes]] = []
 
-    def add(self, status: ReplyStatus, tokens: Iterable[int], body: bytes = b"") -> None:
+    def add(self, status: ResponseStatus, tokens: Iterable[int], body: bytes = b"") -> None:
         """Queue the same response for each of these requests."""
-        self.replies += [(token, status, body) for token in tokens]
+        self.responses += [(token, status, body) for token in tokens]
 
     def refuse(self, raft: Raft | None, tokens: Iterable[int]) -> None:
         """Reject requests with BUSY if this node is the leader, otherwise with a redirect to the leader."""
         if raft is not None and raft.leader is not None:
-            self.add(ReplyStatus.BUSY, tokens)
+            self.add(ResponseStatus.BUSY, tokens)
         else:
-            self.add(ReplyStatus.NOT_LEADER, tokens, self.addresses.of_leader(raft).encode())
+            self.add(ResponseStatus.NOT_LEADER, tokens, self.addresses.of_leader(raft).encode())
 
     def send(self) -> None:
-        if self.replies:
-            replies = tuple(self.replies)
-            self.replies.clear()
-            self.context.send("frontend", Replies(replies))
+        if self.responses:
+            responses = tuple(self.responses)
+            self.responses.clear()
+            self.context.send("frontend", Responses(responses))
 
 
 class Proposals:
@@ -71,7 +71,7 @@ class Proposals:
     def advance(self, raft: Raft) -> None:
         """Respond with UNKNOWN after losing leadership, because the entries may or may not commit."""
         if raft.leader is None or raft.current_term != self.term:
-            self.answers.add(ReplyStatus.UNKNOWN, [token for _, tokens in self.waiting for token in tokens])
+            self.answers.add(ResponseStatus.UNKNOWN, [token for _, tokens in self.waiting for token in tokens])
             self.waiting.clear()
 
     def forget(self) -> None:
@@ -114,9 +114,9 @@ class Transfers:
         if raft is None or raft.leader is None:
             self.answers.refuse(raft, [token])
         elif refusal := raft.transfer_leadership(target):
-            self.answers.add(ReplyStatus.REFUSED, [token], refusal.encode())
+            self.answers.add(ResponseStatus.REFUSED, [token], refusal.encode())
         elif target == raft.id:
-            self.answers.add(ReplyStatus.OK, [token])
+            self.answers.add(ResponseStatus.OK, [token])
         else:
             self.waiting.append(token)
 
@@ -125,10 +125,10 @@ class Transfers:
         if raft.leader is None:
             if raft.leader_id is None:
                 return
-            self.answers.add(ReplyStatus.OK, self.waiting, raft.leader_id.encode())
+            self.answers.add(ResponseStatus.OK, self.waiting, raft.leader_id.encode())
         elif raft.leader.transferee is None:
             text = b"the successor did not take over in time; this node remains the leader"
-            self.answers.add(ReplyStatus.REFUSED, self.waiting, text)
+            self.answers.add(ResponseStatus.REFUSED, self.waiting, text)
         else:
             return
         self.waiting.clear()

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from zraft.messages import Entry, EntryKind, Recovered
+from zraft.protocol.wire.peers import unpack_entries
 from zraft.raft import Durable, Membership, SavedSnapshot
 from zraft.raft.log import RaftLog
-from zraft.protocol.wire.peers import unpack_entries
 
 Batches = Sequence[tuple[int, int, int, bytes, bool]]
 _CONFIG = int(EntryKind.CONFIG)

@@ -13,14 +13,14 @@ from zraft.actors.consensus.addresses import AddressBook
 from zraft.actors.consensus.recovery import configs_from
 from zraft.bus.actor import Context
 from zraft.errors import NodeMustStop
-from zraft.protocol.levels import LEVEL_1, LEVEL_4
 from zraft.messages import Arm, Damaged, Identity, Inbound, Outbound, RepairApproved, RepairRequest, ReplaceStore
+from zraft.protocol.levels import LEVEL_1, LEVEL_4
+from zraft.protocol.status import ConsensusStatus
+from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
+from zraft.protocol.wire.values import WireError
 from zraft.raft import Membership, SavedSnapshot, Settings
 from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
 from zraft.raft.identity import FROM_LEADERS
-from zraft.protocol.status import ConsensusStatus
-from zraft.protocol.wire import WireError
-from zraft.protocol.wire.peers import EntriesCache, pack_peer, unpack_peer
 
 MIN_PATIENCE_MS = 2_000
 """How long the node waits for a leader before it concludes that there is none."""
@@ -30,9 +30,9 @@ TICK_MS = 200
 log = logging.getLogger(__name__)
 
 
-def known_members(damaged: Damaged, snapshot: SavedSnapshot, founding: Membership) -> Membership:
+def known_members(damaged: Damaged, snapshot: SavedSnapshot, initial_membership: Membership) -> Membership:
     """Return the latest membership that is still readable. The cluster may have changed it since."""
-    configs = [(0, founding), *configs_from(damaged.configs)]
+    configs = [(0, initial_membership), *configs_from(damaged.configs)]
     if snapshot.index >= max(1, configs[-1][0]):
         return Membership.decode(snapshot.config)
     return configs[-1][1]

@@ -11,8 +11,8 @@ import logging
 from zraft.actors.consensus.addresses import AddressBook
 from zraft.bus.actor import Context
 from zraft.messages import FindNode, NodeFound
-from zraft.raft import Raft
 from zraft.protocol.status import ConsensusStatus
+from zraft.raft import Raft
 
 MIN_INTERVAL_MS = 100
 MIN_PATIENCE_MS = 2_000
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 class RestoreGuard:
-    """Probes the peers of a restored node, and sets `Raft.may_found`."""
+    """Probes the peers of a restored node, and sets `Raft.may_bootstrap`."""
 
     def __init__(self, context: Context, addresses: AddressBook) -> None:
         self.context = context
@@ -65,7 +65,7 @@ class RestoreGuard:
 
     def _decide(self, raft: Raft) -> None:
         has_looked = self.rounds >= _patience(raft) or all(peer in self.clusters for peer in raft.peers)
-        raft.may_found = has_looked and not self.blockers
+        raft.may_bootstrap = has_looked and not self.blockers
 
     def _warn(self) -> None:
         for peer in self.blockers:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from zraft.bus.latencies import Latencies
-from zraft.messages import HeartbeatReply
-from zraft.raft import Raft
+from zraft.messages import HeartbeatResponse
 from zraft.protocol.status import LatencyHistogram
 from zraft.protocol.wire.peers import EntriesCache, pack_peer
+from zraft.raft import Raft
 
 
 class RoundTrips:
@@ -19,7 +19,7 @@ class RoundTrips:
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self.now_ms = now_ms
         self.waiting: set[str] = set()  # peers that have not responded to the last heartbeat
-        self.expected_reply = b""  # the encoded response to that heartbeat
+        self.expected_response = b""  # the encoded response to that heartbeat
         self.round = 0
         self.sent_ms = 0
         self.times: defaultdict[str, Latencies] = defaultdict(Latencies)
@@ -35,13 +35,13 @@ class RoundTrips:
             self.waiting = set()
         elif leader.preferred_quorum.heartbeat_round != self.round:
             self.round, self.sent_ms = leader.preferred_quorum.heartbeat_round, self.now_ms()
-            self.expected_reply = pack_peer(HeartbeatReply(raft.current_term, self.round), cache)
+            self.expected_response = pack_peer(HeartbeatResponse(raft.current_term, self.round), cache)
             self.waiting = set() if leader.read_index.confirming else set(leader.progress)
 
     def on_frames(self, frames: Iterable[Sequence[Any]]) -> None:
         """Record the round-trip time of each heartbeat response in these frames."""
         for peer, _, _, bodies in frames:
-            if peer in self.waiting and self.expected_reply in bodies:
+            if peer in self.waiting and self.expected_response in bodies:
                 self.waiting.remove(peer)
                 self.times[peer].add(self.now_ms() - self.sent_ms)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from zraft.bus.actor import Context
 from zraft.bus.watchdog import PROBE_INTERVAL_MS
-from zraft.protocol.levels import LEVEL_3
 from zraft.messages import Stalled, StallNotice
+from zraft.protocol.levels import LEVEL_3
 from zraft.raft import Raft
 
 NEEDED_TO_LEAD = ("frontend", "transport", "log_writer", "applier", "election_timer", "authenticator")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from zraft.messages import VACANT
-from zraft.raft import Address, Membership, Raft, Role
 from zraft.protocol.status import ConsensusStatus, MembershipChangeStatus, MemberStatus
+from zraft.raft import Address, Membership, Raft, Role
 
 MAX_LOG_TERMS = 32
 

@@ -9,8 +9,8 @@ a quorum with the leader, no newer leader had been elected, because any two quor
 from __future__ import annotations
 
 from zraft.messages import ReadAt
+from zraft.protocol.wire.clients import Condition, TermReport, pack_condition, pack_term_report
 from zraft.raft import Membership, Raft
-from zraft.protocol.wire import Condition, Statement, pack_condition, pack_statement
 
 
 def partners_of(raft: Raft) -> list[str]:
@@ -51,4 +51,4 @@ def state_term(raft: Raft | None, cluster_id: int, store_id: int) -> bytes:
     """Encode this node's term for a client. The result is empty unless the node has a durable term."""
     if raft is None or raft.fresh or not cluster_id or not raft.hard_state_durable:
         return b""
-    return pack_statement(Statement(cluster_id, store_id, raft.current_term))
+    return pack_term_report(TermReport(cluster_id, store_id, raft.current_term))

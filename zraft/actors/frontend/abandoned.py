@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from zraft.actors.frontend.deferred import DeferredReads
 from zraft.actors.frontend.pending import PendingRequests
-from zraft.protocol.wire import RequestKind
+from zraft.protocol.kinds import RequestKind
 
 SWEEP_INTERVAL_MS = 500
 OVERDUE_MS = 5_000  # by now a client has resent its request or timed out
@@ -15,7 +15,7 @@ _READS = frozenset(map(int, (RequestKind.READ, RequestKind.READ_IN_TERM, Request
 _WATCH = int(RequestKind.WATCH)
 
 
-def find_unwanted(
+def find_abandoned(
     pending: PendingRequests, is_connected: Callable[[bytes], bool], now_ms: int
 ) -> tuple[list[int], list[int]]:
     """Return the tokens of the reads and watches to cancel, and those of the other requests of closed connections."""

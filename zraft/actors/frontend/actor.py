@@ -15,17 +15,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from zraft.actors.frontend.abandoned import OVERDUE_MS, SWEEP_INTERVAL_MS, find_abandoned, find_expired
 from zraft.actors.frontend.deferred import MIN_DEFERRED_BYTES, RETRY_MS, DeferredReads
 from zraft.actors.frontend.group_commit import GroupCommit
 from zraft.actors.frontend.pending import PendingRequests
 from zraft.actors.frontend.responses import ResponseBuffer
 from zraft.actors.frontend.scheduler import WriteScheduler
-from zraft.actors.frontend.abandoned import OVERDUE_MS, SWEEP_INTERVAL_MS, find_expired, find_unwanted
 from zraft.auth.access import FORGED_HEADER, Access
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
 from zraft.errors import InvalidRequest
-from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.messages import (
     AccessListUpdate,
     CancelReads,
@@ -37,19 +36,22 @@ from zraft.messages import (
     ReadAt,
     ReadInTerm,
     ReadSnapshot,
-    Replies,
+    Responses,
     SnapshotRead,
     Stalled,
-    StatusReply,
+    StatusResponse,
     TakeSnapshot,
     TermRequest,
     TransferLeadership,
     Watch,
 )
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.levels import LEVEL_1, LEVEL_2
 from zraft.protocol.permissions import MARKER
 from zraft.protocol.status import FrontendStatus, NodeStatus, ProcessStatus, drop_counters
-from zraft.protocol.wire import ReplyStatus, RequestKind, WireError, cluster_text, pack_chunk, unpack_requests
+from zraft.protocol.wire.clients import ResponseStatus, cluster_text, pack_chunk, unpack_requests
 from zraft.protocol.wire.tokens import lane_bits
+from zraft.protocol.wire.values import WireError
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort
@@ -64,7 +66,7 @@ OVERLOADED = b"too many requests or bytes in flight"
 (WRITE, READ, STATUS, TRANSFER, CHAOS, PING, COMPACT, SNAPSHOT, MEMBERS, ENDPOINTS, READ_IN_TERM, TERM, WATCH,
  CLUSTER, COMMAND, READ_HERE, BACKUP_SAVED) = map(int, RequestKind)  # fmt: skip
 WRITES, READS = (WRITE, COMMAND), (READ, READ_IN_TERM, READ_HERE, TERM)
-_OK = int(ReplyStatus.OK)
+_OK = int(ResponseStatus.OK)
 
 log = logging.getLogger(__name__)
 
@@ -90,7 +92,7 @@ class Frontend(Actor):
         node: str,
         actors: Sequence[str],
         parse_fault: Callable[[bytes], FaultRequest] | None,
-        facts: ProcessStatus,
+        process_status: ProcessStatus,
         auth: bool = False,
         buffer_bytes: int = 0,
     ) -> None:
@@ -98,7 +100,7 @@ class Frontend(Actor):
         self.access = Access(log) if auth else None
         self.node = node
         self.parse_fault = parse_fault
-        self.facts = facts
+        self.process_status = process_status
         others = [name for name in (*actors, "supervisor") if name != self.name]
         self.statuses = StatusGatherer(context, others, self.status)
         self.port: RouterPort = context.ports["clients"]
@@ -122,12 +124,12 @@ class Frontend(Actor):
         }
         self.backup_ms: int | None = None  # when a client last reported a stored backup
         self.handlers |= {
-            Replies: self.on_replies,
+            Responses: self.on_responses,
             Endpoints: self.on_endpoints,
-            StatusReply: self.statuses.on_status_reply,
+            StatusResponse: self.statuses.on_status_response,
             Stalled: self.on_stalled,
             SnapshotRead: self.on_snapshot_read,
-            AccessListUpdate: self.on_known_keys,
+            AccessListUpdate: self.on_access_list,
         }
 
     # --- from clients
@@ -136,7 +138,7 @@ class Frontend(Actor):
         """Decode, authorize and dispatch incoming frames, which may come from any sender."""
         self.now_ms = self.context.now_ms()
         if self.now_ms >= self.sweep_at_ms:  # needs no timer, because any client that waits sends pings
-            self.drop_unwanted()
+            self.drop_abandoned()
         for connection, frame in frames:
             try:
                 requests = unpack_requests(frame)
@@ -155,17 +157,17 @@ class Frontend(Actor):
             for request_id, kind, body in requests:
                 self.on_request(connection, request_id, kind, body)
 
-    def drop_unwanted(self) -> None:
+    def drop_abandoned(self) -> None:
         """Cancel work that has not begun and that nobody waits for."""
         self.sweep_at_ms = self.now_ms + SWEEP_INTERVAL_MS
         for token in find_expired(self.deferred, self.pending, self.port.is_connected, self.now_ms):
-            self.answer(token, ReplyStatus.BUSY, b"")
-        reads, others = find_unwanted(self.pending, self.port.is_connected, self.now_ms)
+            self.answer(token, ResponseStatus.BUSY, b"")
+        reads, others = find_abandoned(self.pending, self.port.is_connected, self.now_ms)
         if reads and self.context.has_credit("applier"):
             self.context.send("applier", CancelReads(tuple(reads)))
         for token in others:
             if token in self.writes.queued:
-                self.answer(token, ReplyStatus.BUSY, b"")
+                self.answer(token, ResponseStatus.BUSY, b"")
         self.writes.remove_sent_before(self.now_ms - OVERDUE_MS)
 
     def for_this_cluster(
@@ -177,7 +179,7 @@ class Frontend(Actor):
         """
         if requests[0][2] == self.cluster:
             return requests[1:]
-        status = ReplyStatus.OTHER_CLUSTER if self.cluster else ReplyStatus.NOT_LEADER
+        status = ResponseStatus.OTHER_CLUSTER if self.cluster else ResponseStatus.NOT_LEADER
         for request_id, _, _ in requests[1:]:
             self.reject(connection, request_id, status, self.cluster)
         return ()
@@ -190,17 +192,17 @@ class Frontend(Actor):
         elif not route.answered_by:
             route.handler(self, connection, request_id, kind, body)
         elif connection in self.port.surplus_connections:
-            self.reject(connection, request_id, ReplyStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
+            self.reject(connection, request_id, ResponseStatus.BUSY, TOO_MANY_CLIENTS, "surplus_connection")
         elif len(body) > MAX_COMMAND_BYTES:
             self.reject_invalid(connection, request_id, f"too large: {len(body)} bytes (at most {MAX_COMMAND_BYTES})")
         elif route.answered_by[0] in self.statuses.stalled:
-            self.reject(connection, request_id, ReplyStatus.BUSY, f"its {route.answered_by[0]} is stalled".encode())
+            self.reject(connection, request_id, ResponseStatus.BUSY, f"its {route.answered_by[0]} is stalled".encode())
         elif self.access is None and body[:2] == MARKER:  # otherwise `access` has checked it
             self.reject_invalid(connection, request_id, FORGED_HEADER)
         elif self.has_room(connection, kind, body):
             route.handler(self, connection, request_id, kind, body)
         else:
-            self.reject(connection, request_id, ReplyStatus.BUSY, OVERLOADED, "overload")
+            self.reject(connection, request_id, ResponseStatus.BUSY, OVERLOADED, "overload")
 
     def has_room(self, connection: bytes, kind: int, body: bytes) -> bool:
         if self.pending.loads[kind].has_room(connection, BACKUP_CHUNK_BYTES if kind == SNAPSHOT else len(body)):
@@ -231,10 +233,10 @@ class Frontend(Actor):
         self.gathered[kind].append((token, query))
 
     def on_ping(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        self.responses.add(connection, request_id, ReplyStatus.OK, b"")
+        self.responses.add(connection, request_id, ResponseStatus.OK, b"")
 
     def on_endpoints_request(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
-        self.responses.add(connection, request_id, ReplyStatus.OK, self.endpoints)
+        self.responses.add(connection, request_id, ResponseStatus.OK, self.endpoints)
 
     def on_change_members(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         self.context.send("consensus", ChangeMembers(self.token(connection, request_id, kind, len(body)), body))
@@ -242,11 +244,11 @@ class Frontend(Actor):
     def reject_invalid(self, connection: bytes, request_id: int, text: str) -> None:
         """Reject a request that is invalid on every node."""
         self.counts["client_refused"] += 1
-        self.reject(connection, request_id, ReplyStatus.INVALID, text.encode())
+        self.reject(connection, request_id, ResponseStatus.INVALID, text.encode())
 
     def reject(self, connection: bytes, request_id: int, status: int, body: bytes = b"", reason: str = "") -> None:
         """Reject a request without forwarding it, and count it under `reason`, which defaults to the status name."""
-        self.pending.refused[reason or ReplyStatus(status).name.lower()] += 1
+        self.pending.refused[reason or ResponseStatus(status).name.lower()] += 1
         self.responses.add(connection, request_id, status, body)
 
     def on_transfer(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
@@ -263,7 +265,7 @@ class Frontend(Actor):
         if self.parse_fault is None:
             log.warning("chaos refused: %s", body[:200])
             text = f"{self.node} accepts no injected faults: its config does not say 'chaos: true'"
-            self.reject(connection, request_id, ReplyStatus.REFUSED, text.encode())
+            self.reject(connection, request_id, ResponseStatus.REFUSED, text.encode())
             return
         try:
             fault = self.parse_fault(body)
@@ -297,18 +299,18 @@ class Frontend(Actor):
     def on_snapshot_read(self, sender: str, message: SnapshotRead) -> None:
         reader, index, offset, data, size, _ = message
         if size:
-            self.answer(int(reader), ReplyStatus.OK, pack_chunk(index, offset, size, data))
+            self.answer(int(reader), ResponseStatus.OK, pack_chunk(index, offset, size, data))
         else:
             self.answer(
                 int(reader),
-                ReplyStatus.REFUSED,
+                ResponseStatus.REFUSED,
                 f"{self.node} has no such snapshot; a newer one may have replaced it".encode(),
             )
 
     def on_backup_saved(self, connection: bytes, request_id: int, kind: int, body: bytes) -> None:
         """Note the time for monitoring. It need not be durable, because the alert uses the metric's history."""
         self.backup_ms = self.context.now_ms()
-        self.responses.add(connection, request_id, ReplyStatus.OK, b"")
+        self.responses.add(connection, request_id, ResponseStatus.OK, b"")
 
     # --- status
 
@@ -322,12 +324,12 @@ class Frontend(Actor):
 
     def answer_status(self, token: int, fields: NodeStatus) -> None:
         dropped = drop_counters(fields)
-        answer = {"node": self.node, **self.facts, **fields, "dropped": sum(dropped.values())}
-        self.on_replies(self.name, Replies(((token, ReplyStatus.OK, json.dumps(answer).encode()),)))
+        answer = {"node": self.node, **self.process_status, **fields, "dropped": sum(dropped.values())}
+        self.on_responses(self.name, Responses(((token, ResponseStatus.OK, json.dumps(answer).encode()),)))
 
     # --- authorization
 
-    def on_known_keys(self, sender: str, message: AccessListUpdate) -> None:
+    def on_access_list(self, sender: str, message: AccessListUpdate) -> None:
         """Update the access list, and reject pending requests whose client is no longer authorized."""
         assert self.access is not None
         self.access.set_clients(message.clients)
@@ -342,13 +344,13 @@ class Frontend(Actor):
         self.endpoints = json.dumps(message.clients).encode()
         self.cluster = cluster_text(message.cluster_id).encode() if message.cluster_id else b""
 
-    def on_replies(self, sender: str, message: Replies) -> None:
+    def on_responses(self, sender: str, message: Responses) -> None:
         """Forward responses to clients and record their latencies."""
         answered: dict[tuple[int, int, int], int] = {}
         now_ms = self.context.now_ms()
         access = self.access if self.access is not None and self.access.restricted else None
         resumed = self.deferred.resumed
-        for token, status, body in message.replies:
+        for token, status, body in message.responses:
             if (len(body) > MIN_DEFERRED_BYTES or token in resumed) and self.defer(token, len(body)):
                 continue
             pending = self.pending.take(token)
@@ -415,7 +417,7 @@ class Frontend(Actor):
         """Respond with UNKNOWN to all requests that depend on the named actor."""
         for token, (_, _, kind, *_) in list(self.pending.by_token.items()):
             if name in KINDS[kind].answered_by:
-                self.answer(token, ReplyStatus.UNKNOWN, b"")
+                self.answer(token, ResponseStatus.UNKNOWN, b"")
 
     def status(self) -> FrontendStatus:
         counts = self.counts.copy()

@@ -10,8 +10,8 @@ from typing import Any
 
 from zraft.protocol.codec import Op, unpack_fields
 from zraft.protocol.permissions import split_header
-from zraft.statemachine.set_groups import SET_START
 from zraft.protocol.txn_schema import Operation, Read
+from zraft.statemachine.set_groups import SET_START
 
 ENTRY_COST = 30
 COMMAND_COST = 5

@@ -10,7 +10,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from zraft.actors.frontend.responses import REPLY_FRAME_BYTES, SMALL_BYTES, ResponseBuffer
+from zraft.actors.frontend.responses import RESPONSE_FRAME_BYTES, SMALL_BYTES, ResponseBuffer
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort
@@ -54,7 +54,7 @@ class DeferredReads:
 
     def defer(self, connection: bytes, token: int, size: int) -> bool:
         """Decide about a response. Return True if it must be discarded, in which case its request now waits."""
-        if self._unflushed_bytes > REPLY_FRAME_BYTES:
+        if self._unflushed_bytes > RESPONSE_FRAME_BYTES:
             self._unflushed_bytes = 0
             self._responses.flush()
         if size > max(MIN_DEFERRED_BYTES, 2 * self._release(token)):  # a result may grow a little while it waits

@@ -6,8 +6,9 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 
 from zraft.bus.latencies import Latencies
+from zraft.protocol.kinds import KINDS, RequestKind
 from zraft.protocol.status import LatencyHistogram
-from zraft.protocol.wire import ReplyStatus, RequestKind
+from zraft.protocol.wire.clients import ResponseStatus
 from zraft.protocol.wire.tokens import SERIAL_MASK
 
 # Requests beyond these limits are rejected with BUSY. Watches have separate limits because they are long-lived.
@@ -26,7 +27,7 @@ converge on equal shares, and some room remains for a newcomer."""
 
 _CONTROL = (RequestKind.STATUS, RequestKind.MEMBERS, RequestKind.TRANSFER, RequestKind.CHAOS)
 _WATCH = int(RequestKind.WATCH)
-_NO_REFUSALS = (ReplyStatus.OK, ReplyStatus.IN_TERM, ReplyStatus.UNKNOWN)
+_NO_REFUSALS = (ResponseStatus.OK, ResponseStatus.IN_TERM, ResponseStatus.UNKNOWN)
 
 Pending = tuple[bytes, int, int, int, int, bytes]
 """A pending request: (connection, request ID, kind, size in bytes, arrival time, query).
@@ -102,14 +103,14 @@ class PendingRequests:
         """Return the latency histograms by request kind and outcome."""
         report: defaultdict[str, dict[str, LatencyHistogram]] = defaultdict(dict)
         for (kind, status), times in self.times.items():
-            report[RequestKind(kind).name.lower()][ReplyStatus(status).name.lower()] = times.report()
+            report[KINDS[kind].name.lower()][ResponseStatus(status).name.lower()] = times.report()
         return report
 
     def report_refusals(self) -> dict[str, int]:
         """Return how many requests were rejected for each reason, by the frontend or by another actor."""
-        report = {status.name.lower(): 0 for status in ReplyStatus if status not in _NO_REFUSALS}
+        report = {status.name.lower(): 0 for status in ResponseStatus if status not in _NO_REFUSALS}
         report |= {"surplus_connection": 0, "overload": 0, **self.refused}
         for (_, status), times in self.times.items():
             if status not in _NO_REFUSALS:
-                report[ReplyStatus(status).name.lower()] += sum(times.counts)
+                report[ResponseStatus(status).name.lower()] += sum(times.counts)
         return report

@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from zraft.protocol.wire import MAX_REQUESTS_PER_FRAME, ReplyStatus, pack_replies
+from zraft.protocol.wire.clients import MAX_REQUESTS_PER_FRAME, ResponseStatus, pack_responses
 
 if TYPE_CHECKING:  # the simulator runs the actors without importing ZeroMQ
     from zraft.ports.router import RouterPort
 
-REPLY_FRAME_BYTES = 1024 * 1024
+RESPONSE_FRAME_BYTES = 1024 * 1024
 
 MIN_UNSENT_BYTES, MAX_UNSENT_BYTES = 64 * 1024 * 1024, 256 * 1024 * 1024
 """The range of the limit for all connections together, which depends on the node's memory."""
 SMALL_BYTES = 16 * 1024
 """A connection with an empty queue may always send this much, so that small responses never wait for large ones."""
 
-_UNKNOWN = int(ReplyStatus.UNKNOWN)
+_UNKNOWN = int(ResponseStatus.UNKNOWN)
 
-Reply = tuple[int, int, bytes]
+Response = tuple[int, int, bytes]
 """(request ID, status, body)"""
 
 
@@ -47,34 +47,34 @@ class ResponseBuffer:
     def __init__(self, port: RouterPort, epoch: int, kill_point: Callable[[], None], buffer_bytes: int) -> None:
         self.limit = UnsentLimit(min(max(MIN_UNSENT_BYTES, buffer_bytes), MAX_UNSENT_BYTES))
         self._port, self._epoch, self._kill_point = port, epoch, kill_point
-        self.queued: dict[bytes, list[Reply]] = {}
+        self.queued: dict[bytes, list[Response]] = {}
 
     def add(self, connection: bytes, request_id: int, status: int, body: bytes) -> None:
-        replies = self.queued.get(connection)
-        if replies is None:
+        responses = self.queued.get(connection)
+        if responses is None:
             self.queued[connection] = [(request_id, status, body)]
         else:
-            replies.append((request_id, status, body))
+            responses.append((request_id, status, body))
 
     def flush(self) -> None:
-        """Send frames of about REPLY_FRAME_BYTES, each with at most MAX_REQUESTS_PER_FRAME responses."""
+        """Send frames of about RESPONSE_FRAME_BYTES, each with at most MAX_REQUESTS_PER_FRAME responses."""
         queued, self.queued = self.queued, {}
-        for connection, replies in queued.items():
+        for connection, responses in queued.items():
             self._kill_point()
             size, start = 0, 0
-            for position, reply in enumerate(replies, 1):
-                size += len(reply[2])
-                if size > REPLY_FRAME_BYTES or position - start == MAX_REQUESTS_PER_FRAME:
-                    self._send(connection, replies[start:position], size)
+            for position, response in enumerate(responses, 1):
+                size += len(response[2])
+                if size > RESPONSE_FRAME_BYTES or position - start == MAX_REQUESTS_PER_FRAME:
+                    self._send(connection, responses[start:position], size)
                     size, start = 0, position
-            if start < len(replies):
-                self._send(connection, replies[start:], size)
+            if start < len(responses):
+                self._send(connection, responses[start:], size)
 
-    def _send(self, connection: bytes, replies: list[Reply], size: int) -> None:
+    def _send(self, connection: bytes, responses: list[Response], size: int) -> None:
         """Send one frame. Without room, tell the client to retry instead, which is safe for every request."""
         total = self._port.total_unsent_bytes()
         if total and not self.limit.has_room(size, self._port.unsent_bytes(connection), total):
             if self._port.unsent_bytes(connection) > SMALL_BYTES:
                 return  # it is not reading
-            replies = [(request_id, _UNKNOWN, b"") for request_id, _, _ in replies]
-        self._port.send(connection, pack_replies(self._epoch, replies))
+            responses = [(request_id, _UNKNOWN, b"") for request_id, _, _ in responses]
+        self._port.send(connection, pack_responses(self._epoch, responses))

@@ -14,7 +14,7 @@ from zraft.actors.monitor.health import why_not_alive, why_not_ready
 from zraft.actors.monitor.metrics import expose
 from zraft.bus.actor import Actor, Context, earliest
 from zraft.bus.status_gatherer import StatusGatherer
-from zraft.messages import Stalled, StatusReply
+from zraft.messages import Stalled, StatusResponse
 from zraft.protocol.status import NodeStatus, ProcessStatus
 
 MAX_REQUEST_BYTES = 16 * 1024
@@ -51,19 +51,23 @@ class Monitor(Actor):
     name = "monitor"
 
     def __init__(
-        self, context: Context, sources: Sequence[str], facts: ProcessStatus, notify: Callable[[str], None] | None
+        self,
+        context: Context,
+        sources: Sequence[str],
+        process_status: ProcessStatus,
+        notify: Callable[[str], None] | None,
     ) -> None:
         super().__init__(context)
         self.tcp: Any = context.ports.get("http")  # None if HTTP is disabled
         self.notify = notify
         self.announce_ms = 0
         self.announced = ""
-        self.statuses = StatusGatherer(context, sources, lambda: {**facts, **self.status()})
+        self.statuses = StatusGatherer(context, sources, lambda: {**process_status, **self.status()})
         self.requests: dict[int, bytes] = {}  # incomplete requests, by connection
         self.asked: set[int] = set()  # the connections whose request is complete
         self.pending: list[HttpRequest] = []  # waiting for the next status query
         self.next_query_ms = 0
-        self.handlers |= {StatusReply: self.statuses.on_status_reply, Stalled: self.statuses.on_stalled}
+        self.handlers |= {StatusResponse: self.statuses.on_status_response, Stalled: self.statuses.on_stalled}
 
     def on_start(self) -> None:
         """Close the previous incarnation's connections, which would never get a response."""

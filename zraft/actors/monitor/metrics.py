@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from zraft.bus.latencies import BOUNDS_MS
 from zraft.diagnosis import CHECKS, diagnose_self
-from zraft.system.platforms import IS_UNIX
 from zraft.protocol.status import ActorStatus, LatencyHistogram, MemberStatus, NodeStatus, drop_counters
+from zraft.system.platforms import IS_UNIX
 
 if IS_UNIX:  # the simulator imports this module on Windows too
     import resource

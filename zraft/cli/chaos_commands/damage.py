@@ -16,8 +16,8 @@ from zraft.cli.chaos_commands.processes import process_of
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import ExitStatus, Failure, how_to_run, shell_path
 from zraft.cli.shared.session import CliSession
-from zraft.node.config import Config, load_config
 from zraft.diagnosis import ClusterView
+from zraft.node.config import Config, load_config
 from zraft.node.faults.damage import FILES, KINDS
 
 READS = 3

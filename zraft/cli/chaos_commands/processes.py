@@ -19,8 +19,8 @@ from zraft.cli.chaos_commands.nodes import cli, find, survey
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure, how_to_run, shell_path, terminable
 from zraft.cli.shared.session import CliSession
-from zraft.node.config import load_config
 from zraft.errors import ConfigError
+from zraft.node.config import load_config
 
 EXIT_SECONDS = 5.0
 """How long a killed process may take to disappear."""

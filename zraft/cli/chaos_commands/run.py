@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zraft.chaos.schedule import KINDS
-from zraft.chaos.verdict import Holds
 from zraft.chaos.checker.history import HistoryError, read_lines
 from zraft.chaos.checker.linearizability import Verdict, check, explain
+from zraft.chaos.schedule import KINDS
+from zraft.chaos.verdict import Holds
 from zraft.cli.chaos_commands.nodes import cli
 from zraft.cli.chaos_commands.processes import process_of
 from zraft.cli.client_commands.health import current_members
@@ -28,8 +28,8 @@ from zraft.cli.shared.files import check_writable, read_text
 from zraft.cli.shared.output import align, echo, print_json
 from zraft.cli.shared.program import FILE, SECONDS, ExitStatus, Failure, Number, WholeNumber, terminable
 from zraft.cli.shared.session import JSON, CliSession, session_options, use_credentials
-from zraft.node.config import ACTORS
 from zraft.diagnosis import ClusterView
+from zraft.node.config import ACTORS
 
 if TYPE_CHECKING:
     from zraft.chaos.result import ChaosResult

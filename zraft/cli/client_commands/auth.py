@@ -85,7 +85,7 @@ def add_command(
     With --prefix or --read-prefix, all other keys are denied. Such credentials need feature level 3.
     """
     from zraft.auth.directory import add
-    from zraft.auth.roles import ROLES
+    from zraft.protocol.kinds import ROLES
 
     if role == "write" and read_prefixes and not prefixes:
         raise click.UsageError("these credentials could not write any key: add --prefix, or use --role read")

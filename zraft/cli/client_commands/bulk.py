@@ -97,8 +97,8 @@ def _entries_of(client: Client, prefix: bytes, revision: int) -> Iterator[KeyVal
 
 
 def _entries_in(backup: Path, prefix: bytes) -> Iterator[KeyValue]:
-    from zraft.node import offline
     from zraft.client.values import key_value
+    from zraft.node import offline
 
     with seekable_input(backup) as path, progress_bar(f"reading {backup.name}") as show:
         state, _ = offline.read_backup(path, show)

@@ -22,7 +22,7 @@ if IS_UNIX:
     from zraft.cli.client_commands.child.process import POLL_SECONDS
 
 if TYPE_CHECKING:
-    from zraft.recipes.line import Line
+    from zraft.recipes.lock_base import LockBase
 
 _ttl_option = click.option(
     "--ttl",
@@ -94,7 +94,12 @@ def elect_command(
 
 
 def _run(
-    line: Line, name: str, ttl: float, acquire: Callable[[], bool], release: Callable[[], None], command: Sequence[str]
+    line: LockBase,
+    name: str,
+    ttl: float,
+    acquire: Callable[[], bool],
+    release: Callable[[], None],
+    command: Sequence[str],
 ) -> None:
     """Run the command while holding the lock, and exit with its status."""
     while acquire():

@@ -12,8 +12,8 @@ import click
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
 from zraft.cli.shared.session import CliSession, SessionGroup
-from zraft.node.config import parse_address, parse_node_id
 from zraft.diagnosis import most_authoritative
+from zraft.node.config import parse_address, parse_node_id
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client

@@ -11,8 +11,8 @@ import click
 from zraft.cli.shared.files import progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, Parsed
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.node.config import Config, load_config, parse_address, parse_node_id
 from zraft.errors import ConfigError
+from zraft.node.config import Config, load_config, parse_address, parse_node_id
 
 if TYPE_CHECKING:
     from zraft.raft import Membership

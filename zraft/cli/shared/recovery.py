@@ -8,10 +8,10 @@ from pathlib import Path
 
 import click
 
-from zraft.node import offline
 from zraft.cli.shared.files import progress_bar
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import ExitStatus, Failure
+from zraft.node import offline
 from zraft.node.config import Config
 from zraft.node.offline import Restored, Survivor
 from zraft.node.offline.probe import Findings, occupied_peer_port, probe

@@ -12,7 +12,7 @@ from zraft.client.core.link import Call, Link
 from zraft.client.requests import COMMAND, failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
 from zraft.protocol.permissions import NEEDS_LEVEL_3, PERMISSION_DENIED
-from zraft.protocol.wire import ReplyStatus
+from zraft.protocol.wire.clients import ResponseStatus
 
 CLOSED = "this client is closed"
 
@@ -51,14 +51,14 @@ class Calls:
         if call.link is not None or call.earlier:
             call.withdraw()
 
-    def refuse(self, call: Call, text: str, endpoint: str = "", status: int = ReplyStatus.INVALID) -> None:
+    def refuse(self, call: Call, text: str, endpoint: str = "", status: int = ResponseStatus.INVALID) -> None:
         """Fail a call that was rejected permanently as invalid, unauthorized or unsupported."""
-        if status == ReplyStatus.FORBIDDEN:
+        if status == ResponseStatus.FORBIDDEN:
             self._forbid(call, text)
             return
         if text.startswith(UNKNOWN_TO_OLD_NODES):
             text = f"{endpoint} runs an older version that does not support this request: upgrade it first"
-        elif call.request.kind != COMMAND or status != ReplyStatus.REFUSED:
+        elif call.request.kind != COMMAND or status != ResponseStatus.REFUSED:
             self.end(call)
             error = QuotaExceeded if text.startswith("quota exceeded") else InvalidRequest
             if text.startswith(PERMISSION_DENIED):  # one command of a batch
@@ -88,11 +88,11 @@ class Calls:
     def failure(self, call: Call, reason: str) -> ZraftError:
         return failure(call.request, reason, call.attempts_in_doubt > 0, self.closed == CLOSED)
 
-    def note_shortage(self, link: Link, trouble: str, now: float) -> None:
+    def note_shortage(self, link: Link, last_error: str, now: float) -> None:
         """Blame the timeouts that follow on a lack of descriptors for `link`, rather than on its effects."""
         for call in self.live:
             if call.deadline < now + SHORTAGE_SECONDS and (call.link is link or not call.pinned):
-                call.shortage = f"{link.endpoint} {trouble}"
+                call.shortage = f"{link.endpoint} {last_error}"
 
     def take_late(self, now: float) -> list[Call]:
         """Return the calls whose deadline has passed. The caller must fail them."""

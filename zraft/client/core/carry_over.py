@@ -14,7 +14,7 @@ from zraft.client.core.outbox import RequestOutbox
 from zraft.client.requests import CLOSE_SESSION, Request
 from zraft.protocol.limits import MAX_SIGNED
 from zraft.protocol.txn_schema import Field, Operator
-from zraft.protocol.wire import cluster_text
+from zraft.protocol.wire.clients import cluster_text
 
 REJECTION_SECONDS = 2.0
 """How long to wait for the new cluster's rejection of a request in flight, which proves that it had no effect."""

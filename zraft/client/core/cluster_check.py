@@ -17,10 +17,11 @@ from typing import Any
 
 from zraft.client.core.calls import Calls
 from zraft.client.core.link import REFUSED_GRACE_SECONDS, Call, Link
-from zraft.client.core.route import Route, trouble
+from zraft.client.core.route import Route, last_error
 from zraft.client.requests import Origin, Request
 from zraft.errors import Compacted, ZraftError
-from zraft.protocol.wire import ReplyStatus, RequestKind, cluster_text, unpack_statement
+from zraft.protocol.kinds import RequestKind
+from zraft.protocol.wire.clients import ResponseStatus, cluster_text, unpack_term_report
 
 ASK_ONE_EVERY_SECONDS = 10.0
 RESPONSE_SECONDS = 1.0
@@ -38,11 +39,11 @@ ASK_DISPUTED_SECONDS = 0.1
 
 
 def _to_cluster_id(result: tuple[Any, ...]) -> int:
-    statement = unpack_statement(result[1])
-    return 0 if statement is None else statement.cluster_id
+    term_report = unpack_term_report(result[1])
+    return 0 if term_report is None else term_report.cluster_id
 
 
-ASK_CLUSTER = Request("cluster", int(RequestKind.TERM), _to_cluster_id)
+ASK_CLUSTER = Request("cluster", RequestKind.TERM, _to_cluster_id)
 
 
 class Round:
@@ -56,7 +57,7 @@ class Round:
 
     def __init__(self, links: Sequence[Link], calls: Calls, now: float) -> None:
         self.clusters: dict[int, str] = {}
-        self.trouble = ""
+        self.last_error = ""
         self.due_at = now + RESPONSE_SECONDS
         self._calls = calls
         self._opened = [link for link in links if not link.connected]
@@ -70,7 +71,7 @@ class Round:
                     self.due_at = link.heard_at + max(REFUSED_GRACE_SECONDS, ROUND_TRIP_FACTOR * took_seconds)
                 self.clusters.setdefault(cluster_id, link.endpoint)
             elif error is None:
-                self.trouble = trouble(link.endpoint, ReplyStatus.NOT_LEADER, "")
+                self.last_error = last_error(link.endpoint, ResponseStatus.NOT_LEADER, "")
 
         call = Call(ASK_CLUSTER, self.due_at, on_done, True)
         call.link = link
@@ -78,7 +79,7 @@ class Round:
         self._calls.add(call)
         return call
 
-    def is_over(self, now: float) -> bool:
+    def is_done(self, now: float) -> bool:
         """Return whether all nodes have responded or the deadline has passed."""
         self._open = [call for call in self._open if not call.done]
         return not self._open or now >= self.due_at
@@ -106,7 +107,7 @@ class ClusterCheck:
     def __init__(self, route: Route, calls: Calls) -> None:
         self.cluster_id = 0
         self.is_agreed = False
-        self.trouble = ""
+        self.last_error = ""
         self.revision_cluster_id = 0
         self._route = route
         self._calls = calls
@@ -120,7 +121,7 @@ class ClusterCheck:
 
     def blocked_reason(self) -> str:
         """Return the reason why calls are held back, considering the round in progress, or "" if none is known."""
-        return self.trouble or (self.round.trouble if self.round and not self.is_agreed else "")
+        return self.last_error or (self.round.last_error if self.round and not self.is_agreed else "")
 
     def due_at(self, has_waiting_calls: bool) -> float:
         """Return when `ask` is due or, during a round, when `settle` is due."""
@@ -152,7 +153,7 @@ class ClusterCheck:
     def settle(self, now: float) -> bool:
         """Evaluate the round if it is over. Return whether a check of all endpoints has just concluded."""
         ended = self.round
-        if ended is None or not ended.is_over(now):
+        if ended is None or not ended.is_done(now):
             return False
         self.round = None
         if self._asks_all:
@@ -168,16 +169,16 @@ class ClusterCheck:
             self.is_agreed = False
             self._disputed_since = min(self._disputed_since, now)
             named = [f"{endpoint} belongs to cluster {cluster_text(each)}" for each, endpoint in clusters.items()]
-            self.trouble = f"{', '.join(named)}: all endpoints must belong to the same cluster"
+            self.last_error = f"{', '.join(named)}: all endpoints must belong to the same cluster"
             self.ask_at = now + ASK_DISPUTED_SECONDS
         elif clusters:
             former, (self.cluster_id,) = self.cluster_id, clusters
             if former not in (0, self.cluster_id):
                 self._route.start_over()
             self.is_agreed = True
-            self.trouble, self._disputed_since = "", inf
+            self.last_error, self._disputed_since = "", inf
         elif not self.is_agreed:
-            self.trouble = ended.trouble
+            self.last_error = ended.last_error
             self.ask_at = now + ASK_AGAIN_SECONDS
         self._is_doubted = not self.is_agreed
 

@@ -27,26 +27,27 @@ from math import inf
 from typing import Any
 
 from zraft.client.connection_log import ConnectionLog
-from zraft.client.leases import KeptLeases
 from zraft.client.core.calls import CLOSED, Calls
 from zraft.client.core.carry_over import CarryOver, with_void_fences
 from zraft.client.core.cluster_check import ClusterCheck
 from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.core.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
 from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
-from zraft.client.core.route import Random, Route, timeout_reason, trouble
+from zraft.client.core.route import Random, Route, last_error, timeout_reason
 from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.core.term_check import TermChecks
+from zraft.client.leases import KeptLeases
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
 from zraft.protocol.permissions import PERMISSION_DENIED
-from zraft.protocol.wire import KINDS_WITH_RESULT, ReplyStatus, WireError, unpack_replies
+from zraft.protocol.wire.clients import ResponseStatus, unpack_responses
+from zraft.protocol.wire.values import WireError
 
 OPEN_SECONDS = 5.0  # the timeout for opening a session, which is retried while writes are waiting
 
-_IN_TERM = int(ReplyStatus.IN_TERM)
-_OK, _OK_CODE = int(ReplyStatus.OK), int(ResultCode.OK)
+_IN_TERM = int(ResponseStatus.IN_TERM)
+_OK, _OK_CODE = int(ResponseStatus.OK), int(ResultCode.OK)
 
 
 class ClientCore:
@@ -69,7 +70,7 @@ class ClientCore:
         self.leases = KeptLeases(self.submit)
         self._opening = False
         self._probe: Call | None = None  # see _look_for_leader
-        self._trouble = ""  # the most recent failure, for error messages
+        self._last_error = ""  # the most recent failure, for error messages
 
     # ---- the caller's side ---------------------------------------------------------------------------------------
 
@@ -130,7 +131,7 @@ class ClientCore:
             route.all_failed = False
             self._discovery.hurry(now)
             if route.is_searching and not self._calls.closed:
-                self._log.on_search_failed(self._trouble, now)
+                self._log.on_search_failed(self._last_error, now)
         if now >= self._cluster.ask_at and not self._calls.closed:
             self._cluster.ask(outbox.is_waiting(), now)
         for link in list(route.links.values()):
@@ -174,15 +175,15 @@ class ClientCore:
             if outgoing is not None:
                 yield outgoing
 
-    def on_send_failed(self, outgoing: Outgoing, now: float, trouble: str = "", is_cut: bool = False) -> None:
+    def on_send_failed(self, outgoing: Outgoing, now: float, last_error: str = "", is_cut: bool = False) -> None:
         """Requeue the calls of a frame that ZeroMQ did not accept.
 
-        `trouble` says why there is no connection, if known. `is_cut` means that frames accepted earlier for this
+        `last_error` says why there is no connection, if known. `is_cut` means that frames accepted earlier for this
         endpoint are lost too.
         """
         link = self._route.links[outgoing.endpoint]
         self._outbox.unsend(link, outgoing.calls)
-        link.refused_at, link.trouble = now, trouble
+        link.refused_at, link.last_error = now, last_error
         self._checks.on_refused(link)
         if any(call.pinned for call in outgoing.calls):
             link.pinned_hold_until = now + REFUSED_GRACE_SECONDS
@@ -195,9 +196,9 @@ class ClientCore:
 
     def on_shortage(self, outgoing: Outgoing, now: float, shortage: str, is_cut: bool = False) -> None:
         """Like `on_send_failed`, if the process has run out of file descriptors, as described by `shortage`."""
-        trouble = f"cannot be used: {shortage}"
-        self._calls.note_shortage(self._route.links[outgoing.endpoint], trouble, now)
-        self.on_send_failed(outgoing, now, trouble, is_cut)
+        last_error = f"cannot be used: {shortage}"
+        self._calls.note_shortage(self._route.links[outgoing.endpoint], last_error, now)
+        self.on_send_failed(outgoing, now, last_error, is_cut)
 
     def refused_endpoints(self) -> list[str]:
         """Return the endpoints whose last send failed. The runner should report when they become writable."""
@@ -221,9 +222,9 @@ class ClientCore:
         if link is None:
             return  # a late response on a dropped link
         try:
-            life, items = unpack_replies(frame)
+            life, items = unpack_responses(frame)
         except WireError as error:
-            self._trouble = f"{endpoint} sent a malformed frame: {error}"
+            self._last_error = f"{endpoint} sent a malformed frame: {error}"
             self._route.hang_up(link)
             return
         if link.is_silent:
@@ -238,11 +239,11 @@ class ClientCore:
             if request_id == oldest_id:
                 link.advanced_at = now
             if count == 1:
-                self._on_reply(link, request_id, status, body, now)
+                self._on_response(link, request_id, status, body, now)
                 continue
             bodies = split_results(body, count) if status == _OK else [body] * count
             for one, its_body in enumerate(bodies, start=request_id):
-                self._on_reply(link, one, status, its_body, now)
+                self._on_response(link, one, status, its_body, now)
         if now >= self._checks.due_at:
             self._settle_checks(now)
         if life != link.life:
@@ -250,7 +251,7 @@ class ClientCore:
         if self._cluster.round is not None:
             self._settle_cluster(now)
 
-    def _on_reply(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
+    def _on_response(self, link: Link, request_id: int, status: int, body: bytes, now: float) -> None:
         current = link.pending.pop(request_id, None) or link.watches.pop(request_id, None)
         call = current or link.lost.pop(request_id, None)
         if call is None:
@@ -258,13 +259,13 @@ class ClientCore:
         if current is not None:
             call.link = None
         if request_id == call.in_term_id:
-            self._on_reply_in_term(call, link, status, body, current is not None, now)
+            self._on_response_in_term(call, link, status, body, current is not None, now)
         elif status == _OK:
             self._on_ok(call, link, body, current is not None, now)
         else:
             self._on_refusal(call, link, status, body, current is not None, now)
 
-    def _on_reply_in_term(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
+    def _on_response_in_term(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
         """Handle the response to a READ_IN_TERM. `current` is false if the call has been retried as a plain READ."""
         if status == _IN_TERM:
             if current and not self._checks.on_conditional(call, link, body, now):
@@ -272,7 +273,7 @@ class ClientCore:
         elif status == _OK:
             self._checks.pause(now)  # the leader prefers to confirm its leadership itself
             self._on_ok(call, link, body, current, now)
-        elif status == ReplyStatus.INVALID:  # probably an older node; a truly invalid query fails as a READ too
+        elif status == ResponseStatus.INVALID:  # probably an older node; a truly invalid query fails as a READ too
             self._checks.pause(now)
             if current:
                 self._outbox.put_back(call)
@@ -290,7 +291,7 @@ class ClientCore:
     def _on_ok(self, call: Call, link: Link, body: bytes, current: bool, now: float) -> None:
         kind = call.request.kind
         try:
-            if kind in KINDS_WITH_RESULT:
+            if kind.uses_keys:
                 result = decode_result(body)
                 if kind != READ_HERE and self._route.settled(link):
                     self._on_leader_found(link, now)
@@ -343,30 +344,32 @@ class ClientCore:
     def _on_refusal(self, call: Call, link: Link, status: int, body: bytes, current: bool, now: float) -> None:
         """Handle a reply status other than OK. `current` is false if the call has already been retried."""
         text = body.decode(errors="replace")
-        if status in (ReplyStatus.NOT_LEADER, ReplyStatus.BUSY, ReplyStatus.OTHER_CLUSTER):
+        if status in (ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.OTHER_CLUSTER):
             call.attempts_in_doubt -= 1
-        elif status in (ReplyStatus.INVALID, ReplyStatus.REFUSED, ReplyStatus.FORBIDDEN):
-            self._route.refused(is_forbidden=status == ReplyStatus.FORBIDDEN and not text.startswith(PERMISSION_DENIED))
+        elif status in (ResponseStatus.INVALID, ResponseStatus.REFUSED, ResponseStatus.FORBIDDEN):
+            self._route.refused(
+                is_forbidden=status == ResponseStatus.FORBIDDEN and not text.startswith(PERMISSION_DENIED)
+            )
             return self._calls.refuse(call, text or "rejected by the node", link.endpoint, status)
-        elif status != ReplyStatus.UNKNOWN or not call.request.repeatable:
+        elif status != ResponseStatus.UNKNOWN or not call.request.repeatable:
             return self._calls.give_up(
                 call, f"{link.endpoint} does not know the outcome of the request (status {status})"
             )
         if not current:
-            if status == ReplyStatus.NOT_LEADER:
+            if status == ResponseStatus.NOT_LEADER:
                 self._route.late_hint(text)
             return
-        self._trouble = trouble(link.endpoint, status, text)
-        if status == ReplyStatus.NOT_LEADER and self._route.is_lost(text, now):
-            self._trouble += ", which this client cannot reach"
-        if status == ReplyStatus.OTHER_CLUSTER:
+        self._last_error = last_error(link.endpoint, status, text)
+        if status == ResponseStatus.NOT_LEADER and self._route.is_lost(text, now):
+            self._last_error += ", which this client cannot reach"
+        if status == ResponseStatus.OTHER_CLUSTER:
             self._cluster.doubt()
         if call.pinned:
-            return self._calls.give_up(call, self._trouble)
+            return self._calls.give_up(call, self._last_error)
         self._outbox.add(call)
-        if status == ReplyStatus.NOT_LEADER:
+        if status == ResponseStatus.NOT_LEADER:
             self._route.not_leader(link, text, now)
-        elif status == ReplyStatus.OTHER_CLUSTER:
+        elif status == ResponseStatus.OTHER_CLUSTER:
             self._route.lost(link, now)
         else:
             link.window.on_busy(call.request_id)
@@ -426,8 +429,8 @@ class ClientCore:
         A silent link may just be transferring a large message, so its calls move only after another node has proved to
         be the leader. Calls that need no leader move immediately.
         """
-        why = link.trouble or ("does not respond" if link.connected else "cannot be reached")
-        self._trouble = f"{link.endpoint} {why}"
+        why = link.last_error or ("does not respond" if link.connected else "cannot be reached")
+        self._last_error = f"{link.endpoint} {why}"
         link.begin_waiting(now)
         calls = [call for call in link.calls() if not call.pinned and call.request.repeatable]
         may_wait = is_silent and (self._route.is_searching or link is self._route.target)
@@ -454,7 +457,7 @@ class ClientCore:
         late = self._calls.take_late(now)
         for call in late:
             self._calls.give_up(
-                call, timeout_reason(call, self._route, self._cluster.blocked_reason() or self._trouble)
+                call, timeout_reason(call, self._route, self._cluster.blocked_reason() or self._last_error)
             )
         if late:
             self._drop_done()
@@ -474,7 +477,7 @@ class ClientCore:
             self._switch_cluster(before, now)
         elif cluster.dispute_timed_out(now):
             for call in self._outbox.take_all():
-                self._calls.give_up(call, cluster.trouble)
+                self._calls.give_up(call, cluster.last_error)
 
     def _switch_cluster(self, old_id: int, now: float) -> None:
         """Adopt the first cluster (`old_id` is 0) or a replacement, which invalidates sessions and revisions."""

@@ -18,7 +18,7 @@ from zraft.client.core.link import Call, Link
 from zraft.client.core.route import Route
 from zraft.client.requests import Request
 from zraft.errors import ZraftError
-from zraft.protocol.wire import RequestKind
+from zraft.protocol.kinds import RequestKind
 
 ASK_EVERY_SECONDS = 10.0
 RESPONSE_SECONDS = 1.0
@@ -35,7 +35,7 @@ def _to_endpoints(result: tuple[Any, ...]) -> list[str]:
     return endpoints
 
 
-ASK_ENDPOINTS = Request("endpoints", int(RequestKind.ENDPOINTS), _to_endpoints)
+ASK_ENDPOINTS = Request("endpoints", RequestKind.ENDPOINTS, _to_endpoints)
 
 
 class Discovery:

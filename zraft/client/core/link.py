@@ -11,7 +11,7 @@ from zraft.client.core.byte_window import ByteWindow
 from zraft.client.core.session import ClientSession
 from zraft.client.requests import Request
 from zraft.errors import ZraftError
-from zraft.protocol.wire import WATCH_MS
+from zraft.protocol.wire.clients import WATCH_MS
 
 OnDone = Callable[[Any, ZraftError | None], None]
 
@@ -137,7 +137,7 @@ class Link:
         "reached_id",
         "refused_at",
         "scan_at",
-        "trouble",
+        "last_error",
         "watches",
         "window",
     )
@@ -166,7 +166,7 @@ class Link:
         """Whether a connection was ever established. If so, a failed send suggests that it has been lost."""
         self.refused_at: float | None = None
         """The time of the last failed send, or None once the socket is writable again."""
-        self.trouble = ""
+        self.last_error = ""
         """The reason why connecting to the node fails, or "" if no failure is known."""
         self.dead_until = 0.0
         self.quiet_since = 0.0
@@ -189,7 +189,7 @@ class Link:
         self.refused_at = None
         self.pinned_hold_until = 0.0
         self.connected = True
-        self.trouble = ""
+        self.last_error = ""
         self.is_silent = False
 
     def begin_waiting(self, now: float) -> None:

@@ -22,8 +22,9 @@ from zraft.protocol.codec import (
     pack_batch,
     pack_command,
 )
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_BATCH_COMMANDS
-from zraft.protocol.wire import RequestKind, cluster_text, pack_requests
+from zraft.protocol.wire.clients import cluster_text, pack_requests
 
 # Half of the frame size that a node accepts, which leaves ample room for the envelopes.
 MAX_FRAME_BODY_BYTES = 4 * 1024 * 1024
@@ -62,7 +63,7 @@ def split_results(body: bytes, count: int) -> Sequence[bytes]:
         return [b""] * count
 
 
-_READ_IN_TERM, _CLUSTER = int(RequestKind.READ_IN_TERM), int(RequestKind.CLUSTER)
+_READ_IN_TERM, _CLUSTER = RequestKind.READ_IN_TERM, RequestKind.CLUSTER
 _RENEW = int(Op.RENEW)
 
 Item = tuple[int, int, bytes]
@@ -157,11 +158,11 @@ class RequestOutbox:
 
     def ping(self, endpoint: str) -> Outgoing:
         """Build a ping. Any response, even an error, proves that the connection works."""
-        return _pack_bare(endpoint, self.new_request_id(), int(RequestKind.PING))
+        return _pack_bare(endpoint, self.new_request_id(), RequestKind.PING)
 
     def ask_term(self, check: TermCheck) -> Outgoing:
         """Build the term request for the partner of `check`."""
-        return _pack_bare(check.partner.endpoint, check.request_id, int(RequestKind.TERM))
+        return _pack_bare(check.partner.endpoint, check.request_id, RequestKind.TERM)
 
     def ready_calls(self) -> list[Call]:
         """Return the candidates for a term check: the `ready` calls, if they are few and no new write is queued."""

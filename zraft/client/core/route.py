@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from math import inf
 from typing import Protocol
 
-from zraft.client.endpoints import is_endpoint
 from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link
-from zraft.protocol.wire import ReplyStatus
+from zraft.client.endpoints import is_endpoint
+from zraft.protocol.wire.clients import ResponseStatus
 
 # The backoff when there is no leader or a node is overloaded. Jitter prevents a thundering herd.
 MIN_HOLD_SECONDS = 0.020
@@ -323,34 +323,34 @@ def _sooner(wakeup: float, instant: float, now: float) -> float:
     return instant if now < instant < wakeup else wakeup
 
 
-def trouble(endpoint: str, status: int, text: str) -> str:
-    """Describe a rejection with this `ReplyStatus` and body, for an error message."""
-    if status == ReplyStatus.NOT_LEADER:
+def last_error(endpoint: str, status: int, text: str) -> str:
+    """Describe a rejection with this `ResponseStatus` and body, for an error message."""
+    if status == ResponseStatus.NOT_LEADER:
         missing = "has no leader: there is no quorum, or an election is in progress"
         return f"{endpoint} {f'redirects to the leader at {text}' if text else missing}"
-    if status == ReplyStatus.BUSY:
+    if status == ResponseStatus.BUSY:
         return f"{endpoint} is busy{text and f': {text}'}"
-    if status == ReplyStatus.OTHER_CLUSTER:
+    if status == ResponseStatus.OTHER_CLUSTER:
         return f"{endpoint} belongs to another cluster, {text}"
     return f"{endpoint} lost track of the request"
 
 
-def timeout_reason(call: Call, route: Route, trouble: str) -> str:
-    """Describe why a call timed out. `trouble` is the most recent failure, if any."""
+def timeout_reason(call: Call, route: Route, last_error: str) -> str:
+    """Describe why a call timed out. `last_error` is the most recent failure, if any."""
     if call.shortage:
         return f"timed out; {call.shortage}"
     if call.pinned and call.link is not None:
         reachable = call.link.connected and call.link.refused_at is None
-        why = "does not respond" if reachable else call.link.trouble or "cannot be reached"
+        why = "does not respond" if reachable else call.link.last_error or "cannot be reached"
         return f"{call.link.endpoint} {why}"
     if not any(link.connected for link in route.links.values()):
         for link in route.links.values():
-            if link.trouble:
-                return f"timed out; {link.endpoint} {link.trouble}"
+            if link.last_error:
+                return f"timed out; {link.endpoint} {link.last_error}"
         return f"timed out; no node can be reached at {', '.join(route.links)}"
-    if 2 * sum(link.trouble == "rejected these credentials" for link in route.links.values()) > len(route.links):
+    if 2 * sum(link.last_error == "rejected these credentials" for link in route.links.values()) > len(route.links):
         return f"timed out; {REVOKED}"
-    return f"timed out; last error: {trouble}" if trouble else "timed out"
+    return f"timed out; last error: {last_error}" if last_error else "timed out"
 
 
 def _after(endpoint: str, links: list[Link]) -> list[Link]:

@@ -1,6 +1,6 @@
 """Linearizable reads in one round trip: the client reads from the leader while it fetches another voter's term.
 
-The leader responds immediately, on the condition that a specified voter is still in its term (`zraft.protocol.wire.Condition`).
+The leader responds immediately, on the condition that a specified voter is still in its term (`Condition`).
 If that voter confirms this in response to a request sent after the read began, no newer leader existed at the start of
 the read, so the leader had every acknowledged write. This is ReadIndex (dissertation 6.4) with the client as the relay.
 A statement requested before the read began, or by another client, proves nothing (read-joins-a-later-round).
@@ -18,7 +18,8 @@ from math import inf
 from zraft.client.core.link import Call, Link
 from zraft.client.core.route import Route
 from zraft.client.requests import READ
-from zraft.protocol.wire import Condition, ReplyStatus, Statement, WireError, split_condition, unpack_statement
+from zraft.protocol.wire.clients import Condition, ResponseStatus, TermReport, split_condition, unpack_term_report
+from zraft.protocol.wire.values import WireError
 
 # The number of serial reads after which a second connection is worth opening.
 WORTHWHILE_READS = 16
@@ -40,14 +41,14 @@ class TermCheck:
     The reads in this check have the request ids that follow `request_id`.
     """
 
-    __slots__ = ("held", "partner", "request_id", "said", "statement")
+    __slots__ = ("held", "partner", "request_id", "said", "term_report")
 
     def __init__(self, partner: Link, request_id: int) -> None:
         self.partner = partner
         self.request_id = request_id
         self.said = False
         """Whether the partner has responded, failed or timed out."""
-        self.statement: Statement | None = None
+        self.term_report: TermReport | None = None
         self.held: list[tuple[Call, Link, Condition, bytes]] = []
 
 
@@ -113,9 +114,9 @@ class TermChecks:
         check.said = True
         if check.held:
             self.due_at = 0.0
-        if status == ReplyStatus.OK:
+        if status == ResponseStatus.OK:
             with suppress(WireError):
-                check.statement = unpack_statement(body)
+                check.term_report = unpack_term_report(body)
 
     def on_refused(self, link: Link) -> None:
         """Stop waiting for a statement from `link`, because a send to it has failed."""
@@ -134,7 +135,7 @@ class TermChecks:
         for call, link, condition, result in held:
             if call.done:
                 continue
-            if condition.holds(check.statement):
+            if condition.holds(check.term_report):
                 valid.append((call, link, result))
             else:
                 refuted.append(call)

@@ -16,6 +16,8 @@ from typing import NoReturn
 import yaml
 
 from zraft.auth.redaction import contains_secret, has_secret_line, redact
+from zraft.errors import ConfigError
+from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 from zraft.node.config.lenient import MAX_DIGITS, Loader, decode_text, expand_path, hint_for, needs_quotes
 from zraft.node.config.settings import (
     ACTORS,
@@ -30,8 +32,6 @@ from zraft.node.config.settings import (
     parse_address,
     parse_node_id,
 )
-from zraft.errors import ConfigError
-from zraft.net.addresses import WILDCARD_HOSTS, is_loopback, split_endpoint
 
 MIN_HISTORY_BYTES = 4 * 1024 * 1024
 """A node must keep more history than a snapshot contains, because watchers may need it after a leader change."""

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 from zraft.actors.transport import Transport
 from zraft.bus.actor import Context
-from zraft.node.faults.state import Faults
 from zraft.messages import LinkedPeers
-from zraft.raft import Address
-from zraft.protocol.wire import WireError
+from zraft.node.faults.state import Faults
 from zraft.protocol.wire.peers import unpack_peer_frame
+from zraft.protocol.wire.values import WireError
+from zraft.raft import Address
 
 if TYPE_CHECKING:
     from zraft.ports.peers import PeerPort

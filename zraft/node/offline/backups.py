@@ -24,12 +24,12 @@ from zraft.node.offline.data_directory import (
     require_unused,
     write_store,
 )
-from zraft.raft import Address, Membership
 from zraft.protocol.codec import Query, decode_result, encode_query, prefix_end
+from zraft.protocol.txn_schema import Read
+from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.record import FullEntry
 from zraft.statemachine.snapshot_decoder import SnapshotError
-from zraft.protocol.txn_schema import Read
 from zraft.storage import CorruptSnapshot, SnapshotParser, UnsupportedVersion
 
 TERM_SPREAD = 1_000_000_000

@@ -24,13 +24,13 @@ from zraft.node.offline.data_directory import (
     read_state,
 )
 from zraft.node.offline.replacement import replace_store
+from zraft.protocol.wire.peers import unpack_entries
+from zraft.protocol.wire.values import WireError
 from zraft.raft import Address, Membership
 from zraft.raft.bootstrap import choose_base_revision, choose_epoch
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage import Batch, CorruptLog, CorruptSnapshot, RealDisk, SnapshotHeader, SnapshotStore, WriteAheadLog
-from zraft.protocol.wire import WireError
-from zraft.protocol.wire.peers import unpack_entries
 
 READ_LOG_BYTES = 4 * 1024 * 1024
 

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from zraft.auth.node import NodeAuth
 from zraft.client.thread import ClientThread
-from zraft.node.config import Config
 from zraft.diagnosis import ClusterView, Report, describe_error, survivors
 from zraft.net.addresses import split_endpoint
+from zraft.node.config import Config
 from zraft.node.offline.new_cluster import Survivor
 from zraft.raft import Address
 

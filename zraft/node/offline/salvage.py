@@ -14,14 +14,14 @@ from zraft.messages import EntryKind
 from zraft.node.offline.data_directory import Progress, State, read_state
 from zraft.node.offline.inspection import Inspection, blocks_of, reading
 from zraft.node.offline.new_cluster import apply_batch, ignore_progress
+from zraft.protocol.wire.peers import unpack_entries
+from zraft.protocol.wire.values import WireError
 from zraft.raft import Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.snapshot_decoder import SnapshotError
 from zraft.storage import CorruptLog, CorruptSnapshot
 from zraft.storage.log.index import BatchIndex, BatchLocation
 from zraft.storage.log.reader import Reader
-from zraft.protocol.wire import WireError
-from zraft.protocol.wire.peers import unpack_entries
 
 
 class Salvaged(NamedTuple):

@@ -12,11 +12,11 @@ from zraft.actors.applier.actor import Applier
 from zraft.actors.consensus.actor import Consensus
 from zraft.actors.frontend.actor import COMMAND, WRITE, Frontend
 from zraft.bus.actor import Actor
-from zraft.messages import Appended, Apply, Propose, Replies, Timestamps
+from zraft.messages import Appended, Apply, Propose, Responses, Timestamps
 from zraft.node.profiling import stages
 from zraft.node.profiling.stages import Stages, Stopwatch
-from zraft.raft import Output, Write
 from zraft.protocol.status import FrontendStatus
+from zraft.raft import Output, Write
 
 SEND_INTERVAL_MS = 50
 """Timestamps are sent in batches, because a message per write would distort the measurement."""
@@ -51,9 +51,9 @@ class ProfiledFrontend(_Profiled, Frontend):
         super().receive_frames(port, frames)
         self.stopwatch.mark(stages.ARRIVED, self.write_tokens(), began_us)
 
-    def on_replies(self, sender: str, message: Replies) -> None:
-        self._answered += self.stopwatch.mark(stages.ANSWERED, [token for token, _, _ in message.replies])
-        super().on_replies(sender, message)
+    def on_responses(self, sender: str, message: Responses) -> None:
+        self._answered += self.stopwatch.mark(stages.ANSWERED, [token for token, _, _ in message.responses])
+        super().on_responses(sender, message)
 
     def end_batch(self) -> None:
         self.stopwatch.mark(stages.PROPOSED, self.write_tokens())
@@ -122,7 +122,7 @@ class ProfiledApplier(_Profiled, Applier):
         super().on_apply(sender, message)
 
     def end_batch(self) -> None:
-        self.stopwatch.mark(stages.APPLIED, [token for token, _, _ in self.replies])
+        self.stopwatch.mark(stages.APPLIED, [token for token, _, _ in self.responses])
         super().end_batch()
         self.send_timestamps()
 

@@ -19,45 +19,7 @@ WATCH_MS = 5_000  # a watch request is answered after this time even if nothing 
 
 
 @direct_members
-class RequestKind(IntEnum):
-    """The type of a client request. `zraft.actors.frontend.actor.KINDS` maps each type to its handler."""
-
-    WRITE = 1  # body: a command of the state machine
-    READ = 2  # body: a query of the state machine; linearizable
-    STATUS = 3  # body: empty; answered by this node about itself, UTF-8 JSON
-    TRANSFER = 4  # body: the UTF-8 id of the next leader, or empty to let the leader choose
-    CHAOS = 5  # body: UTF-8 JSON: a fault to inject, where the config allows it
-    PING = 6  # body: empty; answered at once
-    COMPACT = 7  # body: JSON {"revision"}; this node takes a snapshot at or after that revision
-    SNAPSHOT = 8  # body: JSON {"index", "offset"}; downloads a snapshot chunk (index 0 selects the newest)
-    MEMBERS = 9  # body: a JSON membership change (raft.change); the response is JSON {"index"} of its entry
-    ENDPOINTS = 10  # body: empty; answered by this node: UTF-8 JSON, a list of the members' client endpoints
-    READ_IN_TERM = 11  # as READ, from a client that asks another voter for its TERM; answered IN_TERM, or as READ
-    TERM = 12  # body: empty; answered by this node: pack_statement, or empty if the term is unknown
-    WATCH = 13  # body: the query WATCH or CHANGES; answered when there are changes, or after WATCH_MS without
-    CLUSTER = 14  # body: cluster_text; the rest of this frame is for that cluster alone; not answered
-    COMMAND = 15  # body: a command as in WRITE, but one that may need feature level 2
-    READ_HERE = 16  # body: as in READ; served immediately from this node's state, which may be stale
-    BACKUP_SAVED = 17  # body: empty; a backup has just been stored, which this node reports in its status
-
-
-KINDS_WITH_RESULT = frozenset(
-    map(int, (RequestKind.WRITE, RequestKind.COMMAND, RequestKind.READ, RequestKind.READ_HERE, RequestKind.WATCH))
-)
-"""Request types whose OK response contains a state machine result, with its own status code."""
-
-KINDS_WITHOUT_EFFECT = KINDS_WITH_RESULT - {int(RequestKind.WRITE), int(RequestKind.COMMAND)} | {
-    int(RequestKind.STATUS),
-    int(RequestKind.ENDPOINTS),
-    int(RequestKind.READ_IN_TERM),
-    int(RequestKind.TERM),
-    int(RequestKind.PING),
-}
-"""Request types without side effects, for which a timeout leaves no uncertain outcome."""
-
-
-@direct_members
-class ReplyStatus(IntEnum):
+class ResponseStatus(IntEnum):
     OK = 0  # body: the result
     NOT_LEADER = 1  # body: UTF-8 client endpoint of the leader, or empty; this attempt was not appended
     BUSY = 2  # this attempt was not appended; retry after a delay
@@ -74,8 +36,8 @@ def cluster_text(cluster_id: int) -> str:
     return f"{cluster_id:016x}"
 
 
-class ReplyFrame(NamedTuple):
-    """A batch of (request id, ReplyStatus, body) items. The random `epoch` identifies the frontend's incarnation."""
+class ResponseFrame(NamedTuple):
+    """A batch of (request id, ResponseStatus, body) items. The random `epoch` identifies the frontend's incarnation."""
 
     epoch: int
     items: tuple[tuple[int, int, bytes], ...]
@@ -95,7 +57,7 @@ def unpack_chunk(body: bytes) -> tuple[int, int, int, bytes]:
     return index, offset, size, data
 
 
-class Statement(NamedTuple):
+class TermReport(NamedTuple):
     """The response to TERM: a node's cluster id, store id and current term."""
 
     cluster_id: int
@@ -103,19 +65,19 @@ class Statement(NamedTuple):
     term: int
 
 
-def pack_statement(statement: Statement) -> bytes:
+def pack_term_report(term_report: TermReport) -> bytes:
     """Encode [cluster id, store id, term]."""
-    return Packer().pack(statement)
+    return Packer().pack(term_report)
 
 
-def unpack_statement(body: bytes) -> Statement | None:
+def unpack_term_report(body: bytes) -> TermReport | None:
     """Decode a TERM response, or return None if the node does not know its term. Raises WireError."""
     if not body:
         return None
     fields = _first_three(unpack_value(body))
     if (*map(type, fields),) != (int, int, int) or min(fields) < 1:
         raise WireError("malformed TERM response")
-    return Statement(*fields)
+    return TermReport(*fields)
 
 
 def _first_three(fields: Any) -> tuple[Any, ...]:
@@ -134,13 +96,13 @@ class Condition(NamedTuple):
     term: int
     stores: tuple[int, ...]
 
-    def holds(self, statement: Statement | None) -> bool:
-        """Whether `statement` satisfies the condition. It must not have been requested before the read started."""
+    def holds(self, term_report: TermReport | None) -> bool:
+        """Whether `term_report` satisfies the condition. It must not have been requested before the read started."""
         return (
-            statement is not None
-            and statement.term == self.term
-            and statement.cluster_id == self.cluster_id
-            and statement.store_id in self.stores
+            term_report is not None
+            and term_report.term == self.term
+            and term_report.cluster_id == self.cluster_id
+            and term_report.store_id in self.stores
         )
 
 
@@ -173,17 +135,17 @@ def unpack_requests(frame: bytes) -> tuple[tuple[int, int, bytes], ...]:
     return items
 
 
-def pack_replies(epoch: int, items: Sequence[tuple[int, int, bytes]]) -> bytes:
-    """Encode [version, epoch, [[request id, ReplyStatus, body], ...]]."""
+def pack_responses(epoch: int, items: Sequence[tuple[int, int, bytes]]) -> bytes:
+    """Encode [version, epoch, [[request id, ResponseStatus, body], ...]]."""
     return Packer().pack((CLIENT_VERSION, epoch, items))
 
 
-def unpack_replies(frame: bytes) -> ReplyFrame:
+def unpack_responses(frame: bytes) -> ResponseFrame:
     """Decode and validate a reply frame. Raises WireError."""
     fields = _client_fields(frame, 3)
     if type(fields[1]) is not int:
         raise WireError("a client frame with invalid fields")
-    return ReplyFrame(fields[1], fields[2])
+    return ResponseFrame(fields[1], fields[2])
 
 
 def _client_fields(frame: bytes, length: int) -> tuple[Any, ...]:

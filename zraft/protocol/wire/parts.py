@@ -13,7 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 from zraft.protocol.levels import LEVEL_2
-from zraft.raft.change import MAX_MEMBERS
+from zraft.protocol.limits import MAX_MEMBERS
 from zraft.protocol.wire.values import MAX_FRAME_BYTES
 
 LARGE_BYTES = 64 * 1024  # larger messages are split into parts
@@ -32,7 +32,7 @@ class Part(NamedTuple):
     data: bytes
 
 
-class Sending:
+class PartSender:
     """The ordered send queue for one peer.
 
     The window is slightly larger than the bytes acknowledged in the last PERIOD_MS. This bounds the queuing delay on a
@@ -47,14 +47,14 @@ class Sending:
         self._number = self._acknowledged = rng.getrandbits(62)
         self._recent: deque[tuple[int, int]] = deque()  # (when, bytes) of each acknowledgement in the last PERIOD_MS
         self._heard_ms = 0  # the time of the last acknowledgment or probe, or when sending started
-        self.is_over = True  # whether everything was sent and acknowledged
+        self.is_done = True  # whether everything was sent and acknowledged
 
     def add(self, bodies: list[bytes]) -> bool:
         """Queue the messages if any is large or the queue is not empty. Return whether they were queued."""
         if not self._waiting and max(map(len, bodies)) <= LARGE_BYTES:
             return False
         self._waiting += bodies
-        self.is_over = False
+        self.is_done = False
         return True
 
     def next_parts(self, now_ms: int) -> Iterator[Part]:
@@ -84,17 +84,17 @@ class Sending:
             self._recent.append((now_ms, number - self._acknowledged))
             self._acknowledged = number
             self._heard_ms = now_ms
-            self.is_over = not self._waiting and number == self._number
+            self.is_done = not self._waiting and number == self._number
 
     def lose(self) -> None:
         """Discard the queue after a disconnect. Raft resends whatever is still needed."""
         self._waiting.clear()
         self._offset = 0
         self._acknowledged = self._number
-        self.is_over = True
+        self.is_done = True
 
 
-class Receiving:
+class PartReceiver:
     """Reassembles one message per sender. Parts arrive in order, over a single connection."""
 
     def __init__(self) -> None:

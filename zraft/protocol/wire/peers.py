@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, get_type_hints
 
-from zraft.protocol.levels import LEVEL_1
 from zraft.messages import ADDRESSED_TO_REQUESTER, PEER_MESSAGES, AppendEntries, Entry, InstallSnapshot
+from zraft.protocol.levels import LEVEL_1
 from zraft.protocol.wire.values import MAX_FRAME_BYTES, Packer, WireError, new_tuple, unpack_value, unpackb
 
 PEER_VERSION = 2  # version 1 has no batches, and only state format 1
@@ -100,7 +100,7 @@ class EntriesCache:
     ) -> tuple[tuple[str, int, bytes], ...]:
         """Encode messages for `messages.Outbound`.
 
-        Replies to a peer in `unknown_stores` are addressed to that store id instead of the one in the configuration.
+        Responses to a peer in `unknown_stores` are addressed to that store id instead of the one in the configuration.
         """
         if not unknown_stores:
             return tuple([(peer, 0, pack_peer(message, self)) for peer, message in messages])

@@ -27,9 +27,9 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from zraft.client.txn import Comparison, Keys, Operation, key, prefix, put, txn
+from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.errors import VersionMismatch
 from zraft.recipes.replicated.values import EXTENDED, Layouts, is_extended
-from zraft.recipes.replicated.basic_values import pack, unpack
 
 # Flags, like the manifest and the head, have a fixed size, so that a full store accepts their updates.
 NO, YES = b"0", b"1"

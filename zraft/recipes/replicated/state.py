@@ -7,9 +7,9 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any
 
+from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.classes import assemble, cached_names, check_declared, field_names
 from zraft.recipes.replicated.values import EXTENDED, Codec, is_extended
-from zraft.recipes.replicated.basic_values import pack, unpack
 
 _MISSING = object()
 

@@ -12,6 +12,7 @@ from zraft.client.aio import AsyncClient
 from zraft.client.txn import Comparison, Operation, delete, key, prefix, put, txn
 from zraft.errors import InvalidRequest, StorageError, Unavailable
 from zraft.recipes.replicated import loading
+from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.layout import (
     LOADING,
     NO,
@@ -25,7 +26,6 @@ from zraft.recipes.replicated.layout import (
     head_value,
 )
 from zraft.recipes.replicated.values import is_extended
-from zraft.recipes.replicated.basic_values import pack, unpack
 
 MAGIC = b"zraft object\n"
 _FORMAT = b"\x01"

@@ -10,8 +10,10 @@ from zraft.actors.log_writer import LogWriter
 from zraft.client.core.outbox import RequestOutbox
 from zraft.client.core.term_check import TermChecks
 from zraft.messages import Applied, EntryKind
+from zraft.protocol.wire.clients import Condition
+from zraft.protocol.wire.parts import Part, PartReceiver
 from zraft.raft import follower, identity, membership, replication
-from zraft.raft.applying import Applying
+from zraft.raft.applying import ApplyQueue
 from zraft.raft.election import Election
 from zraft.raft.leader import Leader
 from zraft.raft.log import RaftLog
@@ -23,8 +25,6 @@ from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.sessions import Answers, Session, Sessions
 from zraft.storage.kill_points import KillPointDisk
-from zraft.protocol.wire import Condition
-from zraft.protocol.wire.parts import Part, Receiving
 
 # --- committing and reading
 
@@ -77,7 +77,7 @@ def _join_running_round(original: Any, self: ReadIndex, reads: Any) -> None:
 
 @mutant("believes-any-condition", "read-joins-a-later-round")
 @instead_of(Condition, "holds")
-def _believes_any_condition(original: Any, self: Condition, statement: Any) -> bool:
+def _believes_any_condition(original: Any, self: Condition, term_report: Any) -> bool:
     """Makes the client accept the leader's conditional response without confirming the term."""
     return True
 
@@ -88,8 +88,8 @@ def _statement_from_before(original: Any, self: TermChecks, *arguments: Any) -> 
     """Makes the client confirm a read with a term statement that predates it."""
     before = self._current
     check = original(self, *arguments)
-    if check is not None and before is not None and before.statement is not None:
-        check.said, check.statement = True, before.statement
+    if check is not None and before is not None and before.term_report is not None:
+        check.said, check.term_report = True, before.term_report
     return check
 
 
@@ -111,13 +111,13 @@ def _minority_commits(original: Any, voters: Any, match_index: Any) -> int:
 @mutant("double-counted-votes", "majorities-of-voters")
 def _double_counted_votes(patch: Any) -> None:
     """Counts a duplicated vote twice."""
-    original = Raft.on_vote_reply
+    original = Raft.on_vote_response
 
-    def on_vote_reply(self: Raft, peer: str, reply: Any, store_id: int = 0) -> None:
+    def on_vote_response(self: Raft, peer: str, response: Any, store_id: int = 0) -> None:
         counted = peer
-        while reply.granted and self.election and counted in self.election.votes:
+        while response.granted and self.election and counted in self.election.votes:
             counted += "'"
-        original(self, counted, reply, store_id)
+        original(self, counted, response, store_id)
 
     def has_won(self: Election) -> bool:
         voters = self._node.membership.voters
@@ -125,7 +125,7 @@ def _double_counted_votes(patch: Any) -> None:
             return all(node in self.votes for node in voters)
         return self._node.id in self.votes and 2 * len(self.votes) > len(voters)
 
-    patch(Raft, "on_vote_reply", on_vote_reply)
+    patch(Raft, "on_vote_response", on_vote_response)
     patch(Election, "has_won", has_won)
 
 
@@ -192,8 +192,8 @@ def _leader_counts_unsynced(original: Any, self: Leader) -> None:
 
 
 @mutant("apply-undurable", "index-order")
-@instead_of(Applying, "deliver")
-def _apply_undurable(original: Any, self: Applying, commit_index: int, output: Any) -> None:
+@instead_of(ApplyQueue, "deliver")
+def _apply_undurable(original: Any, self: ApplyQueue, commit_index: int, output: Any) -> None:
     """Applies committed entries before they are durable on this node."""
     durable, self._log.durable_index = self._log.durable_index, self._log.last_index
     original(self, commit_index, output)
@@ -360,8 +360,8 @@ def _session_of_a_former_cluster(original: Any, self: RequestOutbox, cluster_id:
 
 
 @mutant("part-missing", "whole-or-lost")
-@instead_of(Receiving, "add")
-def _part_missing(original: Any, self: Receiving, sender: str, part: Part) -> bytes | None:
+@instead_of(PartReceiver, "add")
+def _part_missing(original: Any, self: PartReceiver, sender: str, part: Part) -> bytes | None:
     """Delivers a fragmented message when its last fragment arrives, even if others are missing."""
     _, message = self._begun.pop(sender, (0, bytearray()))
     message = message[: part.offset].ljust(part.offset, b"?") + part.data

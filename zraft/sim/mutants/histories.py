@@ -22,7 +22,7 @@ def _restore_repeats_store_ids(patch: Any) -> None:
 
 @mutant("founds-beside-a-cluster", "no-second-founding", scenario="histories")
 def _founds_beside_a_cluster(patch: Any) -> None:
-    patch(bootstrap, "could_found", lambda node, message, meant_for: False)
+    patch(bootstrap, "could_bootstrap", lambda node, message, meant_for: False)
 
 
 @mutant("recover-the-longest-log", "recovery-keeps-the-newest-log", scenario="histories")

@@ -7,7 +7,7 @@ from typing import Any
 from zraft.actors.consensus.join_check import JoinCheck
 from zraft.actors.consensus.member_changes import MemberChanges
 from zraft.actors.transport import Transport
-from zraft.messages import AppendReply, NodeFound
+from zraft.messages import AppendResponse, NodeFound
 from zraft.raft import election, reconfiguration
 from zraft.raft.leader import Leader
 from zraft.raft.membership import Membership
@@ -134,7 +134,7 @@ def _former_life_acks(
     original: Any, self: Raft, sender: str, message: Any, store_id: int = 0, meant_for: int = 0
 ) -> None:
     """Counts acknowledgments that a node sent before it was wiped and re-added."""
-    if type(message) is AppendReply:
+    if type(message) is AppendResponse:
         store_id = self.membership.stores.get(sender, store_id)
     original(self, sender, message, store_id, meant_for)
 

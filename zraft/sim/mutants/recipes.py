@@ -8,16 +8,16 @@ from typing import Any
 from zraft import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.values import key_value
-from zraft.recipes import queue
-from zraft.recipes.line import Line
-from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.protocol.txn_schema import Field
+from zraft.recipes import queue
+from zraft.recipes.lock_base import LockBase
+from zraft.sim.mutants.mutant import instead_of, mutant
 
 
 @mutant("fence-of-anybody", "fence-in-the-write")
 def _fence_of_anybody(patch: Any) -> None:
     """Allows a fenced write while any client holds the lock."""
-    patch(Line, "held", property(lambda self: txn.prefix(self._name + b"/").count > 0))
+    patch(LockBase, "held", property(lambda self: txn.prefix(self._name + b"/").count > 0))
 
 
 @mutant("claims-what-is-taken", "one-worker-an-item")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from zraft.protocol.command_schema import Op
 from zraft.raft.leader import Leader
 from zraft.sim.mutants.mutant import instead_of, mutant
 from zraft.statemachine import machine, txn_executor
 from zraft.statemachine.command_handlers import COMMAND_HANDLERS
-from zraft.protocol.command_schema import Op
 from zraft.statemachine.history import ChangeBatch, History
 from zraft.statemachine.machine import StateMachine
 from zraft.statemachine.write_set import WriteSet

@@ -44,8 +44,8 @@ from enum import IntEnum
 from typing import NamedTuple
 from zlib import crc32
 
-from zraft.protocol.enums import direct_members
 from zraft.errors import impossible
+from zraft.protocol.enums import direct_members
 from zraft.protocol.levels import HIGHEST_LEVEL, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4
 
 VERSION = 1

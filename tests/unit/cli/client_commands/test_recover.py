@@ -15,14 +15,14 @@ from tests.unit.cli.programs import assert_error, run_cli, run_node
 from tests.unit.diagnosis.survivor_reports import CLUSTER, address, down, survivor
 from tests.unit.node.offline.old_cluster import encoded, state_at
 from tests.wording import mentions
-from zraft.node import offline
 from zraft.cli.shared import recovery
 from zraft.messages import Entry, EntryKind
+from zraft.node import offline
 from zraft.node.offline import probe
 from zraft.node.offline.data_directory import write_store
+from zraft.protocol.wire.peers import pack_entries
 from zraft.raft import Membership
 from zraft.storage import Batch, HardState, RealDisk, WriteAheadLog
-from zraft.protocol.wire.peers import pack_entries
 
 pytestmark = pytest.mark.slow
 

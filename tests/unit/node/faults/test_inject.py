@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from tests.wording import facts
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from zraft.messages import SetFaults
 from zraft.node.faults import inject
 from zraft.node.faults.state import Faults, parse_fault
-from zraft.messages import SetFaults
 
 BOTH = {"in": inject.CUT, "out": inject.CUT}
 PEERS = ("n2", "n3", "n4")

@@ -6,13 +6,13 @@ import pytest
 
 from tests.unit.fake_bus import Clock, FakeContext, FakePort, run_batch
 from zraft.actors.transport import Transport
+from zraft.messages import AppendEntries, Entry, Identity, Inbound, Outbound
 from zraft.node.faults import links as faulty_links
 from zraft.node.faults.links import FaultyPeerPort, FaultyTransport
 from zraft.node.faults.state import Faults
 from zraft.protocol.levels import HIGHEST_LEVEL
-from zraft.messages import AppendEntries, Entry, Identity, Inbound, Outbound
-from zraft.raft import Address
 from zraft.protocol.wire.peers import EntriesCache, PeerFrame, pack_peer, pack_peer_frame, unpack_peer_frame
+from zraft.raft import Address
 
 PEERS = {"n2": "tcp://two", "n3": "tcp://three"}
 OWN = Address("tcp://one-client", "tcp://one")

@@ -7,10 +7,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.wording import facts, mentions
-from zraft.errors import InvalidRequest
-from zraft.node.faults.state import HEALTHY_DISK, HEALTHY_LINK, MAX_DELAY_MS, DiskRule, Faults, LinkRule, parse_fault
-from zraft.messages import KillRequest, SetFaults
 from zraft.bus.encoding import pack_bus, unpack_bus
+from zraft.errors import InvalidRequest
+from zraft.messages import KillRequest, SetFaults
+from zraft.node.faults.state import HEALTHY_DISK, HEALTHY_LINK, MAX_DELAY_MS, DiskRule, Faults, LinkRule, parse_fault
 
 CUT = {"drop": 1}
 

@@ -2,16 +2,16 @@
 
 import pytest
 
-from zraft.node import offline
 from zraft.errors import StorageError
-from zraft.protocol.levels import LEVEL_3
 from zraft.messages import Entry, EntryKind
+from zraft.node import offline
 from zraft.node.offline import INDEX_JUMP
-from zraft.raft import Address, Membership
 from zraft.protocol.codec import Op, encode_command
+from zraft.protocol.levels import LEVEL_3
+from zraft.protocol.wire.peers import pack_entries
+from zraft.raft import Address, Membership
 from zraft.statemachine.machine import StateMachine
 from zraft.storage import Batch, HardState, RealDisk, SnapshotEncoder, SnapshotHeader, SnapshotStore, WriteAheadLog
-from zraft.protocol.wire.peers import pack_entries
 
 OLD_CLUSTER = 77
 MEMBERS = {f"n{n}": Address(f"tcp://127.0.0.1:710{n}", f"tcp://127.0.0.1:720{n}") for n in (1, 2, 3)}

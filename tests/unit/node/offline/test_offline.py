@@ -25,9 +25,9 @@ from tests.unit.node.offline.old_cluster import (
     state_at,
 )
 from tests.wording import facts, mentions
-from zraft.node import offline
 from zraft.errors import ConfigError
 from zraft.messages import VACANT
+from zraft.node import offline
 from zraft.node.offline import INDEX_JUMP
 from zraft.protocol.codec import Op, encode_command
 from zraft.storage import (

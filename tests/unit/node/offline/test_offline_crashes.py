@@ -19,8 +19,8 @@ from tests.unit.node.offline.old_cluster import (
     restore,
 )
 from tests.wording import facts, mentions
-from zraft.node import offline
 from zraft.errors import StorageError
+from zraft.node import offline
 from zraft.node.offline import MARK_NAME, data_directory, new_cluster, replacement
 from zraft.storage import CorruptLog, RealDisk, WriteAheadLog
 

@@ -18,8 +18,8 @@ from tests.unit.node.offline.old_cluster import (
     restore,
 )
 from tests.wording import mentions
-from zraft.node import offline
 from zraft.errors import StorageError
+from zraft.node import offline
 from zraft.node.offline.data_directory import replaced_data
 from zraft.storage import RealDisk
 from zraft.storage.log.meta import load_meta, save_meta

@@ -26,11 +26,11 @@ from zraft.node.faults.damage import FILES, KINDS
 from zraft.node.offline import MARK_NAME, stopped_node
 from zraft.node.offline.inspection import Condition, inspect_directory
 from zraft.node.offline.salvage import salvage
+from zraft.protocol.wire.peers import pack_entries
 from zraft.storage import Batch, HardState, RealDisk, WriteAheadLog
 from zraft.storage.log.format import BATCH_BODY_BYTES, RECORD_HEADER_BYTES
 from zraft.storage.log.segment import segment_path
 from zraft.storage.marker import Marker, Stage, save_marker, set_aside
-from zraft.protocol.wire.peers import pack_entries
 
 
 def open_log(data_dir):

@@ -12,10 +12,10 @@ from zraft.cli.client_commands.child.watchdog import EXPIRED, GRACE_SECONDS, Com
 from zraft.cli.shared.program import ExitStatus, Failure
 
 if TYPE_CHECKING:
-    from zraft.recipes.line import Line
+    from zraft.recipes.lock_base import LockBase
 
 
-def run_locked(lock: Line, name: str, ttl: float, command: Sequence[str]) -> int:
+def run_locked(lock: LockBase, name: str, ttl: float, command: Sequence[str]) -> int:
     """Return the command's exit status, once its process group has ended. Raises Failure if the lock was lost."""
     deadlines = _deadlines(lock, ttl)
     variables = {"ZRAFT_LOCK_TOKEN": str(lock.token), "ZRAFT_FENCE": f"{lock.token}:{os.fsdecode(lock.key)}"}
@@ -34,7 +34,7 @@ def run_locked(lock: Line, name: str, ttl: float, command: Sequence[str]) -> int
     raise Failure(f"{name!r} was lost: {reason or 'the watchdog process was killed'}", ExitStatus.LOST)
 
 
-def _deadlines(lock: Line, ttl: float) -> tuple[float, float]:
+def _deadlines(lock: LockBase, ttl: float) -> tuple[float, float]:
     """Return when to send SIGTERM and SIGKILL: before the lease expires, but leaving a third of the TTL to renew it."""
     expiry = now() - time.monotonic() + lock.valid_until
     kill_at = expiry - min(ttl / 10, 1.0)

@@ -16,19 +16,19 @@ from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison
 from zraft.errors import InvalidRequest
+from zraft.protocol.limits import MAX_KEY_BYTES
 from zraft.recipes.acquisition import READER, UNLIMITED, WRITER, Acquisition, Terms
 from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.claims import Claim, Claims
 from zraft.recipes.waiting import Deadline
-from zraft.protocol.limits import MAX_KEY_BYTES
 
 MAX_NAME_BYTES = MAX_KEY_BYTES - len("/7fffffffffffffff")
 
 Blocking = TypeVar("Blocking", bound="BlockingLine")
-Awaited = TypeVar("Awaited", bound="AwaitedLine")
+Awaited = TypeVar("Awaited", bound="AsyncLockBase")
 
 
-class Line:
+class LockBase:
     """The state of an object that threads or tasks may share. Its properties describe the caller's acquisition."""
 
     _client_type: type[Client] | type[AsyncClient] = Client
@@ -203,11 +203,11 @@ class Line:
         return True
 
 
-class BlockingLine(Line):
+class BlockingLine(LockBase):
     """The lock interface for `Client`."""
 
-    acquire = sync_method(Line._acquire)
-    release = sync_method(Line._leave)
+    acquire = sync_method(LockBase._acquire)
+    release = sync_method(LockBase._leave)
 
     def __enter__(self: Blocking) -> Blocking:
         self.acquire()
@@ -219,13 +219,13 @@ class BlockingLine(Line):
             self.release()
 
 
-class AwaitedLine(Line):
+class AsyncLockBase(LockBase):
     """The lock interface for `AsyncClient`."""
 
     _client_type = AsyncClient
 
-    acquire = Line._acquire
-    release = Line._leave
+    acquire = LockBase._acquire
+    release = LockBase._leave
 
     async def __aenter__(self: Awaited) -> Awaited:
         await self.acquire()

@@ -1,0 +1,9 @@
+"""The keys of recipes that the state machine recognizes. Released clients write them, so they never change."""
+
+from __future__ import annotations
+
+
+def name_of(key: bytes, lease: int) -> bytes | None:
+    """Return the name of the lock for which this key contends, or None for any other key."""
+    name, slash, suffix = key.rpartition(b"/")
+    return name if lease and slash and suffix == b"%x" % lease else None
