@@ -103,8 +103,8 @@ class HeartbeatResponse(NamedTuple):
 class InstallSnapshot(NamedTuple):
     """Leader -> follower: a snapshot chunk, for a follower that needs compacted entries (paper 7).
 
-    Response: InstallSnapshotResponse, or AppendResponse once the snapshot is durable or if it is not needed. If lost, the
-    leader probes with an empty chunk and resends.
+    Response: InstallSnapshotResponse, or AppendResponse once the snapshot is durable or if it is not needed. If lost,
+    the leader probes with an empty chunk and resends.
     """
 
     term: int
@@ -547,8 +547,8 @@ class CancelReads(NamedTuple):
     """frontend -> applier: probably nobody waits for these reads and watches, because they are old or their client has
     disconnected.
 
-    Response: Responses with BUSY for those that the applier drops. It finishes reads that have begun, and ignores unknown
-    tokens. Repeated while the requests are pending.
+    Response: Responses with BUSY for those that the applier drops. It finishes reads that have begun, and ignores
+    unknown tokens. Repeated while the requests are pending.
     """
 
     tokens: tuple[int, ...]

@@ -129,7 +129,7 @@ class Load:
             await asyncio.sleep(POLL_SECONDS)
 
     def evict_if_slow(self, transport: asyncio.Transport, backlog: int, sent: int) -> bool:
-        """Disconnect a client if it took too little of its `backlog` in `SLOW_READER_SECONDS`, and others need the room."""
+        """Disconnect a client that took too little of its `backlog` in `SLOW_READER_SECONDS`, if others need room."""
         if sent >= backlog // 10 or self.can_send(backlog):
             return False
         log.warning(

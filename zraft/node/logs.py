@@ -15,7 +15,7 @@ from typing import TextIO
 from zraft.system.journal import is_journal, with_priority
 
 BURST_LINES = 5
-"""The number of similar lines logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_SECONDS."""
+"""How many similar lines are logged before rate limiting starts. The interval then doubles from FIRST_PAUSE_SECONDS."""
 FIRST_PAUSE_SECONDS = 10.0
 MAX_PAUSE_SECONDS = 3600.0
 MAX_KINDS = 1000

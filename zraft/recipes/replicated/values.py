@@ -1,6 +1,6 @@
 """Encodes values canonically. This is stored data, so it must stay readable.
 
-Values of the basic types use `zraft.recipes.replicated.basic_values`, which every release reads. Any other value is *extended*: it starts
+Values of the basic types use `basic_values`, which every release reads. Any other value is *extended*: it starts
 with a byte that msgpack never uses, so that 0.3.0 cannot misread it. In it, an array that starts with a tag is a value
 of another type.
 
