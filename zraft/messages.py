@@ -38,6 +38,17 @@ class Entry(NamedTuple):
     data: bytes
 
 
+RequestRow = tuple[int, bytes]
+"""(token, body) of one client request: a command or a query.
+
+Like ResponseRow, it is a plain tuple because there is one per request: building a record at both ends of the bus would
+cost several times as much.
+"""
+
+ResponseRow = tuple[int, int, bytes]
+"""(token, ResponseStatus, body) of the response to one client request."""
+
+
 # --- between nodes: consensus -> (log_writer ->) transport -> the other node's transport -> its consensus ------------
 # The network may lose, duplicate, delay and reorder all of them; Raft tolerates that.
 
@@ -377,7 +388,7 @@ class ReadAt(NamedTuple):
     """
 
     read_index: int
-    reads: tuple[tuple[int, bytes], ...]  # (token, query)
+    reads: tuple[RequestRow, ...]
     condition: bytes = b""  # for ReadInTerm: prepended to each result for the client to verify (wire.pack_condition)
     time_ms: int = 0  # the leader's current log time
 
@@ -509,21 +520,21 @@ class Propose(NamedTuple):
     Response: Responses, from the applier, or from consensus on rejection. If lost, the frontend responds with UNKNOWN.
     """
 
-    proposals: tuple[tuple[int, bytes], ...]  # (token, command)
+    proposals: tuple[RequestRow, ...]
     level: int = LEVEL_1  # the feature level that they need
 
 
 class Read(NamedTuple):
     """applier, frontend -> consensus: serve these linearizable reads. Responses and loss are as for Propose."""
 
-    reads: tuple[tuple[int, bytes], ...]  # (token, query)
+    reads: tuple[RequestRow, ...]
 
 
 class ReadInTerm(NamedTuple):
     """frontend -> consensus: the same as Read, but without a round of heartbeats. The client checks the leader's term
     with another voter itself (`zraft.client.core.term_check`). Responses and loss are as for Propose."""
 
-    reads: tuple[tuple[int, bytes], ...]
+    reads: tuple[RequestRow, ...]
 
 
 class TermRequest(NamedTuple):
@@ -539,7 +550,7 @@ class Watch(NamedTuple):
     `leader`. Responses and loss are as for Propose.
     """
 
-    watches: tuple[tuple[int, bytes], ...]  # (token, query)
+    watches: tuple[RequestRow, ...]
     leader: str = ""
 
 
@@ -592,7 +603,7 @@ class Responses(NamedTuple):
     The body of NOT_LEADER is the leader's client address, or empty if unknown.
     """
 
-    responses: tuple[tuple[int, int, bytes], ...]  # (token, ResponseStatus, body)
+    responses: tuple[ResponseRow, ...]
 
 
 class StatusRequest(NamedTuple):

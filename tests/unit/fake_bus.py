@@ -160,8 +160,14 @@ def killed_at_each_point(begin, act):
     raise AssertionError("the action did not finish within 100 kill points")
 
 
+def deliver(actor, sender, message):
+    """Give an actor one message from the current incarnation of `sender`, without ending the batch."""
+    context = actor.context
+    context.deliver(actor, (sender, context.neighbours.get(sender, 0), context.incarnation, message))
+
+
 def run_batch(actor, *messages):
     """Run one batch: handle these (sender, message) pairs, then end the batch."""
     for sender, message in messages:
-        actor.receive(sender, message)
+        deliver(actor, sender, message)
     actor.end_batch()

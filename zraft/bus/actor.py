@@ -52,7 +52,7 @@ class Actor:
     """The base class of actors. It dispatches messages by type through `handlers`.
 
     A factory creates each incarnation from a Context. After `on_start`, the actor handles batches of messages
-    (`receive`) and network frames (`receive_frames`). Each batch ends with `end_batch`, where the actor sends one
+    (`handlers`) and network frames (`receive_frames`). Each batch ends with `end_batch`, where the actor sends one
     combined message per destination. An exception ends the incarnation, and the supervisor starts the next one.
     """
 
@@ -65,10 +65,6 @@ class Actor:
 
     def on_start(self) -> None:
         """Called once, before the first message. The actor may send messages from this point on."""
-
-    def receive(self, sender: str, message: Any) -> None:
-        """Handle a message from the current incarnation of another actor."""
-        self.handlers[type(message)](sender, message)
 
     def receive_frames(self, port: str, frames: list[Any]) -> None:
         """Handle the frames that were received by one of this actor's ports."""

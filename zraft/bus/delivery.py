@@ -75,7 +75,7 @@ class Incarnation:
             return
         if incarnation > known:
             self._learn_incarnation(actor, sender, incarnation)
-        actor.handlers[kind](sender, message)  # `Actor.receive`, inlined for speed
+        actor.handlers[kind](sender, message)
 
     def _learn_incarnation(self, actor: Actor, name: str, incarnation: int) -> None:
         """Record another actor's new incarnation, reported by the supervisor or seen in a message from that actor."""

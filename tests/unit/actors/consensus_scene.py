@@ -2,7 +2,7 @@
 
 import json
 
-from tests.unit.fake_bus import Clock, FakeContext
+from tests.unit.fake_bus import Clock, FakeContext, deliver
 from zraft.actors.consensus.actor import Consensus
 from zraft.messages import (
     Append,
@@ -75,7 +75,7 @@ class Scene:
 
     def say(self, sender, *messages):
         for message in messages:
-            self.actor.receive(sender, message)
+            deliver(self.actor, sender, message)
         self.actor.end_batch()
 
     def peers_say(self, *messages):

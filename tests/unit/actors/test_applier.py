@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.fake_bus import FakeContext, run_batch
+from tests.unit.fake_bus import FakeContext, deliver, run_batch
 from zraft.actors.applier.actor import ANNOUNCED_RUNS, Applier
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.errors import ImpossibleState
@@ -92,7 +92,7 @@ def test_a_malformed_command_gets_an_error_result(scene):
 def test_a_gap_or_a_repeated_entry_violates_an_invariant(scene, first):
     scene.say(entries(1, None, None))
     with pytest.raises(ImpossibleState, match=f"first_index={first}, last_applied=2"):
-        scene.actor.receive("consensus", entries(first, None))
+        deliver(scene.actor, "consensus", entries(first, None))
 
 
 def test_progress_is_reported_after_half_a_window(scene):
@@ -137,7 +137,7 @@ def test_recover_drops_pending_reads(scene):
 
 
 def test_an_unrelated_restart_keeps_pending_reads(scene):
-    scene.actor.receive("consensus", ReadAt(1, ((70, GET_K),)))
+    deliver(scene.actor, "consensus", ReadAt(1, ((70, GET_K),)))
     scene.actor.on_neighbour_restarted("transport")
     assert scene.say(entries(1, None))[0][0] == "frontend"
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.fake_bus import FakeContext, FakePort
+from tests.unit.fake_bus import FakeContext, FakePort, deliver
 from tests.wording import mentions
 from zraft.actors.authenticator import RELOAD_INTERVAL_MS, Authenticator
 from zraft.auth import directory as keys
@@ -70,7 +70,7 @@ def test_an_access_list_change_takes_effect_within_two_seconds(scene):
 def test_a_reload_applies_the_access_list_at_once(scene):
     scene.sent_lists()
     keys.add(scene.directory, "web", Role.READ)
-    scene.actor.receive("supervisor", Reconfigure(1 << 30, False))
+    deliver(scene.actor, "supervisor", Reconfigure(1 << 30, False))
     assert scene.sent_lists() == [[NODE, "admin", "web"]]
 
 

@@ -15,6 +15,7 @@ from tests.unit.actors.consensus_scene import (
     propose,
     stored,
 )
+from tests.unit.fake_bus import deliver
 from zraft.messages import (
     Appended,
     AppendEntries,
@@ -281,7 +282,7 @@ def test_peer_messages_are_handled_before_the_tick():
     scene.taken()
     for _ in range(60):
         scene.clock.now_ms += 12
-        scene.actor.receive("election_timer", Tick(scene.clock.now_ms))
+        deliver(scene.actor, "election_timer", Tick(scene.clock.now_ms))
         scene.peers_say(("n2", Heartbeat(5, 0, 0)))
     assert scene.raft.role is Role.FOLLOWER
     assert scene.raft.leader_id == "n2"
@@ -290,8 +291,8 @@ def test_peer_messages_are_handled_before_the_tick():
 def test_only_the_last_tick_of_a_batch_counts():
     scene = Scene(recovered=stored(2))
     scene.tick()
-    scene.actor.receive("election_timer", Tick(scene.clock.now_ms + 5))
-    scene.actor.receive("election_timer", Tick(scene.clock.now_ms + 9))
+    deliver(scene.actor, "election_timer", Tick(scene.clock.now_ms + 5))
+    deliver(scene.actor, "election_timer", Tick(scene.clock.now_ms + 9))
     scene.actor.end_batch()
     assert scene.raft.now_ms == scene.clock.now_ms + 9
 

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.actors.consensus_scene import NO_SNAPSHOT, Scene, applied_response, members, progress, propose, stored
+from tests.unit.fake_bus import deliver
 from tests.wording import facts
 from zraft.errors import DataDamaged, NodeMustStop
 from zraft.messages import (
@@ -131,8 +132,8 @@ def test_a_superseded_applier_response_releases_no_entries():
 
 def test_an_applier_response_in_the_same_batch_as_a_new_snapshot_is_stale(scene):
     scene.restarted("applier")
-    scene.actor.receive("snapshot_writer", saved(100, "n2"))
-    scene.actor.receive("applier", applied_response(100))
+    deliver(scene.actor, "snapshot_writer", saved(100, "n2"))
+    deliver(scene.actor, "applier", applied_response(100))
     scene.actor.end_batch()
     assert scene.context.taken_for("applier") == [Recover(), RestoreSnapshot(100)]
     assert replicate(scene) == []

@@ -1,6 +1,6 @@
 """The election timer ticks at the requested interval once consensus has armed it."""
 
-from tests.unit.fake_bus import Clock, FakeContext
+from tests.unit.fake_bus import Clock, FakeContext, deliver
 from zraft.actors.election_timer import ElectionTimer
 from zraft.messages import Arm, CpuSample, Tick
 
@@ -27,14 +27,14 @@ def test_an_unarmed_timer_never_wakes():
 def test_an_armed_timer_ticks_immediately_and_then_periodically():
     scene = Scene()
     began_ms = scene.clock.now_ms
-    scene.actor.receive("consensus", Arm(12))
+    deliver(scene.actor, "consensus", Arm(12))
     ticks = [scene.wake() for _ in range(3)]
     assert ticks == [[("consensus", Tick(began_ms + 12 * number))] for number in range(3)]
 
 
 def test_missed_ticks_are_coalesced():
     scene = Scene()
-    scene.actor.receive("consensus", Arm(12))
+    deliver(scene.actor, "consensus", Arm(12))
     scene.wake()
     assert scene.wake(late_ms=500) == [("consensus", Tick(scene.clock.now_ms))]
     assert scene.actor.wakeup_ms == scene.clock.now_ms + 12
@@ -42,17 +42,17 @@ def test_missed_ticks_are_coalesced():
 
 def test_a_consensus_restart_disarms_the_timer():
     scene = Scene()
-    scene.actor.receive("consensus", Arm(12))
+    deliver(scene.actor, "consensus", Arm(12))
     scene.actor.on_neighbour_restarted("consensus")
     assert scene.actor.wakeup_ms is None
-    scene.actor.receive("consensus", Arm(30))
+    deliver(scene.actor, "consensus", Arm(30))
     scene.wake()
     assert scene.actor.wakeup_ms == scene.clock.now_ms + 30
 
 
 def test_an_unrelated_restart_keeps_the_timer_running():
     scene = Scene()
-    scene.actor.receive("consensus", Arm(12))
+    deliver(scene.actor, "consensus", Arm(12))
     scene.actor.on_neighbour_restarted("log_writer")
     assert scene.wake()
 
@@ -60,7 +60,7 @@ def test_an_unrelated_restart_keeps_the_timer_running():
 def test_a_cpu_limit_shows_in_the_samples_even_if_every_tick_is_on_time():
     scene = Scene()
     scene.actor = ElectionTimer(scene.context, cpu_ms=lambda: scene.clock.now_ms // 10)
-    scene.actor.receive("consensus", Arm(100))
+    deliver(scene.actor, "consensus", Arm(100))
     samples = []
     while len(samples) < 20:
         into_period_ms = scene.actor.wakeup_ms % 100  # the process runs for the first 10 ms of each 100

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from tests.unit.actors.log_writer_scene import BROKEN, FULL, Scene, append, written
-from tests.unit.fake_bus import killed_at_each_point
+from tests.unit.fake_bus import deliver, killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS, TAIL_ENTRIES
 from zraft.bus.delivery import FATAL_ERRORS
@@ -75,8 +75,8 @@ def test_a_large_backlog_is_split_into_separately_acknowledged_writes(monkeypatc
 def test_remaining_appends_wait_if_the_disk_fills_between_writes(monkeypatch):
     monkeypatch.setattr(module, "MAX_WRITE_BYTES", 1)
     scene = Scene()
-    scene.actor.receive("consensus", append(1, 1))
-    scene.actor.receive("consensus", append(2, 2))
+    deliver(scene.actor, "consensus", append(1, 1))
+    deliver(scene.actor, "consensus", append(2, 2))
 
     def before(operation, path):
         if operation == "write" and any(b"entries 1" in inode.view for inode in scene.disk.names.values()):
@@ -117,7 +117,7 @@ def test_an_overlapping_batch_replaces_the_rest(scene):
 
 def test_the_fence_discards_appends_of_a_previous_consensus(scene):
     """Otherwise a crashed incarnation's vote could be sent after its successor has loaded the older term."""
-    scene.actor.receive("consensus", append(1, 1, hard_state=(9, "n3"), responses=(("n3", 0, b"vote of term 9"),)))
+    deliver(scene.actor, "consensus", append(1, 1, hard_state=(9, "n3"), responses=(("n3", 0, b"vote of term 9"),)))
     scene.actor.on_neighbour_restarted("consensus")
     sent = scene.say(Recover())
     assert sent == [("consensus", Recovered(0, "", True, (0, 0), 0, (), (), (), 0, 77))]
@@ -136,7 +136,7 @@ def test_the_fence_discards_appends_blocked_by_a_full_disk(scene):
 
 
 def test_an_unrelated_restart_keeps_pending_appends(scene):
-    scene.actor.receive("consensus", append(1, 1))
+    deliver(scene.actor, "consensus", append(1, 1))
     scene.actor.on_neighbour_restarted("transport")
     assert scene.say() == [("consensus", Appended(1))]
 
@@ -215,7 +215,7 @@ def test_the_tail_ends_with_the_last_entry_however_long_the_log_is(scene):
 @pytest.mark.slow
 def test_the_tail_of_large_entries_is_bounded(scene):
     for index in range(1, 30):
-        scene.actor.receive("consensus", Append(index, (), ((index, 1, 1, bytes(1_000_000), False),), (), ()))
+        deliver(scene.actor, "consensus", Append(index, (), ((index, 1, 1, bytes(1_000_000), False),), (), ()))
     scene.say()
     answer = scene.recover()
     assert answer.tail[-1][0] == 29

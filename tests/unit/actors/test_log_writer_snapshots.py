@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.actors.log_writer_scene import BROKEN, FULL, Scene, append, written
-from tests.unit.fake_bus import killed_at_each_point
+from tests.unit.fake_bus import deliver, killed_at_each_point
 from zraft.actors import log_writer as module
 from zraft.actors.log_writer import RETRY_FULL_DISK_MS
 from zraft.errors import StorageError
@@ -124,7 +124,7 @@ def test_segments_are_removed_only_after_responses_are_sent(scene):
             unlinked.append(len(scene.context.sent))
 
     scene.disk.before = before
-    scene.actor.receive("consensus", CompactLog(15))
+    deliver(scene.actor, "consensus", CompactLog(15))
     for index in range(21, 24):
         unlinked.clear()
         sent = scene.say(large(index, responses=(("n2", 0, b"reply"),)))

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.actors.simulated import NEVER_MS, Scene, ScriptedClient, actor, process_of
+from tests.unit.fake_bus import deliver
 from zraft.actors.applier import snapshot_taker
 from zraft.actors.applier.snapshot_policy import SnapshotPolicy
 from zraft.client import requests
@@ -103,7 +104,7 @@ def test_a_reload_switches_between_a_configured_quota_and_that_of_the_volume(mon
         (Reconfigure(50 * MIB, False), 50 * MIB),
         (Reconfigure(MEMORY_QUOTA_BYTES, True), QUOTA_BYTES),
     ):
-        actor(scene.pick("leader"), "consensus").receive("supervisor", message)
+        deliver(actor(scene.pick("leader"), "consensus"), "supervisor", message)
         scene.run_for(700)  # longer than the interval at which the volume is measured
         assert scene.quota_bytes == expected
 

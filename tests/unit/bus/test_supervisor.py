@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.fake_bus import Clock, FakeContext
+from tests.unit.fake_bus import Clock, FakeContext, deliver
 from zraft.bus.supervisor import DEATHS_WINDOW_MS, HAND_OVER_MS, MAX_DEATHS, STOP_HOSTS_MS, Supervisor
 from zraft.bus.watchdog import MIN_STALL_MS, PROBE_INTERVAL_MS
 from zraft.messages import (
@@ -46,7 +46,7 @@ class Scene:
         self.supervisor.on_start()
 
     def say(self, sender, message):
-        self.supervisor.receive(sender, message)
+        deliver(self.supervisor, sender, message)
         self.supervisor.end_batch()
         return self.context.taken()
 
