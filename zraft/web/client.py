@@ -11,14 +11,12 @@ from typing import Any
 from zraft.client import requests
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import At, Step
-from zraft.protocol.kinds import RequestKind
+from zraft.protocol.kinds import Effect
 
 STATUS_SECONDS = 2.5
 """A node waits up to 2 s for a stalled actor before it responds without that actor's fields."""
 OWN_READ_SECONDS = 3.0
 """A read that no node has counted after this time probably failed, and must not cancel out other clients' reads."""
-
-_READS = (RequestKind.READ, RequestKind.READ_IN_TERM, RequestKind.READ_HERE)
 
 
 class ConsoleClient(AsyncClient):
@@ -43,6 +41,6 @@ class ConsoleClient(AsyncClient):
     def _answer(self, step: Step, deadline: float, loop: asyncio.AbstractEventLoop) -> Coroutine[Any, Any, Any]:
         for part in step if isinstance(step, list) else [step]:
             request = part.request if isinstance(part, At) else part
-            if isinstance(request, requests.Request) and request.kind in _READS:
+            if isinstance(request, requests.Request) and request.kind.effect is Effect.READ:
                 self._read_times.append(time.monotonic())
         return super()._answer(step, deadline, loop)

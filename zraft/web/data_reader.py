@@ -9,11 +9,12 @@ from typing import Any, NamedTuple, TypeVar, cast
 from zraft.client import leases, txn
 from zraft.client.aio import AsyncClient
 from zraft.client.operations import OPERATIONS, At, Step, Steps
-from zraft.client.requests import READ_HERE, Request, query
+from zraft.client.requests import Request, query
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import Unsupported
 from zraft.protocol.codec import Query
 from zraft.protocol.key_layout import name_of
+from zraft.protocol.kinds import RequestKind
 from zraft.recipes.acquisition import READER
 
 PAGE_ROWS = 50
@@ -146,6 +147,6 @@ class Reader:
 
     async def _query(self, requests: list[Request]) -> list[Any]:
         if self._endpoint:
-            local = [At(self._endpoint, request._replace(kind=READ_HERE)) for request in requests]
+            local = [At(self._endpoint, request._replace(kind=RequestKind.READ_HERE)) for request in requests]
             return await asyncio.gather(*(send(self._client, step) for step in local))
         return list(await send(self._client, requests, LINEARIZABLE_SECONDS))

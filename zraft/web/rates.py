@@ -8,11 +8,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from zraft.bus.latencies import BOUNDS_MS
+from zraft.protocol.kinds import Effect, RequestKind
 
 Status = Mapping[str, Any]
 
-_WRITES = ("write", "command")
-_READS = ("read", "read_in_term", "read_here")
+_WRITES = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.WRITE]
+_READS = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.READ]
 _SUCCESS = ("ok", "in_term")  # redirects and rejections are not throughput
 
 

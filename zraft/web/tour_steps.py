@@ -11,8 +11,9 @@ from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from zraft.client.operations import At
-from zraft.client.requests import READ_HERE, Request, get_value
+from zraft.client.requests import Request, get_value
 from zraft.errors import OutcomeUnknown, Unavailable
+from zraft.protocol.kinds import RequestKind
 from zraft.web.data_reader import send
 from zraft.web.tour_experiment import WAIT_SECONDS, Experiment, StepFailed, leader_of, voters_of
 
@@ -139,7 +140,10 @@ async def _repair(experiment: Experiment) -> None:
     experiment.report(
         f"Healed the partition. {old} has applied the log of {leader} up to {nodes[old]['last_applied']}."
     )
-    if await send(experiment.client, At(nodes[old]["endpoint"], get_value(key)._replace(kind=READ_HERE))) is not None:
+    if (
+        await send(experiment.client, At(nodes[old]["endpoint"], get_value(key)._replace(kind=RequestKind.READ_HERE)))
+        is not None
+    ):
         raise StepFailed(f"{key} was committed; the partition may have been healed during the step")
     experiment.report(f"Its uncommitted entry {index} was discarded: {key} does not exist on {old}.")
 

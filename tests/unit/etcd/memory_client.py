@@ -9,12 +9,13 @@ import time
 from zraft import AsyncClient
 from zraft.client.event_loop import AsyncResponse
 from zraft.client.operations import At, Survey
-from zraft.client.requests import COMMAND, READ, READ_HERE, WATCH, WRITE, Request, refusal
+from zraft.client.requests import Request, refusal
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.members import MemberDirectory
 from zraft.etcd.store import GatewayStore
 from zraft.protocol.codec import Op, decode_result, encode_command
+from zraft.protocol.kinds import RequestKind
 from zraft.protocol.levels import HIGHEST_LEVEL
 from zraft.statemachine.machine import StateMachine
 
@@ -58,13 +59,13 @@ class MemoryClient(AsyncClient):
                 }
             ]
         assert isinstance(step, Request) and not isinstance(step, At)
-        if step.kind in (WRITE, COMMAND):
+        if step.kind in (RequestKind.WRITE, RequestKind.COMMAND):
             self.number += 1
             result = decode_result(
                 self.apply(encode_command(self.session, self.number, self.number - 1, step.op, *step.arguments))
             )
         else:
-            assert step.kind in (READ, READ_HERE, WATCH)
+            assert step.kind in (RequestKind.READ, RequestKind.READ_HERE, RequestKind.WATCH)
             result = decode_result(self.machine.query(step.body, now_ms()))
         if result[0] == 0:
             return step.convert(result)
@@ -80,15 +81,15 @@ class MemoryClient(AsyncClient):
         return response
 
     def race(self, response, question, deadline=math.inf):
-        """Answer a READ immediately, and a watch when it has changes."""
+        """Respond to a read immediately, and a watch when it has changes."""
 
         async def answer():
             while response.result is None:
                 try:
                     batch = await self._answer(question)
                 except ZraftError as error:
-                    return response.complete(None, error) if question.kind == WATCH else None
-                if batch.changes or question.kind == READ:
+                    return response.complete(None, error) if question.kind == RequestKind.WATCH else None
+                if batch.changes or question.kind == RequestKind.READ:
                     return response.complete(batch, None)
                 await asyncio.sleep(0.02)
                 self.machine.skip(self.machine.last_applied + 1, now_ms())  # lets leases expire

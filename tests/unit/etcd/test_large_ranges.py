@@ -6,10 +6,10 @@ import pytest
 
 from tests.unit.etcd.memory_client import MemoryClient, api_of
 from zraft.client import pages
-from zraft.client.requests import READ
 from zraft.etcd import reader
 from zraft.etcd.errors import Compacted, EtcdError
 from zraft.etcd.rpc_pb2 import RangeRequest
+from zraft.protocol.kinds import RequestKind
 
 KEYS = [b"k%d" % number for number in range(10)]
 
@@ -26,7 +26,7 @@ class BusyClient(MemoryClient):
 
     async def _answer(self, step, *_):
         answer = await super()._answer(step)
-        if self.compacts and step.kind == READ:
+        if self.compacts and step.kind == RequestKind.READ:
             compacts, *self.compacts = self.compacts
             revision = await self.set(KEYS[0], b"new")
             await self.set(KEYS[-1], b"new")

@@ -18,6 +18,7 @@ from zraft.cli.shared.output import align, escape_lines
 from zraft.cli.shared.program import SECONDS, WholeNumber
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.diagnosis import diagnose
+from zraft.protocol.kinds import Effect, RequestKind
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
@@ -26,8 +27,8 @@ if IS_UNIX:
 
 Status = Mapping[str, Any]
 
-WRITES = ("write", "command")
-READS = ("read", "read_in_term", "read_here")
+WRITES = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.WRITE]
+READS = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.READ]
 CLEAR = "\x1b[H\x1b[J"
 COLUMNS = ("NODE", "ROLE", "WRITES/s", "READS/s", "p99 ms", "SYNC ms", "WAITING", "BEHIND", "RESTARTS")
 
