@@ -50,7 +50,7 @@ def main(rounds: int, seconds: float, connections: int) -> None:
             store.fill()
             store.client_options["connections"] = connections
         for store in interleaved(stores, rounds):
-            for operation in store.operations:
+            for operation in ("put", "get"):
                 cell = Cell(operation, connections, seconds / 5, seconds)
                 results.add((operation, store.name), undisturbed(sample, store, cell))
     click.echo(results.table())

@@ -26,10 +26,6 @@ class Store(SyncObj):
     def put(self, key: str, value: bytes) -> None:
         self.values[key] = value
 
-    @replicated
-    def get(self, key: str) -> bytes | None:
-        return self.values.get(key)
-
 
 def sync_before_acknowledging() -> None:
     """Patch PySyncObj to sync its journal before acknowledging entries.
@@ -61,10 +57,10 @@ def sync_before_acknowledging() -> None:
 
 
 class Loader:
-    """Keeps a number of operations in flight. Its callbacks run in the node's own thread."""
+    """Keeps a number of puts in flight. Its callbacks run in the node's own thread."""
 
-    def __init__(self, store: Store, plan: dict[str, Any], operation: str, keys: range | None) -> None:
-        self.store, self.plan, self.operation = store, plan, operation
+    def __init__(self, store: Store, plan: dict[str, Any], keys: range | None) -> None:
+        self.store, self.plan = store, plan
         self.to_fill = iter(keys) if keys is not None else None
         self.value = os.urandom(plan["value_bytes"])
         self.latencies: list[float] = []
@@ -108,11 +104,7 @@ class Loader:
                 self.latencies.append((now - began) * 1e6)
             self.begin()
 
-        name = f"bench/{key:010d}"
-        if self.operation == "get":
-            self.store.get(name, callback=on_done)
-        else:
-            self.store.put(name, self.value, callback=on_done)
+        self.store.put(f"bench/{key:010d}", self.value, callback=on_done)
 
 
 def handle(store: Store, plan: dict[str, Any], request: dict[str, Any]) -> dict[str, Any]:
@@ -121,15 +113,13 @@ def handle(store: Store, plan: dict[str, Any], request: dict[str, Any]) -> dict[
         leader = store._getLeader()
         return {"leader": str(leader), "is_ready": store.isReady(), "leads": str(leader) == plan["address"]}
     if do == "fill":
-        return Loader(store, plan, "put", range(plan["keys"])).run(request["in_flight"], 0.0, 0.0)
-    loader = Loader(store, plan, request.pop("operation"), None)
-    return loader.run(**request)
+        return Loader(store, plan, range(plan["keys"])).run(request["in_flight"], 0.0, 0.0)
+    return Loader(store, plan, None).run(request["in_flight"], request["warm_up_s"], request["duration_s"])
 
 
 def main() -> None:
     plan = json.loads(sys.argv[1])
-    if plan["is_synced"]:
-        sync_before_acknowledging()
+    sync_before_acknowledging()
     store = Store(plan["address"], plan["partners"], SyncObjConf(**plan["settings"]))
     for line in sys.stdin:
         print(json.dumps(handle(store, plan, json.loads(line))), flush=True)

@@ -32,17 +32,11 @@ class Peer:
     """A store that runs on loopback. The constructor raises NotInstalled if a required program is missing."""
 
     name = ""
-    about = ""
-    """The setup and its caveats, printed with the results."""
-    operations: tuple[str, ...] = ("put", "get")
 
     def __init__(self) -> None:
         self.keys = KEYS
         self.directory = Path()
         self.processes: list[subprocess.Popen[str]] = []
-
-    def version(self) -> str:
-        raise NotImplementedError
 
     def start(self) -> None:
         """Start an empty store and wait until it is ready. Call `stop` afterwards, even if this fails."""

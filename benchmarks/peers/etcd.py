@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import urllib.request
 from base64 import b64encode
 from collections.abc import Callable
@@ -23,7 +22,6 @@ class Etcd(Peer):
     """The client has one connection, to the leader."""
 
     name = "etcd"
-    about = "3 members, defaults; one client process in Go with one connection to the leader"
     election_timeout_ms = (1000, 2000)  # etcd randomizes between its setting and twice that
     heartbeat_ms = 100
 
@@ -37,9 +35,6 @@ class Etcd(Peer):
         go = need("go", "golang-go golang-etcd-server-dev")
         # Debian's packages of Go libraries need a GOPATH.
         self._loader = build([go, "build", "-o", target, *sources], newest, target, GO111MODULE="off", GOPATH=GOPATH)
-
-    def version(self) -> str:
-        return subprocess.check_output([self._etcd, "--version"], text=True).splitlines()[0]
 
     def launch(self) -> None:
         ports = free_ports(6)

@@ -7,7 +7,6 @@ from contextlib import ExitStack
 
 import trustme
 
-import zraft
 from peers import eventually, free_ports
 from peers.etcd import Etcd
 from zraft.testing import Cluster
@@ -17,15 +16,11 @@ class Gateway(Etcd):
     """The gateway is the only entry in `processes`."""
 
     name = "gateway"
-    about = "3 nodes and one gateway, defaults; one client process in Go"
     scheme = "http"
 
     def __init__(self) -> None:
         super().__init__()
         self._cleanup = ExitStack()
-
-    def version(self) -> str:
-        return str(zraft.__version__)
 
     def launch(self, *options: str) -> None:
         self._cluster = self._cleanup.enter_context(Cluster(3, self.directory, chaos=False))

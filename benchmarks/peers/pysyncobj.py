@@ -6,7 +6,6 @@ syncs its journal and sends a batch every 100 ms.
 
 from __future__ import annotations
 
-import importlib.metadata
 import json
 import subprocess
 import sys
@@ -14,31 +13,19 @@ from typing import Any
 
 from workload import VALUE_BYTES, Cell, Loaded
 
-from peers import HERE, NotInstalled, Peer, eventually, free_ports
+from peers import HERE, Peer, eventually, free_ports, need_module
 
 NODES = 3
 
 
 class Synced(Peer):
-    """PySyncObj patched to sync its journal before acknowledging, with a batch every 10 ms.
-
-    Reads go through the log, which is its only way to make them linearizable.
-    """
+    """PySyncObj patched to sync its journal before acknowledging, with a batch every 10 ms."""
 
     name = "pysyncobj-synced"
-    about = "3 nodes, batches of 10 ms, patched to sync its journal; the load comes from within the leader"
-    settings: dict[str, Any] = {"appendEntriesPeriod": 0.01, "autoTickPeriod": 0.005}
-    is_synced = True
 
     def __init__(self) -> None:
         super().__init__()
-        try:
-            self._version = importlib.metadata.version("pysyncobj")
-        except importlib.metadata.PackageNotFoundError:
-            raise NotInstalled("pip install pysyncobj, into the virtualenv that runs this") from None
-
-    def version(self) -> str:
-        return f"pysyncobj {self._version}"
+        need_module("pysyncobj")
 
     def launch(self) -> None:
         addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES)]
@@ -46,13 +33,13 @@ class Synced(Peer):
             plan = {
                 "address": address,
                 "partners": [other for other in addresses if other != address],
-                "is_synced": self.is_synced,
                 "keys": self.keys,
                 "value_bytes": VALUE_BYTES,
                 "settings": {
                     "journalFile": str(self.directory / f"{number}.journal"),
                     "fullDumpFile": str(self.directory / f"{number}.dump"),
-                    **self.settings,
+                    "appendEntriesPeriod": 0.01,
+                    "autoTickPeriod": 0.005,
                 },
             }
             program = HERE / "loadgen" / "pysyncobj_node.py"
@@ -81,14 +68,6 @@ class Synced(Peer):
         for process in processes:
             if process.stdout is not None:
                 process.stdout.close()
-
-
-class Unsynced(Synced):
-    name = "pysyncobj"
-    about = "3 nodes, defaults: a batch every 100 ms, a journal that is never synced; the load comes from the leader"
-    operations = ("put",)
-    settings: dict[str, Any] = {}
-    is_synced = False
 
 
 def _call(process: subprocess.Popen[str], request: dict[str, Any]) -> dict[str, Any]:

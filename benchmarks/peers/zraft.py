@@ -6,30 +6,24 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
-from workload import VALUE_BYTES, Cell, Loaded
+from workload import VALUE_BYTES
 
 import zraft
 from peers import Peer
-from zraft.bench.load import Outcome
 from zraft.bench.run import LEAD_SECONDS, Clients, Workload
-from zraft.node.profiling.histogram import Histogram
 from zraft.testing import Cluster
 
 
 class Zraft(Peer):
-    """The load comes from a client process of zraft-bench."""
+    """A client process of zraft-bench fills it. Each benchmark brings its own load."""
 
     name = "zraft"
-    about = "3 nodes, defaults; one client process in Python with one connection"
     election_timeout_ms = (150, 300)
     heartbeat_ms = 50
 
     def __init__(self) -> None:
         super().__init__()
         self._cleanup = ExitStack()
-
-    def version(self) -> str:
-        return str(zraft.__version__)
 
     def launch(self) -> None:
         timeouts = {"election_timeout_ms": list(self.election_timeout_ms), "heartbeat_ms": self.heartbeat_ms}
@@ -66,24 +60,10 @@ class Zraft(Peer):
         return [node.pid for node in self.cluster.nodes.values() if node.pid is not None]
 
     def fill(self) -> None:
-        self._load(Cell("put", 1, 0.0, 0.0), fill=True)
-
-    def load(self, cell: Cell) -> Loaded:
-        outcome = self._load(cell, fill=False)
-        histogram: Histogram = outcome.latencies[cell.operation]
-        p50, p99, p999 = map(histogram.quantile_us, (0.5, 0.99, 0.999))
-        errors = sum(outcome.errors.values())
-        rate = outcome.completed / cell.duration_s
-        return Loaded(rate, p50, p99, p999, histogram.max_us, errors, outcome.answered, outcome.cpu_s)
-
-    def _load(self, cell: Cell, fill: bool) -> Outcome:
-        put_share = float(cell.operation == "put")
-        workload = Workload(
-            cell.operation, put_share, cell.in_flight, 1, 0.0, self.keys, VALUE_BYTES, cell.duration_s, cell.warm_up_s
-        )
-        with Clients(workload.plans(self.cluster.endpoints, time.time_ns(), fill)) as clients:
+        workload = Workload("put", 1.0, 1, 1, 0.0, self.keys, VALUE_BYTES, 0.0, 0.0)
+        with Clients(workload.plans(self.cluster.endpoints, time.time_ns(), True)) as clients:
             clients.begin(time.monotonic() + LEAD_SECONDS)
-            return clients.results()
+            clients.results()
 
     def stop(self) -> None:
         self._cleanup.close()

@@ -1,4 +1,4 @@
-"""benchmarks/run.py stops its servers and deletes their data when it is terminated."""
+"""A benchmark stops its servers and deletes their data when it is terminated."""
 
 import os
 import signal
@@ -12,7 +12,7 @@ import pytest
 BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
 RUN_FAKE_STORE = """
 import signal, sys
-import machine, peers, run
+import click, peers, rounds
 
 phase = sys.argv.pop(1)
 
@@ -21,9 +21,7 @@ def reach(name):
         signal.raise_signal(signal.SIGTERM)
 
 class Fake(peers.Peer):
-    name, operations = "fake", ()
-    def version(self):
-        return "1"
+    name = "fake"
     def launch(self):
         print(self.spawn(["sleep", "60"], "server").pid, flush=True)
         reach("launch")
@@ -33,15 +31,19 @@ class Fake(peers.Peer):
         reach("stop")
         super().stop()
 
-run.PEERS, machine.yardsticks = (Fake,), dict
-run.main()
+@click.command(cls=rounds.Benchmark)
+def main():
+    with rounds.running(store := Fake()):
+        store.fill()
+
+main()
 """
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks require Linux")
 @pytest.mark.parametrize("phase", ["launch", "fill", "stop"])
 def test_sigterm_stops_the_servers(tmp_path, phase):
-    command = [sys.executable, "-c", RUN_FAKE_STORE, phase, "--quick", "--output", tmp_path / "results.json"]
+    command = [sys.executable, "-c", RUN_FAKE_STORE, phase]
     environment = {**os.environ, "ZRAFT_BENCHMARKS_DIR": str(tmp_path)}
     done = subprocess.run(command, cwd=BENCHMARKS, env=environment, capture_output=True, text=True, timeout=60)
     assert done.stdout, done.stderr

@@ -299,7 +299,7 @@ def sources_in(directory):
 def test_benchmarks_have_no_import_cycles():
     sources = {path.removeprefix("benchmarks/"): source for path, source in sources_in("benchmarks").items()}
     imported = imported_modules(sources)
-    assert "workload" in imported["run"]
+    assert "workload" in imported["connections"]
     assert in_cycles(imported) == set()
 
 
