@@ -99,6 +99,8 @@ class LockLost(ZraftError):
 class LeaseNotFound(InvalidRequest):
     """The lease has expired, was revoked or never existed."""
 
+    lease = 0  # its id, if a node rejected it; the etcd gateway tells the puts of a transaction apart by it
+
 
 class LeaseExists(InvalidRequest):
     """The requested lease id is already in use."""

@@ -16,6 +16,7 @@ from zraft.client.txn import Comparison, Keys, Operation
 from zraft.client.values import KeyValue
 from zraft.client.writes import Fence, commit
 from zraft.errors import RevisionCompacted, Unavailable
+from zraft.protocol.rejections import reason_of, with_reason
 
 T = TypeVar("T")
 Bounds = tuple[bytes, bytes | None]
@@ -140,7 +141,7 @@ async def until_committed(
                     raise
             except Unavailable as error:
                 if is_retry:
-                    reason = f"transact: gave up after conflicts with other writers ({error}); nothing was written"
-                    raise type(error)(reason) from error
+                    text = f"transact: gave up after conflicts with other writers ({error}); nothing was written"
+                    raise with_reason(type(error)(text), reason_of(error)) from error
                 raise
             is_retry = True

@@ -25,6 +25,7 @@ from zraft.client.writes import Fence as Fence
 from zraft.client.writes import commit, commit_each, read_or_commit
 from zraft.errors import InvalidRequest, LeaseNotFound, LockLost, Unavailable, Unsupported
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
+from zraft.protocol.rejections import Reason, reason_of
 
 
 class At(NamedTuple):
@@ -245,7 +246,7 @@ class Operations:
         try:
             result = yield from commit("delete_prefix", txn.txn(then=[txn.delete(txn.prefix(prefix))]), fence)
         except InvalidRequest as error:
-            if "one command changes" not in str(error):  # replicated state, so the text never changes
+            if reason_of(error) is not Reason.TOO_MANY_CHANGES:
                 raise
             raise InvalidRequest(
                 f"delete_prefix: an atomic delete is limited to {MAX_CHANGED_KEYS} keys and {MAX_CHANGED_BYTES >> 20} "
@@ -664,7 +665,7 @@ class Operations:
         try:
             return int((yield requests.finalize_upgrade()))
         except InvalidRequest as error:
-            if "that this version knows" not in str(error):
+            if reason_of(error) is not Reason.UNKNOWN_MEMBERSHIP_CHANGE:
                 raise
             raise Unsupported("finalize upgrade: the leader runs an older version: upgrade all members first") from None
 
@@ -686,7 +687,7 @@ class Operations:
         try:
             yield requests.advance_revision(revision)
         except InvalidRequest as error:
-            if "that this version knows" not in str(error):
+            if reason_of(error) is not Reason.UNKNOWN_MEMBERSHIP_CHANGE:
                 raise
             raise Unsupported("advance revision: the leader runs an older version: upgrade all members first") from None
 

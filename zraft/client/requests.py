@@ -34,6 +34,7 @@ from zraft.protocol.command_schema import check_arguments
 from zraft.protocol.kinds import RequestKind
 from zraft.protocol.limits import MAX_BOUND_BYTES, MAX_KEY_BYTES, MAX_LARGE_VALUE_BYTES
 from zraft.protocol.query_schema import WatchDetails
+from zraft.protocol.rejections import Reason, classify, with_reason
 from zraft.protocol.wire.clients import unpack_chunk
 
 Data = bytes | str
@@ -98,8 +99,15 @@ def failure(request: Request, reason: str, may_be_applied: bool, closed: bool = 
     return Closed(text) if closed else Unavailable(text)
 
 
+def invalid(name: str, text: str) -> InvalidRequest:
+    """Return the error for a rejection by the schemas, whose texts are the same in a node and in the client."""
+    return with_reason(InvalidRequest(f"{name}: {text}"), classify(text))
+
+
 def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
     """Return the error for a result code that rejects the request, or None for any other code."""
+    if code == ResultCode.BAD_COMMAND:
+        return invalid(request.name, value)
     if code == ResultCode.FORGOTTEN:
         return Compacted(value) if request.kind == WATCH else RevisionCompacted(value)
     if code == ResultCode.FUTURE:
@@ -107,7 +115,9 @@ def refusal(request: Request, code: int, value: Any) -> ZraftError | None:
     if code == ResultCode.KEY_UNKNOWN:
         return KeyNotFound(f"{request.name}: key {value!r} does not exist, so its value or lease cannot be kept")
     if code == ResultCode.LEASE_UNKNOWN:
-        return LeaseNotFound(f"{request.name}: lease {value} has expired, was revoked or never existed")
+        error = LeaseNotFound(f"{request.name}: lease {value} has expired, was revoked or never existed")
+        error.lease = value
+        return error
     if code == ResultCode.LEASE_EXISTS:
         return LeaseExists(f"{request.name}: lease {value} already exists: choose another id, or omit it")
     return None
@@ -147,7 +157,7 @@ def _checked(what: str, data: Data, limit_bytes: int) -> bytes:
     elif not isinstance(data, bytes):
         raise TypeError(f"a {what} must be bytes or str, not {type(data).__name__}")
     if len(data) > limit_bytes:
-        raise InvalidRequest(f"{what} has {len(data)} bytes; the limit is {limit_bytes}")
+        raise with_reason(InvalidRequest(f"{what} has {len(data)} bytes; the limit is {limit_bytes}"), Reason.TOO_LARGE)
     return data
 
 
@@ -156,7 +166,7 @@ def command(name: str, op: Op, arguments: tuple[Any, ...], convert: Callable[[tu
     try:
         check_arguments(op, arguments)
     except CodecError as error:
-        raise InvalidRequest(f"{name}: {error}") from None
+        raise invalid(name, str(error)) from None
     return Request(name, COMMAND, convert, op=int(op), arguments=arguments)
 
 
@@ -165,7 +175,7 @@ def query(name: str, convert: Callable[[tuple[Any, ...]], Any], kind: Query, *ar
     try:
         return Request(name, READ, convert, encode_query(kind, *arguments))
     except CodecError as error:
-        raise InvalidRequest(f"{name}: {error}") from None
+        raise invalid(name, str(error)) from None
 
 
 # ---- writes ------------------------------------------------------------------------------------------------------

@@ -17,10 +17,9 @@ from zraft.client import txn
 from zraft.client.requests import READ, Data, Origin, Request, WatchFragment, watch
 from zraft.client.txn import Keys
 from zraft.client.values import Change, ChangeBatch
-from zraft.errors import Compacted, InvalidRequest, Unsupported, ZraftError
+from zraft.errors import Compacted, Unsupported, ZraftError
 from zraft.protocol.query_schema import WatchDetails
-
-_UNKNOWN_FIELD = "changes takes since"  # how a 0.2.0 node rejects `offset` and `established`
+from zraft.protocol.rejections import Reason, reason_of
 
 
 class WatchPosition:
@@ -67,7 +66,7 @@ class WatchPosition:
 
     def recovers_from(self, error: ZraftError) -> bool:
         """Adapt the next request to this error. Return False if no other request would succeed."""
-        if self._offset == 0 and isinstance(error, InvalidRequest) and _UNKNOWN_FIELD in str(error):
+        if self._offset == 0 and reason_of(error) is Reason.UNKNOWN_WATCH_FIELD:
             self._offset = None
             raise Compacted(self._compacted_since) from None
         if self._uses_basic_query or self._details is None:
@@ -116,7 +115,7 @@ class StreamPosition(WatchPosition):
         self._details = self._details._replace(established=self._is_supported)
 
     def recovers_from(self, error: ZraftError) -> bool:
-        if self._details.established and isinstance(error, InvalidRequest) and _UNKNOWN_FIELD in str(error):
+        if self._details.established and reason_of(error) is Reason.UNKNOWN_WATCH_FIELD:
             self._is_supported = False
             self.take(ChangeBatch([], self._next_since))  # lets the caller repeat a progress request, which also failed
             return True

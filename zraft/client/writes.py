@@ -18,13 +18,11 @@ from zraft.client.txn import Comparison, Held, Operation, Ttl, TxnResult
 from zraft.errors import InvalidRequest, LockLost, Unsupported, ZraftError
 from zraft.protocol.codec import Op, Query, ResultCode
 from zraft.protocol.query_schema import is_read_only
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.protocol.txn_schema import Put, Transaction, fields_of_transaction
 
 T = TypeVar("T")
 Steps = Generator[Request | list[Request], Any, T]
-
-NO_AUTO_REVOKE = "a grant takes 2 arguments"
-"""How nodes below feature level 3 reject that option. The text is replicated state, so it never changes."""
 
 
 class Fence(Protocol):
@@ -164,7 +162,7 @@ def _grant(name: str, ttls: Sequence[Ttl]) -> Steps[list[int]]:
     try:
         return (yield from _send([command(name, Op.GRANT, (0, int(ttl), True), itemgetter(1)) for ttl in ttls]))
     except InvalidRequest as error:
-        if NO_AUTO_REVOKE not in str(error):
+        if reason_of(error) is not Reason.NO_AUTO_REVOKE:
             raise
     return (yield from _send([command(name, Op.GRANT, (0, int(ttl)), itemgetter(1)) for ttl in ttls]))
 

@@ -11,6 +11,7 @@ from typing import TypeVar
 from zraft.client.aio import AsyncClient
 from zraft.client.core.route import REVOKED
 from zraft.errors import Closed, OutcomeUnknown, PermissionDenied, Unavailable
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import waiting_for
 
 T = TypeVar("T")
@@ -56,6 +57,6 @@ async def retrying(client: AsyncClient, deadline: Deadline, attempt: Callable[[]
         except (Unavailable, OutcomeUnknown) as error:
             if isinstance(error, Closed) or deadline.expired or sys.is_finalizing():
                 raise
-            if isinstance(error, Unavailable) and REVOKED in str(error):
+            if isinstance(error, Unavailable) and reason_of(error) is Reason.CREDENTIALS_REVOKED:
                 raise PermissionDenied(f"permission denied: {REVOKED}") from error
         await waiting_for(client).sleep(min(RETRY_SECONDS, deadline.remaining))

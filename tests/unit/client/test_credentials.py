@@ -15,6 +15,7 @@ from zraft.client.core.route import REVOKED
 from zraft.client.credentials import CredentialsFile, find_credentials
 from zraft.errors import ConfigError, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.protocol.permissions import NEEDS_LEVEL_3, Denied
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.protocol.wire.clients import ResponseStatus
 
 WHY = b"this needs the role write; web has the role read"
@@ -38,6 +39,7 @@ def test_a_forbidden_read_raises_permission_denied_with_the_reason():
     script.response(script.next_attempt(), ResponseStatus.FORBIDDEN, WHY)
     assert type(outcome.error) is PermissionDenied
     assert str(outcome.error) == f"get: {WHY.decode()}"
+    assert not reason_of(outcome.error).is_denial, "the frontend rejected it, not the state machine"
 
 
 def test_the_client_reconnects_after_a_denial_to_load_rotated_credentials():
@@ -112,6 +114,7 @@ def test_credentials_count_as_revoked_once_most_nodes_reject_them(rejecting, is_
             script.core.on_send_failed(outgoing, script.now, last_error)
     assert type(outcome.error) is Unavailable
     assert (REVOKED in str(outcome.error)) == is_revoked
+    assert (reason_of(outcome.error) is Reason.CREDENTIALS_REVOKED) == is_revoked
 
 
 def test_credentials_come_from_the_argument_or_the_environment(path, monkeypatch):

@@ -11,13 +11,10 @@ from math import inf
 from zraft.client.core.link import Call, Link
 from zraft.client.requests import COMMAND, failure
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, QuotaExceeded, Unsupported, ZraftError
-from zraft.protocol.permissions import NEEDS_LEVEL_3, PERMISSION_DENIED
+from zraft.protocol.rejections import Reason, classify, with_reason
 from zraft.protocol.wire.clients import ResponseStatus
 
 CLOSED = "this client is closed"
-
-UNKNOWN_TO_OLD_NODES = ("no request of kind ", "unknown query ")
-"""The prefixes of the messages with which a node rejects a request from a newer version."""
 
 EXPIRY_SECONDS = 0.01  # the resolution of deadlines; one scan per deadline would take quadratic time
 SHORTAGE_SECONDS = 2.0  # how long a client may need to find the leader once descriptors are free again
@@ -51,42 +48,45 @@ class Calls:
         if call.link is not None or call.earlier:
             call.withdraw()
 
-    def refuse(self, call: Call, text: str, endpoint: str = "", status: int = ResponseStatus.INVALID) -> None:
+    def reject(self, call: Call, text: str, endpoint: str = "", status: int = ResponseStatus.INVALID) -> None:
         """Fail a call that was rejected permanently as invalid, unauthorized or unsupported."""
+        reason = classify(text)
         if status == ResponseStatus.FORBIDDEN:
-            self._forbid(call, text)
+            self._forbid(call, text, reason)
             return
-        if text.startswith(UNKNOWN_TO_OLD_NODES):
+        if reason is Reason.UNKNOWN_REQUEST:
             text = f"{endpoint} runs an older version that does not support this request: upgrade it first"
         elif call.request.kind != COMMAND or status != ResponseStatus.REFUSED:
             self.end(call)
-            error = QuotaExceeded if text.startswith("quota exceeded") else InvalidRequest
-            if text.startswith(PERMISSION_DENIED):  # one command of a batch
+            error = QuotaExceeded if reason is Reason.QUOTA_EXCEEDED else InvalidRequest
+            if reason.is_denial:  # one command of a batch
                 error = PermissionDenied
-            call.on_done(None, error(f"{call.request.name}: {text}"))
+            call.on_done(None, with_reason(error(f"{call.request.name}: {text}"), reason))
             return
         call.attempts_in_doubt -= 1
         if call.attempts_in_doubt and call.request.kind == COMMAND:
             self.give_up(call, text)  # an earlier attempt may still take effect under another leader
             return
         self.end(call)
-        call.on_done(None, Unsupported(f"{call.request.name}: {text}"))
+        call.on_done(None, with_reason(Unsupported(f"{call.request.name}: {text}"), reason))
 
-    def _forbid(self, call: Call, text: str) -> None:
+    def _forbid(self, call: Call, text: str, reason: Reason) -> None:
         """Fail a call that the credentials do not allow. This attempt had no effect, but an earlier one may have."""
         call.attempts_in_doubt -= 1
-        if call.session is not None and text.startswith(PERMISSION_DENIED) and not text.endswith(NEEDS_LEVEL_3):
+        if call.session is not None and reason is Reason.DENIED:
             call.attempts_in_doubt = 0  # the session has cached this denial as the result of every attempt
         error = self.failure(call, text)
+        if type(error) is not OutcomeUnknown:
+            error = with_reason(PermissionDenied(f"{call.request.name}: {text}"), reason)
         self.end(call)
-        call.on_done(None, error if type(error) is OutcomeUnknown else PermissionDenied(f"{call.request.name}: {text}"))
+        call.on_done(None, error)
 
-    def give_up(self, call: Call, reason: str) -> None:
+    def give_up(self, call: Call, text: str, reason: Reason = Reason.OTHER) -> None:
         self.end(call)
-        call.on_done(None, self.failure(call, reason))
+        call.on_done(None, with_reason(self.failure(call, text), reason))
 
-    def failure(self, call: Call, reason: str) -> ZraftError:
-        return failure(call.request, reason, call.attempts_in_doubt > 0, self.closed == CLOSED)
+    def failure(self, call: Call, text: str) -> ZraftError:
+        return failure(call.request, text, call.attempts_in_doubt > 0, self.closed == CLOSED)
 
     def note_shortage(self, link: Link, last_error: str, now: float) -> None:
         """Blame the timeouts that follow on a lack of descriptors for `link`, rather than on its effects."""

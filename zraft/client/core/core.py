@@ -33,14 +33,14 @@ from zraft.client.core.cluster_check import ClusterCheck
 from zraft.client.core.discovery import ASK_ENDPOINTS, Discovery
 from zraft.client.core.link import REFUSED_GRACE_SECONDS, Call, Link, OnDone
 from zraft.client.core.outbox import Outgoing, RequestOutbox, number, split_request_id, split_results
-from zraft.client.core.route import Random, Route, last_error, timeout_reason
+from zraft.client.core.route import Random, Route, describe_timeout, last_error
 from zraft.client.core.session import RENEWAL_RESERVE, ClientSession
 from zraft.client.core.term_check import TermChecks
 from zraft.client.leases import KeptLeases
 from zraft.client.requests import CLOSE_SESSION, OPEN_SESSION, READ_HERE, Request, get_value, refusal
 from zraft.errors import InvalidRequest, ZraftError
 from zraft.protocol.codec import CodecError, ResultCode, decode_result
-from zraft.protocol.permissions import PERMISSION_DENIED
+from zraft.protocol.rejections import classify, reason_of, with_reason
 from zraft.protocol.wire.clients import ResponseStatus, unpack_responses
 from zraft.protocol.wire.values import WireError
 
@@ -314,7 +314,7 @@ class ClientCore:
         code = result[0]
         if code == ResultCode.BAD_COMMAND:
             text = str(result[1]) if len(result) > 1 else "unknown command"
-            self._calls.refuse(call, text, endpoint)
+            self._calls.reject(call, text, endpoint)
         elif code == ResultCode.SESSION_UNKNOWN:
             call.attempts_in_doubt -= 1
             if current:
@@ -347,10 +347,8 @@ class ClientCore:
         if status in (ResponseStatus.NOT_LEADER, ResponseStatus.BUSY, ResponseStatus.OTHER_CLUSTER):
             call.attempts_in_doubt -= 1
         elif status in (ResponseStatus.INVALID, ResponseStatus.REFUSED, ResponseStatus.FORBIDDEN):
-            self._route.refused(
-                is_forbidden=status == ResponseStatus.FORBIDDEN and not text.startswith(PERMISSION_DENIED)
-            )
-            return self._calls.refuse(call, text or "rejected by the node", link.endpoint, status)
+            self._route.refused(is_forbidden=status == ResponseStatus.FORBIDDEN and not classify(text).is_denial)
+            return self._calls.reject(call, text or "rejected by the node", link.endpoint, status)
         elif status != ResponseStatus.UNKNOWN or not call.request.repeatable:
             return self._calls.give_up(
                 call, f"{link.endpoint} does not know the outcome of the request (status {status})"
@@ -456,9 +454,8 @@ class ClientCore:
     def _expire(self, now: float) -> None:
         late = self._calls.take_late(now)
         for call in late:
-            self._calls.give_up(
-                call, timeout_reason(call, self._route, self._cluster.blocked_reason() or self._last_error)
-            )
+            text, reason = describe_timeout(call, self._route, self._cluster.blocked_reason() or self._last_error)
+            self._calls.give_up(call, text, reason)
         if late:
             self._drop_done()
 
@@ -523,5 +520,5 @@ class ClientCore:
         elif isinstance(error, InvalidRequest):
             for call in self._outbox.take_writes():
                 self._calls.end(call)
-                reason = str(error).removeprefix(f"{OPEN_SESSION.name}: ")
-                call.on_done(None, type(error)(f"{call.request.name}: {reason}"))
+                text = str(error).removeprefix(f"{OPEN_SESSION.name}: ")
+                call.on_done(None, with_reason(type(error)(f"{call.request.name}: {text}"), reason_of(error)))

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from zraft.client.core.link import REPEATED_BYTES_A_SECOND, Call, Link
 from zraft.client.endpoints import is_endpoint
+from zraft.protocol.rejections import Reason, classify
 from zraft.protocol.wire.clients import ResponseStatus
 
 # The backoff when there is no leader or a node is overloaded. Jitter prevents a thundering herd.
@@ -335,22 +336,23 @@ def last_error(endpoint: str, status: int, text: str) -> str:
     return f"{endpoint} lost track of the request"
 
 
-def timeout_reason(call: Call, route: Route, last_error: str) -> str:
+def describe_timeout(call: Call, route: Route, last_error: str) -> tuple[str, Reason]:
     """Describe why a call timed out. `last_error` is the most recent failure, if any."""
     if call.shortage:
-        return f"timed out; {call.shortage}"
+        return f"timed out; {call.shortage}", Reason.OTHER
     if call.pinned and call.link is not None:
         reachable = call.link.connected and call.link.refused_at is None
         why = "does not respond" if reachable else call.link.last_error or "cannot be reached"
-        return f"{call.link.endpoint} {why}"
+        return f"{call.link.endpoint} {why}", Reason.OTHER
     if not any(link.connected for link in route.links.values()):
         for link in route.links.values():
             if link.last_error:
-                return f"timed out; {link.endpoint} {link.last_error}"
-        return f"timed out; no node can be reached at {', '.join(route.links)}"
-    if 2 * sum(link.last_error == "rejected these credentials" for link in route.links.values()) > len(route.links):
-        return f"timed out; {REVOKED}"
-    return f"timed out; last error: {last_error}" if last_error else "timed out"
+                return f"timed out; {link.endpoint} {link.last_error}", Reason.OTHER
+        return f"timed out; no node can be reached at {', '.join(route.links)}", Reason.OTHER
+    rejecting = sum(classify(link.last_error) is Reason.CREDENTIALS_REJECTED for link in route.links.values())
+    if 2 * rejecting > len(route.links):
+        return f"timed out; {REVOKED}", Reason.CREDENTIALS_REVOKED
+    return f"timed out; last error: {last_error}" if last_error else "timed out", Reason.OTHER
 
 
 def _after(endpoint: str, links: list[Link]) -> list[Link]:

@@ -6,6 +6,8 @@ from typing import Any
 
 import msgpack
 
+from zraft.recipes.replicated.errors import not_replicable
+
 _TUPLE = 0
 _TUPLE_MARK = msgpack.ExtType(_TUPLE, b"")
 """The first item of an array that is a tuple."""
@@ -19,7 +21,7 @@ def pack(value: object, where: str = "value") -> bytes:
         # Strict, because a subclass such as `defaultdict` would silently lose its behavior.
         packed: bytes = msgpack.packb(value, strict_types=True, default=_mark_tuple)
     except (TypeError, ValueError, OverflowError) as error:
-        raise TypeError(f"{where} cannot be replicated ({error}): use {SUPPORTED}") from None
+        raise not_replicable(f"{where} cannot be replicated ({error}): use {SUPPORTED}") from None
     return packed
 
 

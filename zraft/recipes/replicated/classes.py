@@ -8,6 +8,8 @@ from enum import Enum, Flag
 from functools import cached_property
 from typing import Any, NamedTuple, TypeVar
 
+from zraft.recipes.replicated.errors import not_replicable
+
 T = TypeVar("T")
 
 
@@ -206,7 +208,7 @@ def check_declared(value: object, fields: Iterable[str], ignored: Iterable[str])
     """Raise `TypeError` if a dataclass instance has an attribute that storing its fields would lose."""
     if undeclared := set(getattr(value, "__dict__", ())).difference(fields, ignored):
         name = f"{type(value).__name__}.{min(undeclared)}"
-        raise TypeError(f"{name} cannot be replicated: declare it as a dataclass field")
+        raise not_replicable(f"{name} cannot be replicated: declare it as a dataclass field")
 
 
 def assemble(cls: type[T], values: dict[str, object]) -> T:

@@ -1,6 +1,7 @@
 """The exceptions of replicated objects."""
 
 from zraft.errors import ZraftError
+from zraft.protocol.rejections import Reason, with_reason
 
 
 class ResultLost(ZraftError):
@@ -17,3 +18,8 @@ class Diverged(ReplicaFailed):
 
 class VersionMismatch(ReplicaFailed):
     """The object needs a version of the class that this process does not have."""
+
+
+def not_replicable(text: str) -> TypeError:
+    """Return the error for a value that cannot be stored, which `zraft.testing` tells from a method's own errors."""
+    return with_reason(TypeError(text), Reason.NOT_REPLICABLE)

@@ -13,6 +13,7 @@ from zraft.client.aio import AsyncClient, AsyncWatch
 from zraft.client.txn import Comparison, key, put
 from zraft.client.values import Change, KeyValue
 from zraft.errors import Unavailable, ZraftError
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.adapters import waiting_for
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.condition import Condition
@@ -243,7 +244,7 @@ class Follower:
         if keys.head in changes and keys.head not in values:
             raise ReplicaFailed(loading.DELETED)
         if values.get(keys.diverged) == YES:
-            raise Diverged(loading.DIVERGED)
+            raise loading.recorded_divergence()
         entries = [changes[name] for name in values if name.startswith(keys.log) or name == keys.request]
         if keys.diverged in values or not self._is_append(entries, changes.get(keys.head)):
             raise ReplicaFailed(loading.DAMAGED)
@@ -277,7 +278,11 @@ class Follower:
 
     async def stop(self, failure: ZraftError) -> None:
         """Stop all workers, and fail all calls."""
-        if self.failure is None and isinstance(failure, Diverged) and str(failure) != loading.DIVERGED:
+        if (
+            self.failure is None
+            and isinstance(failure, Diverged)
+            and reason_of(failure) is not Reason.DIVERGENCE_RECORDED
+        ):
             failure = await self._report(failure)
         self.failure = self.failure or failure
         self.changed.notify()

@@ -12,12 +12,12 @@ from zraft.client import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.values import KeyValue
 from zraft.errors import InvalidRequest, Unavailable
+from zraft.protocol.rejections import Reason, with_reason
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.layout import LOADING, NO, YES, Checksum, Layout, Manifest, Schema, digest, head_value
 
 READ_BYTES = 1024 * 1024
 DELETED = "it was deleted or replaced: open it again"
-DIVERGED = "its replicas have diverged: make the class deterministic, and open it once with recover=True"
 DAMAGED = (
     "its keys were copied, imported, overwritten or deleted: "
     "restore the cluster from a backup, or the object with `zraft-cli objects load`"
@@ -68,6 +68,11 @@ async def find(client: AsyncClient, keys: Layout) -> bool:
     return bool(head)
 
 
+def recorded_divergence() -> Diverged:
+    error = Diverged("its replicas have diverged: make the class deterministic, and open it once with recover=True")
+    return with_reason(error, Reason.DIVERGENCE_RECORDED)
+
+
 def _check_not_loading(keys: Layout, manifest: bytes | None) -> None:
     if manifest == LOADING:
         raise Unavailable(f"{keys.title} is being loaded from a dump: wait, or repeat `zraft-cli objects load`")
@@ -97,7 +102,7 @@ async def read_status(client: AsyncClient, keys: Layout, accept_diverged: bool =
         raise ReplicaFailed(DAMAGED)
     head, manifest, request, claim, diverged = (found[0] for found in fixed)
     if diverged.value == YES and not accept_diverged:
-        raise Diverged(DIVERGED)
+        raise recorded_divergence()
     return Status(
         result.revision,
         head.version - 1,

@@ -15,7 +15,7 @@ from zraft.recipes.replicated import migration
 from zraft.recipes.replicated.annotations import annotated_classes, signature_of, unstorable_fields, unstored_attributes
 from zraft.recipes.replicated.classes import cached_names, field_names
 from zraft.recipes.replicated.code import code_id
-from zraft.recipes.replicated.errors import VersionMismatch
+from zraft.recipes.replicated.errors import VersionMismatch, not_replicable
 from zraft.recipes.replicated.layout import Schema
 from zraft.recipes.replicated.outcome import Outcome, detached
 from zraft.recipes.replicated.state import FieldState, SnapshotState
@@ -156,7 +156,7 @@ class Model:
                 raise ValueError(f"it is nested more than {MAX_ARGUMENT_DEPTH} levels deep")
             self._isolated(self._codec.unpack, data)
         except Exception as error:
-            raise TypeError(f"{where} cannot be replicated: {error or type(error).__name__}") from error
+            raise not_replicable(f"{where} cannot be replicated: {error or type(error).__name__}") from error
         return data
 
     def _check_recorded(self, name: str, bound: inspect.BoundArguments, kwargs: Mapping[str, object]) -> None:

@@ -23,6 +23,7 @@ import msgpack
 
 from zraft.recipes.replicated import basic_values
 from zraft.recipes.replicated.classes import HookedClass, StoredClass, stored_class
+from zraft.recipes.replicated.errors import not_replicable
 
 EXTENDED = b"\xc1"
 MAX_ARGUMENT_DEPTH = 400
@@ -132,7 +133,7 @@ class Codec:
         try:
             return EXTENDED + self._pack_extended(value)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
-            raise TypeError(f"{where} cannot be replicated: {error}") from None
+            raise not_replicable(f"{where} cannot be replicated: {error}") from None
 
     def _pack_extended(self, value: object) -> bytes:
         packed: bytes = msgpack.packb(_wrap_buffers(value), strict_types=True, default=self._tagged)

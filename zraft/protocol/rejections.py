@@ -1,0 +1,95 @@
+"""The one place that interprets the text of a rejection. All other code decides by its `Reason`.
+
+Nodes reject a request with a text and no code. That cannot change: sessions cache the texts, which makes them
+replicated state, and released clients and gateways match on them. The client classifies a text when it arrives, and the
+exception carries the reason. An error that the client writes itself gets its reason directly.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import Enum, auto
+from typing import TypeVar
+
+from zraft.protocol.permissions import NEEDS_LEVEL_3, PERMISSION_DENIED
+
+E = TypeVar("E", bound=BaseException)
+
+
+class Reason(Enum):
+    """Why a request failed, where the class of the exception does not say enough."""
+
+    OTHER = auto()
+
+    # The node is older than the request, or its feature level is lower.
+    UNKNOWN_REQUEST = auto()
+    UNKNOWN_MEMBERSHIP_CHANGE = auto()
+    UNKNOWN_WATCH_FIELD = auto()  # a 0.2.0 node, asked for `offset` or `established`
+    NO_AUTO_REVOKE = auto()  # a grant below feature level 3
+
+    # The state machine denies the request. A denial by the frontend, for the client's role, is OTHER.
+    DENIED = auto()
+    DENIED_BELOW_LEVEL_3 = auto()  # the only denial that the session does not cache
+
+    QUOTA_EXCEEDED = auto()
+    INVALID_LEASE_ID = auto()
+    DUPLICATE_KEY = auto()
+    TOO_MANY_OPERATIONS = auto()
+    TOO_MANY_CHANGES = auto()  # for one log entry
+    TOO_LARGE = auto()  # any other limit on keys or bytes
+
+    # The state of one connection, which crosses `net` and status reports as text.
+    UNREACHABLE = auto()
+    UNRESOLVED = auto()
+    NO_RESPONSE = auto()
+    CREDENTIALS_REJECTED = auto()
+
+    # Found by the client or a recipe, so they have no pattern.
+    CREDENTIALS_REVOKED = auto()  # most nodes reject credentials that worked before
+    NOT_REPLICABLE = auto()  # a `TypeError` for a value that a replicated object cannot store
+    DIVERGENCE_RECORDED = auto()  # a `Diverged` that another replica has already reported
+
+    @property
+    def is_denial(self) -> bool:
+        return self in (Reason.DENIED, Reason.DENIED_BELOW_LEVEL_3)
+
+
+# The first pattern that matches the start of a text applies. Texts quote keys and names, but never begin with them.
+_PATTERNS = {
+    Reason.DENIED_BELOW_LEVEL_3: rf"{PERMISSION_DENIED}.*{re.escape(NEEDS_LEVEL_3)}\Z",
+    Reason.DENIED: PERMISSION_DENIED,
+    Reason.UNKNOWN_REQUEST: "no request of kind |unknown query ",
+    Reason.UNKNOWN_MEMBERSHIP_CHANGE: "not a (membership change|change of the members) that this version knows",
+    Reason.UNKNOWN_WATCH_FIELD: "changes takes since",
+    Reason.NO_AUTO_REVOKE: "a grant takes 2 arguments",
+    Reason.QUOTA_EXCEEDED: "quota exceeded",
+    Reason.INVALID_LEASE_ID: "a lease is an integer",
+    Reason.DUPLICATE_KEY: "a transaction cannot put a key twice",
+    Reason.TOO_MANY_OPERATIONS: r"a transaction has at most \d+ elements in a list|transactions are nested at most",
+    Reason.TOO_MANY_CHANGES: "one command changes",
+    Reason.TOO_LARGE: r"""[^'"]*\d (bytes; the limit is|keys at most|bytes at most)""",
+    Reason.UNREACHABLE: r"(status: \S+ )?cannot be reached",
+    Reason.UNRESOLVED: r"(status: \S+ )?cannot be resolved",
+    Reason.NO_RESPONSE: r"(status: \S+ )?does not respond",
+    Reason.CREDENTIALS_REJECTED: r"(status: \S+ )?rejected these credentials",
+}
+
+
+def classify(text: str) -> Reason:
+    """Classify a node's rejection, a connection's last error, or the `error` of a status report."""
+    return next((reason for reason, pattern in _PATTERNS.items() if re.match(pattern, text, re.DOTALL)), Reason.OTHER)
+
+
+def may_contain_denial(response: bytes) -> bool:
+    """Whether an encoded response needs to be decoded to look for denials. A user's value can make this true."""
+    return PERMISSION_DENIED.encode() in response
+
+
+def with_reason(error: E, reason: Reason) -> E:
+    """Attach `reason` to `error`. Pickling and copying keep it, because they keep the attributes of an exception."""
+    vars(error)["_reason"] = reason
+    return error
+
+
+def reason_of(error: BaseException | None) -> Reason:
+    return getattr(error, "_reason", Reason.OTHER)
