@@ -28,9 +28,8 @@ from zraft.cli.shared.program import (
 from zraft.cli.shared.session import use_credentials
 from zraft.cli.web import DEFAULT_PORT, require_extra
 from zraft.local.configs import FIRST_PORT, write_configs
-from zraft.local.console import ConsoleProcess
-from zraft.local.gateway_ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
-from zraft.local.process import GatewayProcess, NodeProcess, Signals, stop_all
+from zraft.local.ports import ETCD_PORTS, PORT_OFFSET, gateway_urls
+from zraft.local.process import ConsoleProcess, GatewayProcess, NodeProcess, Signals, stop_all
 from zraft.node.config import Config, load_config
 from zraft.system.platforms import require_unix
 

@@ -110,8 +110,7 @@ class Cluster:
         self.nodes: dict[str, Node] = _NodesByName()
         try:
             for name in names:
-                config = {**self._node_settings(name), "cluster": members, "chaos": True, **settings}
-                self.nodes[name] = self.make_node(config)
+                self.nodes[name] = self.make_node(self._node_settings(name, cluster=members))
         except BaseException:
             self.close()
             raise
@@ -119,9 +118,16 @@ class Cluster:
     def _address(self) -> str:
         return f"tcp://{HOST}:{self._ports.take()}"
 
-    def _node_settings(self, name: str) -> dict[str, Any]:
+    def _node_settings(self, name: str, **membership: object) -> dict[str, Any]:
         ports = {"json": self._address(), "http": self._address()}
-        return {"node": name, "data_dir": str(self.folder / name), **ports}
+        return {
+            "node": name,
+            "data_dir": str(self.folder / name),
+            **ports,
+            "chaos": True,
+            **membership,
+            **self._settings,
+        }
 
     def make_node(self, config: dict[str, Any]) -> Node:
         """Create a `Node` without starting it. Override this to customize how nodes run.
@@ -170,9 +176,7 @@ class Cluster:
         """Kill all nodes and release their ports. This is safe to call more than once."""
         for node in self.running:
             node.kill()
-        if self._client is not None:
-            self._client.close()
-            self._client = None
+        self._close_client()
         self._ports.close()
         if self._temporary:
             shutil.rmtree(self.folder, ignore_errors=True)
@@ -201,15 +205,10 @@ class Cluster:
         if name in self.nodes:
             raise ZraftError(f"node {name!r} already exists")
         own = {name: {"client": self._address(), "peer": self._address()}}
-        node = self.make_node(
-            {**self._node_settings(name), "cluster": own, "join": True, "chaos": True, **self._settings}
-        )
-        self.nodes[name] = node
-        if self._client is not None:
-            self._client.close()  # the next client will include the new endpoint
-            self._client = None
+        node = self.nodes[name] = self.make_node(self._node_settings(name, cluster=own, join=True))
+        self._close_client()  # the next client will include the new endpoint
         node.start()
-        eventually(f"{name} is ready to join", lambda: self.statuses([node]).get(name, {}).get("role") == "joining")
+        eventually(f"{name} is ready to join", lambda: self._status(node).get("role") == "joining")
         return node
 
     # --- processes
@@ -380,13 +379,12 @@ class Cluster:
             try:
                 self._inject(name, {"op": "links", "rules": rules})
             except InvalidRequest:  # the node has no links to joining or removed nodes
-                report = self.statuses([node]).get(name, {})
-                members = [member["id"] for member in report.get("members", ())]
+                members = [member["id"] for member in self._status(node).get("members", ())]
                 rules = {peer: rule for peer, rule in rules.items() if peer in members}
                 self._inject(name, {"op": "links", "rules": rules})
 
     def _add_disk(self, name: str, added: inject.Rule) -> None:
-        active = inject.in_force(self.statuses([self.nodes[name]]).get(name, {}), "disk")
+        active = inject.in_force(self._status(self.nodes[name]), "disk")
         self._inject(name, inject.disk_fault(inject.combine_disk(active, added)))
 
     def _inject(self, name: str, fault: Mapping[str, Any], seconds: float = FAULT_SECONDS) -> None:
@@ -398,6 +396,14 @@ class Cluster:
         if self._client is None:
             self._client = self.client()
         return self._client
+
+    def _close_client(self) -> None:
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+    def _status(self, node: Node) -> dict[str, Any]:
+        return self.statuses([node]).get(node.name, {})
 
     def statuses(self, nodes: Iterable[Node] | None = None) -> dict[str, dict[str, Any]]:
         """Query the status of nodes.
@@ -467,7 +473,7 @@ class Cluster:
         """
 
         def follows() -> bool:
-            report = self.statuses([node]).get(node.name, {})
+            report = self._status(node)
             return report.get("role") == "follower" and report["leader"] is not None
 
         eventually(f"{node.name} follows a leader", follows, seconds)

@@ -12,15 +12,13 @@ from os import PathLike
 from typing import IO, Any
 
 from zraft.errors import ConfigError, ZraftError
-from zraft.local.interpreter import python_command, python_environment
+from zraft.local.process import STOP_SECONDS, python_command, python_environment
 from zraft.node.config import Config, load_config, parse_config
 from zraft.node.config.settings import LOG_LEVELS
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
     from zraft.node.sharing import Share, above_standard_streams
-
-STOP_SECONDS = 10.0
 
 
 class EmbeddedNode:

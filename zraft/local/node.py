@@ -12,10 +12,8 @@ from urllib.parse import urlsplit
 import yaml
 
 from zraft.errors import ZraftError
-from zraft.local.process import NodeProcess
+from zraft.local.process import STOP_SECONDS, NodeProcess
 from zraft.node.config import load_config
-
-STOP_SECONDS = 10.0
 
 
 class Node(NodeProcess):

@@ -1,10 +1,15 @@
-"""Reserves TCP ports, so that nodes keep them across restarts."""
+"""Chooses the TCP ports of a local cluster. Those of nodes are reserved, so that they survive restarts."""
 
 from __future__ import annotations
 
 import random
 import socket
 import sys
+from collections.abc import Sequence
+
+from zraft.errors import ConfigError
+from zraft.net.addresses import split_endpoint
+from zraft.node.config import Config
 
 HOST = "127.0.0.1"
 FIRST_PORT = 10_000
@@ -12,6 +17,11 @@ LAST_PORT = 32_000
 """Below the ephemeral port range. Otherwise an outgoing connection could take a node's port while the node is down; a
 client that tries to reach that node could even connect to itself.
 """
+
+ETCD_PORTS = (2379, 22379, 32379)
+"""The preferred ports, which match the local clusters in etcd's documentation."""
+PORT_OFFSET = 300
+"""The offset from a node's client port to its gateway's port, if no preferred port is available."""
 
 
 class PortReservation:
@@ -46,3 +56,25 @@ class PortReservation:
         for holder in self._held:
             holder.close()
         self._held.clear()
+
+
+def gateway_urls(settings: Sequence[Config], first_port: int | None) -> dict[str, str]:
+    """Return the URL of each node's gateway. Raises ConfigError if a port is unavailable."""
+    if first_port is not None:
+        ports = list(range(first_port, first_port + len(settings)))
+    else:
+        # All or none, so that the well-known ports never lead to a mixture of two clusters.
+        ports = list(ETCD_PORTS[: len(settings)]) if all(map(is_free, ETCD_PORTS)) else []
+        ports += [int(split_endpoint(config.bind_client)[1]) + PORT_OFFSET for config in settings[len(ports) :]]
+    for port in ports:
+        if not is_free(port):
+            raise ConfigError(f"port {port} is not available for an etcd gateway; choose other ports with --etcd-port")
+    return {config.node: f"http://{HOST}:{port}" for config, port in zip(settings, ports, strict=True)}
+
+
+def is_free(port: int) -> bool:
+    try:
+        socket.create_server((HOST, port)).close()
+    except (OSError, OverflowError):
+        return False
+    return True

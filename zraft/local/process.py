@@ -1,7 +1,8 @@
-"""Starts, monitors and stops the child processes of zraft-cluster."""
+"""Starts, monitors and stops Python child processes: nodes, gateways and the console."""
 
 from __future__ import annotations
 
+import os
 import select
 import shlex
 import signal
@@ -9,12 +10,14 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-from types import FrameType, TracebackType
+from types import FrameType
 
 import zraft
 from zraft.errors import ZraftError
+from zraft.local.ports import HOST, is_free
 from zraft.node.config import Config
 
 STOP_SECONDS = 10.0
@@ -23,18 +26,40 @@ STOP_SECONDS = 10.0
 PACKAGES = Path(zraft.__file__).parents[1]
 """The directory from which this process imported zraft."""
 
-RUN_NODE = "import sys; sys.path[:] = filter(None, sys.path); del sys.argv[0]; from zraft.cli.node import main; main()"
+
+def find_interpreter() -> str:
+    """Return the path of Python. In a program that embeds it, such as uWSGI, `sys.executable` is that program."""
+    if getattr(sys, "frozen", False):  # running the executable would start the application again, without end
+        raise ZraftError(f"{sys.executable} is a frozen application without a Python interpreter: run zraft-node")
+    if "python" in os.path.basename(sys.executable or "").lower():
+        return sys.executable
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}{getattr(sys, 'abiflags', '')}"
+    candidates = (os.path.join(prefix, "bin", name) for prefix in (sys.exec_prefix, sys.base_exec_prefix))
+    return next((path for path in candidates if os.access(path, os.X_OK)), sys.executable or name)
 
 
-def node_command(config_path: Path) -> list[str]:
-    """Return the command that runs a node with the current interpreter.
+def python_command(module: str, *arguments: str) -> list[str]:
+    """Return the command that runs `main` of a module. In the process list, `zraft.cli.node` appears as `zraft-node`.
 
-    `python -m` puts the working directory first on `sys.path`. Unless zraft was imported from there, that directory is
+    Python puts the working directory first on `sys.path`. Unless zraft was imported from there, that directory is
     removed from the path, because its files could shadow modules.
     """
-    if Path.cwd() == PACKAGES:
-        return [sys.executable, "-m", "zraft.cli.node", str(config_path)]
-    return [sys.executable, "-c", RUN_NODE, "zraft-node", str(config_path)]
+    set_path = "" if _is_working_directory(PACKAGES) else "sys.path[:] = filter(None, sys.path); "
+    program = f"import sys; {set_path}del sys.argv[0]; from {module} import main; main()"
+    return [find_interpreter(), "-c", program, module.replace(".cli.", "-"), *arguments]
+
+
+def _is_working_directory(path: Path) -> bool:
+    with suppress(OSError):  # a deployment may have deleted the application's working directory
+        return Path.cwd() == path
+    return False
+
+
+def python_environment(**variables: str) -> dict[str, str]:
+    """Return the environment in which a `python_command` imports the same modules as the application."""
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)), **variables}
+    environment.pop("NOTIFY_SOCKET", None)  # only the application may tell systemd that it is ready
+    return environment
 
 
 class ChildProcess:
@@ -116,7 +141,7 @@ class NodeProcess(ChildProcess):
 
     def command(self) -> list[str]:
         """Return the command line that starts the node."""
-        return node_command(self.config_path)
+        return python_command("zraft.cli.node", str(self.config_path))
 
 
 class GatewayProcess(ChildProcess):
@@ -130,8 +155,30 @@ class GatewayProcess(ChildProcess):
 
     def command(self) -> list[str]:
         named = [part for node, url in self._members.items() for part in ("--members", f"{node}={url}")]
-        program = RUN_NODE.replace("zraft.cli.node", "zraft.cli.etcd")
-        return [sys.executable, "-c", program, "zraft-etcd", "-c", str(self._config_path), "--listen", self.url, *named]
+        return python_command("zraft.cli.etcd", "-c", str(self._config_path), "--listen", self.url, *named)
+
+
+class ConsoleProcess(ChildProcess):
+    """A zraft-web process on `port` or, if that is in use, on a free port. `url` is empty if it failed to start."""
+
+    pipes_stdout = True  # keeps the token out of the log, which other users may be able to read
+
+    def __init__(self, endpoints: Sequence[str], port: int, directory: Path) -> None:
+        super().__init__("zraft-web", directory / "zraft-web.log")
+        self._endpoints = endpoints
+        self._port = port
+        self.url = ""
+
+    def command(self) -> list[str]:
+        listen = f"http://{HOST}:{self._port if is_free(self._port) else 0}"
+        return python_command("zraft.cli.web", "-e", ",".join(self._endpoints), "--listen", listen)
+
+    def start(self) -> None:
+        """Start the process, and wait until it prints its address or exits."""
+        super().start()
+        assert self._process is not None and self._process.stdout is not None
+        with self._process.stdout as output:
+            self.url = output.readline().decode().strip()
 
 
 def stop_all(nodes: Iterable[ChildProcess], signals: Signals) -> list[str]:
@@ -170,7 +217,7 @@ class Signals:
         self._old = {number: signal.signal(number, self._count) for number in numbers}
         return self
 
-    def __exit__(self, *_error: type[BaseException] | BaseException | TracebackType | None) -> None:
+    def __exit__(self, *_error: object) -> None:
         for number, handler in self._old.items():
             signal.signal(number, handler)
         signal.set_wakeup_fd(self._old_fd)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from zraft.client.durations import Duration, to_seconds
-from zraft.local.interpreter import python_command, python_environment
+from zraft.local.process import python_command, python_environment
 from zraft.recipes.replicated.migration import check_upgrade
 from zraft.recipes.replicated.model import Model
 from zraft.testing import importing, replay

@@ -51,9 +51,7 @@ def configs(tmp_path):
 def scripts(monkeypatch):
     """Maps a node to the Python code that runs instead of it. The default code sleeps."""
     codes = {}
-    monkeypatch.setattr(
-        processes, "node_command", lambda path: [sys.executable, "-S", "-c", codes.get(path.stem, SLEEPS)]
-    )
+    monkeypatch.setattr(NodeProcess, "command", lambda node: [sys.executable, "-S", "-c", codes.get(node.name, SLEEPS)])
     return codes
 
 
@@ -378,8 +376,11 @@ def test_without_a_terminal_only_changes_are_printed(capsys):
 
 def test_etcd_starts_a_gateway_for_each_node(configs, scripts, client, monkeypatch):
     prints = "import sys, time; print(*sys.argv[1:], flush=True); time.sleep(60)"
-    monkeypatch.setattr(processes, "RUN_NODE", prints)
-    monkeypatch.setattr("zraft.local.gateway_ports.is_free", lambda port: True)
+    command = processes.python_command
+    monkeypatch.setattr(
+        processes, "python_command", lambda *given: [sys.executable, "-c", prints, *command(*given)[3:]]
+    )
+    monkeypatch.setattr("zraft.local.ports.is_free", lambda port: True)
     logs = [configs / "var" / f"{node}-etcd.log" for node in NODES]
     Running(client, monkeypatch, 1 << 30)
 

@@ -8,7 +8,7 @@ import os
 import sys
 import time
 
-if "zraft.cli.node" in sys.orig_argv:
+if "zraft-node" in sys.orig_argv:
     from zraft import storage
 
     AGE_SECONDS = 0.3
