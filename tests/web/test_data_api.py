@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from zraft import AsyncClient
-from zraft.web.data_reader import Reader
+from zraft.web.data_reader import DataReader
 
 
 def encode(data):
@@ -51,7 +51,7 @@ def test_a_page_skips_the_keys_in_folders(cluster):
     async def read_page():
         async with CountingClient(cluster.endpoints, 15, cluster.credentials) as client:
             await client.set_many({f"skip/{number % 3}/{number}": "" for number in range(3000)})
-            return await Reader(client).keys(b"skip/", b"skip/")
+            return await DataReader(client).keys(b"skip/", b"skip/")
 
     rows, total = asyncio.run(read_page())
     assert (len(rows), total) == (3, 3000)
@@ -70,7 +70,7 @@ def test_leases_and_locks_are_paged(cluster, console):
 
     async def index_and_scan():
         async with AsyncClient(cluster.endpoints, 15, cluster.credentials) as client:
-            reader = Reader(client, cluster.leader().endpoint)
+            reader = DataReader(client, cluster.leader().endpoint)
             return await reader.locks(b"locks/", b"locks/"), await reader._scan_locks(b"locks/", b"locks0")
 
     indexed, scanned = asyncio.run(index_and_scan())

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -14,7 +14,16 @@ from zraft.cli.chaos_commands.processes import is_this_machine
 from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared.files import check_writable
 from zraft.cli.shared.output import echo, print_json
-from zraft.cli.shared.program import ExitStatus, Failure, Group, Number, WholeNumber, terminable, version_option
+from zraft.cli.shared.program import (
+    ExitStatus,
+    Failure,
+    Function,
+    Group,
+    Number,
+    WholeNumber,
+    terminable,
+    version_option,
+)
 from zraft.cli.shared.session import (
     CLUSTER,
     JSON,
@@ -36,8 +45,6 @@ PROGRAM = "zraft-bench"
 SAMPLE_EVERY = 16
 MAX_KEYS = 10_000_000
 MIN_WATCHED_BYTES = 8  # a watched value carries a timestamp (`zraft.bench.load`)
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class BenchCommand(ClusterCommand):
@@ -175,21 +182,17 @@ def _cluster(session: CliSession, profile: int) -> Iterator[Client]:
 
     use_credentials("")
     with Cluster(3, chaos=False, profile=profile) as cluster:
-        _print_progress(f"starting three nodes in {cluster.folder}")
+        echo(f"starting three nodes in {cluster.folder}", err=True)
         cluster.start()
         with cluster.client() as client:
             yield client
-
-
-def _print_progress(text: str) -> None:
-    echo(text, err=True)
 
 
 def _reports(client: Client) -> dict[str, Report]:
     return {report["node"]: report for report in current_members(client.status(all_members=True))}
 
 
-def _local_pids(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, int]:
+def _local_pids(reports: Mapping[str, Report]) -> dict[str, int]:
     """Map the nodes on this machine to their process IDs. The leader's name gets the suffix `LEADER`."""
     from zraft.bench.run import LEADER
 
@@ -200,7 +203,7 @@ def _local_pids(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, int]:
     }
 
 
-def _threads(reports: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+def _threads(reports: Mapping[str, Report]) -> dict[str, str]:
     """Map each thread's name to the actors that it runs."""
     from zraft.node.process import short_name
 
@@ -228,7 +231,7 @@ def _run(session: CliSession, plot: Path | None, with_stages: bool = False, **lo
         def read_profiles() -> dict[str, Any]:
             return {node: report["profile"] for node, report in _reports(client).items()} if with_stages else {}
 
-        measured = measure(Workload(**load), endpoints, _local_pids(reports), _print_progress, read_profiles)
+        measured = measure(Workload(**load), endpoints, _local_pids(reports), partial(echo, err=True), read_profiles)
     _show(measured, _threads(reports), plot, session.as_json, with_stages)
     if measured.outcome.errors:
         raise Failure(f"{sum(measured.outcome.errors.values()):,} operations failed", ExitStatus.FAILED)
@@ -236,7 +239,7 @@ def _run(session: CliSession, plot: Path | None, with_stages: bool = False, **lo
         raise Failure("no operation completed during the measurement: try a longer --duration", ExitStatus.FAILED)
 
 
-def _check_profiled(reports: Mapping[str, Mapping[str, Any]]) -> None:
+def _check_profiled(reports: Mapping[str, Report]) -> None:
     without = [node for node, report in reports.items() if "profile" not in report]
     if without:
         text = f"{', '.join(without)} has profiling disabled: set `profile: N` in its configuration, for example 16"

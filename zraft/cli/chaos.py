@@ -9,10 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zraft.cli.chaos_commands import damage as chaos_damage  # noqa: F401  # these add their commands
-from zraft.cli.chaos_commands import faults as chaos_faults  # noqa: F401  # these add their commands
-from zraft.cli.chaos_commands import processes as chaos_processes  # noqa: F401  # these add their commands
-from zraft.cli.chaos_commands import run as chaos_run  # noqa: F401  # these add their commands
+from zraft.cli.chaos_commands import damage, faults, processes, run  # noqa: F401  # these add their commands
 from zraft.cli.chaos_commands.nodes import PROGRAM, cli, find, send_all, survey
 from zraft.cli.shared.program import SECONDS, ExitStatus, Failure
 from zraft.cli.shared.session import CliSession

@@ -16,7 +16,7 @@ import click
 
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, WholeNumber, version_option
-from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
+from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, check_reload, session_options
 from zraft.client.credentials import find_credentials
 from zraft.node.config import load_config
 from zraft.node.logs import handler_for
@@ -170,8 +170,7 @@ def cli(
     node = load_config(session.config).node if session.config else ""
     try:
         from zraft import AsyncClient
-        from zraft.cli.shared.reload import check_reload
-        from zraft.etcd.authentication import Policy
+        from zraft.etcd.authentication import AuthPolicy
         from zraft.etcd.gateway import Gateway, bind_problem, run
         from zraft.etcd.identities import CredentialsDirectory
 
@@ -203,7 +202,7 @@ def cli(
         node,
         certificates=certificates,
         credentials=CredentialsDirectory(security.credentials_dir, endpoints) if security.credentials_dir else None,
-        policy=Policy(bool(security.client_cert_auth), security.anonymous_user or "", security.auth_token_ttl or 0),
+        policy=AuthPolicy(bool(security.client_cert_auth), security.anonymous_user or "", security.auth_token_ttl or 0),
         metrics=_address(metrics) if metrics else None,
     )
     try:

@@ -149,13 +149,14 @@ def _run_many(plans: list[SimPlan]) -> None:
         if sys.stderr.isatty() or done == len(plans):
             bar = "#" * (30 * done // len(plans))
             click.echo(f"\r[{bar:<30}] {done}/{len(plans)} seeds, {len(failed)} failed", err=True, nl=False)
-    wall_s = time.monotonic() - started
+    wall_seconds = time.monotonic() - started
     click.echo("", err=True)
     click.echo(f"{'took effect':<22}{'times':>12}")
     for name in sorted(counts) if plans[0].histories or plans[0].replicated else EFFECTS:
         click.echo(f"{name:<22}{counts[name]:>12,}")
     click.echo(
-        f"{wall_s:.0f} s of wall time, {virtual_us / 1_000_000 / wall_s:.1f} virtual seconds per second", err=True
+        f"{wall_seconds:.0f} s of wall time, {virtual_us / 1_000_000 / wall_seconds:.1f} virtual seconds per second",
+        err=True,
     )
     click.echo(f"{len(plans)} seeds, {virtual_us / 3_600_000_000:.2f} virtual hours: {len(failed)} failed")
     if failed:

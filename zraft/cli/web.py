@@ -16,7 +16,7 @@ import click
 
 from zraft.cli.shared.output import echo
 from zraft.cli.shared.program import Command, ExitStatus, Failure, Parsed, version_option
-from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, session_options
+from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, check_reload, session_options
 from zraft.system import journal
 from zraft.system.platforms import require_unix
 
@@ -80,7 +80,6 @@ def cli(session: CliSession, /, listen: SplitResult, read_only: bool, allow_host
     require_extra()
     import asyncio  # slow to import, and zraft-cluster uses this module without it
 
-    from zraft.cli.shared.reload import check_reload
     from zraft.web.security import Policy
     from zraft.web.server import serve
 

@@ -5,8 +5,7 @@ status for `/readyz` and for the metric `zraft_problem`, on which the alerts res
 """
 
 from zraft.diagnosis.checks import CHECKS
-from zraft.diagnosis.problems import Problem, diagnose, diagnose_self, notices
-from zraft.diagnosis.quorum import why_not_stop
+from zraft.diagnosis.problems import Problem, diagnose, diagnose_self, notices, why_not_stop
 from zraft.diagnosis.view import ClusterView, Report, describe_error, most_authoritative
 
 __all__ = [

@@ -113,11 +113,10 @@ def quorum_lost(_: Report, cluster: ClusterView) -> Finding:
 
 @check("cluster", exported=False)
 def read_only(_: Report, cluster: ClusterView) -> Finding:
-    voters = {name for name, member in cluster.members.items() if member["role"] == "voter"}
-    if not cluster.leader or not voters <= {cluster.name_of(report) for report in cluster.reports}:
+    if not cluster.leader or not cluster.covers(cluster.voters):
         return None
     storing = {report["node"] for report in cluster.responding if not report.get("disk_full")}
-    if 2 * len(voters & storing) > len(voters):
+    if 2 * len(storing.intersection(cluster.voters)) > len(cluster.voters):
         return None
     return "writes fail: no quorum of members is reachable and has free disk space", ""
 

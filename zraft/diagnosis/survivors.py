@@ -17,7 +17,7 @@ def last_term(report: Report) -> int | None:
     """Return the term of a node's last entry, or None if an older version does not report it."""
     if "last_term" in report:
         return int(report["last_term"])
-    return int(report["log_terms"][-1][2]) if report.get("log_terms") else None
+    return next((int(term) for _first, _last, term in reversed(report.get("log_terms") or ())), None)
 
 
 def describe_log(report: Report) -> str:
@@ -65,7 +65,7 @@ def is_running(report: Report, cluster_id: str | None) -> bool:
         return bool(why) and not why.startswith(("cannot be reached", "cannot be resolved"))
     if report.get("role") in ("damaged", "removed"):
         return False
-    return report.get("cluster_id", cluster_id) == cluster_id
+    return bool(report.get("cluster_id", cluster_id) == cluster_id)
 
 
 def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
@@ -73,17 +73,14 @@ def is_quorum(cluster: ClusterView, running: Collection[str]) -> bool:
 
     A status does not list the old voters of a joint configuration, so all voters together stand in for them.
     """
-    voters = [member for member in cluster.members.values() if member["role"] == "voter"]
-    groups = voters, [member for member in voters if not member.get("outgoing")]
-    return all(2 * sum(member["id"] in running for member in group) > len(group) for group in groups)
+    groups = cluster.voters, [name for name in cluster.voters if not cluster.members[name].get("outgoing")]
+    return all(2 * sum(name in running for name in group) > len(group) for group in groups)
 
 
 def survivors_of_lost_quorum(cluster: ClusterView) -> list[Report]:
     """Return the survivors if there is no leader, all members were queried, and no quorum is running. Otherwise []."""
     cluster_id = cluster.best.get("cluster_id")
-    if cluster.has_leader():
-        return []
-    if not cluster.members.keys() <= {cluster.name_of(report) for report in cluster.reports}:
+    if cluster.has_leader() or not cluster.covers(cluster.members):
         return []
     running = {cluster.name_of(report) for report in cluster.reports if is_running(report, cluster_id)}
     return [] if is_quorum(cluster, running) else survivors_in(cluster.responding, cluster_id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 Report = Mapping[str, Any]
@@ -21,6 +21,7 @@ class ClusterView:
         best: The status that the membership comes from. Empty if no node knows the membership.
         leader: The leader's status. Empty if the leader did not respond.
         members: The members, by id.
+        voters: The ids of the members that vote.
         required_index: A committed entry that every node has had enough time to apply, or 0.
     """
 
@@ -31,6 +32,7 @@ class ClusterView:
         self.best: Report = most_authoritative(reports) or {}
         self.leader: Report = self.best if self.best.get("role") == "leader" else {}
         self.members: dict[str, Report] = {member["id"]: member for member in self.best.get("members", ())}
+        self.voters = [name for name, member in self.members.items() if member["role"] == "voter"]
 
     def name_at(self, endpoint: str) -> str:
         """Return the id of the member with this client address, or ""."""
@@ -40,16 +42,17 @@ class ClusterView:
         """Return the id of a report's node or, if that is unknown, its endpoint."""
         return str(report.get("node") or self.name_at(report["endpoint"]) or report["endpoint"])
 
+    def covers(self, names: Iterable[str]) -> bool:
+        """Return whether all these nodes were queried."""
+        return set(names) <= {self.name_of(report) for report in self.reports}
+
     def has_leader(self) -> bool:
         """Return whether any node knows a leader.
 
         A node that cannot campaign keeps reporting a dead leader, so it counts only if that one was not queried.
         """
-        queried = {self.name_of(report) for report in self.reports}
-        return any(
-            report.get("leader") and (report.get("role") not in NON_VOTING_ROLES or report["leader"] not in queried)
-            for report in self.responding
-        )
+        claims = [report for report in self.responding if report.get("leader")]
+        return any(each.get("role") not in NON_VOTING_ROLES or not self.covers([each["leader"]]) for each in claims)
 
     def is_former(self, report: Report) -> bool:
         """Return whether an unresponsive endpoint belongs to no current member, as after a node was removed."""

@@ -15,7 +15,6 @@ from zraft.etcd.concurrency import MANY_KEYS, compute
 from zraft.etcd.feeds import Feeds
 from zraft.etcd.load import Load
 from zraft.etcd.locks import Locks
-from zraft.etcd.maintenance import VERSION as VERSION
 from zraft.etcd.maintenance import Maintenance
 from zraft.etcd.members import MemberDirectory
 from zraft.etcd.ranges import range_response, read_of
@@ -78,7 +77,7 @@ _SERVICE_NAMES = {"Lock": "v3lockpb.Lock", "Election": "v3electionpb.Election"}
 
 
 class Method(NamedTuple):
-    """An etcd API method and its handler, `answer`.
+    """An etcd API method and its handler.
 
     A unary handler takes a request and returns a response. A streaming handler takes the requests and yields
     responses. The second argument of both is whether the client requires a leader. `waits` marks the unary methods
@@ -88,11 +87,11 @@ class Method(NamedTuple):
     request: type[Message]
     response: type[Message]
     is_stream: bool
-    answer: Callable[..., Any]
+    handler: Callable[..., Any]
     waits: bool = False
 
 
-def _guarded(answer: Callable[..., Any], store: GatewayStore) -> Callable[..., Awaitable[Any]]:
+def _guarded(handler: Callable[..., Any], store: GatewayStore) -> Callable[..., Awaitable[Any]]:
     """Wrap a unary handler to enforce the request size limit and require-leader, and to translate zraft errors."""
 
     async def checked(request: Message, needs_leader: bool = False) -> Any:
@@ -100,24 +99,23 @@ def _guarded(answer: Callable[..., Any], store: GatewayStore) -> Callable[..., A
             await store.leader.require()
         size = request.ByteSize()
         if size > MAX_REQUEST_BYTES:
-            text = f"grpc: received message larger than max ({size} vs. {MAX_REQUEST_BYTES})"
-            raise errors.EtcdError(errors.Code.RESOURCE_EXHAUSTED, text)
+            raise errors.message_too_large(size, MAX_REQUEST_BYTES)
         try:
-            return await answer(request)
+            return await handler(request)
         except ZraftError as error:  # transaction builders reject oversized keys and values
             raise translated(error) from error
 
     return checked
 
 
-def _guarded_stream(answer: Callable[..., Any], store: GatewayStore) -> Callable[..., AsyncIterator[Any]]:
+def _guarded_stream(handler: Callable[..., Any], store: GatewayStore) -> Callable[..., AsyncIterator[Any]]:
     """Wrap a streaming handler to enforce require-leader, and to translate zraft errors."""
 
     async def checked(requests: AsyncIterator[Any], needs_leader: bool = False) -> AsyncIterator[Any]:
         if needs_leader:
             await store.leader.require()
         try:
-            async with aclosing(answer(requests, needs_leader)) as responses:
+            async with aclosing(handler(requests, needs_leader)) as responses:
                 async for response in responses:
                     yield response
         except ZraftError as error:
@@ -195,17 +193,13 @@ class Api:
         if not (request.lease or request.prev_kv or request.ignore_value or request.ignore_lease):
             return pb.PutResponse(header=self._header(await self._ask(self._client.set, request.key, request.value)))
         done = await self._ask(self._client.txn, [], [put_of(request)], [])
-        response = put_response(done.results[0])
-        response.header.CopyFrom(self._header(done.revision))
-        return response
+        return put_response(done.results[0], self._header(done.revision))
 
     async def delete_range(self, request: pb.DeleteRangeRequest) -> pb.DeleteRangeResponse:
         if not request.key:
             raise errors.no_key()
         done = await self._ask(self._client.txn, [], [delete_of(request)], [])
-        response = delete_response(request, done.results[0])
-        response.header.CopyFrom(self._header(done.revision))
-        return response
+        return delete_response(request, done.results[0], self._header(done.revision))
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
         check(request)
@@ -217,8 +211,7 @@ class Api:
                 done = await (self._store.ask_any_node if stale else self._ask)(self._client.txn, *parts, stale=stale)
             except errors.EtcdError as error:
                 raise old_reads.original_error(error) from None
-        response = txn_response(done)
-        response.header.CopyFrom(self._header(done.revision))
+        response = txn_response(done, self._header(done.revision))
         fill_revisions(response.responses, done.revision)
         return response
 
@@ -227,9 +220,8 @@ class Api:
         if request.revision <= 0:
             raise errors.Compacted()
         await self._feeds.catch_up(request.revision)
-        return pb.CompactionResponse(
-            header=self._header(await self._ask(self._client.compact_history, request.revision))
-        )
+        revision = await self._ask(self._client.compact_history, request.revision)
+        return pb.CompactionResponse(header=self._header(revision))
 
     def watch(self, requests: AsyncIterator[Any], needs_leader: bool) -> AsyncIterator[Any]:
         return WatchStream(self._feeds, needs_leader).responses(requests)

@@ -9,11 +9,10 @@ from typing import NamedTuple
 
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
-from zraft.etcd.accounts import user_field
 from zraft.etcd.api import HTTP_PATHS, Api, Method
-from zraft.etcd.health import HEALTH_METHODS
-from zraft.etcd.identities import CredentialsDirectory, Identities
+from zraft.etcd.identities import CredentialsDirectory, Identities, user_field
 from zraft.etcd.logins import Logins
+from zraft.etcd.probes import HEALTH_METHODS
 from zraft.etcd.tls import RejectionLog
 
 AUTHENTICATE, AUTH_STATUS = HTTP_PATHS["auth/authenticate"], HTTP_PATHS["auth/status"]
@@ -25,21 +24,21 @@ MAX_PUBLIC_BYTES = 16 * 1024
 """The request size for these methods, so that unauthenticated clients cannot easily fill the request buffers."""
 
 
-class Policy(NamedTuple):
+class AuthPolicy(NamedTuple):
     """How clients prove an identity.
 
     Attributes:
         uses_certificates: Whether a call without a token acts as the common name of the client certificate.
-        anonymous: Otherwise, the identity of a call without a token. If empty, such calls are refused.
-        token_ttl_s: The lifetime of tokens, or 0 if they do not expire.
+        anonymous: Otherwise, the identity of a call without a token. If empty, such calls are rejected.
+        token_ttl_seconds: The lifetime of tokens, or 0 if they do not expire.
     """
 
     uses_certificates: bool = True
     anonymous: str = ""
-    token_ttl_s: int = 0
+    token_ttl_seconds: int = 0
 
     def problems(self, directory: CredentialsDirectory) -> list[str]:
-        """Return why the clients that this policy expects would all be refused."""
+        """Return why the clients that this policy expects would all be rejected."""
         if self.anonymous and self.anonymous not in directory.clients:
             return [f"--anonymous-user: {directory.path} has no credentials for {self.anonymous!r}"]
         if not (self.uses_certificates or self.anonymous or directory.has_passwords):
@@ -48,7 +47,7 @@ class Policy(NamedTuple):
         return []
 
 
-class Access:
+class Authentication:
     """Serves every client with the gateway's own credentials. `paths` has the gRPC paths of all methods."""
 
     def __init__(self, api: Api) -> None:
@@ -56,37 +55,37 @@ class Access:
         self._own_api = api
 
     def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> Method:
-        """Return the method that serves a call. `token` may be empty. Raises `EtcdError` to refuse the call."""
+        """Return the method that serves a call. `token` may be empty. Raises `EtcdError` to reject the call."""
         return self._own_api.methods[path]
 
     def public_api(self, transport: asyncio.BaseTransport) -> Api:
-        """Return the API for health checks and metrics. Raises `EtcdError` to refuse them."""
+        """Return the API for health checks and metrics. Raises `EtcdError` to reject them."""
         return self._own_api
 
 
-class IdentityAccess(Access):
+class IdentityAuthentication(Authentication):
     """Serves each call as the identity of its token, or else of its certificate.
 
     A token is checked when its call starts. Expiry does not end a stream, because most clients would not resume it.
     """
 
-    def __init__(self, api: Api, identities: Identities, policy: Policy) -> None:
+    def __init__(self, api: Api, identities: Identities, policy: AuthPolicy) -> None:
         super().__init__(api)
         self._identities = identities
         self._directory = identities.directory
         self._policy = policy
         self._logins = Logins()
-        self._refusals = RejectionLog()
+        self._rejections = RejectionLog()
 
     def method(self, transport: asyncio.BaseTransport, path: str, token: str) -> Method:
         if path in PUBLIC_PATHS:
             method = self.public_api(transport).methods[path]
             if path == AUTHENTICATE and self._directory.has_passwords:
                 # `waits` keeps logins, which have their own limit, from using up the limit on requests.
-                return method._replace(answer=partial(self._authenticate, transport), waits=True)
+                return method._replace(handler=partial(self._authenticate, transport), waits=True)
             return method
         method = self._identities.api_of(self._identity(transport, token), transport).methods[path]
-        return method._replace(answer=partial(self._auth_status, method)) if path == AUTH_STATUS else method
+        return method._replace(handler=partial(self._auth_status, method)) if path == AUTH_STATUS else method
 
     def public_api(self, transport: asyncio.BaseTransport) -> Api:
         if self._policy.uses_certificates:
@@ -100,7 +99,7 @@ class IdentityAccess(Access):
         if token and has_passwords:
             token = token.removeprefix("Bearer ")
             account = self._directory.accounts.get(token.partition(".")[0])
-            if account is None or not account.accepts(token, policy.token_ttl_s):
+            if account is None or not account.accepts(token, policy.token_ttl_seconds):
                 raise errors.invalid_token()
             account.transports.add(transport)
             return account.name
@@ -118,19 +117,19 @@ class IdentityAccess(Access):
         expected = account.password if account else None
         if await self._logins.check(host, request.name, request.password.encode(), expected) and account is not None:
             header = await self._identities.api_of(account.name, transport).header()
-            return pb.AuthenticateResponse(header=header, token=account.issue_token(self._policy.token_ttl_s))
+            return pb.AuthenticateResponse(header=header, token=account.issue_token(self._policy.token_ttl_seconds))
         if account is not None:
             reason = f"wrong password for {account.name!r}"
         elif request.name in self._directory.clients:
             reason = f"{request.name!r} has no password in {self._directory.path}"
         else:  # the name could be a password that was typed in the wrong place
             reason = f"the user has no credentials in {self._directory.path}"
-        self._refusals.add(transport, reason)
+        self._rejections.add(transport, reason)
         raise errors.authentication_failed()
 
     async def _auth_status(
         self, method: Method, request: pb.AuthStatusRequest, needs_leader: bool
     ) -> pb.AuthStatusResponse:
-        response: pb.AuthStatusResponse = await method.answer(request, needs_leader)
+        response: pb.AuthStatusResponse = await method.handler(request, needs_leader)
         response.enabled = self._directory.has_passwords
         return response

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from zraft.errors import ConfigError
 from zraft.etcd.tls import reason_of
@@ -17,7 +18,7 @@ from zraft.etcd.tls import reason_of
 ALPN = ("http/1.1", "h2")
 """In order of preference. JSON is served only over HTTP/1.1, and its clients offer both. gRPC clients offer only h2."""
 
-_SERVER_USAGES = {x509.ExtendedKeyUsageOID.SERVER_AUTH, x509.ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
+_SERVER_USAGES = {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +77,7 @@ class Certificates:
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.set_alpn_protocols(ALPN)
         try:
-            context.load_cert_chain(self._certificate, self._key, self._refuse_password)
+            context.load_cert_chain(self._certificate, self._key, self._reject_password)
         except OSError as error:
             raise ConfigError(
                 f"{self._key}: expected the PEM private key of {self._certificate}: {reason_of(error)}"
@@ -92,7 +93,7 @@ class Certificates:
                 raise ConfigError(f"{self._ca}: expected PEM certificates: {reason_of(error)}") from None
         return context
 
-    def _refuse_password(self) -> str:
+    def _reject_password(self) -> str:
         """Keep OpenSSL from prompting on the terminal."""
         raise ConfigError(f"{self._key}: the private key is encrypted; decrypt it with `openssl pkey`")
 

@@ -25,7 +25,7 @@ async def compute(is_long: bool, function: Callable[P, Response], *args: P.args,
 
 async def handle_concurrently(
     requests: AsyncIterator[Request],
-    answer: Callable[[Request], Coroutine[Any, Any, Response]],
+    handler: Callable[[Request], Coroutine[Any, Any, Response]],
     monitor: Callable[[], Coroutine[Any, Any, None]] | None = None,
 ) -> AsyncIterator[Response]:
     """Handle requests concurrently, and yield the responses in request order. An error of `monitor` ends the stream."""
@@ -46,7 +46,7 @@ async def handle_concurrently(
     async def read() -> None:
         async for request in requests:
             await slots.acquire()
-            pending.append(start(answer(request)))
+            pending.append(start(handler(request)))
 
     reading = start(read())
     monitoring = start(monitor()) if monitor else None

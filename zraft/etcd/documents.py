@@ -1,21 +1,66 @@
-"""The JSON format of etcd's HTTP gateway: the protobuf JSON mapping with the original field names."""
+"""The JSON format of etcd's HTTP gateway: the protobuf JSON mapping with the original field names.
+
+Some clients round revisions and lease IDs. Lua writes numbers with 14 digits, so revision 1798236837487361 arrives as
+1.7982368374874e+15. Taken literally, a watch would start 39 revisions in the future and skip them silently.
+"""
 
 from __future__ import annotations
 
 import json
+import logging
 import re
 from collections.abc import Iterator
+from functools import cache
+from http import HTTPStatus
 from typing import Any, TypeVar
 
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from zraft.etcd import rounding
 from zraft.etcd.errors import HTTP_STATUS, EtcdError, invalid
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
 
 SomeMessage = TypeVar("SomeMessage", bound=Message)
+
+_EXPONENTIAL = re.compile(r"([1-9])(?:\.([0-9]{1,18}))?[eE]\+?0*(1[4-8])")  # from 10^14 to the end of 64 bits
+_LEASE_FIELDS = ("ID", "lease")
+
+log = logging.getLogger(__name__)
+
+
+class _Fraction(float):
+    """A JSON number with a fraction or an exponent, which remembers how it was written."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+def _unrounded(name: str, value: Any) -> Any:
+    """Return the value to use for an integer field. Raises `EtcdError` if it is rounded and must be exact.
+
+    A watch starts at the lowest revision that the client can have meant, so it may repeat events but skips none.
+    """
+    text = value.text if isinstance(value, _Fraction) else value
+    match = _EXPONENTIAL.fullmatch(text) if isinstance(text, str) else None
+    if match is None or not (name.endswith("revision") or name in _LEASE_FIELDS):
+        return value
+    first, fraction, exponent = match.groups("")
+    missing_digits = int(exponent) - len(fraction)
+    if missing_digits <= 0:
+        return value
+    if name != "start_revision":
+        raise invalid(f"{name} {text} is rounded: send all its digits, for example as a string")
+    _warn_once()
+    return int(first + fraction) * 10**missing_digits - 10**missing_digits // 2
+
+
+@cache
+def _warn_once() -> None:
+    log.warning(
+        "a client rounds the start revision of its watches, so they start earlier and repeat events: "
+        "see 'Lua clients' in ETCD.md"
+    )
 
 
 def read_all(text: str, schema: type[SomeMessage]) -> Iterator[SomeMessage]:
@@ -49,7 +94,7 @@ def _check_values(fields: dict[str, Any], schema: Any) -> None:
         if field is None:
             continue
         if field.type == field.TYPE_INT64:
-            fields[name] = rounding.checked(field.name, value)
+            fields[name] = _unrounded(field.name, value)
         for part in value if isinstance(value, list) else [value]:
             if field.type == field.TYPE_BYTES and isinstance(part, str) and not _BASE64.fullmatch(part):
                 raise invalid(f"keys and values must be base64, not {part[:60]!r}")
@@ -70,7 +115,7 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_reject_duplicates, parse_float=rounding.Literal)
+_DECODER = json.JSONDecoder(object_pairs_hook=_reject_duplicates, parse_float=_Fraction)
 
 
 def write(message: Message) -> dict[str, Any]:
@@ -91,13 +136,14 @@ def dump(fields: dict[str, Any]) -> bytes:
     return ("{" + ",".join(texts) + "}").encode()
 
 
-def error_fields(error: EtcdError) -> dict[str, Any]:
+def dump_error(error: EtcdError) -> bytes:
     """Return the body of an error response."""
-    return {"error": error.message, "code": int(error.code), "message": error.message}
+    return dump({"error": error.message, "code": int(error.code), "message": error.message})
 
 
-def stream_error_fields(error: EtcdError, reason: str) -> dict[str, Any]:
-    """Return a stream's final error, with fields for both old and new clients. `reason` is the HTTP phrase."""
+def dump_stream_error(error: EtcdError) -> bytes:
+    """Return a stream's final error, with fields for both old and new clients."""
     code, status = int(error.code), HTTP_STATUS[error.code]
+    reason = HTTPStatus(status).phrase
     fields = {"code": code, "grpc_code": code, "http_code": status, "http_status": reason, "message": error.message}
-    return {"error": fields}
+    return dump({"error": fields})

@@ -145,6 +145,6 @@ def no_leader() -> EtcdError:
     return EtcdError(Code.UNAVAILABLE, "etcdserver: no leader")
 
 
-def no_answer() -> EtcdError:
+def timed_out() -> EtcdError:
     """Return the error for a timeout. A write may still have been applied."""
     return EtcdError(Code.UNAVAILABLE, "etcdserver: request timed out")

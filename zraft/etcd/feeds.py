@@ -47,7 +47,7 @@ class Selection(NamedTuple):
     deletes: bool
 
 
-class Batch(NamedTuple):
+class EventBatch(NamedTuple):
     """Events in revision order, complete up to `revision`. Subscriptions share them, so they must not be modified."""
 
     events: Sequence[Event]
@@ -66,13 +66,13 @@ class Subscription:
         self.first = first
         self.revision = min(first - 1, current)  # zraft rejects a watch from a future revision
         self.is_established = first > current  # whether `first` is known to have been in the history
-        self.batches: deque[Batch] = deque()
+        self.batches: deque[EventBatch] = deque()
         self.error: Exception | None = None
         self.feed: _Feed | None = None
         self.on_change = on_change
         self._buffered_bytes = 0
 
-    def offer(self, batch: Batch) -> bool:
+    def offer(self, batch: EventBatch) -> bool:
         """Buffer the events of `batch` that are new. Return False if the buffer is full."""
         if batch.revision < self.revision:
             return True
@@ -88,7 +88,7 @@ class Subscription:
         self.on_change()
         return True
 
-    def take(self, limit: int | None) -> Batch | None:
+    def take(self, limit: int | None) -> EventBatch | None:
         """Remove and return the oldest buffered events, but none after revision `limit`."""
         if not self.batches:
             return None
@@ -99,7 +99,7 @@ class Subscription:
                 return None
             if count < len(batch.events):
                 self.batches[0] = batch._replace(events=batch.events[count:])
-                return Batch(batch.events[:count], limit)
+                return EventBatch(batch.events[:count], limit)
             batch = batch._replace(revision=limit)
         self._buffered_bytes -= self.batches.popleft().size_bytes
         return batch
@@ -212,7 +212,7 @@ class Feeds:
         finally:
             await source.close()
 
-    def _publish(self, feed: _Feed, batch: Batch) -> None:
+    def _publish(self, feed: _Feed, batch: EventBatch) -> None:
         feed.revision = batch.revision
         self._advanced.set()
         merges = self._oldest_feed(feed.selection, feed.revision) is not feed
@@ -233,10 +233,10 @@ class Feeds:
         return 1
 
 
-def _batch_of(changes: ChangeBatch) -> Batch:
+def _batch_of(changes: ChangeBatch) -> EventBatch:
     # One message holds the events in much less memory than a list of messages.
     holder = WatchResponse(events=map(_event, changes.changes))
-    return Batch(holder.events, changes.revision, holder.ByteSize() + _EVENT_OVERHEAD_BYTES * len(holder.events))
+    return EventBatch(holder.events, changes.revision, holder.ByteSize() + _EVENT_OVERHEAD_BYTES * len(holder.events))
 
 
 def _event(change: Change) -> Event:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import cast
 
-from zraft.etcd.load import RECEIVE_TIMEOUT_SECONDS, Connections
+from zraft.etcd.load import RECEIVE_TIMEOUT_SECONDS, ConnectionTable
 
 HTTP2 = b"PRI * HTTP/2"
 """The start of the HTTP/2 connection preface, which gRPC clients send."""
@@ -22,7 +22,7 @@ Factory = Callable[[], asyncio.Protocol]
 class Front(asyncio.Protocol):
     """Buffers a new connection until its protocol is known, then forwards its events to the matching server."""
 
-    def __init__(self, http1: Factory, http2: Factory, connections: Connections) -> None:
+    def __init__(self, http1: Factory, http2: Factory, connections: ConnectionTable) -> None:
         self._http1 = http1
         self._http2 = http2
         self._connections = connections

@@ -26,13 +26,12 @@ from aiohttp.http import HttpProcessingError
 from zraft import AsyncClient
 from zraft.errors import ConfigError
 from zraft.etcd.api import Api
-from zraft.etcd.authentication import Access, IdentityAccess, Policy
+from zraft.etcd.authentication import Authentication, AuthPolicy, IdentityAuthentication
 from zraft.etcd.front import Factory, Front
-from zraft.etcd.health import HEALTH_METHODS
 from zraft.etcd.identities import CredentialsDirectory, Identities
-from zraft.etcd.load import MAX_PROBE_CONNECTIONS, Connections, Load
+from zraft.etcd.load import MAX_PROBE_CONNECTIONS, ConnectionTable, Load
 from zraft.etcd.members import MemberDirectory
-from zraft.etcd.probes import Probes
+from zraft.etcd.probes import HEALTH_METHODS, Probes
 from zraft.etcd.rpc import RpcServer
 from zraft.etcd.store import GatewayStore
 from zraft.etcd.tls import RejectionLog, TlsConnection
@@ -92,7 +91,7 @@ class Gateway:
         *,
         certificates: Certificates | None = None,
         credentials: CredentialsDirectory | None = None,
-        policy: Policy | None = None,
+        policy: AuthPolicy | None = None,
         metrics: tuple[str, int] | None = None,
     ) -> None:
         self.port = port
@@ -104,11 +103,11 @@ class Gateway:
         self._node = node
         self._certificates = certificates
         self._identities = Identities(credentials, self._new_api, self.load.connections) if credentials else None
-        self._policy = policy or Policy()
+        self._policy = policy or AuthPolicy()
         self._metrics = metrics
         # The metrics port is unauthenticated, and must respond when the main port is full.
-        self._probe_connections = Connections(MAX_PROBE_CONNECTIONS, share_of_files=0.02)
-        self._refusals = RejectionLog()
+        self._probe_connections = ConnectionTable(MAX_PROBE_CONNECTIONS, share_of_files=0.02)
+        self._rejections = RejectionLog()
         self._reload_requested = asyncio.Event()
         self._runners: list[web.AppRunner] = []
         self._servers: list[asyncio.Server] = []
@@ -117,12 +116,16 @@ class Gateway:
         server = await self._bind(self._accept, self._host, self.port)
         self.port = server.sockets[0].getsockname()[1]
         self._api = self._new_api(self._client)
-        access = IdentityAccess(self._api, self._identities, self._policy) if self._identities else Access(self._api)
-        self._rpc = RpcServer(access, self.load)
+        authentication = (
+            IdentityAuthentication(self._api, self._identities, self._policy)
+            if self._identities
+            else Authentication(self._api)
+        )
+        self._rpc = RpcServer(authentication, self.load)
         self._reloading = asyncio.create_task(self._reload())
         async with AsyncExitStack() as on_failure:
             on_failure.push_async_callback(self.__aexit__)
-            self._http1 = await self._http_server(Web(access, self._origins, self.load).application())
+            self._http1 = await self._http_server(Web(authentication, self._origins, self.load).application())
             if self._metrics is not None:
                 await self._bind_metrics(*self._metrics)
             for each in self._servers:
@@ -150,17 +153,19 @@ class Gateway:
 
     def _accept(self) -> asyncio.Protocol:
         front = Front(self._http1, self._rpc.connection, self.load.connections)
-        return front if self._certificates is None else TlsConnection(self._certificates.context, front, self._refusals)
+        return (
+            front if self._certificates is None else TlsConnection(self._certificates.context, front, self._rejections)
+        )
 
     async def _http_server(self, application: web.Application) -> Factory:
-        timeout_s = SHUTDOWN_SECONDS / 2  # aiohttp waits twice
+        timeout_seconds = SHUTDOWN_SECONDS / 2  # aiohttp waits twice
         runner = web.AppRunner(
             application,
             handler_cancellation=True,
             access_log=None,
             logger=_http_log,
             auto_decompress=False,  # it would ignore the size limits
-            shutdown_timeout=timeout_s,
+            shutdown_timeout=timeout_seconds,
         )
         await runner.setup()
         self._runners.append(runner)

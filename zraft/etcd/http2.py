@@ -17,7 +17,7 @@ CONNECTION_WINDOW_BYTES = 2**30
 """Far above what `Load` admits, so that blocked streams never block the others on their connection."""
 
 WRITE_BYTES = 256 * 1024
-MAX_UNANSWERED_BYTES = 4 * 1024 * 1024
+MAX_PAUSED_INPUT_BYTES = 4 * 1024 * 1024
 """The input accepted from a client that is not reading. Even rejecting a request queues a frame."""
 
 ACK_DELAY_SECONDS = 0.02
@@ -41,17 +41,20 @@ class Stream(Protocol):
     """The receiver of one stream's events."""
 
     def receive(self, data: bytes, is_last: bool) -> None:
-        """Accept a part of the request body. Every byte must eventually be passed to `Connection.acknowledge`."""
+        """Accept a part of the request body. Every byte must eventually be passed to `Http2Connection.acknowledge`."""
 
     def close(self) -> None:
         """Release all resources. Called exactly once, however the stream ends."""
 
 
-class Connection(asyncio.Protocol):
+class Http2Connection(asyncio.Protocol):
     """The server side of an HTTP/2 connection. It is a member of `registry` while it is open."""
 
     def __init__(
-        self, accept: Callable[[Connection, int, dict[bytes, bytes]], Stream], load: Load, registry: set[Connection]
+        self,
+        accept: Callable[[Http2Connection, int, dict[bytes, bytes]], Stream],
+        load: Load,
+        registry: set[Http2Connection],
     ) -> None:
         self._accept = accept
         self._load = load
@@ -62,7 +65,7 @@ class Connection(asyncio.Protocol):
         self._streams: dict[int, Stream] = {}
         self._draining: dict[int, asyncio.Event] = {}
         self._closed = self._paused = self._will_flush = self._will_flush_later = False
-        self._unsent_bytes = self._written_bytes = self._unanswered_bytes = 0
+        self._unsent_bytes = self._written_bytes = self._paused_input_bytes = 0
         self._reader_check: asyncio.TimerHandle | None = None
 
     # ---- events of the transport ---------------------------------------------------------------------------------
@@ -78,8 +81,8 @@ class Connection(asyncio.Protocol):
         if self._closed:
             return
         if self._paused:
-            self._unanswered_bytes += len(data)
-            if self._unanswered_bytes > MAX_UNANSWERED_BYTES:
+            self._paused_input_bytes += len(data)
+            if self._paused_input_bytes > MAX_PAUSED_INPUT_BYTES:
                 self.transport.pause_reading()
         try:
             self._session.receive_data(self._repair.filter(data))
@@ -98,7 +101,7 @@ class Connection(asyncio.Protocol):
         self._paused = True
 
     def resume_writing(self) -> None:
-        self._paused, self._unanswered_bytes = False, 0
+        self._paused, self._paused_input_bytes = False, 0
         self.transport.resume_reading()
         self._flush_soon()
 

@@ -1,11 +1,17 @@
 """Maps the names of users and client certificates to zraft credentials.
 
 Each identity has its own client and its own `Api`, so the nodes check every request, and no watch or cache is shared.
+
+A token is `USER.ISSUED.TTL.SIGNATURE`. The signing key is derived from the identity's secret key and its password hash.
+So every gateway with the same two files accepts the token, and it ends when either of them changes.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hmac
+import os
+import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -15,12 +21,44 @@ from zraft import AsyncClient
 from zraft.auth.files import CLUSTER_FILE, KEY_SUFFIX, read_credentials
 from zraft.auth.passwords import PASSWORD_SUFFIX, PasswordHash, read_password
 from zraft.errors import ConfigError, ZraftError
-from zraft.etcd.accounts import Account, user_field
 from zraft.etcd.api import Api
 from zraft.etcd.errors import permission_denied
-from zraft.etcd.load import Connections
+from zraft.etcd.load import ConnectionTable
 from zraft.etcd.tls import RejectionLog
 from zraft.net.curve import ClientSecurity
+
+
+def user_field(name: str) -> str:
+    """Encode a name for a token, which must be valid in an HTTP header and as a WebSocket subprotocol."""
+    return os.fsencode(name).hex()
+
+
+class Account:
+    """An identity with one password. `transports` holds the connections that have used its tokens."""
+
+    def __init__(self, name: str, credentials: ClientSecurity, password: PasswordHash) -> None:
+        self.name = name
+        self.credentials = credentials
+        self.password = password
+        self.transports: WeakSet[asyncio.BaseTransport] = WeakSet()
+        self._key = hmac.digest(credentials.pair.secret.encode(), b"zraft-etcd token " + password.digest, "sha256")
+
+    def issue_token(self, ttl_seconds: int) -> str:
+        """Return a token that expires after `ttl_seconds`, or never if that is 0."""
+        claims = f"{user_field(self.name)}.{int(time.time() * 1000)}.{ttl_seconds}"
+        return f"{claims}.{self._sign(claims)}"
+
+    def accepts(self, token: str, max_ttl_seconds: int) -> bool:
+        """Check a token. The current `max_ttl_seconds` also applies, so that lowering it affects existing tokens."""
+        claims, _, signature = token.rpartition(".")
+        if not token.isascii() or not hmac.compare_digest(self._sign(claims), signature):
+            return False
+        _, issued_ms, ttl_seconds = claims.split(".")
+        age_seconds = time.time() - int(issued_ms) / 1000
+        return not (0 < int(ttl_seconds) <= age_seconds or 0 < max_ttl_seconds <= age_seconds)
+
+    def _sign(self, claims: str) -> str:
+        return hmac.digest(self._key, b"token " + claims.encode(), "sha256").hex()
 
 
 class CredentialsDirectory:
@@ -117,20 +155,20 @@ class Identities:
     """The identities in use."""
 
     def __init__(
-        self, directory: CredentialsDirectory, new_api: Callable[[AsyncClient], Api], connections: Connections
+        self, directory: CredentialsDirectory, new_api: Callable[[AsyncClient], Api], connections: ConnectionTable
     ) -> None:
         self.directory = directory
         self._new_api = new_api
         self._connections = connections
         self._active: dict[str, _Active] = {}
         self._retired: list[AsyncClient] = []
-        self._refusals = RejectionLog()
+        self._rejections = RejectionLog()
 
     def api_of(self, name: str, transport: asyncio.BaseTransport) -> Api:
         """Return the API of an identity, for a call on `transport`. Raises `EtcdError` if there is no such identity."""
         if (active := self._active.get(name)) is None:
             if (client := self.directory.clients.get(name)) is None:
-                self._refusals.add(transport, f"{self.directory.path} has no credentials for the name {name!r}")
+                self._rejections.add(transport, f"{self.directory.path} has no credentials for the name {name!r}")
                 raise permission_denied()
             active = self._active[name] = _Active(client, self._new_api(client), WeakSet())
         active.transports.add(transport)

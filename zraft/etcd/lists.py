@@ -23,7 +23,7 @@ class ListQueue:
     """The lists that are being read or are waiting, oldest first. `page_bytes` is the size of their next page."""
 
     def __init__(self) -> None:
-        self.places: dict[Place, None] = {}
+        self.places: dict[ListPlace, None] = {}
         self.held_bytes = 0
         self.page_bytes = PAGE_BYTES // 4
 
@@ -35,7 +35,7 @@ class ListQueue:
     def has_memory(self) -> bool:
         return self.held_bytes < MAX_HELD_BYTES
 
-    def readers(self) -> list[Place]:
+    def readers(self) -> list[ListPlace]:
         """Return the lists that may request a page now."""
         return list(islice(self.places, MAX_READING if self.has_memory else 1))
 
@@ -47,7 +47,7 @@ class ListQueue:
             self.page_bytes = min(PAGE_BYTES, requested_bytes * 2)
 
 
-class Place:
+class ListPlace:
     """A request's place at the end of `queue`, and the memory that it holds, until it calls `leave`."""
 
     def __init__(self, queue: ListQueue) -> None:

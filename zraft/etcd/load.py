@@ -70,7 +70,7 @@ class Load:
     def __init__(self, certificates: Certificates | None = None) -> None:
         self.certificates = certificates
         self.reload_errors = 0  # the problems with TLS and identity files in the latest check
-        self.connections = Connections()
+        self.connections = ConnectionTable()
         self.streams = 0
         self.requests = 0
         self.received_bytes = 0
@@ -87,10 +87,12 @@ class Load:
     def admits_request(self) -> bool:
         return self.requests < MAX_REQUESTS
 
-    def can_meet(self, timeout_s: float) -> bool:
+    def can_meet(self, timeout_seconds: float) -> bool:
         """Return False if a request with this timeout would probably expire in a queue."""
         return (
-            timeout_s >= OVERLOAD_SECONDS or self.requests < MAX_ABANDONED or time.monotonic() > self._overloaded_until
+            timeout_seconds >= OVERLOAD_SECONDS
+            or self.requests < MAX_ABANDONED
+            or time.monotonic() > self._overloaded_until
         )
 
     def abandon(self, handler: asyncio.Task[None], size: int) -> None:
@@ -139,7 +141,7 @@ class Load:
         return True
 
 
-class Connections:
+class ConnectionTable:
     """The open connections. At the limit, a new one replaces the one that has been idle longest.
 
     A connection is pending until it has completed any TLS handshake and sent data. Beyond a tenth of the limit, pending

@@ -33,7 +33,7 @@ class Logins:
         self._key = os.urandom(32)
 
     async def check(self, host: str, user: str, password: bytes, expected: PasswordHash | None) -> bool:
-        """Return whether the password is correct. A user without a hash takes as long to refuse. Raises `EtcdError`."""
+        """Return whether the password is correct. A user without a hash takes as long to reject. Raises `EtcdError`."""
         if self._total >= MAX_LOGINS or self._pending[host] >= MAX_LOGINS_PER_HOST:
             raise too_many_requests()
         self._total += 1
@@ -48,7 +48,7 @@ class Logins:
                 del self._pending[host], self._turns[host]
 
     async def _check(self, user: str, password: bytes, expected: PasswordHash) -> bool:
-        # All unknown users have the same hash, so without the name a quick refusal would reveal that one is unknown.
+        # All unknown users have the same hash, so without the name a quick rejection would reveal that one is unknown.
         attempt = hmac.digest(self._key, repr((user, password, expected.digest)).encode(), "sha256")
         # The cache needs a slot too. Otherwise a client could try passwords without waiting for the hashes.
         await self._slots.acquire()

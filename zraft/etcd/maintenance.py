@@ -69,7 +69,7 @@ class Maintenance:
         """Return the status of the leader, or else of the most up-to-date node. A stalled actor's fields are absent."""
         report = most_authoritative(await self._store.ask_any_node(self._store.client.status, all_members=True))
         if report is None:
-            raise errors.no_answer()
+            raise errors.timed_out()
         if "cluster_id" in report and not cluster_id_in(report):  # a new or restored cluster before its first election
             raise errors.no_leader()
         if report["role"] == "leader" and report.get("revision") == 0:  # `ask` makes the revision nonzero

@@ -1,21 +1,23 @@
-"""The HTTP endpoints for monitoring: version, health checks and Prometheus metrics."""
+"""The endpoints for monitoring: version, health checks over HTTP and gRPC, and Prometheus metrics."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 
 from aiohttp import web
+from google.protobuf.wrappers_pb2 import Int32Value, StringValue
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from zraft.etcd.api import VERSION, Api
+from zraft.etcd.api import Api, Method
 from zraft.etcd.documents import dump
-from zraft.etcd.errors import Code, no_answer
+from zraft.etcd.errors import Code, EtcdError, timed_out
 from zraft.etcd.load import Load
+from zraft.etcd.maintenance import VERSION
 
 CHECK_SECONDS = 1.0
 """A scrape must not time out when the cluster is down, since that is when its metrics matter most."""
@@ -25,6 +27,32 @@ _CHECKS = {"/livez": ("serializable_read",), "/readyz": ("data_corruption", "ser
 
 # The label values of etcd, which has them from Go.
 _CODE_NAMES = {int(code): code.name.title().replace("_", "") for code in Code} | {0: "OK", 1: "Canceled"}
+
+
+# The standard gRPC health service. As in etcd, it reports liveness and does not depend on a quorum. `StringValue` and
+# `Int32Value` have the wire format of its request and response, so no generated code is needed.
+SERVING, SERVICE_UNKNOWN = 1, 3
+
+
+async def _check_service(service: StringValue, needs_leader: bool) -> Int32Value:
+    if service.value:
+        raise EtcdError(Code.NOT_FOUND, "unknown service")
+    return Int32Value(value=SERVING)
+
+
+async def _watch_service(services: AsyncIterator[StringValue], needs_leader: bool) -> AsyncIterator[Int32Value]:
+    async for service in services:
+        yield Int32Value(value=SERVICE_UNKNOWN if service.value else SERVING)
+        await asyncio.Event().wait()  # the status does not change until shutdown ends the stream
+
+
+# `waits` exempts probes from the request limit: restarting an overloaded gateway would not help.
+HEALTH_METHODS = {
+    "/grpc.health.v1.Health/Check": Method(
+        StringValue, Int32Value, is_stream=False, handler=_check_service, waits=True
+    ),
+    "/grpc.health.v1.Health/Watch": Method(StringValue, Int32Value, is_stream=True, handler=_watch_service, waits=True),
+}
 
 
 class Probes(Collector):
@@ -129,11 +157,11 @@ async def _failure(name: str, api: Api) -> str:
     return await api.health_error(serializable=name == "serializable_read")
 
 
-async def _within(timeout_s: float, check: Awaitable[str]) -> str:
+async def _within(timeout_seconds: float, check: Awaitable[str]) -> str:
     try:
-        return await asyncio.wait_for(check, timeout_s)
+        return await asyncio.wait_for(check, timeout_seconds)
     except asyncio.TimeoutError:
-        return no_answer().message
+        return timed_out().message
 
 
 def _report(names: Sequence[str], reasons: Sequence[str]) -> str:

@@ -15,7 +15,7 @@ from zraft.client.operations import Steps
 from zraft.client.requests import Request
 from zraft.errors import Closed, FutureRevision, RevisionCompacted, Unavailable
 from zraft.etcd.errors import outpaced
-from zraft.etcd.lists import Place
+from zraft.etcd.lists import ListPlace
 from zraft.etcd.load import Load, too_many_requests
 from zraft.etcd.store import GatewayStore
 from zraft.protocol.txn_schema import Read
@@ -40,7 +40,7 @@ class RangeReader:
     """
 
     def __init__(self, store: GatewayStore, load: Load) -> None:
-        self.place: Place | None = None
+        self.place: ListPlace | None = None
         self._store = store
         self._load = load
 
@@ -78,7 +78,7 @@ class RangeReader:
                 failures += 1
         raise outpaced()
 
-    def _join(self, first: Entries | None, read: Read) -> Place:
+    def _join(self, first: Entries | None, read: Read) -> ListPlace:
         """Join the queue for the list's estimated size, so that a short list does not wait for long ones."""
         if first is None:
             is_short = read.end == read.start + b"\0"
@@ -87,9 +87,11 @@ class RangeReader:
         queue = self._load.short_lists if is_short else self._load.long_lists
         if queue.is_full:
             raise too_many_requests()
-        return Place(queue)
+        return ListPlace(queue)
 
-    async def _read_rest(self, place: Place, found: Entries | None, read: Read, revision: int, stale: bool) -> Entries:
+    async def _read_rest(
+        self, place: ListPlace, found: Entries | None, read: Read, revision: int, stale: bool
+    ) -> Entries:
         if found is None:
             found = await self._queued_page(place, read, revision, 0, stale)
         while not _is_complete(found, read):
@@ -100,7 +102,7 @@ class RangeReader:
             found.more = page.more
         return found
 
-    async def _queued_page(self, place: Place, read: Read, revision: int, count: int, stale: bool) -> Entries:
+    async def _queued_page(self, place: ListPlace, read: Read, revision: int, count: int, stale: bool) -> Entries:
         await place.wait_for_turn()
         size, sent_at = place.queue.page_bytes, monotonic()
         page = await self._page(pages._page(read, revision, size, count, stale), stale, PAGE_TIMEOUT_SECONDS)
@@ -108,8 +110,8 @@ class RangeReader:
         place.hold(place.held_bytes + _size_of(page))
         return page
 
-    async def _page(self, request: Request, stale: bool, timeout_s: float | None) -> Entries:
-        page = await self._store.client._run(_single_step(request), timeout_s)
+    async def _page(self, request: Request, stale: bool, timeout_seconds: float | None) -> Entries:
+        page = await self._store.client._run(_single_step(request), timeout_seconds)
         self._store.last_page_at[stale] = monotonic()
         return page
 

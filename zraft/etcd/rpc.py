@@ -14,10 +14,10 @@ from urllib.parse import quote
 from google.protobuf.message import DecodeError, Message
 
 from zraft.etcd.api import MAX_REQUEST_BYTES
-from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Access
+from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.compression import decompress
 from zraft.etcd.errors import Code, EtcdError, message_too_large
-from zraft.etcd.http2 import Connection, Headers
+from zraft.etcd.http2 import Headers, Http2Connection
 from zraft.etcd.load import (
     POLL_SECONDS,
     RECEIVE_TIMEOUT_SECONDS,
@@ -51,23 +51,23 @@ log = logging.getLogger(__name__)
 class RpcServer:
     """Serves gRPC."""
 
-    def __init__(self, access: Access, load: Load) -> None:
-        self.access = access
+    def __init__(self, authentication: Authentication, load: Load) -> None:
+        self.authentication = authentication
         self.load = load
         self.loop = asyncio.get_running_loop()
-        self.long_calls: dict[asyncio.Task[None], Call] = {}  # streams and lock waiters, which may never end
-        self._connections: set[Connection] = set()
+        self.long_calls: dict[asyncio.Task[None], RpcCall] = {}  # streams and lock waiters, which may never end
+        self._connections: set[Http2Connection] = set()
 
-    def connection(self) -> Connection:
+    def connection(self) -> Http2Connection:
         """Return the protocol for a new connection."""
-        return Connection(self._accept, self.load, self._connections)
+        return Http2Connection(self._accept, self.load, self._connections)
 
-    def _accept(self, connection: Connection, stream_id: int, headers: dict[bytes, bytes]) -> Call:
-        return Call(self, connection, stream_id, headers)
+    def _accept(self, connection: Http2Connection, stream_id: int, headers: dict[bytes, bytes]) -> RpcCall:
+        return RpcCall(self, connection, stream_id, headers)
 
-    async def shut_down(self, timeout_s: float) -> None:
+    async def shut_down(self, timeout_seconds: float) -> None:
         """Send clients elsewhere, end the long calls, and wait for the others to complete."""
-        deadline = self.loop.time() + timeout_s
+        deadline = self.loop.time() + timeout_seconds
         for connection in self._connections:
             connection.go_away(is_final=False)
         if self._connections:
@@ -81,13 +81,15 @@ class RpcServer:
             await asyncio.sleep(POLL_SECONDS)
 
 
-class Call:
+class RpcCall:
     """One gRPC call.
 
     `_end` releases its resources. The handler's task cannot: if it is canceled before it starts, it never runs.
     """
 
-    def __init__(self, server: RpcServer, connection: Connection, stream_id: int, headers: dict[bytes, bytes]) -> None:
+    def __init__(
+        self, server: RpcServer, connection: Http2Connection, stream_id: int, headers: dict[bytes, bytes]
+    ) -> None:
         self._server = server
         self._load = server.load
         self._connection = connection
@@ -99,7 +101,7 @@ class Call:
         self._buffer = bytearray()
         self._held_bytes = self._unacknowledged_bytes = 0
         self._half_closed = self._ended = self._has_slot = self._is_executing = False
-        self._timeout_s = math.inf
+        self._timeout_seconds = math.inf
         self._task: asyncio.Task[None] | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._receive_timeout: asyncio.TimerHandle | None = None
@@ -113,14 +115,14 @@ class Call:
             self._unsent_headers = ((b":status", b"415"),)  # a plain HTTP client would take 200 for success
             raise EtcdError(Code.INVALID_ARGUMENT, "zraft-etcd serves only gRPC over HTTP/2: use HTTP/1.1 for JSON")
         path = headers.get(b":path", b"").decode("latin-1")
-        if path not in self._server.access.paths:
+        if path not in self._server.authentication.paths:
             raise EtcdError(Code.UNIMPLEMENTED, f"zraft-etcd does not support {path[1:]}")
         self._path = path
         token = headers.get(b"token") or headers.get(b"authorization", b"")
-        self._method = self._server.access.method(self._connection.transport, path, token.decode("latin-1"))
+        self._method = self._server.authentication.method(self._connection.transport, path, token.decode("latin-1"))
         if timeout := headers.get(b"grpc-timeout"):
-            self._timeout_s = _seconds(timeout)
-            self._deadline = self._server.loop.call_later(self._timeout_s, self._expire)
+            self._timeout_seconds = _seconds(timeout)
+            self._deadline = self._server.loop.call_later(self._timeout_seconds, self._expire)
         if self._method.is_stream:
             self._readable = asyncio.Event()
             self._start(None)
@@ -207,7 +209,7 @@ class Call:
             self._task = create_task(self._run(request))
             self._server.long_calls[self._task] = self
             self._task.add_done_callback(self._server.long_calls.pop)
-        elif self._load.admits_request() and self._load.can_meet(self._timeout_s):
+        elif self._load.admits_request() and self._load.can_meet(self._timeout_seconds):
             self._task = create_task(self._run(request))
             self._load.requests += 1
             self._has_slot = True
@@ -215,7 +217,7 @@ class Call:
             self._task = create_task(self._reject())
 
     async def _reject(self) -> None:
-        await asyncio.sleep(min(REJECT_DELAY_SECONDS, self._timeout_s / 2))
+        await asyncio.sleep(min(REJECT_DELAY_SECONDS, self._timeout_seconds / 2))
         self.fail(too_many_requests())
 
     async def _run(self, request: Message | None) -> None:
@@ -238,7 +240,7 @@ class Call:
     async def _unary(self, request: Message) -> bytes:
         self._is_executing = True
         try:
-            data = _framed(await self._method.answer(request, self._needs_leader))
+            data = _framed(await self._method.handler(request, self._needs_leader))
         finally:
             self._is_executing = False
         if not self._load.can_send(len(data)):
@@ -246,7 +248,7 @@ class Call:
         return data
 
     async def _stream(self) -> None:
-        async with aclosing(self._method.answer(self._requests(), self._needs_leader)) as responses:
+        async with aclosing(self._method.handler(self._requests(), self._needs_leader)) as responses:
             async for response in responses:
                 await self._load.wait_to_send(response.ByteSize())
                 self._send(_framed(response), ())

@@ -67,7 +67,7 @@ def translated(error: ZraftError) -> EtcdError:
     if isinstance(error, EtcdError):
         return error
     if isinstance(error, (Unavailable, OutcomeUnknown)):
-        return errors.no_answer()
+        return errors.timed_out()
     if isinstance(error, PermissionDenied):
         return errors.permission_denied()
     if isinstance(error, FutureRevision):

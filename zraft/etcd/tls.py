@@ -1,7 +1,7 @@
 """Connects OpenSSL, through the `ssl` module, to a TCP transport.
 
 asyncio's own TLS transport hides a connection until its handshake is complete, allocates 256 KiB for each, and does not
-report all unsent bytes, so the gateway's limits would not hold. It also drops the alert that explains a refusal.
+report all unsent bytes, so the gateway's limits would not hold. It also drops the alert that explains a rejection.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
     The extra info `common_name` is that of the verified client certificate, or "" unless it has exactly one.
     """
 
-    def __init__(self, context: ssl.SSLContext, protocol: asyncio.Protocol, refusals: RejectionLog) -> None:
+    def __init__(self, context: ssl.SSLContext, protocol: asyncio.Protocol, rejections: RejectionLog) -> None:
         self._protocol = protocol
-        self._refusals = refusals
+        self._rejections = rejections
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._info: dict[str, Any] = {"sslcontext": context, "common_name": ""}
-        self._is_established = self._is_refused = False
+        self._is_established = self._is_rejected = False
 
     # ---- events of the TCP transport -----------------------------------------------------------------------------
 
@@ -61,7 +61,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         self._protocol.connection_made(self)
 
     def data_received(self, data: bytes) -> None:
-        if self._is_refused:
+        if self._is_rejected:
             return
         parts: list[bytes] = []
         try:
@@ -162,8 +162,8 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         if self._is_established:
             self.abort()
             return
-        self._is_refused = True
-        self._refusals.add(self, f"TLS handshake failed: {reason_of(error)}")
+        self._is_rejected = True
+        self._rejections.add(self, f"TLS handshake failed: {reason_of(error)}")
         # The client closes first. Input to a closed socket causes a TCP reset, which would discard the alert.
         with suppress(OSError):
             self._tcp.write_eof()

@@ -6,7 +6,7 @@ import os
 import secrets
 from collections.abc import Callable, Iterable
 from operator import eq, gt, lt, ne
-from typing import Any
+from typing import Any, NamedTuple
 
 from zraft import Entries, txn
 from zraft.etcd import errors
@@ -116,20 +116,23 @@ def check_put(request: PutRequest) -> None:
         raise errors.invalid("etcdserver: lease is provided")
 
 
-async def parts_of(
-    request: TxnRequest, old_reads: HistoricalReads
-) -> tuple[list[Comparison], list[Operation], list[Operation]]:
+class TxnParts(NamedTuple):
+    compare: list[Comparison]
+    then: list[Operation]
+    otherwise: list[Operation]
+
+
+async def parts_of(request: TxnRequest, old_reads: HistoricalReads) -> TxnParts:
     """Convert a request to arguments for zraft's `txn`. The results are `ResponseOp`s without revisions."""
-    return (
+    return TxnParts(
         list(map(_comparison, request.compare)),
         [await _operation(each, old_reads) for each in request.success],
         [await _operation(each, old_reads) for each in request.failure],
     )
 
 
-def txn_response(done: TxnResult) -> TxnResponse:
-    """Build a transaction response with an empty header."""
-    return TxnResponse(header=ResponseHeader(), succeeded=done.succeeded, responses=done.results)
+def txn_response(done: TxnResult, header: ResponseHeader) -> TxnResponse:
+    return TxnResponse(header=header, succeeded=done.succeeded, responses=done.results)
 
 
 def _comparison(compare: Compare) -> Comparison:
@@ -140,17 +143,18 @@ def _comparison(compare: Compare) -> Comparison:
 
 
 async def _operation(request: RequestOp, old_reads: HistoricalReads) -> Operation:
-    kind = request.WhichOneof("request")
+    kind, empty = request.WhichOneof("request"), ResponseHeader()
     if kind == "request_put":
-        return _map_result(put_of(request.request_put), lambda old: ResponseOp(response_put=put_response(old)))
+        return _map_result(put_of(request.request_put), lambda old: ResponseOp(response_put=put_response(old, empty)))
     if kind == "request_delete_range":
         deletion = request.request_delete_range
         return _map_result(
-            delete_of(deletion), lambda deleted: ResponseOp(response_delete_range=delete_response(deletion, deleted))
+            delete_of(deletion),
+            lambda result: ResponseOp(response_delete_range=delete_response(deletion, result, empty)),
         )
     if kind == "request_txn":
         nested = txn.txn(*await parts_of(request.request_txn, old_reads))
-        return _map_result(nested, lambda done: ResponseOp(response_txn=txn_response(done)))
+        return _map_result(nested, lambda done: ResponseOp(response_txn=txn_response(done, empty)))
     read = request.request_range
     if read.revision > 0:
         return await old_reads.operation(read)
@@ -176,20 +180,18 @@ def put_of(request: PutRequest) -> Operation:
     )
 
 
-def put_response(replaced: Any) -> PutResponse:
-    """Build a put response with an empty header."""
-    return PutResponse(header=ResponseHeader(), prev_kv=None if replaced is None else key_value(replaced))
+def put_response(replaced: Any, header: ResponseHeader) -> PutResponse:
+    return PutResponse(header=header, prev_kv=None if replaced is None else key_value(replaced))
 
 
 def delete_of(request: DeleteRangeRequest) -> Operation:
     return txn.delete(keys_of(request.key, request.range_end), previous=request.prev_kv)
 
 
-def delete_response(request: DeleteRangeRequest, deleted: Any) -> DeleteRangeResponse:
-    """Build a delete response with an empty header."""
+def delete_response(request: DeleteRangeRequest, deleted: Any, header: ResponseHeader) -> DeleteRangeResponse:
     if not request.prev_kv:
-        return DeleteRangeResponse(header=ResponseHeader(), deleted=deleted)
-    return DeleteRangeResponse(header=ResponseHeader(), deleted=len(deleted), prev_kvs=map(key_value, deleted))
+        return DeleteRangeResponse(header=header, deleted=deleted)
+    return DeleteRangeResponse(header=header, deleted=len(deleted), prev_kvs=map(key_value, deleted))
 
 
 def fill_revisions(responses: Iterable[ResponseOp], revision: int) -> None:

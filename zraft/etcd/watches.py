@@ -12,7 +12,7 @@ from functools import partial
 from time import monotonic
 
 from zraft.etcd.errors import Code, Compacted, EtcdError
-from zraft.etcd.feeds import Batch, Feeds, Selection, Subscription
+from zraft.etcd.feeds import EventBatch, Feeds, Selection, Subscription
 from zraft.etcd.ranges import keys_of
 from zraft.etcd.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from zraft.txn import Keys
@@ -218,7 +218,7 @@ class WatchStream:
                 watch.report(subscription.revision)
                 yield WatchResponse(header=self._store.header(subscription.revision), watch_id=watch_id)
 
-    def _fragments(self, watch_id: int, batch: Batch, may_split: bool) -> Iterator[WatchResponse]:
+    def _fragments(self, watch_id: int, batch: EventBatch, may_split: bool) -> Iterator[WatchResponse]:
         header, events = self._store.header(batch.revision), batch.events
         start = size = 0
         for at, event in enumerate(events if may_split else ()):

@@ -5,17 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import aclosing, contextmanager
-from http import HTTPStatus
 from typing import Any
 
 from aiohttp import web
 from google.protobuf.message import Message
 
 from zraft.etcd.api import HTTP_PATHS, Method
-from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Access
+from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.compression import ENCODINGS, decompress
 from zraft.etcd.concurrency import compute
-from zraft.etcd.documents import dump, error_fields, read_all, stream_error_fields, write
+from zraft.etcd.documents import dump, dump_error, dump_stream_error, read_all, write
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
 from zraft.etcd.load import (
     RECEIVE_TIMEOUT_SECONDS,
@@ -30,7 +29,7 @@ from zraft.etcd.probes import Probes
 from zraft.etcd.websocket import WebSocket, is_websocket, offered_token
 
 MAX_BODY_BYTES = 8 * 1024 * 1024
-LONG_ANSWER_BYTES = 64 * 1024
+LONG_RESPONSE_BYTES = 64 * 1024
 """A larger response takes milliseconds to encode as JSON, so it is encoded in a thread."""
 
 PREFIXES = ("/v3/", "/v3beta/")
@@ -45,8 +44,8 @@ _COMPRESSIONS = (*ENCODINGS, "br", "zstd")
 class Web:
     """The HTTP server. `origins` lists the allowed CORS origins, or "*" for all."""
 
-    def __init__(self, access: Access, origins: Collection[str], load: Load) -> None:
-        self._access = access
+    def __init__(self, authentication: Authentication, origins: Collection[str], load: Load) -> None:
+        self._authentication = authentication
         self._origins = origins
         self._load = load
         self._probes = Probes(load).routes
@@ -56,14 +55,14 @@ class Web:
         """Return the aiohttp application."""
         application = web.Application()
         application.on_shutdown.append(self._end_long_calls)
-        application.router.add_route("*", "/{path:.*}", self.answer)
+        application.router.add_route("*", "/{path:.*}", self._handle)
         return application
 
     async def _end_long_calls(self, _: web.Application) -> None:
         for task in self._long_calls:
             task.cancel()
 
-    async def answer(self, request: web.Request) -> web.StreamResponse:
+    async def _handle(self, request: web.Request) -> web.StreamResponse:
         """Check a request's origin, dispatch it, and convert errors to responses."""
         origin = request.headers.get("Origin")
         allowed = {}
@@ -79,15 +78,15 @@ class Web:
             return _text(400, "the client has disconnected")
         self._load.connections.mark_busy(transport)
         try:
-            return await self._answer(transport, request, allowed)
+            return await self._dispatch(transport, request, allowed)
         except EtcdError as error:
-            return _json(dump(error_fields(error)), HTTP_STATUS[error.code], allowed)
+            return _json(dump_error(error), HTTP_STATUS[error.code], allowed)
         except ConnectionError:
             return _text(400, "the client has disconnected")
         finally:
             self._load.connections.mark_idle(transport)
 
-    async def _answer(
+    async def _dispatch(
         self, transport: asyncio.Transport, request: web.Request, headers: dict[str, str]
     ) -> web.StreamResponse:
         if request.method == "OPTIONS":
@@ -95,7 +94,7 @@ class Web:
         if request.path in self._probes:
             if request.method not in ("GET", "HEAD"):
                 return _text(405, "Method Not Allowed")
-            response = await self._probes[request.path](self._access.public_api(transport), request)
+            response = await self._probes[request.path](self._authentication.public_api(transport), request)
             response.headers.update(headers)
             return response
         rest = next((request.path.removeprefix(each) for each in PREFIXES if request.path.startswith(each)), None)
@@ -114,7 +113,7 @@ class Web:
     ) -> web.StreamResponse:
         call = _Call(request, headers, self._load)
         try:
-            method = self._access.method(transport, path, _token(request))
+            method = self._authentication.method(transport, path, _token(request))
             if is_websocket(request):
                 with self._admitted(method):
                     return await call.websocket(method)
@@ -191,7 +190,7 @@ class _Call:
 
     async def unary(self, method: Method, text: str) -> web.StreamResponse:
         message = next(read_all(text, method.request))
-        document = await self._encode(await method.answer(message, self._needs_leader))
+        document = await self._encode(await method.handler(message, self._needs_leader))
         self.code = 0
         if len(document) <= SMALL_BYTES:
             return _json(document, 200, self._headers)
@@ -200,14 +199,14 @@ class _Call:
         await self._write(response, document)
         return response
 
-    async def _encode(self, answer: Message) -> bytes:
+    async def _encode(self, message: Message) -> bytes:
         """Check for room first. A list has just waited for it, and must not be dropped once it is encoded."""
-        size = answer.ByteSize()
+        size = message.ByteSize()
         if not self._load.can_send(size):
             raise response_dropped()
         self._load.encoding_bytes += size
         try:
-            return await _document(answer)
+            return await _document(message)
         finally:
             self._load.encoding_bytes -= size
 
@@ -225,7 +224,7 @@ class _Call:
             self.code = error.code
             if not response.prepared:
                 response.set_status(HTTP_STATUS[error.code])
-            await self._write(response, _stream_error(error) + b"\n")
+            await self._write(response, dump_stream_error(error) + b"\n")
         return response
 
     async def websocket(self, method: Method) -> web.StreamResponse:
@@ -243,7 +242,7 @@ class _Call:
                 await self._respond(method, socket.requests(method.request), send)
             except EtcdError as error:
                 self.code = error.code
-                await send(_stream_error(error))
+                await send(dump_stream_error(error))
 
         await socket.serve(self._request, respond)
         return socket.response
@@ -251,10 +250,10 @@ class _Call:
     async def _respond(
         self, method: Method, requests: AsyncIterator[Message], send: Callable[[bytes], Awaitable[None]]
     ) -> None:
-        async with aclosing(method.answer(requests, self._needs_leader)) as answers:
-            async for answer in answers:
-                await self._load.wait_to_send(answer.ByteSize())
-                await send(b'{"result":%b}' % await _document(answer))
+        async with aclosing(method.handler(requests, self._needs_leader)) as responses:
+            async for message in responses:
+                await self._load.wait_to_send(message.ByteSize())
+                await send(b'{"result":%b}' % await _document(message))
         self.code = 0
 
     async def _write(self, response: web.StreamResponse, data: bytes) -> None:
@@ -287,10 +286,6 @@ def _token(request: web.Request) -> str:
     return request.headers.get("Grpc-Metadata-Token") or request.headers.get("Authorization") or offered_token(request)
 
 
-def _stream_error(error: EtcdError) -> bytes:
-    return dump(stream_error_fields(error, HTTPStatus(HTTP_STATUS[error.code]).phrase))
-
-
 async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:
     """Yield a stream's requests. With `keep_open`, keep the stream open until the client disconnects."""
     for message in messages:
@@ -299,8 +294,8 @@ async def _each(messages: Iterable[Any], keep_open: bool) -> AsyncIterator[Any]:
         await asyncio.Event().wait()
 
 
-async def _document(answer: Message) -> bytes:
-    return await compute(answer.ByteSize() > LONG_ANSWER_BYTES, lambda: dump(write(answer)))
+async def _document(message: Message) -> bytes:
+    return await compute(message.ByteSize() > LONG_RESPONSE_BYTES, lambda: dump(write(message)))
 
 
 def _json(document: bytes, status: int, headers: dict[str, str]) -> web.Response:

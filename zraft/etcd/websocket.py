@@ -49,7 +49,7 @@ class WebSocket:
     async def serve(self, request: web.Request, respond: Callable[[], Awaitable[None]]) -> None:
         """Accept the connection, and run `respond` until it returns or the client closes the WebSocket."""
         await self.response.prepare(request)
-        # Pings and the closing handshake are answered only while a task is receiving.
+        # Pings and the closing handshake get a response only while a task is receiving.
         tasks = [asyncio.create_task(_until_disconnected(each)) for each in (self._receive, respond)]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -13,6 +13,7 @@ import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from time import monotonic
+from typing import NamedTuple
 
 SILENT_MS = 2_000  # a slow link carrying large messages can be silent for over a second
 SMALL_BYTES = 1_000
@@ -26,7 +27,16 @@ _IS_SUPPORTED = hasattr(_socket, "TCP_INFO") and hasattr(_socket, "SOCK_NONBLOCK
 Address = tuple[str, int]
 
 _INFO = struct.Struct("=2xB53xI60xQ72xQQ")
-"""Fields of `struct tcp_info`: retransmits, ms since the last ACK, and bytes acknowledged, sent and retransmitted."""
+
+
+class _Info(NamedTuple):
+    """The fields of `struct tcp_info` that `_INFO` selects. `silent_ms` is the time since the last ACK."""
+
+    retransmits: int
+    silent_ms: int
+    acked_bytes: int
+    sent_bytes: int
+    resent_bytes: int
 
 
 class Connections:
@@ -82,13 +92,13 @@ class _Peer:
         )
 
     def _inspect(self) -> None:
-        self._retransmitting = [fd for fd in self._descriptors if (info := self._info(fd)) is not None and info[0]]
+        self._retransmitting = [fd for fd in self._descriptors if (info := self._info(fd)) and info.retransmits]
 
-    def _info(self, descriptor: int) -> tuple[int, ...] | None:
-        """Return the `_INFO` fields, or None if the descriptor was closed or reused, or Linux is older than 4.19."""
+    def _info(self, descriptor: int) -> _Info | None:
+        """Return None if the descriptor was closed or reused, or Linux is older than 4.19."""
         with suppress(OSError, struct.error), _borrow(descriptor) as connection:
             if connection.getpeername()[:2] == self._address:
-                return _INFO.unpack(connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _INFO.size))
+                return _Info(*_INFO.unpack(connection.getsockopt(_socket.IPPROTO_TCP, _socket.TCP_INFO, _INFO.size)))
         return None
 
 

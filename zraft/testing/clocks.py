@@ -21,7 +21,7 @@ _LIBRARY_CLOCKS = ("now", "utcnow", "today", "localdate", "localtime")
 """Library functions with these names return the time, as in `django.utils.timezone`."""
 
 
-class Read(NamedTuple):
+class ClockRead(NamedTuple):
     description: str
     is_direct: bool
     """Whether the user's code asked for the time. A library may read it without effect, as for a metric."""
@@ -45,7 +45,7 @@ class Clock:
         self._now = now
         self._sources = sources
         *_, self._bottom_frame = _stack()
-        self._reads: list[Read] | None = None
+        self._reads: list[ClockRead] | None = None
         for name in _CLOCKS:
             self._replace_clock(name, now)
             self._replace_clock(f"{name}_ns", int(now * 1e9))
@@ -59,7 +59,7 @@ class Clock:
         self._replace_method(datetime, "utcnow", lambda cls: cls.fromtimestamp(now, timezone.utc).replace(tzinfo=None))
 
     @contextmanager
-    def observing(self) -> Iterator[list[Read]]:
+    def observing(self) -> Iterator[list[ClockRead]]:
         """Freeze the clocks, and yield a list that collects their reads."""
         self._reads = []
         try:
@@ -112,7 +112,7 @@ class Clock:
             name = f"{in_library[-1].f_globals.get('__name__')}.{in_library[-1].f_code.co_name}"
         # The `__init__` of a dataclass is generated, and has no file.
         places = (f"at {location(frame)}" for frame in own if not frame.f_code.co_filename.startswith("<"))
-        self._reads.append(Read(f"{name}() {next(places, 'in the default of a field')}", is_direct))
+        self._reads.append(ClockRead(f"{name}() {next(places, 'in the default of a field')}", is_direct))
         return True
 
 

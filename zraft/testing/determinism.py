@@ -15,7 +15,7 @@ from zraft.local.process import python_command, python_environment
 from zraft.recipes.replicated.migration import check_upgrade
 from zraft.recipes.replicated.model import Model
 from zraft.testing import importing, replay
-from zraft.testing.replay import Action, Plan, Report, Step, shorten
+from zraft.testing.replay import Action, ReplayPlan, ReplayReport, TraceStep, shorten
 
 TIME_ZONES = ("UTC0", "EAST-13", "WEST+11", "HALF-5:30")
 """One for each process."""
@@ -70,7 +70,7 @@ def check(
         check_upgrade(cls, previous)
     actions = _actions(models, list(calls))
     classes = [importing.locate(model.cls) for model in models]
-    plan = Plan(classes, None if setup is None else importing.locate(setup), importing.django_settings(), actions)
+    plan = ReplayPlan(classes, None if setup is None else importing.locate(setup), importing.django_settings(), actions)
     for expected, actual, cause in _comparisons(plan, seconds):
         for action, ours, theirs in zip(actions, expected, actual, strict=True):
             if problem := theirs.problem or _difference(ours, theirs, cause):
@@ -112,7 +112,7 @@ def _parts(call: object) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
     return getattr(call[0], "__name__", str(call[0])), tuple(call[1:]), {}
 
 
-def _comparisons(plan: Plan, timeout: float) -> Iterator[tuple[list[Step], list[Step], str]]:
+def _comparisons(plan: ReplayPlan, timeout: float) -> Iterator[tuple[list[TraceStep], list[TraceStep], str]]:
     """Yield pairs of traces that must agree, and the cause if they do not. Specific causes come before vague ones."""
     now = time.time()
     first = _replay(plan._replace(now=now), 0, timeout)
@@ -131,8 +131,8 @@ def _comparisons(plan: Plan, timeout: float) -> Iterator[tuple[list[Step], list[
         yield from ((expected, traces[variant], cause) for variant, cause in CAUSES.items())
 
 
-def _replay(plan: Plan, number: int, timeout: float) -> Report:
-    _, file, name = plan.classes[-1]
+def _replay(plan: ReplayPlan, number: int, timeout: float) -> ReplayReport:
+    newest = plan.classes[-1]
     with tempfile.TemporaryDirectory(prefix="zraft-check-") as directory:
         output = Path(directory, "report")  # not stdout, because the user's code may print
         try:
@@ -145,15 +145,15 @@ def _replay(plan: Plan, number: int, timeout: float) -> Report:
             )
         except subprocess.TimeoutExpired:
             advice = "fix the method that does not return, or raise `timeout`"
-            raise AssertionError(f"the replay of {name} timed out after {timeout:g} s: {advice}") from None
+            raise AssertionError(f"the replay of {newest.name} timed out after {timeout:g} s: {advice}") from None
         if not output.exists():
             lines = done.stderr.decode(errors="replace").strip().splitlines() or [f"exit status {done.returncode}"]
             advice = "" if plan.setup else " (if importing it needs preparation, pass `setup`)"
-            raise TypeError(f"cannot replay {name} from {file} in another process{advice}: {lines[-1]}")
-        return Report.decode(output.read_bytes())
+            raise TypeError(f"cannot replay {newest.name} from {newest.file} in another process{advice}: {lines[-1]}")
+        return ReplayReport.decode(output.read_bytes())
 
 
-def _difference(ours: Step, theirs: Step, cause: str) -> str:
+def _difference(ours: TraceStep, theirs: TraceStep, cause: str) -> str:
     for what, value in theirs.values.items():
         expected = ours.values.get(what, value)
         if value.digest != expected.digest:

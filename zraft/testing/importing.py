@@ -11,11 +11,11 @@ from importlib.machinery import SourceFileLoader
 from types import ModuleType
 from typing import Any, NamedTuple
 
-_wanted: Sequence[Address] = ()
+_wanted: Sequence[Reference] = ()
 _importing = ""
 
 
-class Address(NamedTuple):
+class Reference(NamedTuple):
     module: str
     file: str
     name: str
@@ -25,7 +25,7 @@ class _Defined(BaseException):
     """Ends an import early, and carries the module."""
 
 
-def locate(target: Any) -> Address:
+def locate(target: Any) -> Reference:
     """Return where another process finds a class or function. Raises `TypeError` if it cannot."""
     name = getattr(target, "__qualname__", None)
     module = sys.modules.get(getattr(target, "__module__", ""))
@@ -33,7 +33,7 @@ def locate(target: Any) -> Address:
     if module is None or file in (None, "<stdin>") or name is None or "<" in name:
         raise TypeError(f"other processes cannot import {name or target!r}: define it at the top level of a file")
     module_name = module.__spec__.name if module.__spec__ else module.__name__  # they differ under `python -m`
-    return Address("__zraft_main__" if module_name == "__main__" else module_name, os.path.abspath(str(file)), name)
+    return Reference("__zraft_main__" if module_name == "__main__" else module_name, os.path.abspath(str(file)), name)
 
 
 def django_settings() -> str | None:
@@ -49,10 +49,10 @@ def set_up_django(settings: str) -> None:
     importlib.import_module("django").setup()
 
 
-def expect(addresses: Sequence[Address]) -> None:
-    """Mark this process as a subprocess of `check`, which will load these addresses."""
+def expect(references: Sequence[Reference]) -> None:
+    """Mark this process as a subprocess of `check`, which will load these references."""
     global _wanted
-    _wanted = addresses
+    _wanted = references
 
 
 def interrupt_import() -> bool:
@@ -60,22 +60,22 @@ def interrupt_import() -> bool:
 
     Otherwise a script that calls `check` without a `__main__` guard would start processes recursively.
     """
-    if _importing and all(_find(address) for address in _wanted if address.module == _importing):
+    if _importing and all(_find(reference) for reference in _wanted if reference.module == _importing):
         raise _Defined(sys.modules[_importing])
     return bool(_wanted)
 
 
-def load(address: Address) -> Any:
+def load(reference: Reference) -> Any:
     global _importing
-    if getattr(sys.modules.get(address.module), "__file__", None) != address.file:
-        _importing = address.module
+    if getattr(sys.modules.get(reference.module), "__file__", None) != reference.file:
+        _importing = reference.module
         try:
-            _import(address.module, address.file)
+            _import(reference.module, reference.file)
         except _Defined as defined:
-            sys.modules[address.module] = defined.args[0]  # annotations are resolved in it
+            sys.modules[reference.module] = defined.args[0]  # annotations are resolved in it
         finally:
             _importing = ""
-    return _find(address) or sys.exit(f"define {address.name} at the top level, outside the `__main__` guard")
+    return _find(reference) or sys.exit(f"define {reference.name} at the top level, outside the `__main__` guard")
 
 
 def _import(name: str, file: str) -> ModuleType:
@@ -92,8 +92,8 @@ def _import(name: str, file: str) -> ModuleType:
     return module
 
 
-def _find(address: Address) -> Any:
-    found: object = sys.modules[address.module]
-    for name in address.name.split("."):
+def _find(reference: Reference) -> Any:
+    found: object = sys.modules[reference.module]
+    for name in reference.name.split("."):
         found = getattr(found, name, None)
     return found

@@ -13,7 +13,7 @@ from typing import Any, Literal, NamedTuple
 from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.model import Model
 from zraft.testing import importing
-from zraft.testing.clocks import Clock, Read
+from zraft.testing.clocks import Clock, ClockRead
 from zraft.testing.set_order import ORDERS, Order, SetOrder
 from zraft.testing.sources import Sources
 
@@ -24,10 +24,10 @@ class Action(NamedTuple):
     call: bytes = b""
 
 
-class Plan(NamedTuple):
-    classes: list[importing.Address]
+class ReplayPlan(NamedTuple):
+    classes: list[importing.Reference]
     """The versions of the class, oldest first."""
-    setup: importing.Address | None
+    setup: importing.Reference | None
     django_settings: str | None
     actions: list[Action]
     now: float = 0.0
@@ -35,10 +35,10 @@ class Plan(NamedTuple):
     """The files in which to rearrange sets."""
 
     @classmethod
-    def decode(cls, data: bytes) -> Plan:
+    def decode(cls, data: bytes) -> ReplayPlan:
         classes, setup, django_settings, actions, now, instrumented = unpack(data)
-        classes = [importing.Address(*each) for each in classes]
-        setup = setup and importing.Address(*setup)
+        classes = [importing.Reference(*each) for each in classes]
+        setup = setup and importing.Reference(*setup)
         return cls(classes, setup, django_settings, [Action(*each) for each in actions], now, instrumented)
 
 
@@ -47,32 +47,32 @@ class Value(NamedTuple):
     text: str
 
 
-class Step(NamedTuple):
+class TraceStep(NamedTuple):
     """What an action did. A step with a `problem` is the last of its trace."""
 
     values: dict[str, Value]
-    reads: list[Read]
+    reads: list[ClockRead]
     set_places: list[str]
     problem: str = ""
 
     @classmethod
-    def of(cls, values: dict[str, Any], reads: list[Any], set_places: list[str], problem: str) -> Step:
+    def of(cls, values: dict[str, Any], reads: list[Any], set_places: list[str], problem: str) -> TraceStep:
         named = {what: Value(*value) for what, value in values.items()}
-        return cls(named, [Read(*read) for read in reads], set_places, problem)
+        return cls(named, [ClockRead(*read) for read in reads], set_places, problem)
 
 
-class Report(NamedTuple):
-    traces: dict[str, list[Step]]
+class ReplayReport(NamedTuple):
+    traces: dict[str, list[TraceStep]]
     executed: list[str]
     """The user's files that the actions ran."""
 
     @classmethod
-    def decode(cls, data: bytes) -> Report:
+    def decode(cls, data: bytes) -> ReplayReport:
         traces, executed = unpack(data)
-        return cls({variant: [Step.of(*step) for step in trace] for variant, trace in traces.items()}, executed)
+        return cls({variant: [TraceStep.of(*step) for step in trace] for variant, trace in traces.items()}, executed)
 
 
-def encode(message: Plan | Report) -> bytes:
+def encode(message: ReplayPlan | ReplayReport) -> bytes:
     return pack(_plain(message))
 
 
@@ -134,14 +134,14 @@ class _Replica:
 
 
 class _Recorder:
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: ReplayPlan) -> None:
         self._actions = plan.actions
-        self.sources = Sources(address.module for address in plan.classes)
+        self.sources = Sources(reference.module for reference in plan.classes)
         self._clock = Clock(plan.now, self.sources)
         self._set_order = SetOrder(plan.instrumented)
         self._models = [Model(cls) for cls in _load_classes(plan)]
 
-    def trace(self, restores: bool = False, order: Order | None = None) -> list[Step]:
+    def trace(self, restores: bool = False, order: Order | None = None) -> list[TraceStep]:
         replica, steps = _Replica(self._models, restores), []
         for action in self._actions:
             steps.append(self._step(replica, action, order))
@@ -149,7 +149,7 @@ class _Recorder:
                 break
         return steps
 
-    def _step(self, replica: _Replica, action: Action, order: Order | None) -> Step:
+    def _step(self, replica: _Replica, action: Action, order: Order | None) -> TraceStep:
         is_local = action.kind == "query"  # it runs on one replica, so it need not be deterministic
         with self._clock.observing() as reads, self._set_order.imposing(None if is_local else order) as places:
             try:
@@ -161,12 +161,12 @@ class _Recorder:
         if not is_local and (direct := [read for read in reads if read.is_direct]):
             problem = f"it reads the clock with {direct[0].description}: pass the time to a command as an argument"
         if problem:
-            return Step({}, reads, places, problem)
+            return TraceStep({}, reads, places, problem)
         values = {} if is_local and reads else {"the result": _value(*result)}
-        return Step({**values, "the state": _value(replica.data, replica.state)}, reads, places)
+        return TraceStep({**values, "the state": _value(replica.data, replica.state)}, reads, places)
 
 
-def _load_classes(plan: Plan) -> list[type]:
+def _load_classes(plan: ReplayPlan) -> list[type]:
     if plan.setup:
         importing.load(plan.setup)()
     elif plan.django_settings:
@@ -174,13 +174,13 @@ def _load_classes(plan: Plan) -> list[type]:
             importing.set_up_django(plan.django_settings)
         except Exception as error:
             with suppress(Exception):  # the class may not need Django
-                return [importing.load(address) for address in plan.classes]
+                return [importing.load(reference) for reference in plan.classes]
             sys.exit(f"django.setup() failed with {error!r}: pass a function that works as `setup`")
-    return [importing.load(address) for address in plan.classes]
+    return [importing.load(reference) for reference in plan.classes]
 
 
 def main() -> None:
-    plan = Plan.decode(sys.stdin.buffer.read())
+    plan = ReplayPlan.decode(sys.stdin.buffer.read())
     importing.expect([*plan.classes, *filter(None, [plan.setup])])
     output = Path(sys.argv[1])
     del sys.argv[1:]  # a script may parse its arguments when it is imported
@@ -190,4 +190,4 @@ def main() -> None:
     traces |= {"second": recorder.trace(), "restored": recorder.trace(restores=True)}
     if plan.instrumented:
         traces |= {f"order {number}": recorder.trace(order=order) for number, order in enumerate(ORDERS)}
-    output.write_bytes(encode(Report(traces, sorted(recorder.sources.executed))))
+    output.write_bytes(encode(ReplayReport(traces, sorted(recorder.sources.executed))))

@@ -13,7 +13,7 @@ from zraft.client import txn
 from zraft.client.values import KeyValue
 from zraft.errors import Unavailable
 from zraft.web.api import CLIENT, ApiError, json_body
-from zraft.web.data_reader import PAGE_ROWS, LockQueue, Reader
+from zraft.web.data_reader import PAGE_ROWS, DataReader, LockQueue
 from zraft.web.sampler import SAMPLER
 
 PREVIEW_BYTES = 80
@@ -91,16 +91,16 @@ async def get_locks(request: web.Request) -> web.Response:
     return web.json_response({"rows": rows, "next": cursor, "stale": stale})
 
 
-async def _read(request: web.Request, action: Callable[[Reader], Awaitable[T]]) -> tuple[T, bool]:
+async def _read(request: web.Request, action: Callable[[DataReader], Awaitable[T]]) -> tuple[T, bool]:
     """Return the result of `action`, and whether it is stale because no quorum responded."""
     try:
-        return await action(Reader(request.app[CLIENT])), False
+        return await action(DataReader(request.app[CLIENT])), False
     except Unavailable:
         # While the client searches for a leader, its requests visit every node, including those that hang or lag.
         endpoint = await request.app[SAMPLER].most_current_endpoint()
         if endpoint is None:
             raise
-        return await action(Reader(request.app[CLIENT], endpoint)), True
+        return await action(DataReader(request.app[CLIENT], endpoint)), True
 
 
 def _lock(lock: LockQueue) -> dict[str, Any]:

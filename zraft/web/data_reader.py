@@ -28,7 +28,7 @@ KEYS_AFTER_FOLDER = 4
 T = TypeVar("T")
 
 
-class Row(NamedTuple):
+class KeyRow(NamedTuple):
     """A key, or a folder if `entry` is None. `remaining` counts the keys from this row to the end of the prefix."""
 
     key: bytes
@@ -68,7 +68,7 @@ def _at_node(endpoint: str, steps: Steps[T]) -> Steps[T]:
         return cast(T, done.value)
 
 
-class Reader:
+class DataReader:
     """Reads linearizably or, with an `endpoint`, from that node's local state."""
 
     def __init__(self, client: AsyncClient, endpoint: str | None = None) -> None:
@@ -79,19 +79,19 @@ class Reader:
         found = await self._range(txn.key(key), keys_only=keys_only)
         return found[0] if found else None
 
-    async def keys(self, prefix: bytes, start: bytes) -> tuple[list[Row], int]:
+    async def keys(self, prefix: bytes, start: bytes) -> tuple[list[KeyRow], int]:
         """Return the rows from `start`, with one extra if another page follows, and the number of keys in `prefix`.
 
         Keys with a slash after the prefix are grouped into folders, which are skipped rather than read.
         """
         whole = await self._range(prefix, limit=0)
         end, limit = txn.prefix(prefix).end, PAGE_ROWS + 1
-        rows: list[Row] = []
+        rows: list[KeyRow] = []
         while len(rows) <= PAGE_ROWS:
             found = await self._range(txn.between(start, end), limit=limit, keys_only=True, revision=whole.revision)
             for position, entry in enumerate(found):
                 name, slash, _ = entry.key[len(prefix) :].partition(b"/")
-                row = Row(prefix + name + slash, None if slash else entry, found.total - position)
+                row = KeyRow(prefix + name + slash, None if slash else entry, found.total - position)
                 if not rows or rows[-1].key != row.key:
                     rows.append(row)
             if not found.more:

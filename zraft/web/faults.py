@@ -10,11 +10,11 @@ from typing import Any
 from aiohttp import web
 
 from zraft.client.aio import AsyncClient
+from zraft.diagnosis import Report
 from zraft.errors import OutcomeUnknown, Unavailable
 from zraft.node.faults import inject
 from zraft.node.faults.state import MAX_DELAY_MS
 from zraft.web.api import ApiError
-from zraft.web.rates import Status
 from zraft.web.sampler import Sampler
 
 TIMEOUT_SECONDS = 3.0
@@ -74,7 +74,7 @@ class FaultInjector:
                 raise OutcomeUnknown(f"{node} did not confirm the change, but may have applied it") from None
 
 
-def _fault(action: Mapping[str, Any], names: list[str], targets: Mapping[str, Status]) -> tuple[Plan, str]:
+def _fault(action: Mapping[str, Any], names: list[str], targets: Mapping[str, Report]) -> tuple[Plan, str]:
     kind, node = action["action"], _choice(action, "node", names)
     if kind == "cut":
         peer = _choice(action, "peer", [name for name in names if name != node])
@@ -99,7 +99,7 @@ def _fault(action: Mapping[str, Any], names: list[str], targets: Mapping[str, St
     return {node: {"op": "kill-actor", "actor": actor}}, f"Killed {actor} on {node}"
 
 
-def _heal(action: Mapping[str, Any], names: list[str], targets: Mapping[str, Status]) -> tuple[Plan, str]:
+def _heal(action: Mapping[str, Any], names: list[str], targets: Mapping[str, Report]) -> tuple[Plan, str]:
     if action.keys() == {"action"}:
         return dict.fromkeys(targets, inject.HEAL), "Healed all faults"
     node = _choice(action, "node", names)
@@ -112,11 +112,11 @@ def _heal(action: Mapping[str, Any], names: list[str], targets: Mapping[str, Sta
     return plan, f"Healed the link between {node} and {peer}"
 
 
-def _add_links(status: Status, rules: inject.Links) -> Mapping[str, Any]:
+def _add_links(status: Report, rules: inject.Links) -> Mapping[str, Any]:
     return inject.links_fault(inject.combine_links(inject.in_force(status, "links"), rules))
 
 
-def _restore_link(status: Status, peer: str) -> Mapping[str, Any]:
+def _restore_link(status: Report, peer: str) -> Mapping[str, Any]:
     rules = {**inject.in_force(status, "links"), peer: {}}  # an empty rule also overrides the wildcard
     peers = {member["id"] for member in status.get("members", ())} - {status["node"]}
     is_healthy = peers and all(rules.get(name) == {} for name in peers)

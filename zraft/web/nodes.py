@@ -7,9 +7,10 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
+from zraft.diagnosis import Report
 from zraft.node.faults.inject import Rule, in_force, is_cut
 from zraft.node.faults.state import ANY_PEER
-from zraft.web.rates import Histogram, Interval, Status
+from zraft.web.rates import Interval, LatencyCounts
 
 MIN_INTERVAL_SECONDS = 0.7  # extra polls, as after a fault, would give noisy rates
 STALE_SECONDS = 4.0
@@ -25,19 +26,19 @@ _LOG_FIELDS = {
 
 
 @dataclass(eq=False)
-class Node:
+class SampledNode:
     """The latest status from one endpoint. Times are monotonic seconds at which a status was requested."""
 
     endpoint: str
     id: str
     voter: bool | None = None
-    status: Status = field(default_factory=dict)
+    status: Report = field(default_factory=dict)
     sampled_at: float = -inf
     error: str | None = None
     interval: Interval | None = None
-    _baseline: tuple[Status, float] = ({}, -inf)
+    _baseline: tuple[Report, float] = ({}, -inf)
 
-    def record(self, status: Status, at: float) -> Interval | None:
+    def record(self, status: Report, at: float) -> Interval | None:
         """Store a status, and return the interval that it completes, if any."""
         self.id, self.status, self.sampled_at, self.error = status["node"], status, at, None
         before, began = self._baseline
@@ -51,7 +52,7 @@ class Node:
     def is_stale(self, now: float) -> bool:
         return self.error is not None or now - self.sampled_at > STALE_SECONDS
 
-    def report(self, now: float) -> Status:
+    def report(self, now: float) -> Report:
         """Return the status for the diagnosis, in which a stale node has only an error."""
         return {"endpoint": self.endpoint, "error": self.error or "no response"} if self.is_stale(now) else self.status
 
@@ -59,7 +60,7 @@ class Node:
         return None if self.is_stale(now) else self.interval
 
 
-def node_view(node: Node, now: float) -> dict[str, Any]:
+def node_view(node: SampledNode, now: float) -> dict[str, Any]:
     status, rates = node.status, node.rates(now)
     actors = [
         {
@@ -85,13 +86,13 @@ def node_view(node: Node, now: float) -> dict[str, Any]:
     }
 
 
-def _term_runs(status: Status) -> list[dict[str, int]] | None:
+def _term_runs(status: Report) -> list[dict[str, int]] | None:
     if "log_terms" not in status:
         return None
     return [{"first": first, "last": last, "term": term} for first, last, term in status["log_terms"]]
 
 
-def link_view(sender: Node, receiver: Node, leader: str | None, now: float) -> dict[str, Any]:
+def link_view(sender: SampledNode, receiver: SampledNode, leader: str | None, now: float) -> dict[str, Any]:
     sent, received = sender.rates(now), receiver.rates(now)
     rate = received.frame_rate(sender.id) if received else None
     ends = (sender, receiver, "out"), (receiver, sender, "in")
@@ -116,13 +117,13 @@ def _was_cut(interval: Interval | None, peer: str, direction: str) -> bool:
     return interval is not None and any(is_cut(_link_rule(status, peer, direction)) for status in interval.statuses)
 
 
-def _link_rule(status: Status, peer: str, direction: str) -> Rule:
+def _link_rule(status: Report, peer: str, direction: str) -> Rule:
     links = in_force(status, "links")
     return links.get(peer, links.get(ANY_PEER, {})).get(direction) or {}
 
 
 def throughput_view(intervals: Sequence[Interval]) -> dict[str, Any]:
-    writes = sum((interval.writes for interval in intervals), Histogram())
+    writes = sum((interval.writes for interval in intervals), LatencyCounts())
     return {
         "writes": round(sum(interval.writes.total / interval.seconds for interval in intervals), 1),
         "reads": round(sum(interval.reads / interval.seconds for interval in intervals), 1),
@@ -132,7 +133,7 @@ def throughput_view(intervals: Sequence[Interval]) -> dict[str, Any]:
     }
 
 
-def describe_faults(status: Status) -> list[str]:
+def describe_faults(status: Report) -> list[str]:
     """Return one phrase for each injected fault. It stays the same for as long as the fault is active."""
     phrases = [f"{actor} stalled" for actor in in_force(status, "stalls")]
     links = in_force(status, "links")

@@ -3,38 +3,36 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
 
 from zraft.bus.latencies import BOUNDS_MS
+from zraft.diagnosis import Report
 from zraft.protocol.kinds import Effect, RequestKind
 
-Status = Mapping[str, Any]
-
-_WRITES = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.WRITE]
-_READS = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.READ]
+WRITES = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.WRITE]
+READS = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.READ]
 _SUCCESS = ("ok", "in_term")  # redirects and rejections are not throughput
 
 
 @dataclass
-class Histogram:
+class LatencyCounts:
     """Latencies, counted by their bucket's index in `BOUNDS_MS`."""
 
     counts: Counter[int] = field(default_factory=Counter)
     sum_ms: int = 0
 
     @classmethod
-    def of(cls, report: Status | None) -> Histogram:
+    def of(cls, report: Report | None) -> LatencyCounts:
         return cls(Counter(dict(enumerate(report["counts"]))), report["sum_ms"]) if report else cls()
 
-    def __add__(self, other: Histogram) -> Histogram:
-        return Histogram(self.counts + other.counts, self.sum_ms + other.sum_ms)
+    def __add__(self, other: LatencyCounts) -> LatencyCounts:
+        return LatencyCounts(self.counts + other.counts, self.sum_ms + other.sum_ms)
 
-    def since(self, before: Histogram) -> Histogram:
+    def since(self, before: LatencyCounts) -> LatencyCounts:
         if before.counts - self.counts:  # the counters were reset
             return self
-        return Histogram(self.counts - before.counts, self.sum_ms - before.sum_ms)
+        return LatencyCounts(self.counts - before.counts, self.sum_ms - before.sum_ms)
 
     @property
     def total(self) -> int:
@@ -46,28 +44,30 @@ class Histogram:
 
     def quantile_ms(self, share: float) -> int | None:
         """Return the upper bound of the bucket that holds this quantile, but at most the highest bound."""
-        if not self.total:
-            return None
+        return (self.bound_ms(share) or BOUNDS_MS[-1]) if self.total else None
+
+    def bound_ms(self, share: float) -> int | None:
+        """Return the upper bound of the bucket that holds this quantile, or None for the overflow bucket."""
         seen = 0
         for bucket, bound in enumerate(BOUNDS_MS):
             seen += self.counts[bucket]
             if seen >= share * self.total:
                 return bound
-        return BOUNDS_MS[-1]
+        return None
 
 
 class Interval:
     """What one node process did between two statuses. A result is None if a status lacks its counter."""
 
-    def __init__(self, before: Status, after: Status, seconds: float) -> None:
+    def __init__(self, before: Report, after: Report, seconds: float) -> None:
         self._before, self._after = before, after
         self.seconds = seconds
         self.counts_requests = "requests" in after
-        self.writes = _requests(after, _WRITES).since(_requests(self._baseline("frontend"), _WRITES))
-        self.reads = _requests(after, _READS).since(_requests(self._baseline("frontend"), _READS)).total
+        self.writes = _requests(after, WRITES).since(_requests(self._baseline("frontend"), WRITES))
+        self.reads = _requests(after, READS).since(_requests(self._baseline("frontend"), READS)).total
 
     @property
-    def statuses(self) -> tuple[Status, Status]:
+    def statuses(self) -> tuple[Report, Report]:
         return self._before, self._after
 
     def message_rate(self, actor: str) -> float | None:
@@ -84,16 +84,16 @@ class Interval:
 
     def round_trip_ms(self, peer: str) -> float | None:
         statuses = self._baseline("consensus"), self._after
-        before, after = (Histogram.of(status.get("round_trips", {}).get(peer)) for status in statuses)
+        before, after = (LatencyCounts.of(status.get("round_trips", {}).get(peer)) for status in statuses)
         return after.since(before).mean_ms
 
-    def _baseline(self, actor: str) -> Status:
+    def _baseline(self, actor: str) -> Report:
         """Return the earlier status, or an empty one if the actor has restarted and so counts from zero."""
         before, after = (actor_of(status, actor).get("incarnation") for status in (self._before, self._after))
         return {} if before and after and before != after else self._before
 
 
-def actor_of(status: Status, name: str) -> Status:
+def actor_of(status: Report, name: str) -> Report:
     return status.get("actors", {}).get(name) or {}
 
 
@@ -101,6 +101,6 @@ def _rate(before: int, after: int, seconds: float) -> float:
     return round((after - before if after >= before else after) / seconds, 1)
 
 
-def _requests(status: Status, kinds: Iterable[str]) -> Histogram:
+def _requests(status: Report, kinds: Iterable[str]) -> LatencyCounts:
     reports = (status.get("requests", {}).get(kind, {}).get(outcome) for kind in kinds for outcome in _SUCCESS)
-    return sum(map(Histogram.of, reports), Histogram())
+    return sum(map(LatencyCounts.of, reports), LatencyCounts())

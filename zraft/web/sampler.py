@@ -12,11 +12,10 @@ from typing import Any
 from aiohttp import web
 
 from zraft.client.endpoints import is_endpoint
-from zraft.diagnosis import diagnose, most_authoritative
+from zraft.diagnosis import Report, diagnose, most_authoritative
 from zraft.errors import ZraftError
 from zraft.web.client import ConsoleClient
-from zraft.web.nodes import Node, link_view, node_view, throughput_view
-from zraft.web.rates import Status
+from zraft.web.nodes import SampledNode, link_view, node_view, throughput_view
 from zraft.web.timeline import Timeline
 
 INTERVAL_SECONDS = 1.0
@@ -32,9 +31,9 @@ class Sampler:
 
     def __init__(self, client: ConsoleClient, endpoints: Sequence[str]) -> None:
         self._client = client
-        self._seeds = [Node(endpoint, endpoint) for endpoint in endpoints]
-        self._members: list[Node] = []
-        self._membership: Status = {}  # the status that `_members` came from
+        self._seeds = [SampledNode(endpoint, endpoint) for endpoint in endpoints]
+        self._members: list[SampledNode] = []
+        self._membership: Report = {}  # the status that `_members` came from
         self._timeline = Timeline()
         self._history: deque[dict[str, Any]] = deque(maxlen=HISTORY_SECONDS)
         self._polls: set[asyncio.Task[None]] = set()
@@ -43,7 +42,7 @@ class Sampler:
         self._wanted_at = 0.0
 
     @property
-    def nodes(self) -> list[Node]:
+    def nodes(self) -> list[SampledNode]:
         """The members or, until one has responded, the configured endpoints."""
         return self._members or self._seeds
 
@@ -127,7 +126,7 @@ class Sampler:
             if intervals:
                 self._history.append({"time": time.time(), **throughput_view(intervals)})
 
-    async def _poll(self, node: Node) -> None:
+    async def _poll(self, node: SampledNode) -> None:
         began = time.monotonic()
         try:
             status = await self._client.node_status(node.endpoint)
@@ -138,11 +137,11 @@ class Sampler:
         if began > node.sampled_at and (interval := node.record(status, began)) and node in self.nodes:
             interval.reads -= self._client.claim_own_reads(interval.reads)
 
-    def _fresh(self) -> list[Status]:
+    def _fresh(self) -> list[Report]:
         now = time.monotonic()
         return [node.status for node in self.nodes if not node.is_stale(now)]
 
-    def _update_members(self, statuses: Sequence[Status]) -> None:
+    def _update_members(self, statuses: Sequence[Report]) -> None:
         best = most_authoritative(statuses)
         if best is None:
             return
@@ -155,16 +154,16 @@ class Sampler:
         self._members = [self._node_for(member) for member in members]
         self._timeline.observe_members({member["id"]: member["role"] for member in members})
 
-    def _node_for(self, member: Status) -> Node:
+    def _node_for(self, member: Report) -> SampledNode:
         # A configured endpoint that works comes first: behind NAT, the advertised one is unreachable.
         candidates = [node for node in self._seeds if node.id == member["id"] and node.error is None]
         candidates += [node for node in (*self._seeds, *self._members) if node.endpoint == member["client"]]
-        node = candidates[0] if candidates else Node(member["client"], member["id"])
+        node = candidates[0] if candidates else SampledNode(member["client"], member["id"])
         node.id, node.voter = member["id"], member["role"] == "voter"
         return node
 
 
-def _leadership(statuses: Sequence[Status]) -> tuple[str | None, int | None]:
+def _leadership(statuses: Sequence[Report]) -> tuple[str | None, int | None]:
     """Return the leader and the term. Followers count too, because only the console may have lost the leader."""
     others = {status["node"] for status in statuses if status.get("role", "leader") != "leader"}
     claims = [(status["term"], status["leader"]) for status in statuses if status.get("leader") not in (None, *others)]

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from itertools import count
 from typing import Any
 
+from zraft.diagnosis import Report
 from zraft.web.nodes import describe_faults
-from zraft.web.rates import Status, actor_of
+from zraft.web.rates import actor_of
 
 MAX_EVENTS = 100
 
@@ -21,13 +22,13 @@ class Timeline:
         self.events: deque[dict[str, Any]] = deque(maxlen=MAX_EVENTS)
         self.after_pause = False
         self._ids = count(1)
-        self._statuses: dict[str, Status] = {}
+        self._statuses: dict[str, Report] = {}
         self._silent: set[str] = set()
         self._members: dict[str, str] = {}
         self._elected: tuple[str, int | None] | None = None
         self._leaderless = False
 
-    def observe_node(self, node: str, status: Status, is_silent: bool) -> None:
+    def observe_node(self, node: str, status: Report, is_silent: bool) -> None:
         if is_silent and node not in self._silent:
             self._silent.add(node)
             self._add("node", node, f"{node} is not responding")
@@ -70,7 +71,7 @@ class Timeline:
         self.events.append({"id": next(self._ids), "time": time.time(), "kind": kind, "node": node, "text": text})
 
 
-def _changes(before: Status, after: Status) -> Iterator[tuple[str, str]]:
+def _changes(before: Report, after: Report) -> Iterator[tuple[str, str]]:
     if before and before.get("pid") != after.get("pid"):
         yield "restart", "the process restarted"
     elif before:
@@ -89,7 +90,7 @@ def _changes(before: Status, after: Status) -> Iterator[tuple[str, str]]:
         yield "snapshot", f"snapshot at index {after['snapshot_index']}"
 
 
-def _problems(status: Status) -> set[str]:
+def _problems(status: Report) -> set[str]:
     """Return the injected faults and the real ones."""
     stalls = [f"{name} stalled" for name, actor in status.get("actors", {}).items() if actor.get("stalled")]
     states = {

@@ -18,7 +18,7 @@ from zraft.web.tour_steps import STEPS, TourStep
 
 
 @dataclass
-class Run:
+class StepRun:
     """The latest run of a step. `state` is "running", "verified" or "failed", or None before the first run."""
 
     state: str | None = None
@@ -47,7 +47,7 @@ class Tour:
 
     def __init__(self, app: web.Application) -> None:
         self._app = app
-        self._runs = {step.id: Run() for step in STEPS}
+        self._runs = {step.id: StepRun() for step in STEPS}
         self._task: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
 
@@ -68,7 +68,7 @@ class Tour:
         await self._app[SAMPLER].statuses()  # a fault may be newer than the last sample
         if obstacle := self._obstacle(step, await self._app[SAMPLER].view()):
             raise ApiError(409, "conflict", obstacle)
-        self._runs[step.id] = run = Run("running")
+        self._runs[step.id] = run = StepRun("running")
         self._task = asyncio.create_task(self._execute(step, run))
         return await self.get(request)
 
@@ -87,7 +87,7 @@ class Tour:
             return "Another step is still running."
         return cluster_obstacle(step, cluster)
 
-    async def _execute(self, step: TourStep, run: Run) -> None:
+    async def _execute(self, step: TourStep, run: StepRun) -> None:
         state = "failed"
         try:
             await step.run(Experiment(self._app[CLIENT], run.observations.append, self._stopping))

@@ -106,7 +106,7 @@ def api_of(client):
 def call(api, path, needs_leader=False, **fields):
     """Start the unary method with this JSON path, and return its task."""
     method = api.methods[HTTP_PATHS[path]]
-    return asyncio.create_task(method.answer(method.request(**fields), needs_leader))
+    return asyncio.create_task(method.handler(method.request(**fields), needs_leader))
 
 
 def with_api(test):

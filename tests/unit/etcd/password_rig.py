@@ -16,7 +16,7 @@ from zraft.auth import directory
 from zraft.auth.files import write_credentials
 from zraft.etcd import rpc_pb2 as pb
 from zraft.etcd.api import HTTP_PATHS
-from zraft.etcd.authentication import Policy
+from zraft.etcd.authentication import AuthPolicy
 from zraft.etcd.certificates import Certificates
 from zraft.etcd.errors import HTTP_STATUS
 from zraft.etcd.gateway import Gateway
@@ -68,7 +68,7 @@ class Rig:
             origins=["https://allowed.test"],
             certificates=pki and Certificates(pki.certificate, pki.key, pki.ca),
             credentials=self.directory,
-            policy=Policy(uses_certificates, **policy),
+            policy=AuthPolicy(uses_certificates, **policy),
         )
         await self.exits.enter_async_context(self.gateway)
         self.url = f"{'https' if pki else 'http'}://127.0.0.1:{self.gateway.port}"

@@ -50,7 +50,7 @@ def test_any_request_is_answered_or_refused():
                 request = method.request()
                 fill(request, rng)
                 try:
-                    answer = await method.answer(request)
+                    answer = await method.handler(request)
                     assert type(answer) is method.response
                     outcomes.setdefault(name, set()).add("answered")
                 except EtcdError as error:

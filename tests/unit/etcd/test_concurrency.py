@@ -87,4 +87,4 @@ def test_requests_during_initialization_fail_concurrently():
         store = GatewayStore(client)
         return await asyncio.gather(*(store.ask(client.revision) for _ in range(3)), return_exceptions=True)
 
-    assert [str(error) for error in asyncio.run(run())] == [str(errors.no_answer())] * 3
+    assert [str(error) for error in asyncio.run(run())] == [str(errors.timed_out())] * 3

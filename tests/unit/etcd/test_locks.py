@@ -62,7 +62,7 @@ async def test_observe_reports_leaders_but_not_candidates(client, api):
     async def requests():
         yield LeaderRequest(name=b"l")
 
-    leaders = api.methods["/v3electionpb.Election/Observe"].answer(requests(), False)
+    leaders = api.methods["/v3electionpb.Election/Observe"].handler(requests(), False)
     observed = asyncio.ensure_future(anext(leaders))
     first = await (await contend(client, api, 1, "election/campaign", value=b"one"))
     second = await contend(client, api, 2, "election/campaign", value=b"two")

@@ -12,10 +12,10 @@ from tests.unit.etcd.raw_client import WATCH, until
 from tests.wording import mentions
 from zraft.auth import directory
 from zraft.etcd import rpc_pb2 as pb
-from zraft.etcd.accounts import user_field
 from zraft.etcd.api import HTTP_PATHS
 from zraft.etcd.errors import Code
-from zraft.etcd.health import HEALTH_METHODS
+from zraft.etcd.identities import user_field
+from zraft.etcd.probes import HEALTH_METHODS
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ def login(name="app", password=PASSWORD):
 def clock(monkeypatch):
     """The clock of tokens, which is `ahead_s` seconds fast."""
     clock = SimpleNamespace(ahead_s=0, time=lambda: time.time() + clock.ahead_s)
-    monkeypatch.setattr("zraft.etcd.accounts.time", clock)
+    monkeypatch.setattr("zraft.etcd.identities.time", clock)
     return clock
 
 
@@ -46,12 +46,12 @@ async def watching(rig, token):
 @pytest.mark.parametrize("protocol", ["grpc", "json", "websocket"])
 @with_rig
 async def test_every_method_requires_a_valid_token(rig, protocol, clock):
-    await rig.start(token_ttl_s=60)
+    await rig.start(token_ttl_seconds=60)
     expired = await rig.login()
     clock.ahead_s = 60
     revoked = await rig.login("other")
     directory.set_password(rig.folder, "other", "new")
-    await rig.start(token_ttl_s=60)
+    await rig.start(token_ttl_seconds=60)
     valid = await rig.login()
     user, issued, ttl, signature = expired.split(".")
     refusals = {
@@ -130,18 +130,18 @@ async def test_health_checks_need_no_token(rig):
 @with_rig
 async def test_any_gateway_accepts_a_token_until_the_shorter_ttl_ends(rig, clock):
     tokens = {}
-    for ttl_s in (0, 100):
-        await rig.start(token_ttl_s=ttl_s)
-        tokens[ttl_s] = await rig.login()
-    for ttl_s, age_s, valid in ((0, 90, [0, 100]), (0, 10**9, [0]), (1000, 100, [0]), (50, 50, [])):
-        await rig.start(token_ttl_s=ttl_s)
-        clock.ahead_s = age_s
+    for ttl_seconds in (0, 100):
+        await rig.start(token_ttl_seconds=ttl_seconds)
+        tokens[ttl_seconds] = await rig.login()
+    for ttl_seconds, age_seconds, valid in ((0, 90, [0, 100]), (0, 10**9, [0]), (1000, 100, [0]), (50, 50, [])):
+        await rig.start(token_ttl_seconds=ttl_seconds)
+        clock.ahead_s = age_seconds
         assert [issued for issued, token in tokens.items() if await rig.json("kv/put", PUT, token) == OK] == valid
 
 
 @with_rig
 async def test_a_stream_outlives_the_expiry_of_its_token(rig, clock):
-    await rig.start(token_ttl_s=60)
+    await rig.start(token_ttl_seconds=60)
     token = await rig.login()
     _, received = await watching(rig, token)
     received.clear()

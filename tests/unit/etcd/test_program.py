@@ -13,7 +13,7 @@ from tests.unit.etcd.memory_client import MemoryClient
 from zraft.auth import directory
 from zraft.cli.etcd import cli
 from zraft.etcd import gateway
-from zraft.etcd.authentication import Policy
+from zraft.etcd.authentication import AuthPolicy
 from zraft.etcd.store import GatewayStore, member_id_of
 from zraft.local.configs import write_configs
 
@@ -81,7 +81,9 @@ def test_the_password_options_reach_the_gateway(tmp_path, monkeypatch):
     directory.create(tmp_path)
     options = [f"--credentials-dir={tmp_path}", "--auth-token-ttl=300", "--anonymous-user=guest"]
     assert CliRunner().invoke(cli, options, env={"ZRAFT_CREDENTIALS": str(tmp_path / "admin.key")}).exit_code == 0
-    assert made.call_args.kwargs["policy"] == Policy(uses_certificates=False, anonymous="guest", token_ttl_s=300)
+    assert made.call_args.kwargs["policy"] == AuthPolicy(
+        uses_certificates=False, anonymous="guest", token_ttl_seconds=300
+    )
 
 
 def test_headers_identify_the_gateways_node():

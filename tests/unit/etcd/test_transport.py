@@ -69,7 +69,7 @@ class Rig:
 
     def replace(self, path, answer):
         methods = self.gateway._api.methods
-        methods[path] = methods[path]._replace(answer=answer)
+        methods[path] = methods[path]._replace(handler=answer)
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ class Stream:
     def __init__(self, api, needs_leader=False, path="watch"):
         self.requests = asyncio.Queue()
         self._method = api.methods[HTTP_PATHS[path]]
-        self.responses = self._method.answer(self._requests(), needs_leader)
+        self.responses = self._method.handler(self._requests(), needs_leader)
 
     async def _requests(self):
         while (request := await self.requests.get()) is not None:

@@ -4,7 +4,7 @@ import pytest
 
 from zraft.messages import Entry
 from zraft.raft.log import RaftLog
-from zraft.web.nodes import Node, describe_faults, link_view, node_view, throughput_view
+from zraft.web.nodes import SampledNode, describe_faults, link_view, node_view, throughput_view
 from zraft.web.timeline import MAX_EVENTS, Timeline
 
 
@@ -21,7 +21,7 @@ def status(count, incarnation=1, **fields):
 
 
 def sampled(before, after, seconds=1):
-    node = Node("endpoint", "")
+    node = SampledNode("endpoint", "")
     node.record(before, 0)
     node.record(after, seconds)
     return node
@@ -53,7 +53,7 @@ def test_missing_fields_are_unknown_rather_than_zero():
     node = sampled(old, old)
     view = node_view(node, 1)
     assert {view["log"]["terms"], view["chaos"], view["actors"][0]["rate"], view["actors"][0]["backlog"]} == {None}
-    assert link_view(Node("other", "n2"), node, "n1", 1)["state"] == "unknown"
+    assert link_view(SampledNode("other", "n2"), node, "n1", 1)["state"] == "unknown"
 
 
 @pytest.mark.parametrize(

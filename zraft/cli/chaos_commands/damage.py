@@ -77,10 +77,9 @@ def _risk(nodes: Nodes, config: Config, is_stopped: bool) -> str:
     from zraft.raft.change import MIN_VOTERS_FOR_REPAIR
 
     cluster = ClusterView(list(nodes.values()))
-    voters = [name for name, member in cluster.members.items() if member["role"] == "voter"]
-    if len(voters) < MIN_VOTERS_FOR_REPAIR:
-        return f"a repair needs {MIN_VOTERS_FOR_REPAIR} voters, but the cluster has {len(voters)}"
-    for name in dict.fromkeys([*voters, config.node]):
+    if len(cluster.voters) < MIN_VOTERS_FOR_REPAIR:
+        return f"a repair needs {MIN_VOTERS_FOR_REPAIR} voters, but the cluster has {len(cluster.voters)}"
+    for name in dict.fromkeys([*cluster.voters, config.node]):
         if name == config.node and is_stopped:
             problem = _stopped_problem(config, cluster)
         else:

@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from zraft.cli.shared.program import ExitStatus, Failure, Group, require_response, version_option
+from zraft.cli.shared.program import ExitStatus, Failure, Group, require_response, status_for, version_option
 from zraft.cli.shared.session import CLUSTER, SESSION_SETTINGS, CliSession, ClusterCommand, session_options
-from zraft.errors import OutcomeUnknown, Unavailable, ZraftError
+from zraft.errors import ZraftError
 from zraft.node.faults import inject
 from zraft.system.platforms import require_unix
 
@@ -47,8 +47,8 @@ def find(nodes: Nodes, name: str) -> Mapping[str, Any]:
     if name not in nodes:
         raise Failure(f"unknown node {name!r}; the nodes are: {', '.join(nodes)}", ExitStatus.FAILED)
     if nodes[name].get("error"):
-        answering = ", ".join(other for other, report in nodes.items() if not report.get("error"))
-        raise Failure(f"{name} is not responding; available nodes: {answering}", ExitStatus.UNAVAILABLE)
+        responding = ", ".join(other for other, report in nodes.items() if not report.get("error"))
+        raise Failure(f"{name} is not responding; available nodes: {responding}", ExitStatus.UNAVAILABLE)
     return nodes[name]
 
 
@@ -82,9 +82,6 @@ def send_all(nodes: Nodes, faults: Mapping[str, Mapping[str, Any]]) -> None:
             try:
                 inject.send(client, nodes[name]["endpoint"], fault)
             except ZraftError as error:
-                status = (
-                    ExitStatus.UNAVAILABLE if isinstance(error, OutcomeUnknown | Unavailable) else ExitStatus.FAILED
-                )
                 already = f" ({', '.join(done)}: already applied)" if done else ""
-                raise Failure(f"{error}{already}", status) from error
+                raise Failure(f"{error}{already}", status_for(error)) from error
             done.append(name)

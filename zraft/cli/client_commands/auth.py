@@ -5,18 +5,14 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from zraft.cli.shared.files import read_text, stdin
 from zraft.cli.shared.program import ExitStatus, Failure, hidden_alias
 from zraft.cli.shared.session import CliSession, SessionGroup
+from zraft.protocol.kinds import ROLES
 
-if TYPE_CHECKING:
-    from zraft.auth.files import AccessList
-
-ROLES = ("read", "write", "admin")
 DIRECTORY = click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 
 
@@ -51,7 +47,7 @@ def init_command(session: CliSession, directory: Path) -> None:
 @click.argument("name")
 @click.option(
     "--role",
-    type=click.Choice(ROLES),
+    type=click.Choice(list(ROLES)),
     required=True,
     help="Access level; write includes read, and admin includes write.",
 )
@@ -85,7 +81,6 @@ def add_command(
     With --prefix or --read-prefix, all other keys are denied. Such credentials need feature level 3.
     """
     from zraft.auth.directory import add
-    from zraft.protocol.kinds import ROLES
 
     if role == "write" and read_prefixes and not prefixes:
         raise click.UsageError("these credentials could not write any key: add --prefix, or use --role read")
@@ -103,7 +98,7 @@ def list_command(session: CliSession, directory: Path) -> None:
     from zraft.auth.directory import read_clients
     from zraft.auth.prefix_text import encode_prefix, render_prefixes
 
-    clients: AccessList = read_clients(directory)
+    clients = read_clients(directory)
     has_prefixes = any(client.is_restricted for client in clients.by_key.values())
     columns = ["NAME", "ROLE", "PUBLIC KEY"] + ["PREFIXES"] * has_prefixes
     data, rows = [], []
@@ -172,7 +167,8 @@ def set_password_command(context: click.Context, directory: Path, name: str) -> 
 def _read_password() -> str:
     if stdin().isatty():
         return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
-    return re.sub(r"[\r\n]\s*\Z", "", read_text(Path("-"))[1])
+    _, text = read_text(Path("-"))
+    return re.sub(r"[\r\n]\s*\Z", "", text)
 
 
 @auth_group.command("remove-password")

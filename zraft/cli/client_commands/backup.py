@@ -12,9 +12,8 @@ import click
 
 from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared import output
-from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.files import buffered_stdout, new_file
-from zraft.cli.shared.program import ExitStatus, Failure, WholeNumber, hidden_alias
+from zraft.cli.shared.program import ExitStatus, Failure, WholeNumber, cleanup_on_signals, hidden_alias, status_for
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.errors import InvalidRequest, OutcomeUnknown, Unavailable, ZraftError
 
@@ -49,10 +48,8 @@ def snapshot_command(session: CliSession, nodes: tuple[str, ...]) -> None:
         for name in dict.fromkeys(nodes or sorted(endpoints)):
             try:
                 saved[name] = client.snapshot(endpoints[name], timeout=max(session.timeout, SNAPSHOT_SECONDS))
-            except InvalidRequest as error:
-                failures.append(Failure(f"{name}: {error}", ExitStatus.FAILED))
-            except (OutcomeUnknown, Unavailable) as error:
-                failures.append(Failure(f"{name}: {error}", ExitStatus.UNAVAILABLE))
+            except (InvalidRequest, OutcomeUnknown, Unavailable) as error:
+                failures.append(Failure(f"{name}: {error}", status_for(error)))
     if saved or session.as_json:
         data = [{"node": name, "index": index, "bytes": size} for name, (index, size) in saved.items()]
         rows = [(name, str(index), str(size)) for name, (index, size) in saved.items()]

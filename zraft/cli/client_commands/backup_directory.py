@@ -15,7 +15,7 @@ from zraft.node.offline.data_directory import members_in
 
 
 class StoredBackup(NamedTuple):
-    """A file that `backup` wrote into a directory. Backups of one cluster sort by age, whatever the clock said."""
+    """A file that `backup` wrote into a directory. Backups of one cluster sort by age, whatever the clock showed."""
 
     log_index: int
     time: datetime

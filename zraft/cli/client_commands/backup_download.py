@@ -5,14 +5,15 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Future, wait
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING
 
 from zraft.cli.client_commands.health import current_members
 from zraft.cli.shared import output
 from zraft.cli.shared.files import progress_bar
 from zraft.cli.shared.program import ExitStatus, Failure
+from zraft.diagnosis import Report
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
 from zraft.node.offline.backup_stamp import Stamp, stamped
 from zraft.storage import CorruptSnapshot, SnapshotEncoder, SnapshotParser
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from zraft.cli.shared.session import CliSession
     from zraft.client.requests import SavedSnapshot
     from zraft.client.sync import Client
-
-Report = Mapping[str, Any]
 
 LAST_SOURCE_SECONDS = 600.0
 """How long the only remaining source may show no progress. A long fsync looks like a stall."""
@@ -140,19 +139,21 @@ class Download:
 
     def _monitor(self, source: Report, response: Future[SavedSnapshot], is_last: bool) -> None:
         """Show the snapshot's progress until `response` is done. Raises SourceFailed if the progress stops."""
-        progress, progress_s = self._progress_in(source), time.monotonic()
+        progress, progress_at = self._progress_in(source), time.monotonic()
         with progress_bar(f"{source['node']}: snapshot") as show:
             while not wait([response], POLL_SECONDS).done:
                 reports = self._session.status_of(self._client)
                 report = next((each for each in reports if each["endpoint"] == source["endpoint"]), {})
                 if report.get("node") and (latest := self._progress_in(report)) != progress:
-                    progress, progress_s = latest, time.monotonic()
+                    progress, progress_at = latest, time.monotonic()
                     if written := _written_bytes(report):  # the size is known only at the end
                         show(written, max(written, report.get("store_bytes", 0), report.get("snapshot_bytes", 0)))
                 is_gone = not report or "cannot be reached" in report.get("error", "")
-                limit_s = max(2 * self._session.timeout, LAST_SOURCE_SECONDS if is_last and not is_gone else 0)
-                if time.monotonic() - progress_s > limit_s and not response.done():
-                    reason = "it cannot be reached" if is_gone else f"its snapshot made no progress for {limit_s:g} s"
+                limit_seconds = max(2 * self._session.timeout, LAST_SOURCE_SECONDS if is_last and not is_gone else 0)
+                if time.monotonic() - progress_at > limit_seconds and not response.done():
+                    reason = (
+                        "it cannot be reached" if is_gone else f"its snapshot made no progress for {limit_seconds:g} s"
+                    )
                     raise SourceFailed(reason, ExitStatus.UNAVAILABLE)
 
     def _progress_in(self, report: Report) -> tuple[int, int]:
@@ -186,7 +187,8 @@ class Download:
 
     def _read(self, source: Report, saved: SavedSnapshot, offset: int) -> bytes:
         try:
-            return self._client.read_snapshot(source["endpoint"], saved.index, offset)[0]
+            data, _total = self._client.read_snapshot(source["endpoint"], saved.index, offset)
+            return data
         except PermissionDenied:
             raise
         except InvalidRequest:

@@ -20,8 +20,8 @@ from zraft.cli.shared.session import CliSession, SessionCommand, given
 from zraft.errors import RevisionCompacted, ZraftError
 
 if TYPE_CHECKING:
-    from zraft.client.requests import KeyValue
     from zraft.client.sync import Client
+    from zraft.client.values import KeyValue
 
 PAGE_KEYS = 4096
 MAX_PUTS = 128
@@ -159,7 +159,7 @@ def import_command(
                 )
             kept = _existing_objects(client, records.objects, warnings)
             try:
-                for puts in _batches(each for each in records.puts() if not _is_owned(each[0], kept)):
+                for puts in _batches((key, value) for key, value in records.puts() if not _is_owned(key, kept)):
                     client.txn([], [put(key, value) for key, value in puts.items()], **given(fence=fence))
                     done += len(puts)
                     show(done, total)

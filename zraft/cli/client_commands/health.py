@@ -94,19 +94,19 @@ def _check_health(session: CliSession) -> None:
         reports = [report for report in reports if not cluster.is_former(report)]
     problems = diagnose(reports, committed)
     outage = outage or next((str(problem) for problem in problems if problem.name == "read_only"), "")
-    troubles = [str(problem) for problem in problems if str(problem) != outage]
-    well = [] if outage or troubles else [f"all is well: {', '.join(report['node'] for report in reports)}"]
+    messages = [str(problem) for problem in problems if str(problem) != outage]
+    well = [] if outage or messages else [f"all is well: {', '.join(report['node'] for report in reports)}"]
     survivors = survivors_of_lost_quorum(ClusterView(reports))
     result = {
         "serves": not outage,
         "healthy": bool(well),
-        "troubles": troubles,
+        "troubles": messages,
         "problems": [problem._asdict() for problem in problems],
         "notices": notices(reports),
         "leader": (leader_in(reports) or {}).get("node"),
         "best_survivor": best_survivor(survivors)["node"] if survivors else None,
     }
-    session.print(result, "\n".join(troubles + well + [f"note: {text}" for text in notices(reports)]) or None)
+    session.print(result, "\n".join(messages + well + [f"note: {text}" for text in notices(reports)]) or None)
     if outage:
         raise Failure(f"the cluster is unavailable: {outage}", ExitStatus.UNAVAILABLE)
-    click.get_current_context().exit(ExitStatus.FAILED if troubles else ExitStatus.DONE)
+    click.get_current_context().exit(ExitStatus.FAILED if messages else ExitStatus.DONE)

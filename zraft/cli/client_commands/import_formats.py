@@ -17,7 +17,7 @@ AMBIGUOUS = (
 )
 
 
-class Record(NamedTuple):
+class ImportRecord(NamedTuple):
     """One decoded key."""
 
     key: bytes
@@ -61,24 +61,26 @@ def revision_in(response: dict[str, Any]) -> int:
     return int(text) if text.isdecimal() and len(text) < 20 else 0
 
 
-def _zraft_record(data: object) -> Record:
+def _zraft_record(data: object) -> ImportRecord:
     fields = _checked(data, FIELDS, "key", "value")
     lease = to_integer(fields.get("lease", 0), "lease")
-    return Record(to_bytes(fields["key"], "key"), to_bytes(fields["value"], "value"), is_leased=lease != 0)
+    return ImportRecord(to_bytes(fields["key"], "key"), to_bytes(fields["value"], "value"), is_leased=lease != 0)
 
 
-def _etcd_record(data: object) -> Record:
+def _etcd_record(data: object) -> ImportRecord:
     fields = _checked(data, FIELDS, "key")
     if not (key := _decoded(fields, "key")):
         raise InputError("key", "etcd has no empty keys")
-    return Record(key, _decoded(fields, "value"), is_leased=_is_nonzero(fields.get("lease")))
+    return ImportRecord(key, _decoded(fields, "value"), is_leased=_is_nonzero(fields.get("lease")))
 
 
-def _consul_record(data: object) -> Record:
+def _consul_record(data: object) -> ImportRecord:
     if isinstance(data, dict) and "LockIndex" in data:
         raise InputError("", "this is a response of Consul's HTTP API; use the output of `consul kv export`")
     fields = _checked(data, CONSUL_FIELDS, "key", "value")
-    return Record(to_bytes(fields["key"], "key"), _decoded(fields, "value"), has_flags=_is_nonzero(fields.get("flags")))
+    return ImportRecord(
+        to_bytes(fields["key"], "key"), _decoded(fields, "value"), has_flags=_is_nonzero(fields.get("flags"))
+    )
 
 
 DECODERS = {"zraft": _zraft_record, "etcd": _etcd_record, "consul": _consul_record}

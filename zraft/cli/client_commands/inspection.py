@@ -33,12 +33,13 @@ CONDITIONS = {
 
 
 class Summary(NamedTuple):
-    """The report on one input. `position` is the (term, index) of the state that it can provide."""
+    """The report on one input. `term` and `last_index` are those of the state that it can provide."""
 
     name: str
     fields: dict[str, Any]
     lines: list[str]
-    position: tuple[int, int]
+    term: int
+    last_index: int
     status: ExitStatus = ExitStatus.DONE
 
 
@@ -69,14 +70,14 @@ def inspect_command(session: CliSession, file: Path, others: tuple[Path, ...]) -
 
 def _best(summaries: Sequence[Summary]) -> Summary:
     """Compare as an election does, because a deposed leader can have more entries, but fewer acknowledged ones."""
-    usable = [summary for summary in summaries if summary.position[1]]
+    usable = [summary for summary in summaries if summary.last_index]
     if not usable:
         raise Failure("none of these directories has usable data: restore a backup", ExitStatus.FAILED)
     clusters = {summary.fields["cluster_id"]: summary.name for summary in usable}
     if len(clusters) > 1:
         listed = ", ".join(f"{name} is from {cluster_id}" for cluster_id, name in clusters.items())
         raise Failure(f"cannot compare data of different clusters ({listed}): inspect each alone", ExitStatus.FAILED)
-    return max(usable, key=lambda summary: summary.position)
+    return max(usable, key=lambda summary: (summary.term, summary.last_index))
 
 
 def _backup(file: Path) -> Summary:
@@ -111,7 +112,7 @@ def _backup(file: Path) -> Summary:
         f"members: {members.describe()}",
         f"time: {when}",
     ]
-    return Summary(name_of(file), fields, lines, (term, machine.last_applied))
+    return Summary(name_of(file), fields, lines, term, machine.last_applied)
 
 
 def _directory(directory: Path) -> Summary:
@@ -153,7 +154,7 @@ def _directory(directory: Path) -> Summary:
         *(f"damage: {damage}" for damage in found.damage),
         *describe_salvage(result, "usable"),
     ]
-    return Summary(str(directory), fields, lines, (result.state.term, result.state.machine.last_applied), status)
+    return Summary(str(directory), fields, lines, result.state.term, result.state.machine.last_applied, status)
 
 
 def _describe_repair(found: Inspection) -> list[str]:

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING
 import click
 
 from zraft.cli.shared import output
-from zraft.cli.shared.cleanup import cleanup_on_signals
-from zraft.cli.shared.program import TTL, ExitStatus, Failure, Number, WholeNumber
+from zraft.cli.shared.program import TTL, ExitStatus, Failure, Number, WholeNumber, cleanup_on_signals
 from zraft.cli.shared.session import CliSession, RunningCommand, SessionCommand
 from zraft.errors import Unavailable
+from zraft.protocol.key_layout import name_of
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
-    from zraft.cli.client_commands.child.locked import run_locked
     from zraft.cli.client_commands.child.process import POLL_SECONDS
+    from zraft.cli.client_commands.child.runs import run_locked
 
 if TYPE_CHECKING:
     from zraft.recipes.lock_base import LockBase
@@ -94,7 +94,7 @@ def elect_command(
 
 
 def _run(
-    line: LockBase,
+    lock: LockBase,
     name: str,
     ttl: float,
     acquire: Callable[[], bool],
@@ -105,10 +105,10 @@ def _run(
     while acquire():
         try:
             # Right after an outage the lease may be about to expire: the command would be terminated at once.
-            while not line.lost and line.valid_until - time.monotonic() < ttl / 2:
+            while not lock.lost and lock.valid_until - time.monotonic() < ttl / 2:
                 time.sleep(POLL_SECONDS)
-            if not line.lost:
-                raise SystemExit(run_locked(line, name, ttl, command))
+            if not lock.lost:
+                raise SystemExit(run_locked(lock, name, ttl, command))
         finally:
             release()
     raise Failure(f"{name!r} is held by another client", ExitStatus.FAILED)
@@ -134,8 +134,7 @@ def locks_command(session: CliSession, holders: int, prefix: str) -> None:
     contenders: Counter[bytes] = Counter()
     readers: Counter[bytes] = Counter()
     for entry in entries:
-        name, _, lease = entry.key.rpartition(b"/")
-        if entry.lease and lease == b"%x" % entry.lease:
+        if (name := name_of(entry.key, entry.lease)) is not None:
             contenders[name] += 1
             readers[name] += entry.value == READER
             holds = contenders[name] <= holders or readers[name] == contenders[name]

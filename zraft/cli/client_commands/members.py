@@ -12,7 +12,7 @@ import click
 from zraft.cli.shared import output
 from zraft.cli.shared.program import ExitStatus, Failure, Parsed, require_response
 from zraft.cli.shared.session import CliSession, SessionGroup
-from zraft.diagnosis import most_authoritative
+from zraft.diagnosis import Report, most_authoritative
 from zraft.node.config import parse_address, parse_node_id
 
 if TYPE_CHECKING:
@@ -22,7 +22,6 @@ POLL_SECONDS = 0.1
 STATUS_SECONDS = 0.5
 """The timeout of each status request while waiting for a membership change."""
 
-Report = Mapping[str, Any]
 Roles = Mapping[str, str]
 """Maps each node ID to "voter" or "learner"."""
 
@@ -60,7 +59,10 @@ def list_command(session: CliSession) -> None:
     MATCH is the highest log index replicated to a member. A change in progress is reported on stderr.
     """
     with session.connect() as client:
-        best = _best(client.status(all_members=True), required=True)
+        reports = client.status(all_members=True)
+    if (best := most_authoritative(reports)) is None:
+        require_response(reports)
+        raise Failure("no reachable node knows the membership yet", ExitStatus.UNAVAILABLE)
     members = _with_leader(best)
     rows = [
         (member["id"], _role(member), *(output.shown(member.get(name)) for name in ("peer", "client", "match_index")))
@@ -110,8 +112,8 @@ def move_command(session: CliSession, node: str, peer: str, client: str) -> None
         index = cluster.move_member(node, peer, client)
         deadline = time.monotonic() + session.timeout
         while True:
-            best = _best(cluster.status(all_members=True, timeout=STATUS_SECONDS))
-            member: Report = next((each for each in (best or {}).get("members", ()) if each["id"] == node), {})
+            best = most_authoritative(cluster.status(all_members=True, timeout=STATUS_SECONDS)) or {}
+            member: Report = next((each for each in best.get("members", ()) if each["id"] == node), {})
             if member.get("active"):
                 break
             if time.monotonic() >= deadline:
@@ -234,7 +236,7 @@ def _change(
 
 def _watch(
     client: Client, index: int, is_reached: Callable[[Roles], bool], peers: Mapping[str, str], timeout: float
-) -> Any:
+) -> Report:
     """Show the progress of a change until it is complete, and return the leader's status.
 
     `index` is the change's first log entry. Raises Failure if there is no progress for `timeout` seconds, or if another
@@ -246,7 +248,7 @@ def _watch(
     try:
         while True:
             reports = client.status(all_members=True, timeout=STATUS_SECONDS)
-            best = _best(reports)
+            best = most_authoritative(reports)
             if best is not None and best["role"] == "leader" and best["commit_index"] >= index:
                 if not best.get("change"):
                     if is_reached({member["id"]: member["role"] for member in best["members"]}):
@@ -325,15 +327,6 @@ def _overridden(leader: Report, member: Report) -> str:
 
 
 # --- formatting
-
-
-def _best(reports: Sequence[Report], required: bool = False) -> Any:
-    """Return the status with the most current membership. Without one, return None, or raise Failure if `required`."""
-    best = most_authoritative(reports)
-    if required and best is None:
-        require_response(reports)
-        raise Failure("no reachable node knows the membership yet", ExitStatus.UNAVAILABLE)
-    return best
 
 
 def _with_leader(best: Report) -> list[dict[str, Any]]:

@@ -12,19 +12,19 @@ from zraft.cli.shared.files import progress_bar, seekable_input
 from zraft.cli.shared.program import FILE, Parsed
 from zraft.cli.shared.session import CliSession, SessionCommand
 from zraft.errors import ConfigError
-from zraft.node.config import Config, load_config, parse_address, parse_node_id
+from zraft.node.config import Addresses, Config, load_config, parse_address, parse_node_id
 
 if TYPE_CHECKING:
     from zraft.raft import Membership
 
 
-def _member(text: str) -> tuple[str, tuple[str, str]]:
+def _member(text: str) -> tuple[str, Addresses]:
     """Parse ID=CLIENT,PEER into the node ID and its client and peer addresses."""
     node, equals, addresses = text.partition("=")
     client, comma, peer = addresses.partition(",")
     if not (node and equals and comma):
         raise ValueError(f"{text!r}: expected a value like n1=tcp://127.0.0.1:7101,tcp://127.0.0.1:7201")
-    return parse_node_id(node), (parse_address(client), parse_address(peer))
+    return parse_node_id(node), Addresses(parse_address(client), parse_address(peer))
 
 
 @click.command("restore", cls=SessionCommand, short_help="Create a new cluster from a backup.")
@@ -56,7 +56,7 @@ def restore_command(
     file: Path,
     data_dir: Path | None,
     node: str | None,
-    members: tuple[tuple[str, tuple[str, str]], ...],
+    members: tuple[tuple[str, Addresses], ...],
     source: str | None,
     replace: bool,
     small_revisions: bool | None,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -60,7 +60,13 @@ def salvage_command(session: CliSession, data_dir: Path, file: Path) -> None:
     click.get_current_context().exit(ExitStatus.PARTIAL if result.missing else ExitStatus.DONE)
 
 
-def read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
+class DirectoryContents(NamedTuple):
+    found: Inspection
+    salvaged: Salvaged
+    is_running: bool
+
+
+def read_directory(directory: Path) -> DirectoryContents:
     """Return what a directory holds, the state that it allows, and whether a node runs there, with a warning if so."""
     require_unix("reading a data directory")
     from zraft.node.offline.inspection import inspect_directory
@@ -77,7 +83,7 @@ def read_directory(directory: Path) -> tuple[Inspection, Salvaged, bool]:
     with progress_bar(f"verifying {directory}") as show:
         found = inspect_directory(directory, show)
     with progress_bar("replaying the log") as show:
-        return found, salvage(found, show), is_running
+        return DirectoryContents(found, salvage(found, show), is_running)
 
 
 def files_before_repair(directory: Path) -> Path | None:

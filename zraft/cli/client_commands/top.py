@@ -8,27 +8,21 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
 
 import click
 
 from zraft.bus.latencies import BOUNDS_MS
-from zraft.cli.shared.cleanup import cleanup_on_signals
 from zraft.cli.shared.output import align, escape_lines
-from zraft.cli.shared.program import SECONDS, WholeNumber
+from zraft.cli.shared.program import SECONDS, WholeNumber, cleanup_on_signals
 from zraft.cli.shared.session import CliSession, SessionCommand
-from zraft.diagnosis import diagnose
-from zraft.protocol.kinds import Effect, RequestKind
+from zraft.diagnosis import Report, diagnose
 from zraft.system.platforms import IS_UNIX, require_unix
+from zraft.web.rates import READS, WRITES, LatencyCounts
 
 if IS_UNIX:
     import termios
     import tty
 
-Status = Mapping[str, Any]
-
-WRITES = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.WRITE]
-READS = [kind.name.lower() for kind in RequestKind if kind.effect is Effect.READ]
 CLEAR = "\x1b[H\x1b[J"
 COLUMNS = ("NODE", "ROLE", "WRITES/s", "READS/s", "p99 ms", "SYNC ms", "WAITING", "BEHIND", "RESTARTS")
 
@@ -46,7 +40,7 @@ def top_command(session: CliSession, every: float, times: int | None) -> None:
     require_unix("top")
     if session.as_json:
         raise click.UsageError("top has no JSON output; use status -o json")
-    before: dict[str, Status] = {}
+    before: dict[str, Report] = {}
     began = time.monotonic()
     with session.connect() as client:
         shown = 0
@@ -89,7 +83,7 @@ def _owns_terminal() -> bool:
         return False
 
 
-def render(nodes: Sequence[Status], before: Mapping[str, Status], seconds: float) -> list[str]:
+def render(nodes: Sequence[Report], before: Mapping[str, Report], seconds: float) -> list[str]:
     """Return the lines of one screen. `before` maps each endpoint to its status `seconds` ago."""
     alive = [node for node in nodes if not node.get("error")]
     newest = max(alive, key=lambda node: (node.get("term") or 0, node.get("commit_index") or 0), default={})
@@ -103,13 +97,13 @@ def render(nodes: Sequence[Status], before: Mapping[str, Status], seconds: float
     for node in alive:
         last = before.get(node["endpoint"], {})
         writes = latencies(node, last, WRITES)
-        syncs = difference(node.get("log_write_times"), last.get("log_write_times"))
+        syncs = LatencyCounts.of(node.get("log_write_times")).since(LatencyCounts.of(last.get("log_write_times")))
         rows.append(
             (
                 node["node"],
                 str(node.get("role")),
-                f"{sum(writes) / seconds:,.0f}",
-                f"{sum(latencies(node, last, READS)) / seconds:,.0f}",
+                f"{writes.total / seconds:,.0f}",
+                f"{latencies(node, last, READS).total / seconds:,.0f}",
                 quantile(writes, 0.99),
                 quantile(syncs, 0.99),
                 str(node.get("client_pending", "-")),
@@ -120,30 +114,20 @@ def render(nodes: Sequence[Status], before: Mapping[str, Status], seconds: float
     return [title, "", *align(rows), "", *(f"! {problem}" for problem in diagnose(nodes))]
 
 
-def latencies(node: Status, before: Status, kinds: Sequence[str]) -> list[int]:
-    """Return the latency histogram of these kinds of requests since the status `before`."""
-    total = [0] * (len(BOUNDS_MS) + 1)
+def latencies(node: Report, before: Report, kinds: Sequence[str]) -> LatencyCounts:
+    """Return the latencies of these kinds of requests since the status `before`."""
+    total = LatencyCounts()
     for kind in kinds:
         for outcome, times in node.get("requests", {}).get(kind, {}).items():
             last = before.get("requests", {}).get(kind, {}).get(outcome)
-            total = [one + other for one, other in zip(total, difference(times, last), strict=True)]
+            total += LatencyCounts.of(times).since(LatencyCounts.of(last))
     return total
 
 
-def difference(times: Status | None, before: Status | None) -> list[int]:
-    """Return the increase of each histogram bucket since `before`. A restarted actor counts from 0."""
-    counts = list(times["counts"]) if times else []
-    last = before["counts"] if before else [0] * len(counts)
-    return counts if sum(last) > sum(counts) else [one - other for one, other in zip(counts, last, strict=True)]
-
-
-def quantile(counts: Sequence[int], share: float) -> str:
+def quantile(times: LatencyCounts, share: float) -> str:
     """Return the upper bound, in milliseconds, of the histogram bucket that contains the quantile `share`."""
-    wanted, seen = share * sum(counts), 0
-    if not wanted:
+    if not times.total:
         return "-"
-    for bound, count in zip(BOUNDS_MS, counts, strict=False):
-        seen += count
-        if seen >= wanted:
-            return f"<{bound}" if bound == BOUNDS_MS[0] else f"{bound}"
-    return f">{BOUNDS_MS[-1]}"
+    if (bound := times.bound_ms(share)) is None:
+        return f">{BOUNDS_MS[-1]}"
+    return f"<{bound}" if bound == BOUNDS_MS[0] else f"{bound}"

@@ -9,13 +9,12 @@ import sys
 import click
 
 from zraft.cli.shared import output
-from zraft.cli.shared.cleanup import cleanup_on_signals
-from zraft.cli.shared.program import WholeNumber
+from zraft.cli.shared.program import WholeNumber, cleanup_on_signals
 from zraft.cli.shared.session import CliSession, RunningCommand, given
 from zraft.system.platforms import IS_UNIX, require_unix
 
 if IS_UNIX:
-    from zraft.cli.client_commands.child.watched import run_for_each
+    from zraft.cli.client_commands.child.runs import run_for_each
 
 
 @click.command("watch", cls=RunningCommand, short_help="Print changes as they happen.")

@@ -110,10 +110,10 @@ def new_file(file: Path) -> Iterator[IO[bytes]]:
     """
     from zraft.storage.sync import sync_all  # storage is slow to import, and `set` and `get` need none of it
 
-    if os.path.lexists(file):
-        raise Failure(f"{file} already exists; choose another name", ExitStatus.FAILED)
     part: Path | None = None
     try:
+        if os.path.lexists(file):
+            raise FileExistsError
         handle, name = tempfile.mkstemp(dir=file.parent, prefix=f"{file.name}.", suffix=".part")
         part = Path(name)
         with open(handle, "wb") as target:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import click
 
 if TYPE_CHECKING:
-    from zraft.client.requests import Change, KeyValue
+    from zraft.client.values import Change, KeyValue
 
 MIN_VALUE_COLUMNS = 20
 """Values are never truncated to fewer terminal columns than this, however long the key is."""

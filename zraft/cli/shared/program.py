@@ -1,4 +1,4 @@
-"""Building blocks of all programs: exit statuses, one-line errors, aliases and parameter types."""
+"""Building blocks of all programs: exit statuses, one-line errors, aliases, parameter types and signals."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 import click
 
@@ -25,6 +25,7 @@ from zraft.cli.shared.output import escape_lines
 from zraft.diagnosis.view import NO_RESPONSE, describe_error
 from zraft.errors import ConfigError, OutcomeUnknown, Unavailable, ZraftError
 from zraft.system import journal
+from zraft.system.platforms import IS_UNIX
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -43,6 +44,8 @@ SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"], "show_default
 
 _SECRET = re.compile(r"(?<=secret )[0-9A-Za-z.\-:+=^!/*?&<>()\[\]{}@%$#]{20,}")
 """A Z85 secret key as it appears in a credentials file, possibly truncated."""
+
+_FATAL = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2) if IS_UNIX else ()
 
 
 class ExitStatus(IntEnum):
@@ -81,6 +84,12 @@ class Failure(click.ClickException):
         click.echo(line, err=True, file=file)
 
 
+def status_for(error: ZraftError) -> ExitStatus:
+    if isinstance(error, OutcomeUnknown | Unavailable):
+        return ExitStatus.UNAVAILABLE
+    return ExitStatus.USAGE if isinstance(error, ConfigError) else ExitStatus.FAILED
+
+
 @contextmanager
 def _one_line_errors() -> Iterator[None]:
     """Turn an error into a Failure."""
@@ -93,10 +102,8 @@ def _one_line_errors() -> Iterator[None]:
         raise Failure(f"{text} (see {error.ctx.command_path} --help)", ExitStatus.USAGE, error.ctx) from error
     except OutcomeUnknown as error:
         raise Failure(f"unknown outcome: {error}", ExitStatus.UNAVAILABLE) from error
-    except Unavailable as error:  # for a write, the message says that it was not applied
-        raise Failure(str(error), ExitStatus.UNAVAILABLE) from error
-    except ZraftError as error:
-        raise Failure(str(error), ExitStatus.USAGE if isinstance(error, ConfigError) else ExitStatus.FAILED) from error
+    except ZraftError as error:  # for a write that is `Unavailable`, the message says that it was not applied
+        raise Failure(str(error), status_for(error)) from error
     except OSError as error:
         if error.errno == errno.EPIPE:  # the reader closed the pipe; click exits silently
             raise
@@ -303,3 +310,29 @@ def handling(numbers: Sequence[int], handle: Callable[[int], None]) -> Iterator[
     finally:
         for number, handler in old.items():
             signal.signal(number, handler)
+
+
+class Signalled(KeyboardInterrupt):
+    """Makes `cleanup_on_signals` exit by this signal. With `whole_job`, the calling script or pipeline gets it too."""
+
+    def __init__(self, number: int, whole_job: bool = False) -> None:
+        self.number = number
+        self.whole_job = whole_job
+
+
+@contextmanager
+def cleanup_on_signals() -> Iterator[None]:
+    """Let a fatal signal unwind the block before it ends the program. Python does so only for SIGINT."""
+
+    def unwind(number: int) -> NoReturn:
+        # `timeout` and a terminal that hangs up send their signal twice, which must not interrupt the cleanup.
+        signal.signal(number, signal.SIG_IGN)
+        raise Signalled(number)
+
+    try:
+        with handling(_FATAL, unwind):
+            yield
+    except Signalled as signalled:
+        signal.signal(signalled.number, signal.SIG_DFL)
+        os.kill(0 if signalled.whole_job else os.getpid(), signalled.number)
+        raise SystemExit(128 + signalled.number) from None  # a container's first process survives the signal

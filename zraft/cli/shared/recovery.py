@@ -20,7 +20,7 @@ from zraft.raft import Address
 PROBE_SECONDS = 5.0
 
 
-class Refused(Failure):
+class RecoveryRejected(Failure):
     """The recovery is unnecessary or unsafe, so nothing was changed."""
 
     def __init__(self, reason: str) -> None:
@@ -60,7 +60,7 @@ def recover(
 ) -> tuple[Restored, Path]:
     """Make the survivor the only member of a new cluster. Return a summary and the directory with the old data.
 
-    Raises Refused if a guard objects, and Failure if the operator declines.
+    Raises RecoveryRejected if a guard objects, and Failure if the operator declines.
     """
     node, members = config.node, survivor.state.members
     address = Address(*config.cluster[node]) if node in config.cluster else members.members.get(node)
@@ -80,14 +80,14 @@ def recover(
 
 
 def _check(node: str, findings: Findings, accepted: Sequence[str]) -> None:
-    """Raise Refused if there is a quorum, or a warning that the operator has not accepted."""
+    """Raise RecoveryRejected if there is a quorum, or a warning that the operator has not accepted."""
     if findings.quorum:
         others = ", ".join(name for name in findings.quorum if name != node)
-        raise Refused(
+        raise RecoveryRejected(
             f"the cluster has a quorum once {node} runs again (running now: {others}), so it needs no recovery"
         )
     if warnings := [warning for warning in findings.warnings if warning not in accepted]:
-        raise Refused(
+        raise RecoveryRejected(
             f"{'; '.join(warnings)}: recover the best survivor that `zraft-cli status` names, or accept the risk with "
             "`zraft-cli recover --ignore-warnings`"
         )
@@ -113,18 +113,18 @@ def _explain(survivor: Survivor, findings: Findings) -> None:
 
 def _confirm(node: str) -> bool:
     try:
-        answer = click.prompt("Type this node's ID to continue", err=True, default="", show_default=False)
+        typed = click.prompt("Type this node's ID to continue", err=True, default="", show_default=False)
     except click.Abort:  # Ctrl-C or end of input
         click.echo(err=True)
         return False
-    return bool(answer == node)
+    return bool(typed == node)
 
 
 def force_new_cluster(config: Config, yes: bool) -> None:
     """Handle `--force-new-cluster`. If this returns, the node starts.
 
     A service manager repeats a command line, and sooner or later a repetition would find the peers unreachable. So the
-    option gets a single attempt per data directory, even if that attempt has nothing to do or is refused.
+    option gets a single attempt per data directory, even if that attempt has nothing to do or is rejected.
     """
     offline.settle(config.data_dir)
     if offline.is_option_used(config.data_dir):
@@ -132,10 +132,10 @@ def force_new_cluster(config: Config, yes: bool) -> None:
     else:
         try:
             reason = _attempt(config, yes)
-        except (Refused, offline.NoData) as refusal:
+        except (RecoveryRejected, offline.NoData) as rejection:
             if not yes:  # an operator is watching, and can correct the mistake
                 raise
-            reason = refusal.reason if isinstance(refusal, Refused) else str(refusal)
+            reason = rejection.reason if isinstance(rejection, RecoveryRejected) else str(rejection)
         if not reason:
             return
         offline.record_option_used(config.data_dir)

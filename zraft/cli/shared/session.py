@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -15,6 +16,7 @@ from click.core import ParameterSource
 from zraft.cli.shared import output
 from zraft.cli.shared.program import SECONDS, SETTINGS, Command, Group
 from zraft.client.endpoints import resolve_endpoints
+from zraft.errors import ZraftError
 
 if TYPE_CHECKING:
     from zraft.client.sync import Client
@@ -68,6 +70,23 @@ class CliSession:
             output.print_json(data)
         else:
             output.print_table(columns, rows)
+
+
+def check_reload(session: CliSession, endpoints: Sequence[str]) -> tuple[int, str]:
+    """On SIGHUP, validate the configuration file and the credentials again. Return a log level and the outcome.
+
+    A client rereads its credentials for each connection and discovers new members, so nothing has to be applied.
+    """
+    from zraft.client.credentials import find_credentials
+
+    try:
+        find_credentials(None)
+        wanted = session.endpoints()
+    except ZraftError as error:
+        return logging.ERROR, f"reload failed, so the previous settings stay in effect: {error}"
+    if set(wanted) != set(endpoints):
+        return logging.WARNING, f"reloaded; restart to apply the changed endpoints in {session.config}"
+    return logging.INFO, "reloaded; changed options need a restart"
 
 
 def given(**options: object) -> dict[str, Any]:

@@ -19,8 +19,8 @@ pytestmark = pytest.mark.slow
 
 WRAPPER = """
 import os, signal, subprocess, sys, time
-from zraft.cli.client_commands.child.locked import run_locked
-from zraft.cli.shared.cleanup import cleanup_on_signals
+from zraft.cli.client_commands.child.runs import run_locked
+from zraft.cli.shared.program import cleanup_on_signals
 
 class Lock:
     key, token, lost, lost_reason, ttl = b"a/1", 1, False, None, 60

@@ -12,6 +12,7 @@ import pytest
 from tests.wording import mentions
 from zraft.bus.latencies import Latencies
 from zraft.cli.client_commands.top import quantile, render
+from zraft.web.rates import LatencyCounts
 
 HERE, THERE = "tcp://127.0.0.1:7101", "tcp://127.0.0.1:7102"
 
@@ -62,12 +63,15 @@ def test_problems_are_listed_by_node():
 
 def test_quantiles_are_bounds():
     times = Latencies()
-    assert quantile(times.counts, 0.99) == "-"
+    assert quantile(LatencyCounts.of(times.report()), 0.99) == "-"
     times.add(0, 98)
     times.add(30, 2)
-    assert (quantile(times.counts, 0.5), quantile(times.counts, 0.99)) == ("<1", "50")
+    assert (quantile(LatencyCounts.of(times.report()), 0.5), quantile(LatencyCounts.of(times.report()), 0.99)) == (
+        "<1",
+        "50",
+    )
     times.add(99_999, 1000)
-    assert quantile(times.counts, 0.99) == ">10000"
+    assert quantile(LatencyCounts.of(times.report()), 0.99) == ">10000"
 
 
 def test_a_stalled_applier_is_not_shown_as_an_empty_store():

@@ -96,7 +96,7 @@ class JobControl:
 
 
 def _stop(target: int, number: int) -> bool:
-    """Stop this process or its group until SIGCONT. Return False if the kernel refuses, as for an orphaned group."""
+    """Stop this process or its group until SIGCONT. Return False if nothing stops, as for an orphaned group."""
     continued: list[int] = []
     handler = signal.signal(number, signal.SIG_DFL)
     with handling([signal.SIGCONT], continued.append):

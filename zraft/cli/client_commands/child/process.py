@@ -9,15 +9,59 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from math import inf
+from typing import NamedTuple
 
 from zraft.cli.client_commands.child.job_control import JOB_SIGNALS, JobControl
-from zraft.cli.client_commands.child.signals import FOR_THE_GROUP, FORWARDED, signal_pipe
 from zraft.cli.client_commands.child.watchdog import EXPIRED, CommandWatchdog, now, signal_group
-from zraft.cli.shared.cleanup import Signalled
+from zraft.cli.shared.program import Signalled, handling
 
 POLL_SECONDS = 0.05
 LINGER_SECONDS = 1.0
 """Time for a command's leftover processes to flush output (as `>(tee log)` must) or detach before SIGTERM."""
+
+TERMINATING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+
+FOR_THE_GROUP = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGWINCH)
+"""Signals forwarded to the whole process group.
+
+All others go only to the command: a server may reload on SIGHUP or SIGUSR1, which would kill its children.
+"""
+
+_NOT_FORWARDED = {
+    signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD,
+    # These report a fault of zraft-cli itself.
+    signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP, signal.SIGSYS, signal.SIGPIPE,
+    signal.SIGXCPU, signal.SIGXFSZ,
+}  # fmt: skip
+FORWARDED = sorted(signal.valid_signals() - _NOT_FORWARDED)
+
+
+class Deadlines(NamedTuple):
+    """When the watchdog sends SIGTERM and SIGKILL."""
+
+    terminate_at: float
+    kill_at: float
+
+
+_NEVER = Deadlines(inf, inf)
+
+
+@contextmanager
+def _signal_pipe(numbers: Sequence[int]) -> Iterator[int]:
+    """Catch these signals, and yield a descriptor from which each can be read as a byte."""
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    previous = signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+    try:
+        with handling(numbers, lambda _number: None):
+            yield reader
+    finally:
+        signal.set_wakeup_fd(previous)
+        os.close(writer)
+        with open(reader, "rb") as pipe:
+            unread = pipe.read()
+    for number in set(unread).intersection(TERMINATING):
+        signal.raise_signal(number)  # it came too late for the command, and must not be lost
 
 
 @contextmanager
@@ -25,7 +69,7 @@ def running(
     watchdog: CommandWatchdog,
     command: Sequence[str],
     variables: Mapping[str, str],
-    deadlines: tuple[float, float] = (inf, inf),
+    deadlines: Deadlines = _NEVER,
     stdin: bytes | None = None,
     shares_terminal: bool = False,
 ) -> Iterator[Child]:
@@ -35,7 +79,7 @@ def running(
     With `shares_terminal`, zraft-cli stays in the foreground and receives Ctrl-C until the command uses the terminal.
     """
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if our parent ignores it, exit statuses would be discarded
-    with signal_pipe([*FORWARDED, signal.SIGCHLD]) as signals, closing(JobControl(shares_terminal)) as job:
+    with _signal_pipe([*FORWARDED, signal.SIGCHLD]) as signals, closing(JobControl(shares_terminal)) as job:
 
         def before_exec() -> None:
             # Done by the child, so that the command never runs unguarded, whenever zraft-cli is killed.

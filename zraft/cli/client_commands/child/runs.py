@@ -1,20 +1,48 @@
-"""Runs a command for each change that a watch delivers."""
+"""Runs a command for as long as a lock is certain to be held, or for each change that a watch delivers."""
 
 from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterable
+import time
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
-from zraft.cli.client_commands.child.process import running
-from zraft.cli.client_commands.child.signals import TERMINATING
-from zraft.cli.client_commands.child.watchdog import GRACE_SECONDS, CommandWatchdog, now
+from zraft.cli.client_commands.child.process import TERMINATING, Deadlines, running
+from zraft.cli.client_commands.child.watchdog import EXPIRED, GRACE_SECONDS, CommandWatchdog, now
 from zraft.cli.shared import output
+from zraft.cli.shared.program import ExitStatus, Failure
 
 if TYPE_CHECKING:
-    from zraft.client.requests import Change
+    from zraft.client.values import Change
+    from zraft.recipes.lock_base import LockBase
+
+
+def run_locked(lock: LockBase, name: str, ttl: float, command: Sequence[str]) -> int:
+    """Return the command's exit status, once its process group has ended. Raises Failure if the lock was lost."""
+    deadlines = _deadlines(lock, ttl)
+    variables = {"ZRAFT_LOCK_TOKEN": str(lock.token), "ZRAFT_FENCE": f"{lock.token}:{os.fsdecode(lock.key)}"}
+    with CommandWatchdog() as watchdog, running(watchdog, command, variables, deadlines) as child:
+        while not child.finished and not lock.lost and watchdog.poll() is None:
+            renewed = _deadlines(lock, ttl)
+            if renewed.terminate_at > deadlines.terminate_at:
+                deadlines = renewed
+                watchdog.guard(child.group, *deadlines)
+            child.poll()
+        status, reason = child.status, lock.lost_reason
+    if watchdog.returncode == EXPIRED:
+        reason = "its lease was not renewed in time (the cluster was unavailable, or zraft-cli was stopped)"
+    elif status is not None:
+        return status if status >= 0 else 128 - status
+    raise Failure(f"{name!r} was lost: {reason or 'the watchdog process was killed'}", ExitStatus.LOST)
+
+
+def _deadlines(lock: LockBase, ttl: float) -> Deadlines:
+    """Return when to send SIGTERM and SIGKILL: before the lease expires, but leaving a third of the TTL to renew it."""
+    expiry = now() - time.monotonic() + lock.valid_until
+    kill_at = expiry - min(ttl / 10, 1.0)
+    return Deadlines(kill_at - min(ttl / 5, GRACE_SECONDS), kill_at)
 
 
 def run_for_each(command: tuple[str, ...], changes: Iterable[Change]) -> None:
