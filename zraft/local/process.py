@@ -15,7 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 
-import zraft
 from zraft.errors import ZraftError
 from zraft.local.ports import HOST, is_free
 from zraft.node.config import Config
@@ -23,7 +22,7 @@ from zraft.node.config import Config
 STOP_SECONDS = 10.0
 """Nodes that take longer than this to shut down are killed."""
 
-PACKAGES = Path(zraft.__file__).parents[1]
+PACKAGES = Path(__file__).parents[2]
 """The directory from which this process imported zraft."""
 
 

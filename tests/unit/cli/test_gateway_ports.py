@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from tests.unit.cli.programs import run_cluster
-from zraft.local import gateway_ports
+from zraft.local import ports as local_ports
 from zraft.local.configs import write_configs
 from zraft.node.config import load_config
 
@@ -15,8 +15,8 @@ from zraft.node.config import load_config
     [(None, None, [2379, 22379, 32379]), (22379, None, [8401, 8402, 8403]), (None, 4000, [4000, 4001, 4002])],
 )
 def test_choice_of_ports(tmp_path, monkeypatch, in_use, first_port, expected):
-    monkeypatch.setattr(gateway_ports, "is_free", lambda port: port != in_use)
-    urls = gateway_ports.gateway_urls(list(map(load_config, write_configs(tmp_path, 8101))), first_port)
+    monkeypatch.setattr(local_ports, "is_free", lambda port: port != in_use)
+    urls = local_ports.gateway_urls(list(map(load_config, write_configs(tmp_path, 8101))), first_port)
     assert list(urls.values()) == [f"http://127.0.0.1:{port}" for port in expected]
 
 
