@@ -11,9 +11,8 @@ from google.protobuf.message import Message
 from zraft.errors import ZraftError
 from zraft.etcd import errors
 from zraft.etcd import rpc_pb2 as pb
-from zraft.etcd.concurrency import MANY_KEYS, compute
 from zraft.etcd.feeds import Feeds
-from zraft.etcd.load import Load
+from zraft.etcd.load import MANY_KEYS, Load, compute
 from zraft.etcd.locks import Locks
 from zraft.etcd.maintenance import Maintenance
 from zraft.etcd.members import MemberDirectory

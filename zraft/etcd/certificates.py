@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from zraft.errors import ConfigError
-from zraft.etcd.tls import reason_of
+from zraft.etcd.tls import describe_ssl_error
 
 ALPN = ("http/1.1", "h2")
 """In order of preference. JSON is served only over HTTP/1.1, and its clients offer both. gRPC clients offer only h2."""
@@ -80,7 +80,7 @@ class Certificates:
             context.load_cert_chain(self._certificate, self._key, self._reject_password)
         except OSError as error:
             raise ConfigError(
-                f"{self._key}: expected the PEM private key of {self._certificate}: {reason_of(error)}"
+                f"{self._key}: expected the PEM private key of {self._certificate}: {describe_ssl_error(error)}"
             ) from None
         if self._ca is not None:
             context.verify_mode = ssl.CERT_REQUIRED
@@ -90,7 +90,7 @@ class Certificates:
             try:
                 context.load_verify_locations(self._ca)
             except OSError as error:
-                raise ConfigError(f"{self._ca}: expected PEM certificates: {reason_of(error)}") from None
+                raise ConfigError(f"{self._ca}: expected PEM certificates: {describe_ssl_error(error)}") from None
         return context
 
     def _reject_password(self) -> str:

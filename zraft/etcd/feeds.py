@@ -18,8 +18,8 @@ from zraft import Change
 from zraft.client.aio import AsyncWatch
 from zraft.client.values import ChangeBatch
 from zraft.client.watch import StreamPosition
-from zraft.etcd.concurrency import MANY_KEYS, compute
 from zraft.etcd.errors import ClusterReplaced, Compacted
+from zraft.etcd.load import MANY_KEYS, compute
 from zraft.etcd.ranges import key_value
 from zraft.etcd.rpc_pb2 import Event, KeyValue, WatchResponse
 from zraft.etcd.store import GatewayStore

@@ -1,4 +1,4 @@
-"""The limits that bound the gateway's memory. gRPC and JSON clients share them."""
+"""The limits that bound the gateway's memory, and its time in the event loop. gRPC and JSON clients share them."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ import logging
 import resource
 import time
 from collections import Counter, OrderedDict
+from collections.abc import Callable
 from math import ceil
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.lists import ListQueue
@@ -45,9 +46,20 @@ RECEIVE_TIMEOUT_SECONDS = 60.0
 SLOW_READER_SECONDS = 5.0
 """While the response buffers are full, a client must read a tenth of its backlog in this time."""
 
+MANY_KEYS = 1000
+"""A response with more keys takes milliseconds to build, so it is built in a thread."""
+
 POLL_SECONDS = 0.05
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 log = logging.getLogger(__name__)
+
+
+async def compute(is_long: bool, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call `function`, in a thread if `is_long`, so that it does not delay lease renewals."""
+    return await asyncio.to_thread(function, *args, **kwargs) if is_long else function(*args, **kwargs)
 
 
 def too_many_requests() -> EtcdError:

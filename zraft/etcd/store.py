@@ -31,6 +31,7 @@ from zraft.etcd import errors
 from zraft.etcd.errors import Code, EtcdError
 from zraft.etcd.leader import RETRY_SECONDS, LeaderCheck
 from zraft.etcd.rpc_pb2 import ResponseHeader
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.txn import Keys
 
 P = ParamSpec("P")
@@ -50,42 +51,38 @@ RAFT_TERM = 1
 gateway never lags, because its responses come from the leader. `Status` reports the real term.
 """
 
-_REFUSALS: dict[str, Callable[[], EtcdError]] = {
-    "a lease is an integer": errors.LeaseNotFound,  # only id 0 is invalid
-    "cannot put a key twice": errors.duplicate_key,
-    "elements in a list": errors.too_many_operations,
-    "nested at most": errors.too_many_operations,
-    "the limit is": errors.too_large,
-    "keys at most": errors.too_large,
-    "bytes at most": errors.too_large,
+_BY_CLASS: dict[type[ZraftError], Callable[[], EtcdError]] = {
+    Unavailable: errors.timed_out,
+    OutcomeUnknown: errors.timed_out,
+    PermissionDenied: errors.permission_denied,
+    FutureRevision: errors.future_revision,
+    KeyNotFound: errors.key_not_found,
+    LeaseNotFound: errors.LeaseNotFound,
+    LeaseExists: errors.lease_exists,
+    QuotaExceeded: errors.no_space,
 }
-"""etcd errors, keyed by a stable substring of zraft's error message."""
+_BY_REASON: dict[Reason, Callable[[], EtcdError]] = {
+    Reason.INVALID_LEASE_ID: errors.LeaseNotFound,  # only id 0 is invalid
+    Reason.DUPLICATE_KEY: errors.duplicate_key,
+    Reason.TOO_MANY_OPERATIONS: errors.too_many_operations,
+    Reason.TOO_MANY_CHANGES: errors.too_large,
+    Reason.TOO_LARGE: errors.too_large,
+}
 
 
 def translated(error: ZraftError) -> EtcdError:
     """Convert a zraft error to the equivalent etcd error."""
     if isinstance(error, EtcdError):
         return error
-    if isinstance(error, (Unavailable, OutcomeUnknown)):
-        return errors.timed_out()
-    if isinstance(error, PermissionDenied):
-        return errors.permission_denied()
-    if isinstance(error, FutureRevision):
-        return errors.future_revision()
+    for kind, make in _BY_CLASS.items():
+        if isinstance(error, kind):
+            return make()
     if isinstance(error, RevisionCompacted):
         return errors.Compacted(error.since)
     if isinstance(error, Compacted):
         return errors.ClusterReplaced() if error.cluster else errors.Compacted(error.since + 1)
-    if isinstance(error, KeyNotFound):
-        return errors.key_not_found()
-    if isinstance(error, LeaseNotFound):
-        return errors.LeaseNotFound()
-    if isinstance(error, LeaseExists):
-        return errors.lease_exists()
-    if isinstance(error, QuotaExceeded):
-        return errors.no_space()
-    text = str(error)
-    return next((make() for part, make in _REFUSALS.items() if part in text), errors.invalid(f"zraft: {text}"))
+    reason = reason_of(error)
+    return _BY_REASON[reason]() if reason in _BY_REASON else errors.invalid(f"zraft: {error}")
 
 
 def member_id_of(name: str) -> int:

@@ -163,13 +163,13 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
             self.abort()
             return
         self._is_rejected = True
-        self._rejections.add(self, f"TLS handshake failed: {reason_of(error)}")
+        self._rejections.add(self, f"TLS handshake failed: {describe_ssl_error(error)}")
         # The client closes first. Input to a closed socket causes a TCP reset, which would discard the alert.
         with suppress(OSError):
             self._tcp.write_eof()
 
 
-def reason_of(error: OSError) -> str:
+def describe_ssl_error(error: OSError) -> str:
     """Return OpenSSL's explanation without its error codes."""
     reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
     if reason in ("HTTP_REQUEST", "WRONG_VERSION_NUMBER"):

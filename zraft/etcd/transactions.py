@@ -9,6 +9,7 @@ from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
 
 from zraft import Entries, txn
+from zraft.errors import LeaseNotFound
 from zraft.etcd import errors
 from zraft.etcd.ranges import key_value, keys_of, range_arguments, range_response
 from zraft.etcd.rpc_pb2 import (
@@ -75,8 +76,8 @@ class HistoricalReads:
 
     def original_error(self, error: errors.EtcdError) -> errors.EtcdError:
         """Return the original read error if a placeholder put caused `error`, otherwise `error` itself."""
-        text = str(error.__cause__)
-        return next((original for lease, original in self._errors.items() if f"lease {lease} " in text), error)
+        cause = error.__cause__
+        return self._errors.get(cause.lease, error) if isinstance(cause, LeaseNotFound) else error
 
 
 def check(request: TxnRequest, max_operations: int = MAX_OPERATIONS) -> None:

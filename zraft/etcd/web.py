@@ -13,7 +13,6 @@ from google.protobuf.message import Message
 from zraft.etcd.api import HTTP_PATHS, Method
 from zraft.etcd.authentication import MAX_PUBLIC_BYTES, PUBLIC_PATHS, Authentication
 from zraft.etcd.compression import ENCODINGS, decompress
-from zraft.etcd.concurrency import compute
 from zraft.etcd.documents import dump, dump_error, dump_stream_error, read_all, write
 from zraft.etcd.errors import HTTP_STATUS, Code, EtcdError, message_too_large
 from zraft.etcd.load import (
@@ -21,6 +20,7 @@ from zraft.etcd.load import (
     SLOW_READER_SECONDS,
     SMALL_BYTES,
     Load,
+    compute,
     incomplete_request,
     response_dropped,
     too_many_requests,

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
+from zraft.protocol.rejections import Reason, reason_of
 from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.model import Model
 from zraft.testing import importing
@@ -119,7 +120,7 @@ class _Replica:
             outcome = (self._model.query if action.kind == "query" else self._model.run)(self.state, action.call)
             if random.getstate() != generator:  # replays can agree by chance
                 raise _BrokenRule("it used the `random` module: pass random values as arguments")
-            if isinstance(outcome.error, TypeError) and "cannot be replicated" in str(outcome.error):
+            if outcome.error is not None and reason_of(outcome.error) is Reason.NOT_REPLICABLE:
                 raise outcome.error
             result = outcome.fingerprint(), outcome.error or outcome.unwrap()
         if action.kind in ("create", "upgrade") and (problems := self._model.problems()):

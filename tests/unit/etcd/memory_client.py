@@ -10,7 +10,7 @@ from zraft import AsyncClient
 from zraft.client.event_loop import AsyncResponse
 from zraft.client.operations import At, Survey
 from zraft.client.requests import Request, refusal
-from zraft.errors import InvalidRequest, ZraftError
+from zraft.errors import ZraftError
 from zraft.etcd.api import HTTP_PATHS, Api
 from zraft.etcd.members import MemberDirectory
 from zraft.etcd.store import GatewayStore
@@ -69,7 +69,7 @@ class MemoryClient(AsyncClient):
             result = decode_result(self.machine.query(step.body, now_ms()))
         if result[0] == 0:
             return step.convert(result)
-        raise refusal(step, *result[:2]) or InvalidRequest(f"{step.name}: {result[1]}")
+        raise refusal(step, *result[:2])
 
     def _running(self, *_):
         """Stand in for the connection that watches use."""

@@ -16,6 +16,7 @@ from zraft.cli.shared.program import ExitStatus, Failure
 from zraft.diagnosis import Report
 from zraft.errors import InvalidRequest, OutcomeUnknown, PermissionDenied, StorageError, Unavailable
 from zraft.node.offline.backup_stamp import Stamp, stamped
+from zraft.protocol.rejections import Reason, classify
 from zraft.storage import CorruptSnapshot, SnapshotEncoder, SnapshotParser
 
 if TYPE_CHECKING:
@@ -148,7 +149,7 @@ class Download:
                     progress, progress_at = latest, time.monotonic()
                     if written := _written_bytes(report):  # the size is known only at the end
                         show(written, max(written, report.get("store_bytes", 0), report.get("snapshot_bytes", 0)))
-                is_gone = not report or "cannot be reached" in report.get("error", "")
+                is_gone = not report or classify(report.get("error", "")) is Reason.UNREACHABLE
                 limit_seconds = max(2 * self._session.timeout, LAST_SOURCE_SECONDS if is_last and not is_gone else 0)
                 if time.monotonic() - progress_at > limit_seconds and not response.done():
                     reason = (
