@@ -346,9 +346,10 @@ class AsyncLease(HeldLease):
             LeaseNotFound: The lease has already expired or been revoked.
             InvalidRequest: The lease belongs to the parent of this forked process.
         """
-        self._check_process()
-        self.kept.unwanted = True
-        await self._client.revoke_lease(self.id, timeout=timeout)
+        await self._client.revoke_lease(self._give_up(), timeout=timeout)
+
+    def _keep(self) -> None:
+        self._client._running(asyncio.get_running_loop()).keep(self.kept)
 
     async def __aenter__(self) -> AsyncLease:
         return self

@@ -223,9 +223,16 @@ class HeldLease:
         loss = self.kept.loss or (Loss.RELEASED if self.kept.unwanted else Loss.TIMED_OUT)
         return f"{loss.value} ({self.kept.denial})" if loss is Loss.TIMED_OUT and self.kept.denial else loss.value
 
-    def _check_process(self) -> None:
+    def _keep(self) -> None:
+        """Hand the lease to its client's `KeptLeases`."""
+        raise NotImplementedError
+
+    def _give_up(self) -> int:
+        """Stop the renewals before a revocation, and return the id."""
         if self._pid != os.getpid():
             raise InvalidRequest(f"revoke lease: lease {self.id} belongs to the parent of this forked process")
+        self.kept.unwanted = True
+        return self.id
 
     def __repr__(self) -> str:
         return f"<lease {self.id}, {'lost' if self.lost else 'held'}>"

@@ -30,13 +30,13 @@ def read_pages(
     """
     is_plain = read == Read(read.start, read.end) and not revision and not stale
     whole = read
-    page_request, at, size = _page, revision, PAGE_BYTES
+    build, at, size = page_request, revision, PAGE_BYTES
     first: Entries | None = None
     found: list[KeyValue] = []
     while True:
         sent_at = clock()
         try:
-            page = yield page_request(read, at, size, len(found), stale)
+            page = yield build(read, at, size, len(found), stale)
         except RevisionCompacted:
             if revision or strict or not at:
                 raise
@@ -47,9 +47,9 @@ def read_pages(
                 raise
             return (yield from read_pages(whole, 0, stale, clock))
         except Unsupported:
-            if not is_plain or page_request is _old_page:
+            if not is_plain or build is _old_page:
                 raise
-            page_request = _old_page
+            build = _old_page
             continue
         is_slow = clock() - sent_at > PAGE_SECONDS
         size = max(MIN_PAGE_BYTES, size // 2) if is_slow else min(PAGE_BYTES, size * 2)
@@ -62,7 +62,8 @@ def read_pages(
         read = read._replace(end=last) if read.descending else read._replace(start=last + b"\0")
 
 
-def _page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
+def page_request(read: Read, revision: int, max_bytes: int, found: int, stale: bool) -> Request:
+    """Return the request for the next page of `read`, of which `found` entries have arrived."""
     if read.order:
         max_bytes = MAX_RESPONSE_BYTES  # only key order can be resumed, so the result must fit in one page
     else:
@@ -70,6 +71,9 @@ def _page(read: Read, revision: int, max_bytes: int, found: int, stale: bool) ->
         read = read._replace(limit=min(left, PAGE_ENTRIES))
     request = query(_name(read), _to_entries, Query.READ, revision, max_bytes, *read)
     return request._replace(kind=READ_HERE if stale else READ, returns_revision=True)
+
+
+_page = page_request  # TEMPORARY: until etcd/reader.py uses the new name
 
 
 def _name(read: Read) -> str:

@@ -344,9 +344,11 @@ class Lease(HeldLease):
             LeaseNotFound: The lease has already expired or been revoked.
             InvalidRequest: The lease belongs to the parent of this forked process.
         """
-        self._check_process()
-        self.kept.unwanted = True
-        self._client.revoke_lease(self.id, timeout=timeout)
+        self._client.revoke_lease(self._give_up(), timeout=timeout)
+
+    def _keep(self) -> None:
+        kept = self.kept  # not `self`, which would keep a dropped lease object alive
+        self._client._serving().act(lambda core: core.leases.add(kept))
 
     def __enter__(self) -> Lease:
         return self

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+CLAIMS = b"/claims/"
+"""Follows the name of a queue in the keys that claim its items."""
+
 
 def name_of(key: bytes, lease: int) -> bytes | None:
     """Return the name of the lock for which this key contends, or None for any other key."""

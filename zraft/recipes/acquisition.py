@@ -17,12 +17,12 @@ from math import inf
 from typing import NamedTuple, cast
 
 from zraft.client import txn
-from zraft.client.aio import AsyncClient, AsyncLease
-from zraft.client.leases import REVOKE_SECONDS, Loss, revoke
+from zraft.client.adapters import clean_up, guard
+from zraft.client.leases import REVOKE_SECONDS, HeldLease, Loss, revoke
 from zraft.client.operations import OPERATIONS
 from zraft.client.requests import Request
 from zraft.errors import Compacted, LeaseNotFound, ZraftError
-from zraft.recipes.adapters import clean_up, guard
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.contenders import Position, read_position
 from zraft.recipes.waiting import Deadline, retrying
 
@@ -50,7 +50,7 @@ class Terms(NamedTuple):
 class _Place:
     """A contender's lease and key. `created` is the key's create revision, or 0 while that is unknown."""
 
-    def __init__(self, name: bytes, lease: AsyncLease) -> None:
+    def __init__(self, name: bytes, lease: HeldLease) -> None:
         self.lease = lease
         self.key = b"%s/%x" % (name, lease.id)
         self.created = 0
@@ -76,14 +76,14 @@ class Acquisition:
         token: The fencing token, which is the create revision of that key.
     """
 
-    def __init__(self, client: AsyncClient, terms: Terms, value: bytes) -> None:
+    def __init__(self, client: RecipeClient, terms: Terms, value: bytes) -> None:
         self.key = b""
         self.token = 0
         self._client = client
         self._terms = terms
         self._value = value
         self._place: _Place | None = None
-        self._lease: AsyncLease | None = None  # set once the turn is acquired
+        self._lease: HeldLease | None = None  # set once the turn is acquired
         self._is_released = False
 
     @property
@@ -210,7 +210,7 @@ class Acquisition:
         loss = place.lease.kept.loss
         if loss is None or not place.created:
             with suppress(LeaseNotFound):
-                await place.lease.revoke(timeout=timeout)
+                await self._client.revoke(place.lease, timeout)
         elif loss is Loss.TIMED_OUT:
             # The cluster may have been restored during the outage, and given this lease id to another client.
             await self._client.txn([place.exists], [txn.delete(place.key)], timeout=timeout)

@@ -9,36 +9,101 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
-from zraft.client.aio import AsyncClient, AsyncLease
-from zraft.client.leases import Guard
-from zraft.client.requests import Request
-from zraft.client.sync import Client, Lease, Watch
-from zraft.client.waiting import TASKS, THREADS, Waiting
+from zraft.client.adapters import AsyncAdapter, BlockingAdapter
+from zraft.client.aio import AsyncClient
+from zraft.client.contention import Turns
+from zraft.client.leases import HeldLease
+from zraft.client.operations import Step
+from zraft.client.requests import Data
+from zraft.client.sync import Client
+from zraft.client.txn import Comparison, Keys, Operation, TxnResult
+from zraft.client.values import Change, ChangeBatch, Entries, KeyValue
+from zraft.client.waiting import Waiting
 from zraft.client.waiting import finish as finish
-from zraft.errors import ZraftError
+from zraft.client.writes import Fence
 
 P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
 
 
+class RecipeWatch(Protocol):
+    """What recipes need of a watch. See `AsyncWatch`."""
+
+    @property
+    def revision(self) -> int: ...
+    async def next(self, timeout: float) -> Change | None: ...
+    async def next_batch(self, timeout: float) -> ChangeBatch | None: ...
+    def request_progress(self) -> None: ...
+    async def close(self) -> None: ...
+
+
+class RecipeClient(Protocol):
+    """What recipes need of a client. Methods that `AsyncClient` also has mean the same."""
+
+    waiting: Waiting
+
+    @property
+    def timeout(self) -> float:
+        """The default time limit for a call."""
+
+    @property
+    def turns(self) -> Turns:
+        """The lines in which all callers of the client take turns."""
+
+    async def send(self, step: Step, timeout: float | None = None) -> Any:
+        """Send a request for which the client has no method, and return the response."""
+
+    async def revoke(self, lease: HeldLease, timeout: float | None) -> None:
+        """Stop renewing a lease, and revoke it."""
+
+    async def get(self, key: Data) -> bytes | None: ...
+    async def get_entry(self, key: Data) -> KeyValue | None: ...
+    async def revision(self) -> int: ...
+    async def set(self, key: Data, value: Data) -> int: ...
+    async def cas(self, key: Data, expected: Data | None, new: Data) -> bool: ...
+    async def range(
+        self,
+        prefix: Data | Keys,
+        *,
+        limit: int | None = None,
+        keys_only: bool = False,
+        where: Iterable[Comparison] = (),
+        timeout: float | None = None,
+    ) -> Entries: ...
+    async def txn(
+        self,
+        compare: Iterable[Comparison],
+        then: Iterable[Operation],
+        otherwise: Iterable[Operation] = (),
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> TxnResult: ...
+    async def lease(
+        self, ttl: float, *, on_lost: Callable[[], object] | None = None, timeout: float | None = None
+    ) -> HeldLease: ...
+    async def watch(
+        self, key: Data | Keys, *, since: int, prefix: bool = False, keys_only: bool = False, puts: bool = True
+    ) -> RecipeWatch: ...
+
+
 def sync_method(method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[S, P], T]:
     """Turn a recipe's coroutine method into the blocking method for `Client`."""
 
     @wraps(method)
-    def call(self: S, *arguments: P.args, **options: P.kwargs) -> T:
+    def call(self: S, /, *arguments: P.args, **options: P.kwargs) -> T:
         return finish(method(self, *arguments, **options))
 
     return call
 
 
-def awaited(client: Client | AsyncClient) -> AsyncClient:
-    return client if isinstance(client, AsyncClient) else cast(AsyncClient, _Awaited(client))
+def awaited(client: Client | AsyncClient) -> RecipeClient:
+    return AsyncAdapter(client) if isinstance(client, AsyncClient) else BlockingAdapter(client)
 
 
 def check_client(recipe: object, client: object, expected: type[Client] | type[AsyncClient]) -> None:
@@ -52,52 +117,6 @@ def check_client(recipe: object, client: object, expected: type[Client] | type[A
         raise TypeError(f"{name} requires a zraft.Client, not {given}: use Async{name} with an AsyncClient")
     elif not hasattr(client, "txn"):  # not isinstance: lazy proxies and tracing wrappers of a Client work too
         raise TypeError(f"{name} requires a zraft.Client, not {given}")
-
-
-def waiting_for(client: AsyncClient) -> Waiting:
-    """Return the wait primitives for a client from `awaited`: those of threads or those of tasks."""
-    return THREADS if isinstance(client, _Awaited) else TASKS
-
-
-def guard(lease: AsyncLease, key: bytes, create_revision: int) -> None:
-    """Treat `lease` as lost as soon as its `key` is deleted. The client watches the key in the background.
-
-    A lease guards one key at a time. To delete that key and keep the lease, first set `lease.kept.guard = None`."""
-    lease.kept.guard = Guard(key, create_revision)
-    _update(lease)
-
-
-def clean_up(lease: AsyncLease, request: Request) -> None:
-    """Retry `request` in the background until the abandoned `lease` expires or the client is closed."""
-    lease.kept.cleanup = request
-    with suppress(ZraftError, RuntimeError):  # the client or its event loop is closed
-        _update(lease)
-
-
-def _update(lease: AsyncLease) -> None:
-    kept, client = lease.kept, cast("Client | AsyncClient", lease._client)
-    if isinstance(client, AsyncClient):
-        client._running(asyncio.get_running_loop()).keep(kept)
-    else:
-        client._serving().act(lambda core: core.leases.add(kept))
-
-
-class _Awaited:
-    """Makes the methods of a `Client` awaitable, and those of the watches and leases that it returns."""
-
-    def __init__(self, wrapped: Any) -> None:
-        self._wrapped = wrapped
-
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(self._wrapped, name)
-        if not callable(found):
-            return found
-
-        async def call(*arguments: Any, **options: Any) -> Any:
-            result = found(*arguments, **options)
-            return _Awaited(result) if isinstance(result, (Lease, Watch)) else result
-
-        return call
 
 
 def caller() -> object:

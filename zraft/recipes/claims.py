@@ -16,9 +16,9 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from weakref import ref
 
-from zraft.client.aio import AsyncClient
+from zraft.client.waiting import TASKS
 from zraft.recipes.acquisition import POLL_SECONDS, UNLIMITED, Acquisition
-from zraft.recipes.adapters import caller, waiting_for
+from zraft.recipes.adapters import caller
 from zraft.recipes.waiting import Deadline
 
 _in_context: ContextVar[tuple[ref[Claim], ...]] = ContextVar("zraft_claims", default=())
@@ -33,7 +33,7 @@ class Claim:
         self.owner = caller()
         self.thread = threading.current_thread()
         self.pid = os.getpid()
-        self.admitted = waiting_for(acquisition._client).signal()
+        self.admitted = acquisition._client.waiting.signal()
 
     @property
     def owner_has_ended(self) -> bool:
@@ -69,7 +69,7 @@ class Claims:
 
     def related_to(self, new: Claim) -> list[Claim]:
         """Return the held claims that may belong to the caller who made `new`."""
-        if self._capacity > 1 and isinstance(new.acquisition._client, AsyncClient):
+        if self._capacity > 1 and new.acquisition._client.waiting is TASKS:
             return self._held_in_context()  # avoids a scan: thousands of tasks may hold one reader
         return self.holding()
 

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from zraft.client.aio import AsyncClient
-from zraft.client.operations import Steps
-from zraft.client.requests import query
+from zraft.client.requests import Request, query
 from zraft.client.txn import entry
 from zraft.client.values import Entries, KeyValue, key_value
 from zraft.errors import InvalidRequest, Unsupported
 from zraft.protocol.codec import Query
 from zraft.protocol.key_layout import name_of
 from zraft.protocol.limits import MAX_INTEGER
+from zraft.recipes.adapters import RecipeClient
 
 
 class Position(NamedTuple):
@@ -25,10 +24,10 @@ class Position(NamedTuple):
     revision: int
 
 
-async def read_position(client: AsyncClient, key: bytes, skip: bytes | None, timeout: float | None) -> Position | None:
+async def read_position(client: RecipeClient, key: bytes, skip: bytes | None, timeout: float | None) -> Position | None:
     """Return the position of `key`, or None if it is gone. Predecessors whose value is `skip` are ignored."""
     with suppress(Unsupported):
-        found, revision = await client._run(_query(Query.POSITION, key, skip), timeout)
+        found, revision = await client.send(_query(Query.POSITION, key, skip), timeout)
         if found is None:
             return None
         ahead, behind, predecessor = found
@@ -41,22 +40,22 @@ async def read_position(client: AsyncClient, key: bytes, skip: bytes | None, tim
     return Position(ahead, len(line) - ahead - 1, predecessor, line.revision)
 
 
-async def read_contenders(client: AsyncClient, name: bytes, limit: int = MAX_INTEGER) -> Entries:
+async def read_contenders(client: RecipeClient, name: bytes, limit: int = MAX_INTEGER) -> Entries:
     """Return the first `limit` contenders for `name`, oldest first."""
     with suppress(Unsupported):
-        rows, total, revision = await client._run(_query(Query.CONTENDERS, name, limit), None)
+        rows, total, revision = await client.send(_query(Query.CONTENDERS, name, limit))
         if len(rows) == min(limit, total):  # otherwise they are too large for one response
             return Entries(map(key_value, rows), total, total > limit, revision)
     line = await _scan(client, name, None)
     return Entries(line[:limit], len(line), len(line) > limit, line.revision)
 
 
-def _query(kind: Query, *arguments: object) -> Steps[Any]:
+def _query(kind: Query, *arguments: object) -> Request:
     request = query("read contenders", lambda result: result[1:], kind, *arguments)
-    return (yield request._replace(returns_revision=True))
+    return request._replace(returns_revision=True)
 
 
-async def _scan(client: AsyncClient, name: bytes, timeout: float | None) -> Entries:
+async def _scan(client: RecipeClient, name: bytes, timeout: float | None) -> Entries:
     try:
         entries = await client.range(name + b"/", where=[entry.lease != 0], timeout=timeout)
     except InvalidRequest:  # the range has more keys than a node will filter

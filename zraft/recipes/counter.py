@@ -18,7 +18,6 @@ from zraft.recipes.adapters import awaited, check_client, sync_method
 class _Counter:
     def __init__(self, client: Client | AsyncClient, name: Data) -> None:
         self._client = awaited(client)
-        self._turns = client._turns
         self._key = checked_key(name)
         self._last_seen: bytes | None = None  # saves a round trip while nobody else counts
 
@@ -41,11 +40,11 @@ class _Counter:
         if not isinstance(amount, SupportsIndex):
             raise InvalidRequest(f"add: amount must be an integer, not {type(amount).__name__}")
         counter = key(self._key)
-        backoff = Backoff(self._turns.waiting)
-        with Turn(self._turns) as turn:
+        backoff = Backoff(self._client.waiting)
+        with Turn(self._client.turns) as turn:
             while True:
                 await turn.wait(("counter", self._key))
-                started, expected = self._turns.waiting.now(), self._last_seen
+                started, expected = self._client.waiting.now(), self._last_seen
                 total = self._parse(expected) + index(amount)
                 unchanged = counter.version == 0 if expected is None else counter.value == expected
                 result = await self._client.txn(

@@ -15,7 +15,7 @@ from zraft.client.thread import FOREVER_SECONDS
 from zraft.client.values import KeyValue
 from zraft.errors import Compacted, InvalidRequest
 from zraft.protocol.key_layout import name_of
-from zraft.recipes.adapters import sync_method
+from zraft.recipes.adapters import RecipeClient, sync_method
 from zraft.recipes.contenders import read_contenders
 from zraft.recipes.lock_base import LockBase
 from zraft.recipes.waiting import Deadline, retrying
@@ -140,7 +140,7 @@ class AsyncElection(_Election):
 
 
 class _Leaders:
-    def __init__(self, client: AsyncClient, name: bytes) -> None:
+    def __init__(self, client: RecipeClient, name: bytes) -> None:
         self._client = client
         self._name = name
         self._reported: tuple[bytes, int] | None = None  # key and mod revision

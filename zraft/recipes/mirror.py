@@ -12,15 +12,15 @@ from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, Va
 from itertools import groupby
 from typing import Any
 
-from zraft.client.aio import AsyncClient, AsyncWatch
+from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds
 from zraft.client.requests import Data, checked_key
 from zraft.client.sync import Client
 from zraft.client.values import Change
 from zraft.client.waiting import Signal, finish
 from zraft.errors import Closed, Compacted, InvalidRequest, PermissionDenied, Unavailable, ZraftError
-from zraft.recipes.adapters import awaited, caller, check_client, sync_method
-from zraft.recipes.mirror_load import load, request_progress
+from zraft.recipes.adapters import RecipeWatch, awaited, caller, check_client, sync_method
+from zraft.recipes.mirror_load import load
 from zraft.recipes.waiting import Deadline
 
 log = logging.getLogger(__name__)
@@ -40,7 +40,6 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         if on_change is not None and not callable(on_change):
             raise TypeError(f"on_change must be a function, not {type(on_change).__name__}")
         self._client = awaited(client)
-        self._waiting = client._turns.waiting
         self._prefix = checked_key(prefix)
         self._title = f"mirror of {self._prefix.decode(errors='replace')!r}"
         self._on_change = on_change
@@ -48,7 +47,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         self._size = 0
         self._revision = 0
         self._error: ZraftError | None = None
-        self._watch: AsyncWatch | None = None
+        self._watch: RecipeWatch | None = None
         self._waiters: dict[Signal, int] = {}
         self._follower: object = None
         self._loaded = False
@@ -127,7 +126,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
         if type(revision) is not int:
             raise InvalidRequest(f"wait_for: revision must be an integer, not {type(revision).__name__}")
         deadline, pause = Deadline(timeout_seconds(timeout)), PROGRESS_SECONDS
-        signal = self._waiting.signal()
+        signal = self._client.waiting.signal()
         try:
             self._waiters[signal] = revision
             while self._revision < revision:
@@ -139,7 +138,7 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                 if caller() is self._follower:
                     raise InvalidRequest("wait_for: the mirror cannot advance until on_change returns")
                 if not await signal.wait(min(pause, deadline.remaining)) and (watch := self._watch) is not None:
-                    await request_progress(watch)
+                    watch.request_progress()
                     pause = min(2 * pause, RETRY_SECONDS)
             return True
         finally:
@@ -201,11 +200,11 @@ class _Mirror(Mapping[Any, bytes]):  # Any: keys are returned as bytes, but can 
                     if type(error) is not type(self._error):
                         log.warning("%s is stale at revision %d: %s", self._title, self._revision, error)
                     self._error = error
-                    await self._waiting.sleep(RETRY_SECONDS)
+                    await self._client.waiting.sleep(RETRY_SECONDS)
         finally:
             await self._close()
 
-    async def _apply_next(self, watch: AsyncWatch) -> None:
+    async def _apply_next(self, watch: RecipeWatch) -> None:
         batch = await watch.next_batch(SILENCE_SECONDS)
         if batch is None:
             raise Unavailable(f"no response from the cluster for {SILENCE_SECONDS:g} s")

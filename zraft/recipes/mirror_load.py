@@ -7,24 +7,21 @@ the pages were read corrects it in either case, or fails with `Compacted`.
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Callable
-
-from zraft.client.aio import AsyncClient, AsyncWatch
 from zraft.client.values import Change
 from zraft.errors import Compacted, Unavailable
+from zraft.recipes.adapters import RecipeClient, RecipeWatch
 from zraft.recipes.waiting import Deadline
 
 POLL_SECONDS = 0.1
 
 
-async def load(client: AsyncClient, prefix: bytes) -> tuple[dict[bytes, Change], AsyncWatch]:
+async def load(client: RecipeClient, prefix: bytes) -> tuple[dict[bytes, Change], RecipeWatch]:
     """Return the last write of each existing key as of `watch.revision`, and the watch that continues from there.
 
     Raises:
         Unavailable: A request timed out, or compaction interrupted every attempt within the client's timeout.
     """
-    deadline = Deadline(client._timeout)
+    deadline = Deadline(client.timeout)
     while True:
         try:
             return await _read_and_replay(client, prefix)
@@ -33,16 +30,16 @@ async def load(client: AsyncClient, prefix: bytes) -> tuple[dict[bytes, Change],
                 raise Unavailable("mirror: compaction interrupted every load; use a narrower prefix") from error
 
 
-async def _read_and_replay(client: AsyncClient, prefix: bytes) -> tuple[dict[bytes, Change], AsyncWatch]:
+async def _read_and_replay(client: RecipeClient, prefix: bytes) -> tuple[dict[bytes, Change], RecipeWatch]:
     entries = await client.range(prefix)
     watch = await client.watch(prefix, prefix=True, since=entries.revision)
     try:
-        target, deadline = await client.revision(), Deadline(client._timeout)
+        target, deadline = await client.revision(), Deadline(client.timeout)
         replayed: list[Change] = []
         while watch.revision < target:
             if deadline.expired:
-                raise Unavailable(f"mirror: the load did not reach revision {target} within {client._timeout:g} s")
-            await request_progress(watch)
+                raise Unavailable(f"mirror: the load did not reach revision {target} within {client.timeout:g} s")
+            watch.request_progress()
             if (batch := await watch.next_batch(POLL_SECONDS)) is not None:
                 replayed += batch.changes
     except BaseException:
@@ -54,10 +51,3 @@ async def _read_and_replay(client: AsyncClient, prefix: bytes) -> tuple[dict[byt
     }
     latest.update({change.key: change for change in replayed})
     return {key: change for key, change in latest.items() if change.value is not None}, watch
-
-
-async def request_progress(watch: AsyncWatch) -> None:
-    """Make the watch respond even without changes. The method is a coroutine only for an `awaited` sync client."""
-    request: Callable[[], object] = watch.request_progress
-    if inspect.iscoroutine(result := request()):
-        await result

@@ -21,9 +21,10 @@ from functools import cached_property, partial
 from typing import Any, Generic, TypeVar, overload
 from weakref import WeakSet, finalize
 
-from zraft.client.aio import AsyncClient, AsyncLease
+from zraft.client.adapters import guard
+from zraft.client.aio import AsyncClient
 from zraft.client.durations import Duration, timeout_seconds, to_seconds
-from zraft.client.leases import REVOKE_SECONDS, checked_ttl
+from zraft.client.leases import REVOKE_SECONDS, HeldLease, checked_ttl
 from zraft.client.requests import Data, checked_key, checked_value
 from zraft.client.sync import Client
 from zraft.client.txn import Comparison, Held, Operation, delete, key, put, txn
@@ -32,7 +33,7 @@ from zraft.client.waiting import finish
 from zraft.client.writes import Fence
 from zraft.errors import InvalidRequest, LeaseNotFound, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
 from zraft.protocol.limits import MAX_KEY_BYTES, MAX_TTL_MS, MIN_TTL_MS
-from zraft.recipes.adapters import awaited, check_client, guard, sync_method
+from zraft.recipes.adapters import awaited, check_client, sync_method
 from zraft.recipes.queue_search import Search
 from zraft.recipes.waiting import Deadline, retrying
 
@@ -54,9 +55,9 @@ def exponential_backoff(attempts: int) -> float:
 
 
 class _Item:
-    def __init__(self, queue: _Queue[Any, Any], lease: AsyncLease, claim: bytes, token: int, entry: KeyValue) -> None:
+    def __init__(self, queue: _Queue[Any, Any], lease: HeldLease, claim: bytes, token: int, entry: KeyValue) -> None:
         self._queue = queue
-        self._lease: AsyncLease | None = lease
+        self._lease: HeldLease | None = lease
         self._claim = claim
         self._entry = entry
         self._pid = os.getpid()
@@ -146,7 +147,7 @@ class _Item:
                     await self._give_back()
         finally:
             if self._lease is not None:  # nobody can settle the item after the block, so let other workers have it
-                await _revoke([self._lease])
+                await self._queue._revoke([self._lease])
 
 
 class Item(_Item):
@@ -212,8 +213,8 @@ class _Queue(Generic[ClientT, ItemT]):
         self._given_client = client
         self._client = awaited(client)
         self._search = Search.of(client, self._name)
-        self._leases: WeakSet[AsyncLease] = WeakSet()
-        self._idle_leases: list[AsyncLease] = []
+        self._leases: WeakSet[HeldLease] = WeakSet()
+        self._idle_leases: list[HeldLease] = []
         self._last_ns = 0
 
     async def _put(self, value: Data, *, delay: Duration = 0.0, fence: Fence | None = None) -> None:
@@ -251,7 +252,7 @@ class _Queue(Generic[ClientT, ItemT]):
         """Release all items taken through this object, so that other workers get them immediately."""
         leases = list(self._leases)
         self._idle_leases.clear()
-        await _revoke(leases)
+        await self._revoke(leases)
 
     def _new_name(self, delay: float = 0.0) -> bytes:
         """Names sort by due time, so that a scan reaches delayed items last."""
@@ -304,7 +305,7 @@ class _Queue(Generic[ClientT, ItemT]):
             except LeaseNotFound:
                 continue
             except BaseException:  # the claim may have been applied, or may still be
-                await _revoke([lease])
+                await self._revoke([lease])
                 raise
             if not result.succeeded:
                 self._idle_leases.append(lease)
@@ -312,7 +313,7 @@ class _Queue(Generic[ClientT, ItemT]):
             guard(lease, claim_key, result.revision)
             return self._item_type(self, lease, claim_key, result.revision, result.results[1])
 
-    async def _idle_lease(self) -> AsyncLease:
+    async def _idle_lease(self) -> HeldLease:
         with suppress(IndexError):
             while True:
                 lease = self._idle_leases.pop()
@@ -323,17 +324,16 @@ class _Queue(Generic[ClientT, ItemT]):
         self._leases.add(lease)
         return lease
 
+    async def _revoke(self, leases: Iterable[HeldLease]) -> None:
+        deadline = Deadline(REVOKE_SECONDS)
+        for lease in leases:
+            with suppress(ZraftError):  # it is no longer renewed, so it will expire
+                await self._client.revoke(lease, deadline.remaining)
+
 
 def _count_delivery(item_key: bytes) -> Operation:
     """Increment the key's version without changing its value. The result is the previous entry."""
     return put(item_key, None, lease=None, previous=True)
-
-
-async def _revoke(leases: Iterable[AsyncLease]) -> None:
-    deadline = Deadline(REVOKE_SECONDS)
-    for lease in leases:
-        with suppress(ZraftError):  # it is no longer renewed, so it will expire
-            await lease.revoke(timeout=deadline.remaining)
 
 
 class Queue(_Queue[Client, Item]):

@@ -21,6 +21,7 @@ from zraft.client.txn import between
 from zraft.client.values import ChangeBatch
 from zraft.errors import Compacted
 from zraft.protocol.codec import prefix_end
+from zraft.protocol.key_layout import CLAIMS
 from zraft.recipes.adapters import awaited
 from zraft.recipes.waiting import Deadline
 
@@ -63,10 +64,9 @@ class Search:
 
     def __init__(self, client: Client | AsyncClient, name: bytes) -> None:
         self.items = name + b"/items/"
-        self.claims = name + b"/claims/"
+        self.claims = name + CLAIMS
         self._client = awaited(client)
-        self._turns = client._turns
-        self._now = client._turns.waiting.now
+        self._now = self._client.waiting.now
         self._view: _View | None = None
         self._scans = 0
         self._spread = 1  # among how many of the oldest candidates to choose; grows while other clients win
@@ -75,9 +75,9 @@ class Search:
         """Call `claim` with item names until it returns something. Return None if no item is available in time."""
         scans_before = self._scans
         is_poll = deadline.remaining < CHECK_SECONDS / 2  # too short to rely on the watch catching up
-        with Turn(self._turns, STALL_SECONDS) as watching:
+        with Turn(self._client.turns, STALL_SECONDS) as watching:
             while True:
-                with Turn(self._turns) as claiming:
+                with Turn(self._client.turns) as claiming:
                     while True:
                         await claiming.wait(("claim", self.items))
                         view = self._usable_view(scans_before, is_poll) or await self._scan()

@@ -8,11 +8,10 @@ from math import inf
 from time import monotonic
 from typing import TypeVar
 
-from zraft.client.aio import AsyncClient
 from zraft.client.core.route import REVOKED
 from zraft.errors import Closed, OutcomeUnknown, PermissionDenied, Unavailable
 from zraft.protocol.rejections import Reason, reason_of
-from zraft.recipes.adapters import waiting_for
+from zraft.recipes.adapters import RecipeClient
 
 T = TypeVar("T")
 
@@ -44,7 +43,7 @@ class Deadline:
         return None if self._at == inf else max(MIN_REQUEST_SECONDS, self.remaining)
 
 
-async def retrying(client: AsyncClient, deadline: Deadline, attempt: Callable[[], Awaitable[T]]) -> T:
+async def retrying(client: RecipeClient, deadline: Deadline, attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeat `attempt` until the cluster responds, and return its result. It must be safe to repeat.
 
     Raises:
@@ -59,4 +58,4 @@ async def retrying(client: AsyncClient, deadline: Deadline, attempt: Callable[[]
                 raise
             if isinstance(error, Unavailable) and reason_of(error) is Reason.CREDENTIALS_REVOKED:
                 raise PermissionDenied(f"permission denied: {REVOKED}") from error
-        await waiting_for(client).sleep(min(RETRY_SECONDS, deadline.remaining))
+        await client.waiting.sleep(min(RETRY_SECONDS, deadline.remaining))

@@ -136,7 +136,7 @@ def between_pages(monkeypatch):
     """Read one key per page, and call the next of the given functions before each second page."""
 
     def install(actions, *, old_node=False):
-        actions, page = iter(actions), pages._old_page if old_node else pages._page
+        actions, page = iter(actions), pages._old_page if old_node else pages.page_request
 
         def interrupted(read, revision, max_bytes, found, stale):
             if found == 1 and revision:
@@ -144,7 +144,7 @@ def between_pages(monkeypatch):
             return page(read, revision, max_bytes, found, stale)
 
         monkeypatch.setattr(pages, "PAGE_ENTRIES", 1)
-        monkeypatch.setattr(pages, "_page", interrupted)
+        monkeypatch.setattr(pages, "page_request", interrupted)
 
     return install
 

@@ -79,6 +79,10 @@ class ClientCore:
         """All known endpoints: the configured ones, then the discovered ones."""
         return self._route.endpoints
 
+    @property
+    def cluster_id(self) -> int:
+        return self._cluster.cluster_id
+
     def submit(self, request: Request, deadline: float, on_done: OnDone, endpoint: str | None = None) -> Call:
         """Queue a request for the leader, or for the node at `endpoint`. Return a handle for `cancel`.
 

@@ -152,7 +152,7 @@ class Appender:
         self._unchecked = None
         # A later caller does it instead. A request has no caller, and its checkpoint may fail.
         if follower.evidence.acknowledged == follower.replica.position or follower.last_key == follower.keys.request:
-            await self.store_checksum(follower.client._timeout)
+            await self.store_checksum(follower.client.timeout)
 
     async def store_checksum(self, timeout: float) -> None:
         """Record the effect of the commands that were acknowledged here, unless that has been done."""

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
-from zraft.client.aio import AsyncClient
 from zraft.errors import Closed, OutcomeUnknown, QuotaExceeded, Unavailable, ZraftError
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.appender import Appender, Superseded
 from zraft.recipes.replicated.checkpoints import TAKEOVER_SECONDS, Checkpointer
 from zraft.recipes.replicated.errors import ReplicaFailed
@@ -31,7 +31,7 @@ class Engine:
     """One replica with its workers, from `open` to `close`."""
 
     def __init__(
-        self, client: AsyncClient, name: bytes, checkpoint_every: int, chunk_bytes: int, models: Mapping[int, Model]
+        self, client: RecipeClient, name: bytes, checkpoint_every: int, chunk_bytes: int, models: Mapping[int, Model]
     ) -> None:
         self.follower = Follower(client, Layout(name), models)
         self.checkpointer = Checkpointer(self.follower)

@@ -9,12 +9,11 @@ from contextlib import contextmanager, suppress
 from itertools import groupby
 from math import inf
 
-from zraft.client.aio import AsyncClient, AsyncWatch
 from zraft.client.txn import Comparison, key, put
 from zraft.client.values import Change, KeyValue
 from zraft.errors import Unavailable, ZraftError
 from zraft.protocol.rejections import Reason, reason_of
-from zraft.recipes.adapters import waiting_for
+from zraft.recipes.adapters import RecipeClient, RecipeWatch
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.condition import Condition
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
@@ -57,11 +56,11 @@ class Follower:
     replica: Replica
     manifest: Manifest  # the latest that is known to be published
 
-    def __init__(self, client: AsyncClient, keys: Layout, models: Mapping[int, Model]) -> None:
+    def __init__(self, client: RecipeClient, keys: Layout, models: Mapping[int, Model]) -> None:
         self.client = client
         self.keys = keys
         self.models = models
-        self.waiting = waiting_for(client)
+        self.waiting = client.waiting
         self.lock = threading.RLock()
         self.changed = Condition(self.waiting)
         self.evidence = Evidence()
@@ -72,7 +71,7 @@ class Follower:
         self.outcomes: dict[bytes, list[Outcome]] = {}
         self.errors: dict[Place, BaseException] = {}
         self.last_key = b""
-        self.watch: AsyncWatch | None = None
+        self.watch: RecipeWatch | None = None
 
     # ---- for callers and workers -----------------------------------------------------------------------------------
 
@@ -82,7 +81,7 @@ class Follower:
             raise type(self.failure)(f"{self.keys.title}: {self.failure}") from self.failure.__cause__
 
     def deadline(self) -> float:
-        return self.waiting.now() + self.client._timeout
+        return self.waiting.now() + self.client.timeout
 
     async def wait(self, predicate: Callable[[], object], deadline: float = inf) -> bool:
         """Return whether `predicate` held by the deadline. Raises if the replica stops."""
@@ -226,7 +225,7 @@ class Follower:
             self.is_valid = True
         self.changed.notify()
 
-    async def follow(self, watch: AsyncWatch, timeout: float) -> bool:
+    async def follow(self, watch: RecipeWatch, timeout: float) -> bool:
         """Apply the next batch of changes. Return False if none arrived in time."""
         batch = await watch.next_batch(timeout)
         if batch is None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from zraft.client import txn
-from zraft.client.aio import AsyncClient
 from zraft.client.values import KeyValue
 from zraft.errors import InvalidRequest, Unavailable
 from zraft.protocol.rejections import Reason, with_reason
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated.errors import Diverged, ReplicaFailed
 from zraft.recipes.replicated.layout import LOADING, NO, YES, Checksum, Layout, Manifest, Schema, digest, head_value
 
@@ -59,7 +59,7 @@ def initial_keys(keys: Layout, manifest: Manifest) -> dict[bytes, bytes]:
     }
 
 
-async def find(client: AsyncClient, keys: Layout) -> bool:
+async def find(client: RecipeClient, keys: Layout) -> bool:
     """Bind `keys` to the object that has their name now. Return False if there is none."""
     head, manifest = (await client.txn([], [txn.range(txn.key(keys.head)), txn.get(keys.manifest)])).results
     _check_not_loading(keys, manifest)
@@ -78,7 +78,7 @@ def _check_not_loading(keys: Layout, manifest: bytes | None) -> None:
         raise Unavailable(f"{keys.title} is being loaded from a dump: wait, or repeat `zraft-cli objects load`")
 
 
-async def create(client: AsyncClient, keys: Layout, values: dict[bytes, bytes]) -> None:
+async def create(client: RecipeClient, keys: Layout, values: dict[bytes, bytes]) -> None:
     """Write the first keys of an object, unless it exists. Raises if they would replace other keys."""
     result = await client.txn(
         [each.count == 0 for each in keys.owned()],
@@ -90,7 +90,7 @@ async def create(client: AsyncClient, keys: Layout, values: dict[bytes, bytes]) 
         raise InvalidRequest(f"{keys.title} cannot be created, because the key {name!r} exists: use another name")
 
 
-async def read_status(client: AsyncClient, keys: Layout, accept_diverged: bool = False) -> Status:
+async def read_status(client: RecipeClient, keys: Layout, accept_diverged: bool = False) -> Status:
     names = (keys.head, keys.manifest, keys.request, keys.claim, keys.diverged)
     reads = [*map(txn.key, names), txn.key(keys.checksum), txn.prefix(keys.schemas)]
     result = await client.txn([], [txn.range(each) for each in reads])
@@ -116,7 +116,7 @@ async def read_status(client: AsyncClient, keys: Layout, accept_diverged: bool =
 
 
 async def load(
-    client: AsyncClient, keys: Layout, position: int | None = None, revision: int = 0, accept_diverged: bool = False
+    client: RecipeClient, keys: Layout, position: int | None = None, revision: int = 0, accept_diverged: bool = False
 ) -> Loaded:
     """Read what a replica at `position` and `revision` lacks. A new replica has no position."""
     status = await read_status(client, keys, accept_diverged)
@@ -143,7 +143,7 @@ def is_intact(manifest: Manifest, data: bytes) -> bool:
     return not manifest.position or digest(data) == manifest.state_hash
 
 
-async def _read_log(client: AsyncClient, keys: Layout, status: Status, after: int) -> list[KeyValue]:
+async def _read_log(client: RecipeClient, keys: Layout, status: Status, after: int) -> list[KeyValue]:
     found = await client.range(keys.log, where=[txn.entry.mod_revision > after])
     _check_metadata(keys, status, found)
     after = max(after, keys.created)
@@ -161,7 +161,7 @@ def _check_metadata(keys: Layout, status: Status, entries: list[KeyValue]) -> No
         raise ReplicaFailed(DAMAGED)
 
 
-async def _read_chunks(client: AsyncClient, keys: Layout, manifest: Manifest) -> bytes:
+async def _read_chunks(client: RecipeClient, keys: Layout, manifest: Manifest) -> bytes:
     chunks: list[KeyValue] = []
     step = READ_BYTES // manifest.chunk_bytes  # each request has its own timeout, so any size can be loaded
     for first in range(0, manifest.chunks, step):
@@ -170,7 +170,7 @@ async def _read_chunks(client: AsyncClient, keys: Layout, manifest: Manifest) ->
     return b"".join(chunk.value for chunk in chunks)[: manifest.size]
 
 
-async def request_checkpoint(client: AsyncClient, keys: Layout) -> int:
+async def request_checkpoint(client: RecipeClient, keys: Layout) -> int:
     """Make all replicas take a checkpoint, unless one is pending. Return the revision that it will cover."""
     while True:
         status = await read_status(client, keys)

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from zraft.client.aio import AsyncClient
 from zraft.client.txn import Comparison, Operation, delete, key, prefix, put, txn
 from zraft.errors import InvalidRequest, StorageError, Unavailable
+from zraft.recipes.adapters import RecipeClient
 from zraft.recipes.replicated import loading
 from zraft.recipes.replicated.basic_values import pack, unpack
 from zraft.recipes.replicated.layout import (
@@ -76,7 +76,7 @@ class Dump(NamedTuple):
         return cls(*unpack(body))
 
 
-async def locate(client: AsyncClient, name: bytes) -> Layout:
+async def locate(client: RecipeClient, name: bytes) -> Layout:
     """Return the keys of an object that exists. Raises `InvalidRequest` if it does not."""
     keys = Layout(name)
     if not await loading.find(client, keys):
@@ -87,7 +87,7 @@ async def locate(client: AsyncClient, name: bytes) -> Layout:
 class Loader:
     """Writes a dump. Until the last transaction the manifest is `LOADING`, so that no replica opens a part of it."""
 
-    def __init__(self, client: AsyncClient, name: bytes) -> None:
+    def __init__(self, client: RecipeClient, name: bytes) -> None:
         self._client = client
         self._keys = Layout(name)
         self._claim = 0

@@ -8,6 +8,7 @@ from typing import Any
 from zraft import txn
 from zraft.client.aio import AsyncClient
 from zraft.client.values import key_value
+from zraft.protocol.key_layout import CLAIMS
 from zraft.protocol.txn_schema import Field
 from zraft.recipes import queue
 from zraft.recipes.lock_base import LockBase
@@ -37,7 +38,7 @@ def _without_comparison(patch: Any, *fields: Field) -> None:
     original = vars(AsyncClient)["txn"]
 
     def transact(self: AsyncClient, compare: Iterable[txn.Comparison], *operations: Any, **options: Any) -> Any:
-        kept = [each for each in compare if b"/claims/" not in each.keys.start or each.condition.field not in fields]
+        kept = [each for each in compare if CLAIMS not in each.keys.start or each.condition.field not in fields]
         return original(self, kept, *operations, **options)
 
     patch(AsyncClient, "txn", transact)

@@ -1,0 +1,159 @@
+"""What the rest of zraft may use of a client beyond its documented API. Applications do not need this module.
+
+Both adapters implement `zraft.recipes.adapters.RecipeClient`. They look a client's methods up on each call, so that
+lazy proxies, tracing wrappers and patched methods take effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from zraft.client.aio import AsyncClient, AsyncWatch
+from zraft.client.contention import Turns
+from zraft.client.leases import Guard, HeldLease
+from zraft.client.operations import Step, Steps
+from zraft.client.requests import Data, Request
+from zraft.client.sync import Client, Watch
+from zraft.client.txn import Keys
+from zraft.client.values import Change, ChangeBatch
+from zraft.client.waiting import TASKS, THREADS
+from zraft.client.watch import WatchPosition
+from zraft.errors import ZraftError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
+
+
+class _Adapter(Generic[ClientT]):
+    def __init__(self, client: ClientT) -> None:
+        self._client = client
+
+    @property
+    def timeout(self) -> float:
+        return self._client._timeout
+
+    @property
+    def turns(self) -> Turns:
+        return self._client._turns
+
+
+def _forwarded(select: Callable[[AsyncClient], Callable[P, T]]) -> Callable[Concatenate[AsyncAdapter, P], T]:
+    def method(self: AsyncAdapter, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return select(self._client)(*args, **kwargs)
+
+    return method
+
+
+def _awaitable(
+    select: Callable[[Client], Callable[P, T]],
+) -> Callable[Concatenate[BlockingAdapter, P], Coroutine[Any, Any, T]]:
+    async def method(self: BlockingAdapter, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return select(self._client)(*args, **kwargs)
+
+    return method
+
+
+def _single(step: Step) -> Steps[Any]:
+    return (yield step)
+
+
+class AsyncAdapter(_Adapter[AsyncClient]):
+    """An `AsyncClient` for the recipes, the etcd gateway and the web interface."""
+
+    waiting = TASKS
+
+    get = _forwarded(lambda client: client.get)
+    get_entry = _forwarded(lambda client: client.get_entry)
+    range = _forwarded(lambda client: client.range)
+    revision = _forwarded(lambda client: client.revision)
+    set = _forwarded(lambda client: client.set)
+    cas = _forwarded(lambda client: client.cas)
+    txn = _forwarded(lambda client: client.txn)
+    lease = _forwarded(lambda client: client.lease)
+    watch = _forwarded(lambda client: client.watch)
+
+    @property
+    def cluster_id(self) -> int:
+        """The id of the cluster that serves the client's requests, or 0 while it is unknown."""
+        runner = self._client._runner
+        return 0 if runner is None else runner._core.cluster_id
+
+    async def run(self, steps: Steps[T], timeout: float | None = None) -> T:
+        """Execute an operation. `timeout` covers all its steps, and defaults to the client's."""
+        return await self._client._run(steps, timeout)
+
+    async def send(self, step: Step, timeout: float | None = None) -> Any:
+        return await self.run(_single(step), timeout)
+
+    async def revoke(self, lease: HeldLease, timeout: float | None) -> None:
+        await self._client.revoke_lease(lease._give_up(), timeout=timeout)
+
+    def watch_from(self, position: WatchPosition) -> AsyncWatch:
+        return AsyncWatch(position, self._client._running)
+
+
+class BlockingAdapter(_Adapter[Client]):
+    """A `Client` with coroutine methods. They block instead of suspending, so `waiting.finish` can run them."""
+
+    waiting = THREADS
+
+    get = _awaitable(lambda client: client.get)
+    get_entry = _awaitable(lambda client: client.get_entry)
+    range = _awaitable(lambda client: client.range)
+    revision = _awaitable(lambda client: client.revision)
+    set = _awaitable(lambda client: client.set)
+    cas = _awaitable(lambda client: client.cas)
+    txn = _awaitable(lambda client: client.txn)
+    lease = _awaitable(lambda client: client.lease)
+
+    async def watch(
+        self, key: Data | Keys, *, since: int, prefix: bool = False, keys_only: bool = False, puts: bool = True
+    ) -> BlockingWatch:
+        return BlockingWatch(self._client.watch(key, since=since, prefix=prefix, keys_only=keys_only, puts=puts))
+
+    async def send(self, step: Step, timeout: float | None = None) -> Any:
+        return self._client._run(_single(step), timeout)
+
+    async def revoke(self, lease: HeldLease, timeout: float | None) -> None:
+        self._client.revoke_lease(lease._give_up(), timeout=timeout)
+
+
+class BlockingWatch:
+    """A `Watch` with the methods of an `AsyncWatch`."""
+
+    def __init__(self, watch: Watch) -> None:
+        self._watch = watch
+
+    @property
+    def revision(self) -> int:
+        return self._watch.revision
+
+    async def next(self, timeout: float) -> Change | None:
+        return self._watch.next(timeout)
+
+    async def next_batch(self, timeout: float) -> ChangeBatch | None:
+        return self._watch.next_batch(timeout)
+
+    def request_progress(self) -> None:
+        self._watch.request_progress()
+
+    async def close(self) -> None:
+        self._watch.close()
+
+
+def guard(lease: HeldLease, key: bytes, create_revision: int) -> None:
+    """Treat `lease` as lost as soon as its `key` is deleted. The client watches the key in the background.
+
+    A lease guards one key at a time. To delete that key and keep the lease, first set `lease.kept.guard = None`."""
+    lease.kept.guard = Guard(key, create_revision)
+    lease._keep()
+
+
+def clean_up(lease: HeldLease, request: Request) -> None:
+    """Retry `request` in the background until the abandoned `lease` expires or the client is closed."""
+    lease.kept.cleanup = request
+    with suppress(ZraftError, RuntimeError):  # the client or its event loop is closed
+        lease._keep()
