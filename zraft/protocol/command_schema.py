@@ -1,4 +1,4 @@
-"""Command op codes and argument validation. `command_handlers` executes the commands.
+"""Command op codes and argument validation. `statemachine.command_handlers` executes the commands.
 
 The error messages are replicated state and must never change (see `limits`).
 """
@@ -51,8 +51,8 @@ class Op(IntEnum):
     FORGET = 11
 
 
-_LEVEL_2_OPS = frozenset(map(int, (Op.TRANSACTION, Op.GRANT, Op.RENEW, Op.REVOKE, Op.FORGET)))
-_BATCHED = frozenset(map(int, (Op.SET, Op.DELETE, Op.CAS)))
+_LEVEL_2_OPS = frozenset[int]({Op.TRANSACTION, Op.GRANT, Op.RENEW, Op.REVOKE, Op.FORGET})
+_BATCHED = frozenset[int]({Op.SET, Op.DELETE, Op.CAS})
 BATCHED = {LEVEL_1: _BATCHED} | dict.fromkeys(range(LEVEL_2, HIGHEST_LEVEL + 1), _BATCHED | _LEVEL_2_OPS)
 """The ops that a batch may contain, by feature level."""
 
@@ -63,15 +63,16 @@ def check_arguments(op: int, arguments: Arguments, level: int = HIGHEST_LEVEL) -
     Raises `CodecError` if their count, types or sizes are wrong, or if `op` is unknown at this feature level.
     """
     check = _CHECKS_BY_LEVEL[level].get(op)
-    if check is None or (op in _LEVEL_2_OPS and level < LEVEL_2):
+    if check is None or (level < LEVEL_2 and op in _LEVEL_2_OPS):
         raise unknown_command(op) if level < LEVEL_2 else unknown_level_2_command(op)
     return check(arguments) or arguments
 
 
 def _check_grant(arguments: Arguments) -> None:
     check_count("a grant", arguments, 2, "lease or 0, ttl_ms")
-    check_lease(arguments[0], or_none=True)
-    check_integer("ttl_ms", arguments[1], MIN_TTL_MS, MAX_TTL_MS)
+    lease, ttl_ms = arguments
+    check_lease(lease, or_none=True)
+    check_integer("ttl_ms", ttl_ms, MIN_TTL_MS, MAX_TTL_MS)
 
 
 def _check_level_3_grant(arguments: Arguments) -> None:
@@ -82,9 +83,10 @@ def _check_level_3_grant(arguments: Arguments) -> None:
 
 def _check_renew(arguments: Arguments) -> None:
     check_count("a renewal", arguments, 1, "[lease, ...]")
-    if type(arguments[0]) is not tuple or not arguments[0]:
+    (leases,) = arguments
+    if type(leases) is not tuple or not leases:
         raise CodecError("a renewal takes an array of leases")
-    for lease in arguments[0]:
+    for lease in leases:
         check_lease(lease)
 
 

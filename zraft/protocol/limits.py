@@ -79,10 +79,11 @@ def check_single_key(arguments: Arguments) -> None:
 
 def check_cas(arguments: Arguments, level: int) -> None:
     check_count("cas", arguments, 3, "key, expected, new")
-    check_key(arguments[0])
-    if arguments[1] is not None:
-        check_value(arguments[1], level)
-    check_value(arguments[2], level)
+    key, expected, new = arguments
+    check_key(key)
+    if expected is not None:
+        check_value(expected, level)
+    check_value(new, level)
 
 
 def check_key(key: object) -> None:

@@ -123,28 +123,32 @@ def _check_one_lease(arguments: Arguments) -> None:
 
 def _check_leases(arguments: Arguments) -> None:
     check_count("leases", arguments, 2, "after, limit")
-    if arguments[0] is not None:
-        check_lease(arguments[0])
-    check_integer("leases limit", arguments[1], 1)
+    after, limit = arguments
+    if after is not None:
+        check_lease(after)
+    check_integer("leases limit", limit, 1)
 
 
 def _check_contenders(arguments: Arguments) -> None:
     check_count("contenders", arguments, 2, "name, limit")
-    check_key(arguments[0])
-    check_integer("contenders limit", arguments[1], 1)
+    name, limit = arguments
+    check_key(name)
+    check_integer("contenders limit", limit, 1)
 
 
 def _check_locks(arguments: Arguments) -> None:
     check_count("locks", arguments, 3, "start, end, limit")
-    check_bounds(*arguments[:2])
-    check_integer("locks limit", arguments[2], 1, MAX_LOCK_NAMES)
+    start, end, limit = arguments
+    check_bounds(start, end)
+    check_integer("locks limit", limit, 1, MAX_LOCK_NAMES)
 
 
 def _check_position(arguments: Arguments) -> None:
     check_count("position", arguments, 2, "key, skip")
-    check_key(arguments[0])
-    if arguments[1] is not None:
-        check_value(arguments[1], HIGHEST_LEVEL)
+    key, skip = arguments
+    check_key(key)
+    if skip is not None:
+        check_value(skip, HIGHEST_LEVEL)
 
 
 def is_read_only(operation: object) -> bool:

@@ -2,8 +2,6 @@
 
 It is deterministic: the state depends only on the log. It does no I/O and uses neither clocks nor random numbers.
 
-The `*_schema` modules define and validate requests. The `*_handlers` modules and `txn_executor` execute them, staging
-any changes in a `write_set`, which `machine` then commits to the `store`.
+`zraft.protocol` defines and validates requests. The `*_handlers` modules and `txn_executor` execute them, staging any
+changes in a `write_set`, which `machine` then commits to the `store`.
 """
-
-from __future__ import annotations

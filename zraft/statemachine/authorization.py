@@ -41,11 +41,14 @@ def authorize_query(permissions: Permissions, query: int, arguments: Arguments) 
     if query == Query.GET:
         read.check_key(arguments[0])
     elif query in (Query.RANGE, Query.LOCKS):
-        read.check_range(*arguments[:2])
+        start, end, *_ = arguments
+        read.check_range(start, end)
     elif query in (Query.WATCH, Query.CHANGES):
-        read.check_range(*arguments[1:3])
+        _since, start, end, *_ = arguments
+        read.check_range(start, end)
     elif query == Query.READ:
-        _check_element(permissions, arguments[2])
+        _revision, _max_bytes, operation = arguments
+        _check_element(permissions, operation)
     elif query == Query.TRANSACTION:
         for element in _elements(arguments[0]):
             _check_element(permissions, element)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from zraft.protocol.key_layout import name_of
 from zraft.protocol.limits import MAX_RESPONSE_BYTES
@@ -18,6 +19,14 @@ MAX_LISTED = 4096
 
 Contender = tuple[int, bytes]
 """A lock holder or waiter: (create revision, key)."""
+
+
+class Position(NamedTuple):
+    """The number of contenders ahead of a key and behind it, and the nearest one ahead that is not skipped."""
+
+    ahead: int
+    behind: int
+    predecessor: FullEntry | None
 
 
 class Contenders:
@@ -50,14 +59,8 @@ class Contenders:
             entries.append(full_entry_of(key, records[key]))
         return entries, len(queue)
 
-    def position(
-        self, records: Mapping[bytes, bytes], key: bytes, skip: bytes | None
-    ) -> tuple[int, int, FullEntry | None] | None:
-        """Execute a POSITION query, or return None if `key` is not a contender.
-
-        Returns the number of contenders ahead of `key`, the number behind it, and the nearest one ahead whose value is
-        not `skip`.
-        """
+    def position(self, records: Mapping[bytes, bytes], key: bytes, skip: bytes | None) -> Position | None:
+        """Execute a POSITION query, skipping contenders whose value is `skip`. Returns None if `key` is not one."""
         record = records.get(key)
         if record is None or (name := name_of(key, lease_of(record))) is None:
             return None
@@ -65,7 +68,7 @@ class Contenders:
         ahead = bisect_left(queue, _contender(key, record))
         earlier = (queue[index][1] for index in reversed(range(ahead)))
         entries = (full_entry_of(other, records[other]) for other in earlier if value_of(records[other]) != skip)
-        return ahead, len(queue) - ahead - 1, next(entries, None)
+        return Position(ahead, len(queue) - ahead - 1, next(entries, None))
 
 
 def _contender(key: bytes, record: bytes) -> Contender:

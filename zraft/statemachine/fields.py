@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import repeat
 from operator import eq, gt, itemgetter, lt, ne, not_
 from struct import Struct
@@ -12,37 +12,40 @@ from zraft.protocol.txn_schema import Condition, Field, Operator
 from zraft.statemachine.record import LEASED_FIELDS_BYTES, fields_of, lease_of, mod_revision_of, value_of
 from zraft.statemachine.work import BYTES_PER_UNIT
 
-OPERATORS = {int(Operator.EQUAL): eq, int(Operator.UNEQUAL): ne, int(Operator.LESS): lt, int(Operator.GREATER): gt}
-
-_KEY, _VALUE, _LEASE = int(Field.KEY), int(Field.VALUE), int(Field.LEASE)
-_UNPACK = {
-    int(Field.CREATE_REVISION): Struct("<12xQ").unpack_from,
-    int(Field.MOD_REVISION): mod_revision_of,
-    int(Field.VERSION): Struct("<28xQ").unpack_from,
+OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
+    Operator.EQUAL: eq,
+    Operator.UNEQUAL: ne,
+    Operator.LESS: lt,
+    Operator.GREATER: gt,
+}
+_UNPACK: dict[int, Callable[[bytes], tuple[int, ...]]] = {
+    Field.CREATE_REVISION: Struct("<12xQ").unpack_from,
+    Field.MOD_REVISION: mod_revision_of,
+    Field.VERSION: Struct("<28xQ").unpack_from,
 }
 _first = itemgetter(0)
 
 
 def field_of(key: bytes, record: bytes | None, field: int) -> Any:
     """Return a field of a key's entry. The value of an absent key is None, and its numbers are 0."""
-    if field == _KEY:
+    if field == Field.KEY:
         return key
     if record is None:
-        return None if field == _VALUE else 0
-    if field == _VALUE:
+        return None if field == Field.VALUE else 0
+    if field == Field.VALUE:
         return value_of(record)
-    return lease_of(record) if field == _LEASE else fields_of(record)[field]
+    return lease_of(record) if field == Field.LEASE else fields_of(record)[field]
 
 
 def satisfies(record: bytes | None, field: int, operator: int, operand: bytes | int) -> bool:
     """Evaluate a condition for one record, which is None for an absent key."""
     found = field_of(b"", record, field)
-    return found is not None and bool(OPERATORS[operator](found, operand))
+    return found is not None and OPERATORS[operator](found, operand)
 
 
 def numbers_of(records: Iterable[bytes], field: int) -> Iterator[int]:
     """Return a numeric field of each record."""
-    return map(lease_of, records) if field == _LEASE else map(_first, map(_UNPACK[field], records))
+    return map(lease_of, records) if field == Field.LEASE else map(_first, map(_UNPACK[field], records))
 
 
 def matches(records: Iterable[bytes], field: int, operator: int, operand: bytes | int) -> Iterator[bool]:
@@ -50,12 +53,12 @@ def matches(records: Iterable[bytes], field: int, operator: int, operand: bytes 
     return map(OPERATORS[operator], _compared(records, field, operand), repeat(operand))
 
 
-def grouped(conditions: Iterable[Condition]) -> list[tuple[int, int, set[Any]]]:
-    """Return (field, operator, operands) for `matches_all`, so that a long list of conditions takes few passes."""
+def grouped(conditions: Iterable[Condition]) -> dict[tuple[int, int], set[Any]]:
+    """Group operands by (field, operator) for `matches_all`, so that a long list of conditions takes few passes."""
     groups: dict[tuple[int, int], set[Any]] = {}
     for field, operator, operand in conditions:
         groups.setdefault((field, operator), set()).add(operand)
-    return [(field, operator, operands) for (field, operator), operands in groups.items()]
+    return groups
 
 
 def matches_all(records: list[bytes], field: int, operator: int, operands: set[Any]) -> Iterator[bool]:
@@ -64,7 +67,7 @@ def matches_all(records: list[bytes], field: int, operator: int, operands: set[A
         return matches(records, field, operator, min(operands) if operator == Operator.LESS else max(operands))
     if operator == Operator.EQUAL:
         return repeat(False, len(records))
-    longest = max(operands, key=len) if field == _VALUE else 0
+    longest = max(operands, key=len) if field == Field.VALUE else 0
     return map(not_, map(operands.__contains__, _compared(records, field, longest)))
 
 

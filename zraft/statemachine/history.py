@@ -16,14 +16,21 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import chain, groupby, islice
-from operator import itemgetter
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from zraft.protocol.codec import MAX_CHUNK_BYTES, MAX_CHUNK_ROWS, Rejected, ResultCode
 from zraft.protocol.limits import MAX_CHANGED_BYTES, MAX_CHANGED_KEYS
 from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.bulk_index import BulkIndex
-from zraft.statemachine.record import FullEntry, create_revision_and_version_of, full_entry_of, lease_of, value_of
+from zraft.statemachine.record import (
+    FullEntry,
+    create_revision_and_version_of,
+    full_entry_of,
+    keys_only_entry_of,
+    lease_of,
+    value_of,
+)
 from zraft.statemachine.write_set import Step
 
 HISTORY_BYTES = 32 * 1024 * 1024
@@ -55,7 +62,7 @@ _CHANGE_BYTES = 128
 Change = tuple[bytes, bytes | None, int, int, int]
 """A change in a result: (key, value, revision, create_revision, version).
 
-For a deletion, the value is None and the last two fields are 0.
+For a deletion, the value is None and the last two fields are 0. It is a plain tuple, like `FullEntry`.
 """
 
 FullChange = tuple[bytes, bytes | None, int, int, int, int, FullEntry | None]
@@ -115,8 +122,8 @@ WatchResult = ChangeBatch | Fragment
 
 _ALL = WatchDetails()
 _EVICTED = Run(0, 0, (), (), (), 0, 0)
-_last = itemgetter(Run._fields.index("last"))
-_new = tuple.__new__
+_last = attrgetter("last")
+_new = tuple.__new__  # for the loop over a group of SETs: it takes half as long as the constructor
 
 
 def runs_of(steps: Sequence[Step], command_bytes: int, keeps_replaced: bool) -> list[Run]:
@@ -131,7 +138,7 @@ def runs_of(steps: Sequence[Step], command_bytes: int, keeps_replaced: bool) -> 
         size_bytes = command_bytes + _ENTRY_BYTES + _CHANGE_BYTES * len(keys)
         command_bytes = 0
         before, replaced_bytes = (replaced, bytes_of(replaced)) if keeps_replaced else ((), 0)
-        runs.append(_new(Run, (first, last, keys, records, before, size_bytes, replaced_bytes)))
+        runs.append(Run(first, last, keys, records, before, size_bytes, replaced_bytes))
     return runs
 
 
@@ -305,7 +312,7 @@ class History:
         change is returned regardless of its size, and only a bulk revision is ever split.
         """
         changes: list[Any] = []
-        left_bytes, left = MAX_WATCH_BYTES, MAX_SCANNED_CHANGES
+        left_bytes, left, last_matched = MAX_WATCH_BYTES, MAX_SCANNED_CHANGES, 0
         if revision >= present:
             return ChangeBatch(changes, revision)
         single_key = start if end == start + b"\0" else None
@@ -324,13 +331,14 @@ class History:
                     key = keys[at]
                     if number <= revision or key < start or (end is not None and key >= end):
                         continue
-                    change = change_of(run, at, number, details or _ALL, oldest)
+                    change, size_bytes = _change_of(run, at, number, details, oldest)
                     if change is None:
                         continue
-                    left_bytes -= _response_bytes(change)
-                    if left_bytes < 0 and changes and changes[-1][2] != number:
+                    left_bytes -= size_bytes
+                    if left_bytes < 0 and changes and last_matched != number:
                         return ChangeBatch(changes, number - 1)
-                    changes.append(change if details else change[:5])
+                    changes.append(change)
+                    last_matched = number
             left -= len(keys) or 1  # a run can be empty, like the one that raises the feature level
             if left <= 0:
                 return ChangeBatch(changes, run.last)
@@ -346,7 +354,7 @@ class History:
         changes: list[Any] = []
         left_bytes = MAX_WATCH_BYTES
         for at in self._bulk[run.last].positions(run.keys, start, end, wanted.offset or 0):
-            change = change_of(run, at, run.last, wanted, oldest)
+            change, size_bytes = _change_of(run, at, run.last, details, oldest)
             if change is None:
                 continue
             if wanted.previous and not run.replaced:
@@ -354,8 +362,8 @@ class History:
             # A fragment ends only before a matching change, so the request for the next one never has to wait.
             if left_bytes < 0 or len(changes) == MAX_SCANNED_CHANGES:
                 return Withheld([], before) if wanted.offset is None else Fragment(changes, before, at)
-            left_bytes -= _response_bytes(change)
-            changes.append(change if details else change[:5])
+            left_bytes -= size_bytes
+            changes.append(change)
         return ChangeBatch(changes, run.last)
 
     def runs_to_undo(self, revision: int, start: bytes, end: bytes | None) -> Sequence[Run]:
@@ -438,28 +446,24 @@ class History:
         return freed
 
 
-def change_of(run: Run, at: int, revision: int, details: WatchDetails, oldest: int) -> FullChange | None:
-    """Return the change at position `at` of the run, or None if `details` filters it out."""
-    key, record = run.keys[at], run.records[at]
-    if not (details.puts if record else details.deletes):
-        return None
+def _change_of(
+    run: Run, at: int, revision: int, details: WatchDetails | None, oldest: int
+) -> tuple[Change | FullChange | None, int]:
+    """Return the change at position `at`, or None if `details` filters it out, and the size of its key and values."""
+    key, record, wanted = run.keys[at], run.records[at], details or _ALL
+    if not (wanted.puts if record else wanted.deletes):
+        return None, 0
+    create_revision, version = create_revision_and_version_of(record) if record else (0, 0)
+    value = value_of(record) if record and not wanted.keys_only else None
+    size_bytes = len(key) + len(value or b"")
+    if details is None:
+        return (key, value, revision, create_revision, version), size_bytes
     previous = None
-    if details.previous and run.replaced and revision > oldest:
-        replaced = run.replaced[at]
-        previous = None if replaced is None else full_entry_of(key, replaced)
-        if previous is not None and details.keys_only:
-            previous = (key, None, *previous[2:])
-    if not record:
-        return key, None, revision, 0, 0, 0, previous
-    create_revision, version = create_revision_and_version_of(record)
-    value = None if details.keys_only else value_of(record)
-    return key, value, revision, create_revision, version, lease_of(record), previous
-
-
-def _response_bytes(change: FullChange) -> int:
-    """Return the size of a change's key and values in a response."""
-    previous = change[6]
-    return len(change[0]) + len(change[1] or b"") + (len(previous[1] or b"") if previous is not None else 0)
+    if details.previous and run.replaced and revision > oldest and (replaced := run.replaced[at]) is not None:
+        previous = keys_only_entry_of(key, replaced) if details.keys_only else full_entry_of(key, replaced)
+        _, previous_value, *_ = previous
+        size_bytes += len(previous_value or b"")
+    return (key, value, revision, create_revision, version, lease_of(record) if record else 0, previous), size_bytes
 
 
 def take_runs(runs: deque[Run], max_runs: int, max_bytes: int) -> list[Run]:

@@ -43,7 +43,7 @@ from zraft.statemachine.store import Store
 from zraft.statemachine.work import STEP_KEYS, Work, finish
 from zraft.statemachine.write_set import WriteSet
 
-# Plain integers for the hot path, where an enum lookup would cost more than the comparison.
+# Every command uses these. Looking them up in their enumerations makes a SET about 3 % slower.
 _OPEN_SESSION, _CLOSE_SESSION = int(Op.OPEN_SESSION), int(Op.CLOSE_SESSION)
 _SET, _BATCH, _TRANSACTION = int(Op.SET), int(Op.BATCH), int(Op.TRANSACTION)
 _OK = int(ResultCode.OK)
@@ -52,13 +52,6 @@ _SESSION_UNKNOWN = encode_result(ResultCode.SESSION_UNKNOWN)
 _ALREADY_ANSWERED = encode_result(ResultCode.ALREADY_ANSWERED)
 _TOO_MANY_UNANSWERED = encode_result(ResultCode.TOO_MANY_UNANSWERED)
 _CLOSED = encode_result(ResultCode.OK)
-
-
-Effect = tuple[Session | None, int, WriteSet, Answers, bytes, int]
-"""The planned effect of an entry: (session, acknowledged, writes, new_answers, answer, number of commands).
-
-The session is None if it does not exist or the entry is malformed. Such an entry only advances log time.
-"""
 
 
 class StateMachine:
@@ -80,7 +73,7 @@ class StateMachine:
         self.commands = 0
         """The number of commands that this instance has applied, counting each command in a batch."""
         self._frozen: StateEncoder | None = None
-        self.on_progress: Callable[[], None] = _ignore_progress
+        self.on_progress: Callable[[], None] = lambda: None
         """Called between commands, because one entry with many transactions can take seconds."""
 
     @classmethod
@@ -162,22 +155,46 @@ class StateMachine:
         if index != self.last_applied + 1:
             raise impossible("an entry was applied out of order", index=index, last_applied=self.last_applied)
         now_ms = time_ms if time_ms > self.log_time_ms else self.log_time_ms
-        effect = self._plan(index, now_ms, data)
-        if effect is None:
-            return self._open_or_close(index, now_ms, data)
-        session, acknowledged, writes, new_answers, answer, commands = effect
-        if session is not None:
-            self._sessions.keep(session)
+        level = self._store.level
+        try:
+            permissions, command = split_header(data, level)
+            session_id, number, acknowledged, op, arguments = decode_command(command, level)
+        except CodecError as error:
+            result = encode_result(ResultCode.BAD_COMMAND, str(error))
+            self._advance(index, now_ms, command_bytes=len(data))
+            return result
+        if op == _OPEN_SESSION:
+            return self._open_session(index, now_ms, arguments, permissions.name if permissions else "")
+        session = self._sessions.find(session_id, now_ms)
+        # Not a denial: a client whose credentials have changed must open a new session.
+        if session is None or (permissions is not None and session.owner != permissions.name):
+            self._advance(index, now_ms, command_bytes=len(data))
+            return _SESSION_UNKNOWN
+        if op == _CLOSE_SESSION and not arguments and number > session.acknowledged and number not in session.answers:
+            self._sessions.close(session_id)
+            self._advance(index, now_ms)
+            return _CLOSED
+        writes = WriteSet(self._store, index, now_ms, permissions)
+        new_results: Answers = {}
+        if op == _BATCH:
+            (commands,) = arguments
+            count = len(commands)
+            writes, result = self._execute_batch(session, number, acknowledged, commands, writes, new_results)
+        else:
+            if op == _TRANSACTION and session.cached_bytes(acknowledged) > MAX_CACHED_BYTES:
+                writes.capacity = None
+            count, max_new = 1, session.free_result_slots(acknowledged, 1)
+            result = self._execute_once(session, number, max_new, op, arguments, writes, new_results)
+        self._sessions.keep(session)
         # The effect is fully computed. The rest only stores it.
         self._store.commit(writes, len(data))
-        if session is not None:
-            self._sessions.use(session, index, now_ms, acknowledged, new_answers)
-        self.commands += commands
-        self._sessions.expire(now_ms, self._store.level)
+        self._sessions.use(session, index, now_ms, acknowledged, new_results)
+        self.commands += count
+        self._sessions.expire(now_ms, level)
         self.log_time_ms, self.last_applied = now_ms, index
         if writes.has_deleted:
             writes.release()
-        return answer
+        return result
 
     def apply_all(self, time_ms: int, commands: Sequence[bytes]) -> list[bytes]:
         """Apply the next committed commands, which share a timestamp. Equivalent to `apply` for each of them."""
@@ -307,59 +324,27 @@ class StateMachine:
             self._sessions.discard(count - freed)
         return bool(self._store or self._store.history or self._sessions)
 
-    def _advance(self, index: int, now_ms: int, max_expired: int) -> None:
+    def _advance(
+        self, index: int, now_ms: int, max_expired: int = MAX_EXPIRED_BY_COMMAND, command_bytes: int = 0
+    ) -> None:
         """Advance the index and log time without executing a command. Leases and sessions may still expire."""
-        writes = WriteSet(self._store, index, now_ms, max_expired)
-        self._store.commit(writes)
+        writes = WriteSet(self._store, index, now_ms, max_expired=max_expired)
+        self._store.commit(writes, command_bytes)
         self._sessions.expire(now_ms, self._store.level)
         self.log_time_ms, self.last_applied = now_ms, index
         writes.release()
 
-    def _plan(self, index: int, now_ms: int, data: bytes) -> Effect | None:
-        """Compute an entry's effect without applying it. Returns None if the entry opens or closes a session."""
-        store = self._store
-        try:
-            permissions, data = split_header(data, store.level)
-            session_id, number, acknowledged, op, arguments = decode_command(data, store.level)
-        except CodecError as error:
-            answer = encode_result(ResultCode.BAD_COMMAND, str(error))
-            return None, 0, WriteSet(store, index, now_ms), {}, answer, 0
-        if op == _OPEN_SESSION:
-            return None
-        writes = WriteSet(store, index, now_ms)
-        session = self._sessions.find(session_id, now_ms)
-        # Not a denial: a client whose credentials have changed must open a new session.
-        if session is None or (permissions is not None and session.owner != permissions.name):
-            return None, 0, writes, {}, _SESSION_UNKNOWN, 0
-        writes.permissions = permissions
-        if op == _CLOSE_SESSION and _should_close(session, number, arguments):
-            return None
-        new_answers: Answers = {}
-        if op == _BATCH:
-            writes, answer = self._execute_batch(session, number, acknowledged, arguments[0], writes, new_answers)
-            return session, acknowledged, writes, new_answers, answer, len(arguments[0])
-        if op == _TRANSACTION and session.cached_bytes(acknowledged) > MAX_CACHED_BYTES:
-            writes.capacity = None
-        max_new = session.free_result_slots(acknowledged, 1)
-        answer = self._execute_once(session, number, max_new, op, arguments, writes, new_answers)
-        return session, acknowledged, writes, new_answers, answer, 1
-
-    def _open_or_close(self, index: int, now_ms: int, data: bytes) -> bytes:
-        permissions, data = split_header(data)
-        session_id, _, _, op, arguments = decode_command(data, self._store.level)
-        if op == _CLOSE_SESSION:
-            self._sessions.close(session_id)
-            result = _CLOSED
-        elif arguments:
-            result = self._execute(op, arguments, WriteSet(self._store, index, now_ms))
-        else:
-            session_id = self._store.last_id + 1 if self._store.last_id else index
-            result = encode_result(_OK, session_id)
-        self._advance(index, now_ms, MAX_EXPIRED_BY_COMMAND)
-        if op == _OPEN_SESSION and not arguments:
-            self._sessions.open(session_id, index, now_ms, permissions.name if permissions else "")
-            if self._store.last_id:
-                self._store.last_id = session_id
+    def _open_session(self, index: int, now_ms: int, arguments: Arguments, owner: str) -> bytes:
+        if arguments:
+            rejection = self._execute(Op.OPEN_SESSION, arguments, WriteSet(self._store, index, now_ms))
+            self._advance(index, now_ms)
+            return rejection
+        session_id = self._store.last_id + 1 if self._store.last_id else index
+        result = encode_result(_OK, session_id)
+        self._advance(index, now_ms)
+        self._sessions.open(session_id, index, now_ms, owner)
+        if self._store.last_id:
+            self._store.last_id = session_id
         return result
 
     def _execute_batch(
@@ -369,23 +354,21 @@ class StateMachine:
         acknowledged: int,
         commands: Sequence[Command],
         writes: WriteSet,
-        new_answers: Answers,
+        new_results: Answers,
     ) -> tuple[WriteSet, bytes]:
         """Execute a batch and return its write set and encoded result. `writes` must not contain any commands yet."""
-        answers = _execute_sets(session, first, commands, writes, new_answers)
-        if answers is None:
+        results = _execute_sets(session, first, commands, writes, new_results)
+        if results is None:
             if columns_of_sets(commands):  # the fast path may have staged some of them
-                permissions = writes.permissions
-                writes = WriteSet(self._store, writes.index, writes.now_ms)
-                writes.permissions = permissions
+                writes = WriteSet(self._store, writes.index, writes.now_ms, writes.permissions)
             if self._store.level >= LEVEL_2 and session.cached_bytes(acknowledged) > MAX_CACHED_BYTES:
                 writes.capacity = None
             max_new = session.free_result_slots(acknowledged, len(commands))
-            answers = [
-                self._execute_once(session, number, max_new, command[0], command[1:], writes, new_answers)
+            results = [
+                self._execute_once(session, number, max_new, command[0], command[1:], writes, new_results)
                 for number, command in enumerate(commands, start=first)
             ]
-        return writes, encode_result(_OK, answers)
+        return writes, encode_result(_OK, results)
 
     def _execute_once(
         self,
@@ -395,35 +378,36 @@ class StateMachine:
         op: int,
         arguments: Arguments,
         writes: WriteSet,
-        new_answers: Answers,
+        new_results: Answers,
     ) -> bytes:
         """Return the cached result of a command, or execute it if it is new.
 
-        Execution only stages changes in `writes` and adds the result to `new_answers`, which may hold up to `max_new`.
+        Execution only stages changes in `writes` and adds the result to `new_results`, which may hold up to `max_new`.
         """
-        answer = session.answers.get(number)
-        if answer is not None:
-            return answer
+        result = session.answers.get(number)
+        if result is not None:
+            return result
         if number <= session.acknowledged:
             return _ALREADY_ANSWERED
-        if len(new_answers) >= max_new:
+        if len(new_results) >= max_new:
             return _TOO_MANY_UNANSWERED
         self.on_progress()
         try:
-            new_answers[number] = answer = self._execute(op, arguments, writes)
+            new_results[number] = result = self._execute(op, arguments, writes)
         except RetryLater:
             return _TOO_MANY_UNANSWERED
-        return answer
+        return result
 
     def _execute(self, op: int, arguments: Arguments, writes: WriteSet) -> bytes:
         try:
-            if op == _SET:  # fast path for by far the most common command
+            if op == _SET:  # by far the most common command; as a handler, it is about 10 % slower
                 check_set(arguments, self._store.level)
+                key, value = arguments
                 if writes.permissions is not None:
-                    writes.permissions.write.check_key(arguments[0])
-                if not writes.has_room(KEY_BYTES + len(arguments[0]) + len(arguments[1])):
-                    admit_set(writes, *arguments)
-                writes.set_all(arguments[:1], arguments[1:])
+                    writes.permissions.write.check_key(key)
+                if not writes.has_room(KEY_BYTES + len(key) + len(value)):
+                    admit_set(writes, key, value)
+                writes.set_all((key,), (value,))
                 return encode_result(_OK, writes.revision)
             checked = check_arguments(op, arguments, self._store.level)
             if writes.permissions is not None:
@@ -442,37 +426,34 @@ class StateMachine:
             return encode_result(ResultCode.BAD_COMMAND, str(failed_command(error)))
 
 
-def _ignore_progress() -> None:
-    pass
-
-
 def _execute_sets(
-    session: Session, first: int, commands: Sequence[Command], writes: WriteSet, new_answers: Answers
+    session: Session, first: int, commands: Sequence[Command], writes: WriteSet, new_results: Answers
 ) -> Sequence[bytes] | None:
-    """Execute the common kind of batch, new and valid SETs only, in one pass. Returns None for any other batch."""
+    """Execute the common kind of batch, new and valid SETs only, in one pass. Returns None for any other batch.
+
+    Like `take_sets`, it rejects nothing itself: whatever might fail a check is left to `StateMachine._execute`.
+    """
     count = len(commands)
     columns = columns_of_sets(commands) if session.expects(first, count) else None
-    if columns is None or not writes.has_room(KEY_BYTES * count + sum(map(len, chain(*columns)))):
+    if columns is None:
         return None
-    if writes.permissions is not None and not writes.permissions.write.has_all(columns[0]):
+    keys, values = columns
+    if not writes.has_room(KEY_BYTES * count + sum(map(len, chain(keys, values)))):
         return None
-    answers = _stage_sets(writes, *columns)
-    if answers is not None:
-        new_answers.update(zip(range(first, first + count), answers, strict=True))
-    return answers
+    if writes.permissions is not None and not writes.permissions.write.has_all(keys):
+        return None
+    results = _stage_sets(writes, keys, values)
+    if results is not None:
+        new_results.update(zip(range(first, first + count), results, strict=True))
+    return results
 
 
 def _stage_sets(writes: WriteSet, keys: Sequence[bytes], values: Sequence[bytes]) -> Sequence[bytes] | None:
     try:
-        answers = encode_revisions(writes.revision + 1, len(keys))
+        results = encode_revisions(writes.revision + 1, len(keys))
         writes.set_all(keys, values)
     except MemoryError:
         raise  # see _execute
     except Exception:
         return None  # fall back to executing them one by one, so that only the offending command fails
-    return answers
-
-
-def _should_close(session: Session, number: int, arguments: Arguments) -> bool:
-    """Whether a CLOSE_SESSION is valid and not a duplicate."""
-    return not arguments and number > session.acknowledged and number not in session.answers
+    return results

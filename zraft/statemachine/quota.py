@@ -8,7 +8,7 @@ drain a queue or coordinate a cleanup. A grant does not say what its lease is fo
   one with each `set(ttl=)`, which would otherwise fill the reserve.
 - The second half is closed to `auto_revoke` leases, which locks never use.
 
-The numbers and messages are replicated state and must never change (see `limits`).
+The numbers and messages are replicated state and must never change (see `protocol.limits`).
 """
 
 from __future__ import annotations

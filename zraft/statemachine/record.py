@@ -17,8 +17,6 @@ from __future__ import annotations
 from hashlib import blake2b
 from struct import Struct
 
-from zraft.protocol.codec import Entry
-
 pack_head = Struct("<IQQQ").pack
 """Pack a record's header: key length, create_revision, mod_revision and version."""
 
@@ -51,7 +49,11 @@ LEASED_FIELDS_BYTES = FIELDS_BYTES + _LEASE.size
 """The size of a leased key's record without its value."""
 
 FullEntry = tuple[bytes, bytes | None, int, int, int, int]
-"""An `Entry` followed by its lease id (or 0). The value is None in a keys-only read."""
+"""An entry in a result: (key, value, create_revision, mod_revision, version, lease id or 0).
+
+The value is None in a keys-only read. GET and RANGE omit the lease. It is a plain tuple, because a NamedTuple makes a
+range read about 30 % slower.
+"""
 
 
 def make_record(
@@ -94,6 +96,10 @@ def value_of(record: bytes) -> bytes:
     return record[_value_begin(record) :]
 
 
+def stored_digest(record: bytes) -> int:
+    return int.from_bytes(record[:DIGEST_BYTES], "little")
+
+
 def lease_of(record: bytes) -> int:
     """Return the lease id in a record, or 0 if the key has no lease."""
     if not record[_LEASED_BYTE] & _LEASED_BIT:
@@ -102,15 +108,13 @@ def lease_of(record: bytes) -> int:
     return lease
 
 
-def entry_of(key: bytes, record: bytes) -> Entry:
-    """Unpack a record into an `Entry`."""
-    _, _, create_revision, mod_revision, version = fields_of(record)
-    return key, value_of(record), create_revision, mod_revision, version
-
-
 def full_entry_of(key: bytes, record: bytes) -> FullEntry:
-    """Unpack a record into a `FullEntry`, which includes the lease id."""
     _, key_bytes, create_revision, mod_revision, version = fields_of(record)
     if key_bytes < LEASED:  # fast path: most keys have no lease
         return key, record[FIELDS_BYTES:], create_revision, mod_revision, version, 0
     return key, record[LEASED_FIELDS_BYTES:], create_revision, mod_revision, version, lease_of(record)
+
+
+def keys_only_entry_of(key: bytes, record: bytes) -> FullEntry:
+    _, _, create_revision, mod_revision, version = fields_of(record)
+    return key, None, create_revision, mod_revision, version, lease_of(record)

@@ -30,7 +30,7 @@ Answers = dict[int, bytes]
 
 _SUM_MASK = (1 << 64) - 1
 _DIGEST_HEAD = Struct("<QQQQ").pack
-_DIGEST_ANSWER = Struct("<QI").pack
+_DIGEST_RESULT = Struct("<QI").pack
 
 
 class Session:
@@ -73,15 +73,15 @@ class Session:
 
     def cached_bytes(self, acknowledged: int) -> int:
         """Return the total size of the cached results above `acknowledged`."""
-        return sum([len(answer) for number, answer in self.answers.items() if number > acknowledged])
+        return sum([len(result) for number, result in self.answers.items() if number > acknowledged])
 
     def expects(self, first: int, count: int) -> bool:
         """Whether the `count` commands numbered from `first` are all new and the cache has room for their results."""
-        answers = self.answers
+        results = self.answers
         return (
             first > self.acknowledged
-            and len(answers) + count <= MAX_CACHED_RESULTS
-            and answers.keys().isdisjoint(range(first, first + count))
+            and len(results) + count <= MAX_CACHED_RESULTS
+            and results.keys().isdisjoint(range(first, first + count))
         )
 
     def copy(self) -> Session:
@@ -96,8 +96,8 @@ class Session:
                 _DIGEST_HEAD(self.session_id, self.acknowledged, self.last_used_index, self.last_used_ms), digest_size=8
             )
             for number in sorted(self.answers):
-                answer = self.answers[number]
-                hasher.update(_DIGEST_ANSWER(number, len(answer)) + answer)
+                result = self.answers[number]
+                hasher.update(_DIGEST_RESULT(number, len(result)) + result)
             if self.owner:
                 hasher.update(self.owner.encode())
             self._digest = int.from_bytes(hasher.digest(), "little")
@@ -151,8 +151,8 @@ class Sessions:
         if self._frozen is not None:
             self._frozen.keep(session)
 
-    def use(self, session: Session, index: int, now_ms: int, acknowledged: int, new_answers: Answers) -> None:
-        """Mark the session as used by entry `index`, drop its acknowledged results, and cache `new_answers`.
+    def use(self, session: Session, index: int, now_ms: int, acknowledged: int, new_results: Answers) -> None:
+        """Mark the session as used by entry `index`, drop its acknowledged results, and cache `new_results`.
 
         A delayed retry may carry an outdated `acknowledged`, so the session's own value never decreases.
         """
@@ -160,22 +160,22 @@ class Sessions:
         session.last_used_index = index
         session.last_used_ms = now_ms
         session._digest = None
-        answers, before, size_bytes = session.answers, session.acknowledged, session.size_bytes
+        results, before, size_bytes = session.answers, session.acknowledged, session.size_bytes
         if acknowledged > before:
             session.acknowledged = acknowledged
-            if acknowledged - before < len(answers):
+            if acknowledged - before < len(results):
                 for number in range(before + 1, acknowledged + 1):
-                    if number in answers:
-                        size_bytes -= _RESULT_OVERHEAD_BYTES + len(answers.pop(number))
-            elif answers and max(answers) > acknowledged:
-                for number in [number for number in answers if number <= acknowledged]:
-                    size_bytes -= _RESULT_OVERHEAD_BYTES + len(answers.pop(number))
+                    if number in results:
+                        size_bytes -= _RESULT_OVERHEAD_BYTES + len(results.pop(number))
+            elif results and max(results) > acknowledged:
+                for number in [number for number in results if number <= acknowledged]:
+                    size_bytes -= _RESULT_OVERHEAD_BYTES + len(results.pop(number))
             else:
-                answers.clear()
+                results.clear()
                 size_bytes = 0
-        answers.update(new_answers)
-        for answer in new_answers.values():
-            size_bytes += _RESULT_OVERHEAD_BYTES + len(answer)
+        results.update(new_results)
+        for result in new_results.values():
+            size_bytes += _RESULT_OVERHEAD_BYTES + len(result)
         self.cached_bytes += size_bytes - session.size_bytes
         session.size_bytes = size_bytes
         if self.cached_bytes > self.max_cached_bytes > 0:
@@ -213,7 +213,7 @@ class Sessions:
         by_use = self._by_use
         left = MAX_EXPIRED_SESSIONS if level >= LEVEL_3 else MAX_SESSIONS
         while left and by_use and next(iter(by_use.values())).last_used_ms + SESSION_TIMEOUT_MS <= now_ms:
-            self._remove_oldest()
+            self.close(next(iter(by_use)))
             left -= 1
         oldest_ms = next(iter(by_use.values())).last_used_ms if by_use else now_ms
         self._earliest_expiry_ms = oldest_ms + SESSION_TIMEOUT_MS
@@ -244,14 +244,11 @@ class Sessions:
             freed += 1 + len(session.answers)
         return freed
 
-    def _remove_oldest(self) -> None:
-        self.close(next(iter(self._by_use)))
-
 
 SessionRow = tuple[int, int, int, int] | tuple[int, int, int, int, str]
 """A session in a snapshot: (session_id, acknowledged, last_used_index, last_used_ms), then its owner, if any."""
 
-AnswerRow = tuple[int, bytes]
+ResultRow = tuple[int, bytes]
 """A cached result in a snapshot: (number, encoded result). It belongs to the preceding `SessionRow`."""
 
 
@@ -270,7 +267,7 @@ class FrozenSessions:
         self.digest_sum = 0
         self._kept: dict[int, Session] = {}
         self._rows = self._all_rows()
-        self._next_row: SessionRow | AnswerRow | None = next(self._rows, None)
+        self._next_row: SessionRow | ResultRow | None = next(self._rows, None)
 
     def keep(self, session: Session) -> None:
         """Copy a session that is about to change, if the snapshot still needs it."""
@@ -282,13 +279,13 @@ class FrozenSessions:
         if self._bound <= session.session_id <= self._last:
             self._kept.setdefault(session.session_id, session)
 
-    def take(self, max_bytes: int) -> list[SessionRow | AnswerRow]:
+    def take(self, max_bytes: int) -> list[SessionRow | ResultRow]:
         """Return the rows of the next chunk, or an empty list at the end.
 
         A chunk has at least one row, and is otherwise limited by `MAX_CHUNK_ROWS` and `max_bytes`. Each session's row
         is followed by its cached results in sequence order, which may continue in the next chunk.
         """
-        page: list[SessionRow | AnswerRow] = []
+        page: list[SessionRow | ResultRow] = []
         while (row := self._next_row) is not None:
             max_bytes -= _ROW_OVERHEAD_BYTES + (len(row[1]) if len(row) == 2 else 0)
             if page and (max_bytes < 0 or len(page) >= MAX_CHUNK_ROWS):
@@ -301,12 +298,12 @@ class FrozenSessions:
         """End the generator, which forms a reference cycle with this object until it is exhausted."""
         self._rows.close()
 
-    def _all_rows(self) -> Generator[SessionRow | AnswerRow, None, None]:
+    def _all_rows(self) -> Generator[SessionRow | ResultRow, None, None]:
         for session_id in self._ids:
             session = self._kept.pop(session_id, None) or self._by_use[session_id]
-            answers = sorted(session.answers.items())
+            results = sorted(session.answers.items())
             self._bound = session_id + 1
             self.digest_sum = (self.digest_sum + session.digest()) & _SUM_MASK
             row = session_id, session.acknowledged, session.last_used_index, session.last_used_ms
             yield (*row, session.owner) if session.owner else row
-            yield from answers
+            yield from results

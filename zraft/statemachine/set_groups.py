@@ -22,7 +22,7 @@ SET_START = b"\x96"
 _SET = int(Op.SET)
 
 PlainSet = tuple[Session, int, int, bytes, bytes]
-"""(session, number, acknowledged, key, value)"""
+"""(session, number, acknowledged, key, value). A plain tuple, like `DecodedCommand`."""
 
 
 def take_sets(store: Store, sessions: Sessions, now_ms: int, commands: Sequence[bytes], start: int) -> list[PlainSet]:

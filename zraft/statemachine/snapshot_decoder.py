@@ -108,15 +108,15 @@ class StateDecoder:
         if self._stage != END:
             raise SnapshotError(f"the snapshot ends early, after chunk {self._fed}")
         sessions = Sessions()
-        before = (0, 0)
+        before = index_before, ms_before = 0, 0
         for session in sorted(self._sessions, key=_last_used):
             # One entry uses one session, and log time never goes back: expiry relies on both.
             last_used = _last_used(session)
-            if last_used[0] == before[0] or last_used[1] < before[1]:
+            if session.last_used_index == index_before or session.last_used_ms < ms_before:
                 raise SnapshotError(
                     f"two sessions in the snapshot have an impossible last use (index, time): {before} and {last_used}"
                 )
-            before = last_used
+            before = index_before, ms_before = last_used
             sessions.load(session)
         self._store.history.load(self._runs)
         self._store.forget(self._store.oldest)
@@ -287,24 +287,25 @@ class StateDecoder:
         session.acknowledged = acknowledged
         self._sessions.append(session)
 
-    def _load_result(self, number: Any, answer: Any) -> None:
+    def _load_result(self, number: Any, result: Any) -> None:
         if not self._sessions:
             raise SnapshotError("a cached result has no session")
         session = self._sessions[-1]
         after = next(reversed(session.answers)) if session.answers else session.acknowledged
         _check_integer("sequence number", number, after + 1, MAX_INTEGER)
-        if type(answer) is not bytes:
+        if type(result) is not bytes:
             raise SnapshotError("a cached result must be bytes")
         if len(session.answers) == MAX_CACHED_RESULTS:
             raise SnapshotError(f"session {session.session_id} has more than {MAX_CACHED_RESULTS} cached results")
-        session.answers[number] = answer
+        session.answers[number] = result
 
     def _load_history(self, values: list[Any]) -> None:
         for row in _rows_of(values, "changes"):
             run = self._run_of(row)
             if self._format == LEVEL_2_FORMAT and not run.size_bytes and run.keys and self._runs:
-                whole = joined(self._runs[-1], run)
-                if run[:2] == self._runs[-1][:2] or (run.first == self._next_change and has_distinct_revisions(whole)):
+                whole = joined(before := self._runs[-1], run)
+                is_same = (run.first, run.last) == (before.first, before.last)
+                if is_same or (run.first == self._next_change and has_distinct_revisions(whole)):
                     self._runs[-1] = whole
                     self._next_change = run.last + 1
                     continue
@@ -355,10 +356,11 @@ class StateDecoder:
         return tuple(replaced)
 
     def _load_end(self, values: list[Any]) -> None:
-        found, expected = (len(self._store), len(self._sessions)), (self._key_count, self._session_count)
-        if found != expected:
+        keys, sessions = len(self._store), len(self._sessions)
+        if keys != self._key_count or sessions != self._session_count:
             raise SnapshotError(
-                f"the snapshot ends after {found[0]} of {expected[0]} keys and {found[1]} of {expected[1]} sessions"
+                f"the snapshot ends after {keys} of {self._key_count} keys "
+                f"and {sessions} of {self._session_count} sessions"
             )
         leases = self._store.leases
         if len(leases) != self._lease_count or not leases.by_id.keys() >= set(leases.ids_with_keys()):

@@ -92,7 +92,7 @@ class StateEncoder:
         level_2_numbers = (len(store.leases), store.level, store.oldest) if self._has_level_2 else ()
         state_format = LEVEL_2_FORMAT if self._has_level_2 else STATE_FORMAT
         self._head: bytes | None = encode_chunk(HEAD, state_format, *numbers, *level_2_numbers, *_optional(store))
-        self._is_done = False
+        self._is_complete = False
         self.is_done = False
         """Whether encoding has finished or was aborted."""
 
@@ -104,7 +104,7 @@ class StateEncoder:
         if encoding was aborted.
         """
         if self.is_done:
-            if self._is_done:
+            if self._is_complete:
                 return None
             raise impossible("a chunk was requested after the snapshot was released")
         if self._head is not None:
@@ -124,7 +124,7 @@ class StateEncoder:
         if runs:
             return encode_chunk(HISTORY, list(map(self._row_of, runs)))
         end = encode_chunk(END, hash_state(self._hashed_numbers, self._rows.digest_sum))
-        self._is_done = True
+        self._is_complete = True
         self.release()
         return end
 

@@ -15,12 +15,12 @@ from typing import Any, cast
 from sortedcontainers import SortedList
 
 from zraft.errors import impossible
-from zraft.protocol.codec import MAX_CHUNK_ROWS, Entry
+from zraft.protocol.codec import MAX_CHUNK_ROWS
 from zraft.protocol.levels import LEVEL_2, LEVEL_3
 from zraft.protocol.query_schema import WatchDetails
 from zraft.statemachine.contents import LEASE_BYTES, RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.history import ChangeBatch, History, Run, WatchResult, runs_of, runs_of_sets
-from zraft.statemachine.record import entry_of, fields_of, mod_revision_of
+from zraft.statemachine.record import mod_revision_of, stored_digest
 from zraft.statemachine.write_set import Step, WriteSet, look_up
 
 _SUM_MASK = (1 << 64) - 1
@@ -149,10 +149,6 @@ class Store(Contents):
             keys.update(self.records)  # roll back: the records have not been changed yet
             raise
 
-    def get(self, key: bytes) -> Entry | None:
-        record = self.records.get(key)
-        return entry_of(key, record) if record is not None else None
-
     def changes_since(
         self, since: int, start: bytes, end: bytes | None, details: WatchDetails | None = None
     ) -> WatchResult | None:
@@ -191,7 +187,7 @@ class Store(Contents):
         self.records.update(zip(keys, records, strict=True))
         self.order.update(keys)
         self.used_bytes += sum(map(len, keys)) + sum(map(len, records)) + RECORD_OVERHEAD_BYTES * len(keys)
-        self._digest_sum += sum([fields_of(record)[0] for record in records])
+        self._digest_sum += sum(map(stored_digest, records))
 
     def discard(self, limit: int) -> int:
         """Free about `limit` keys, leases and changes of a discarded store, and return the number freed."""
@@ -228,8 +224,8 @@ class FrozenKeys:
     def keep(self, writes: WriteSet) -> None:
         """Keep the records that this write set is about to replace."""
         bound, kept = self._bound, self._kept
-        for _, _, keys, records, _ in writes.steps:
-            for key, record in zip(keys, records, strict=True):
+        for step in writes.steps:
+            for key, record in zip(step.keys, step.replaced, strict=True):
                 if key >= bound:
                     kept.setdefault(key, record)
         if writes.has_deleted:

@@ -16,17 +16,16 @@ from zraft.statemachine import range_bounds
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import Contents
 from zraft.statemachine.fields import OPERATORS, grouped, match_units, matches, matches_all, numbers_of, satisfies
-from zraft.statemachine.record import LEASED_FIELDS_BYTES, FullEntry, full_entry_of
+from zraft.statemachine.record import FullEntry, full_entry_of, keys_only_entry_of
 from zraft.statemachine.work import BYTES_PER_UNIT, CALL_UNITS, ROW_UNITS, STEP_KEYS, Work, finish
 
 # The size of an entry in a response, excluding key and value: its integers and the msgpack headers.
 ENTRY_OVERHEAD_BYTES = 60
 
-_KEY, _COUNT = int(Field.KEY), int(Field.COUNT)
 _FIRST_CHUNK_KEYS = 64  # chunks start small, because many scans end early
 
 Chunk = tuple[list[bytes], list[bytes], int]
-"""Some keys, their records, and the work units spent on finding them."""
+"""Some keys, their records, and the work units spent on finding them. A NamedTuple adds 2 % to a read of one key."""
 
 
 class Page(NamedTuple):
@@ -40,22 +39,22 @@ class Page(NamedTuple):
 class View:
     """The store's contents overlaid with `records`, in which None marks a key as absent."""
 
-    __slots__ = ("_contents", "records")
+    __slots__ = ("contents", "records")
 
     def __init__(self, contents: Contents, records: dict[bytes, bytes | None]) -> None:
-        self._contents = contents
+        self.contents = contents
         self.records = records
 
     def find(self, key: bytes) -> bytes | None:
         """Return the record of a key, or None if the key does not exist."""
-        return self.records[key] if key in self.records else self._contents.records.get(key)
+        return self.records[key] if key in self.records else self.contents.records.get(key)
 
     def keys(self, start: bytes, end: bytes | None, descending: bool = False) -> Iterator[bytes]:
         """Iterate in order over the keys in [start, end). An `end` of None means unbounded."""
         if end is not None and end <= start:
             return iter(())
-        keys: Iterator[bytes] = self._contents.order.irange(start, end, (True, False), descending)
-        records, present = self.records, self._contents.records
+        keys: Iterator[bytes] = self.contents.order.irange(start, end, (True, False), descending)
+        records, present = self.records, self.contents.records
         if not records:
             return keys
         added = [key for key in self._replaced(start, end) if records[key] is not None and key not in present]
@@ -67,9 +66,9 @@ class View:
         """Count the keys in [start, end). An `end` of None means unbounded."""
         if end == start + b"\0":
             return int(self.find(start) is not None)
-        count = count_between(self._contents.order, start, end)
+        count = count_between(self.contents.order, start, end)
         for key in self._replaced(start, end):
-            count += (self.records[key] is not None) - (key in self._contents.records)
+            count += (self.records[key] is not None) - (key in self.contents.records)
         return count
 
     def chunks(self, start: bytes, end: bytes | None, descending: bool, size: int, max_size: int) -> Iterator[Chunk]:
@@ -82,10 +81,10 @@ class View:
     def holds(self, comparison: Comparison, capacity: Capacity) -> bool:
         """Evaluate a comparison. Raises `LimitExceeded` if it would scan too many keys."""
         start, end, field, operator, operand = comparison
-        if field != _COUNT and end == start + b"\0":  # fast path
+        if field != Field.COUNT and end == start + b"\0":  # fast path
             return satisfies(self.find(start), field, operator, operand)
-        if field != _COUNT and range_bounds.MIN_KEYS <= (total := self.count(start, end)) <= capacity.lookups:
-            contents = self._contents
+        if field != Field.COUNT and range_bounds.MIN_KEYS <= (total := self.count(start, end)) <= capacity.lookups:
+            contents = self.contents
             holds = contents.bounds.decide(comparison, contents.records, contents.order, self.records)
             if holds is not None:
                 capacity.look_up(total)  # the budget is replicated state, so it must not depend on the cache
@@ -98,8 +97,8 @@ class View:
         start, end, field, operator, operand = comparison
         yield CALL_UNITS
         total = self.count(start, end)
-        if field == _COUNT:
-            return bool(OPERATORS[operator](total, operand))
+        if field == Field.COUNT:
+            return OPERATORS[operator](total, operand)
         if end == start + b"\0":
             return satisfies(self.find(start), field, operator, operand)
         capacity.look_up(total)
@@ -124,11 +123,12 @@ class View:
     def read_in_steps(self, read: Read, capacity: Capacity, whole: bool, step: int) -> Work[Page]:
         """Like `read`, in steps of about `step` keys."""
         total = self.count(read.start, read.end)
-        if read.order != _KEY or read.conditions:
+        is_sorted = read.order != Field.KEY
+        if is_sorted or read.conditions:
             capacity.look_up(total)
         chunks = self._matching(read, step)
         entries: list[FullEntry] = []
-        for keys, records, units in chunks if read.order == _KEY else _sorted(chunks, read, step):
+        for keys, records, units in _sorted(chunks, read, step) if is_sorted else chunks:
             count, free_bytes = len(entries), capacity.response_bytes
             is_full = _fill_page(entries, keys, records, read, capacity, whole)
             yield units + ROW_UNITS * (len(entries) - count) + (free_bytes - capacity.response_bytes) // BYTES_PER_UNIT
@@ -144,17 +144,17 @@ class View:
                 yield [start], [record], 1
             return
         groups = grouped(conditions)
-        weight = 1 + sum([max(map(match_units, operands)) for _, _, operands in groups])
+        weight = 1 + sum([max(map(match_units, operands)) for operands in groups.values()])
         size = max(1, step // weight)
         first_size = min(size, _FIRST_CHUNK_KEYS, size if limit is None else limit + 1)
-        for keys, records, units in self.chunks(start, end, descending and order == _KEY, first_size, size):
-            for group in groups:
-                selected = list(matches_all(records, *group))
+        for keys, records, units in self.chunks(start, end, descending and order == Field.KEY, first_size, size):
+            for (field, operator), operands in groups.items():
+                selected = list(matches_all(records, field, operator, operands))
                 keys, records = list(compress(keys, selected)), list(compress(records, selected))
             yield keys, records, units * weight
 
     def _records_of(self, keys: list[bytes]) -> list[Any]:
-        stored = map(self._contents.records.get, keys)
+        stored = map(self.contents.records.get, keys)
         return list(map(self.records.get, keys, stored) if self.records else stored)
 
     def _replaced(self, start: bytes, end: bytes | None) -> list[bytes]:
@@ -183,7 +183,7 @@ def _sorted(chunks: Iterator[Chunk], read: Read, step: int) -> Iterator[Chunk]:
         yield [], [], units + len(top)
     ordered = merge(*runs, key=itemgetter(0), reverse=read.descending)
     while rows := list(islice(ordered, wanted)):
-        yield [row[1] for row in rows], [row[2] for row in rows], ROW_UNITS * len(rows)
+        yield [key for _, key, _ in rows], [record for _, _, record in rows], ROW_UNITS * len(rows)
 
 
 def _fill_page(
@@ -198,15 +198,12 @@ def _fill_page(
         if whole:
             capacity.respond(size_bytes)
         elif size_bytes > capacity.response_bytes and entries:
-            if read.order == _KEY:
+            if read.order == Field.KEY:
                 return True
             raise LimitExceeded(
                 "a read sorted by another field than the key must fit into one answer: it needs a limit"
             )
         else:
             capacity.response_bytes -= size_bytes  # below 0 if the first entry is larger than a page
-        if keys_only:
-            entries.append((key, None, *full_entry_of(key, record[:LEASED_FIELDS_BYTES])[2:]))
-        else:
-            entries.append(full_entry_of(key, record))
+        entries.append(keys_only_entry_of(key, record) if keys_only else full_entry_of(key, record))
     return False

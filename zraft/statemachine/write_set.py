@@ -22,11 +22,11 @@ from zraft.protocol.permissions import Permissions
 from zraft.statemachine.capacity import Capacity
 from zraft.statemachine.contents import RECORD_OVERHEAD_BYTES, Contents
 from zraft.statemachine.leases import Lease, in_order
-from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head
+from zraft.statemachine.record import begin_digest, fields_of, lease_of, make_record, pack_head, stored_digest
 from zraft.statemachine.view import View
 
-_from_bytes = int.from_bytes
-_new = tuple.__new__  # faster than a NamedTuple's own constructor
+# `set_all` uses these for every SET of a batch. The constructor of `Step` would cost about 3 %.
+_from_bytes, _new = int.from_bytes, tuple.__new__
 _FULL_CAPACITY = Capacity()  # never modified: commands charge a copy
 _LEVEL_2_LEASE_FULL = f"a lease has {MAX_CHANGED_KEYS} keys at most, and {MAX_CHANGED_BYTES} bytes of keys and values"
 
@@ -50,6 +50,7 @@ class WriteSet(View):
     A write set starts by revoking the leases that have expired at the entry's time. From feature level 3 on,
     `max_expired` bounds their number, including their keys.
 
+    - `contents`: the store as it was before this entry;
     - `index`, `now_ms`: the entry's index and log time;
     - `records`: the new record of each changed key, or None if it is deleted;
     - `created_keys`: the changed keys that are not in the store, including any that were deleted again;
@@ -70,10 +71,15 @@ class WriteSet(View):
         "last_id", "leases", "now_ms", "oldest", "permissions", "revision", "size_change", "steps",
     )  # fmt: skip
 
-    def __init__(self, contents: Contents, index: int, now_ms: int, max_expired: int = MAX_EXPIRED_BY_COMMAND) -> None:
-        # View.__init__ is inlined, because this runs for every entry.
-        self._contents = contents
-        self.records: dict[bytes, bytes | None] = {}
+    def __init__(
+        self,
+        contents: Contents,
+        index: int,
+        now_ms: int,
+        permissions: Permissions | None = None,
+        max_expired: int = MAX_EXPIRED_BY_COMMAND,
+    ) -> None:
+        View.__init__(self, contents, {})
         self.index = index
         self.now_ms = now_ms
         self.created_keys: list[bytes] = []
@@ -85,14 +91,14 @@ class WriteSet(View):
         self.last_id = contents.last_id
         self.leases: dict[int, Lease | None] = {}
         self.capacity: Capacity | None = _FULL_CAPACITY
-        self.permissions: Permissions | None = None
+        self.permissions = permissions
         if contents.leases.by_id:
             self._expire_leases(max_expired if contents.level >= LEVEL_3 else MAX_CHANGED_KEYS)
 
     @property
     def allows_bulk(self) -> bool:
         """Whether deletes and leases are limited only by `MAX_DELETED_KEYS`."""
-        return self._contents.level >= LEVEL_3
+        return self.contents.level >= LEVEL_3
 
     @property
     def is_crowded(self) -> bool:
@@ -104,7 +110,7 @@ class WriteSet(View):
 
         Unlike `keys`, this does not scan the staged deletes, of which earlier operations may have made many.
         """
-        stored = islice(View(self._contents, {}).keys(start, end), MAX_DELETED_KEYS + len(self.records) + 1)
+        stored = islice(View(self.contents, {}).keys(start, end), MAX_DELETED_KEYS + len(self.records) + 1)
         created = sorted([key for key in self.created_keys if key >= start and (end is None or key < end)])
         staged = self.records.get
         return [key for key in (merge(stored, created) if created else stored) if staged(key, b"") is not None]
@@ -116,21 +122,16 @@ class WriteSet(View):
         while replaced:
             replaced.pop()
 
-    @property
-    def contents(self) -> Contents:
-        """The store as it was before this entry."""
-        return self._contents
-
     def has_room(self, growth: int) -> bool:
         """Whether the store stays within its quota if it grows by `growth` bytes beyond what is staged."""
-        store = self._contents
+        store = self.contents
         return store.used_bytes + self.size_change + growth <= store.quota_bytes or not store.quota_bytes
 
     def set_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Set each key in order and detach it from any lease. Writing an unchanged value still creates a revision."""
         records = self.records
         revision, digest_change, size_change = self.revision, self.digest_change, self.size_change
-        replaced = look_up(self._contents.records, keys)
+        replaced = look_up(self.contents.records, keys)
         changed_before: list[bytes | None] | None = None
         new_records: list[bytes] = []
         for key, value, old in zip(keys, values, replaced, strict=True):
@@ -167,17 +168,17 @@ class WriteSet(View):
 
     def find_lease(self, lease_id: int) -> Lease | None:
         """Return the lease, or None if it does not exist or has expired, even if its keys are not yet deleted."""
-        lease = self.leases[lease_id] if lease_id in self.leases else self._contents.leases.by_id.get(lease_id)
+        lease = self.leases[lease_id] if lease_id in self.leases else self.contents.leases.by_id.get(lease_id)
         return None if lease is None or lease.expires_ms <= self.now_ms else lease
 
     def has_lease(self, lease_id: int) -> bool:
         """Whether a lease has this id, expired or not."""
-        return (self.leases if lease_id in self.leases else self._contents.leases.by_id).get(lease_id) is not None
+        return (self.leases if lease_id in self.leases else self.contents.leases.by_id).get(lease_id) is not None
 
     def new_lease_id(self) -> int:
         """Allocate an unused lease id."""
         lease_id = self.last_id + 1 if self.last_id else self.index * MAX_BATCH_COMMANDS
-        while lease_id in self.leases or lease_id in self._contents.leases.by_id:
+        while lease_id in self.leases or lease_id in self.contents.leases.by_id:
             lease_id += 1
         if self.last_id:
             self.last_id = lease_id
@@ -185,19 +186,19 @@ class WriteSet(View):
 
     def keys_of_lease(self, lease_id: int) -> list[bytes]:
         """Return the keys attached to a lease, in order."""
-        keys = self._contents.leases.keys_of(lease_id).keys
+        keys = self.contents.leases.keys_of(lease_id).keys
         added = [key for key, record in self.records.items() if record is not None and lease_of(record) == lease_id]
         return list(in_order([key for key in keys if key not in self.records] + added))
 
     def check_lease_size(self, lease_id: int) -> None:
         """Raise `CodecError` if a lease has more keys than one entry may delete."""
-        leased = self._contents.leases.keys_of(lease_id)
+        leased = self.contents.leases.keys_of(lease_id)
         count, size_bytes = len(leased.keys), leased.size_bytes
         max_added = min(len(self.records), MAX_CHANGED_KEYS)  # an entry cannot attach more
         if self.allows_bulk and count + max_added <= MAX_DELETED_KEYS:
             return
         for key, record in self.records.items():
-            old = self._contents.records.get(key)
+            old = self.contents.records.get(key)
             if old is not None and lease_of(old) == lease_id:
                 count -= 1
                 size_bytes -= len(key) + len(old)
@@ -217,7 +218,7 @@ class WriteSet(View):
 
     def _expire_leases(self, budget: int) -> None:
         """Revoke expired leases, each in its own revision. Those beyond the budget wait for the next entry."""
-        leases = self._contents.leases
+        leases = self.contents.leases
         for lease_id in leases.due(self.now_ms, budget):
             with AtomicChanges(self) as changes:
                 for key in in_order(leases.keys_of(lease_id).keys):  # no command has moved a key yet
@@ -290,11 +291,11 @@ class AtomicChanges:
         self._replaced.append(old)
         self._records.append(new)
         if old is not None:
-            writes.digest_change -= fields_of(old)[0]
+            writes.digest_change -= stored_digest(old)
             writes.size_change -= RECORD_OVERHEAD_BYTES + len(key) + len(old)
             writes.has_leased = writes.has_leased or lease_of(old) != 0
         if new:
-            writes.digest_change += fields_of(new)[0]
+            writes.digest_change += stored_digest(new)
             writes.size_change += RECORD_OVERHEAD_BYTES + len(key) + len(new)
             writes.has_leased = writes.has_leased or lease_of(new) != 0
         else:

@@ -58,6 +58,6 @@ def test_filters_of_one_kind_take_one_pass_with_the_same_result(field, operator)
     for _ in range(50):
         operands = rng.choices(values if field == Field.VALUE else range(5), k=rng.randint(1, 3))
         conditions = [Condition(field, operator, operand) for operand in operands]
-        [group] = fields.grouped(conditions)
+        [(kind, distinct)] = fields.grouped(conditions).items()
         expected = [all(fields.satisfies(record, *each) for each in conditions) for record in records]
-        assert list(fields.matches_all(records, *group)) == expected
+        assert list(fields.matches_all(records, *kind, distinct)) == expected

@@ -66,7 +66,7 @@ def fail_at(call, patch, *places):
     return calls
 
 
-def break_answer(machine, patch, call):
+def break_result(machine, patch, call):
     return fail_at(call, patch, (machine_module, "encode_result"), (machine_module, "encode_revisions"))
 
 
@@ -97,7 +97,7 @@ def break_keeping(machine, patch, call):
     return fail_at(call, patch, (FrozenKeys, "keep"), (FrozenSessions, "keep"))
 
 
-BREAKS = [break_answer, break_decoding, break_planning, break_order, break_lookup, break_keeping]
+BREAKS = [break_result, break_decoding, break_planning, break_order, break_lookup, break_keeping]
 NEW_SET, NEW_CAS, DELETION = (Op.SET, b"new", b"v"), (Op.CAS, b"x", None, b"w"), (Op.DELETE, b"k")
 CHANGES = {
     "set": [NEW_SET],
